@@ -62,7 +62,7 @@ pub enum Change {
         /// Even if it still holds partitions.
         force: bool,
     },
-    /// One member takes the place of another, which is removed.
+    /// One member takes the place of another, which is drained if it answers, and removed if not.
     Replace {
         /// Who goes.
         old: String,
@@ -183,14 +183,10 @@ impl Change {
         map.member(name).is_some_and(|member| matches!(member.state, MemberState::Joining { .. }))
     }
 
-    /// The member that is none any more after it.
-    pub fn gives_up<'m>(&'m self, map: &'m ClusterMap) -> Option<&'m str> {
+    /// The member that is none any more after it, however it is.
+    pub fn gives_up(&self) -> Option<&str> {
         match self {
-            Change::Remove { name, .. } | Change::Replace { old: name, .. } => Some(name),
-            Change::Present { name, .. } => match &map.member(name)?.state {
-                MemberState::Joining { replaces } => replaces.as_deref(),
-                MemberState::Active | MemberState::Draining => None,
-            },
+            Change::Remove { name, .. } => Some(name),
             _ => None,
         }
     }
@@ -251,9 +247,7 @@ pub fn apply_around(
             }
         }
         Change::Settle => {
-            rings::settle_rings(&mut next, moment)?;
-            // Each time fewer, so that it comes to an end.
-            if unsettled(&next)? >= unsettled(map)? {
+            if !rings::go_on(&mut next, moment)? {
                 return Ok(None);
             }
         }
@@ -277,3 +271,5 @@ pub fn apply_around(
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_of_growth;

@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::builder::RingBuilder;
 use crate::ring::NO_DEVICE;
 use crate::target::{Wanted, fair_shares, targets};
-use crate::topology::{TIER_NAMES, TIERS, Tree, domain_name};
+use crate::topology::{NODE, TIER_NAMES, TIERS, Tree, domain_name};
 
 /// A device's part of the ring.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -53,8 +53,7 @@ impl Dispersion {
 impl RingBuilder {
     /// Replicas, share and deviation of each device, by ascending id.
     pub fn loads(&self) -> Vec<DeviceLoad> {
-        let weights: Vec<f64> = (0..self.devices.len()).map(|i| self.effective_weight(i)).collect();
-        let shares = fair_shares(&weights, self.slots_wanted() as f64, self.partitions() as f64);
+        let shares = self.shares();
         let mut held = vec![0; self.devices.len()];
         for &slot in self.assignment.iter().flat_map(|assignment| &assignment.slots) {
             if slot != NO_DEVICE {
@@ -69,28 +68,34 @@ impl RingBuilder {
         (0..self.devices.len()).map(load).collect()
     }
 
-    /// Replicas that are far from where the weights want them: those without a device, those on devices that should be
-    /// empty, and what others hold beyond a tenth more than they should.
+    /// About how many replicas are far from where a rebalance wants them: those without a device, those on devices that
+    /// should be empty, what devices hold too much or too little beyond a tenth, and each one that shares its node with
+    /// more of its partition than the weights ask for.
     pub fn unsettled(&self) -> usize {
         let tree = Tree::new(&self.devices);
-        let weights: Vec<f64> = (0..self.devices.len()).map(|i| self.effective_weight(i)).collect();
         let held: Vec<usize> = self.loads().iter().map(|load| load.partitions).collect();
         let current: Vec<u32> = tree.sum(|i| held[i] as f64).into_iter().map(|count| count as u32).collect();
-        let wanted = Wanted {
-            tree: &tree,
-            partitions: self.partitions(),
-            slots: self.slots_wanted(),
-            weights: &weights,
-            overload: self.overload,
-            current: &current,
-        };
-        let targets = targets(&wanted);
-        let surplus = |(i, held): (usize, &usize)| match targets[tree.leaf[i] as usize] as usize {
-            0 => *held,
-            target => held.saturating_sub(target + target / 10 + 2),
-        };
-        let open = self.slots_wanted().saturating_sub(held.iter().sum());
-        open + held.iter().enumerate().map(surplus).sum::<usize>()
+        let targets = self.targets(&tree, self.overload, &current);
+        let (mut to_give, mut to_take) = (self.slots_wanted().saturating_sub(held.iter().sum()), 0);
+        for (&held, &leaf) in held.iter().zip(&tree.leaf) {
+            let target = targets[leaf as usize] as usize;
+            let tolerance = if target == 0 { 0 } else { target / 10 + 2 };
+            to_give += held.saturating_sub(target + tolerance);
+            to_take += target.saturating_sub(held + tolerance);
+        }
+        to_give.max(to_take) + of_nodes(&tree, self.crowded(&tree, &targets)).sum::<usize>()
+    }
+
+    /// The least [overload](RingBuilder::set_overload) with which no node has two replicas of a partition: small nodes
+    /// take what the weights would give to a large one beyond one replica of everything. None if there are too few nodes.
+    pub fn overload_for_nodes_apart(&self) -> Option<f64> {
+        let (tree, shares) = (Tree::new(&self.devices), self.shares());
+        let nodes: Vec<f64> = of_nodes(&tree, tree.sum(|i| shares[i])).filter(|&share| share > 0.0).collect();
+        if (nodes.len() as f64) < self.replicas {
+            return None;
+        }
+        let apart = fair_shares(&nodes, self.slots_wanted() as f64, self.partitions() as f64);
+        Some(apart.iter().zip(&nodes).map(|(apart, share)| apart / share - 1.0).fold(0.0, f64::max))
     }
 
     /// Largest deviation of a device from its share, in percent; a device that should be empty and is
@@ -112,25 +117,34 @@ impl RingBuilder {
     /// Compares the ring with the widest dispersion that its devices allow.
     pub fn dispersion(&self) -> Dispersion {
         let tree = Tree::new(&self.devices);
-        let weights: Vec<f64> = (0..self.devices.len()).map(|i| self.effective_weight(i)).collect();
-        let current = vec![0; tree.domains.len()];
-        let wanted = Wanted {
-            tree: &tree,
-            partitions: self.partitions(),
-            slots: self.slots_wanted(),
-            weights: &weights,
-            overload: f64::INFINITY,
-            current: &current,
-        };
+        let widest = self.targets(&tree, f64::INFINITY, &vec![0; tree.domains.len()]);
+        let replicas = self.loads().iter().map(|load| load.partitions).sum();
+        Dispersion { replicas, tiers: self.by_tier(&tree, &self.crowded(&tree, &widest)) }
+    }
+
+    fn weights(&self) -> Vec<f64> {
+        (0..self.devices.len()).map(|i| self.effective_weight(i)).collect()
+    }
+
+    /// Replicas of each device by weight alone.
+    fn shares(&self) -> Vec<f64> {
+        fair_shares(&self.weights(), self.slots_wanted() as f64, self.partitions() as f64)
+    }
+
+    fn targets(&self, tree: &Tree, overload: f64, current: &[u32]) -> Vec<u32> {
+        let (partitions, slots) = (self.partitions(), self.slots_wanted());
+        targets(&Wanted { tree, partitions, slots, weights: &self.weights(), overload, current })
+    }
+
+    /// By domain: replicas that are there beside more of their partition than its target asks for.
+    fn crowded(&self, tree: &Tree, targets: &[u32]) -> Vec<usize> {
         let allowed: Vec<u32> =
-            targets(&wanted).iter().map(|target| target.div_ceil(self.partitions() as u32).max(1)).collect();
-        let mut crowded = vec![0; tree.domains.len()];
-        let (mut replicas, mut seen) = (0, vec![0u32; tree.domains.len()]);
+            targets.iter().map(|target| target.div_ceil(self.partitions() as u32).max(1)).collect();
+        let (mut crowded, mut seen) = (vec![0; tree.domains.len()], vec![0u32; tree.domains.len()]);
         for row in self.assignment.iter().flat_map(|assignment| assignment.slots.chunks(assignment.stride)) {
             let leaves =
                 || row.iter().filter(|&&slot| slot != NO_DEVICE).map(|&slot| tree.leaf[usize::from(slot)]);
             for leaf in leaves() {
-                replicas += 1;
                 for &domain in &tree.domains[leaf as usize].path[1..] {
                     seen[domain as usize] += 1;
                     crowded[domain as usize] += usize::from(seen[domain as usize] > allowed[domain as usize]);
@@ -140,7 +154,7 @@ impl RingBuilder {
                 tree.domains[leaf as usize].path[1..].iter().for_each(|&domain| seen[domain as usize] = 0);
             }
         }
-        Dispersion { replicas, tiers: self.by_tier(&tree, &crowded) }
+        crowded
     }
 
     fn by_tier(&self, tree: &Tree, crowded: &[usize]) -> Vec<TierDispersion> {
@@ -160,4 +174,9 @@ impl RingBuilder {
         };
         (0..TIERS).map(tier).collect()
     }
+}
+
+/// Of a value for each domain those of the nodes.
+fn of_nodes<T>(tree: &Tree, values: Vec<T>) -> impl Iterator<Item = T> {
+    values.into_iter().zip(&tree.domains).filter(|(_, domain)| domain.tier == NODE).map(|(value, _)| value)
 }

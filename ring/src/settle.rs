@@ -481,10 +481,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether the other replicas of the slot's partition have all of it. What is being filled goes on, unless its device
-    /// is to be empty.
+    /// is to be empty. An only replica waits: its new device would have to hear from all others.
     fn is_spare(&self, slot: u32) -> bool {
         let place = self.places[slot as usize] as usize;
-        if self.standings[place] == Standing::Filling && self.targets[place] > 0 {
+        if self.stride == 1 || self.standings[place] == Standing::Filling && self.targets[place] > 0 {
             return false;
         }
         let start = slot as usize / self.stride * self.stride;

@@ -6,7 +6,7 @@ use crate::ring::Device;
 pub(crate) const TIERS: usize = 4;
 
 /// The tier of nodes, the cluster being 0.
-const NODE: usize = 3;
+pub(crate) const NODE: usize = 3;
 
 /// A failure domain's number in the tree.
 pub(crate) type DomainId = u32;

@@ -391,7 +391,9 @@ proptest! {
 
     #[test]
     fn a_replica_moves_only_where_all_others_are_whole_and_never_to_who_is_away(
-        shape in shapes(), away in 0..6u32, filling in 0..6u32, leaves in 0..6u32, weight in 0.0..300.0_f64,
+        shape in shapes(), away in 0..6u32, filling in 0..6u32, leaves in 0..6u32,
+        // One in between may round to no replica at all.
+        weight in prop_oneof![Just(0.0), 50.0..300.0_f64],
     ) {
         let mut builder = build(7, 3.0, 0.1, &shape);
         builder.rebalance(0).unwrap();

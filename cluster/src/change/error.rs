@@ -182,6 +182,30 @@ pub enum ChangeError {
         /// Who lacks what.
         why: String,
     },
+    /// Others may not have yet what it has given away.
+    #[error(
+        "what {name} held may not have been copied yet ({why}): wait until `kodiak cluster status` shows nothing to be \
+         filled, or --force if the machine is lost"
+    )]
+    StillCopied {
+        /// The member.
+        name: String,
+        /// Who lacks what.
+        why: String,
+    },
+    /// Nobody else has what it holds.
+    #[error(
+        "device {device} of {node} has the only replica of partitions of the {ring} ring: `kodiak device set-weight {device} 0` \
+         first, and wait until `kodiak cluster status` shows nothing to be moved or filled"
+    )]
+    OnlyReplica {
+        /// The member.
+        node: String,
+        /// The device.
+        device: String,
+        /// The ring.
+        ring: String,
+    },
 }
 
 impl From<MapError> for ChangeError {

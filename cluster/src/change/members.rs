@@ -96,7 +96,7 @@ pub(super) fn present(
     if let Some(replaced) = &replaces {
         member.state = MemberState::Active;
         if let Some(old) = replaced.as_ref().filter(|old| map.member(old).is_some()) {
-            forget(map, &old.clone())?;
+            give_way(map, old, moment)?;
         }
     }
     if fresh > 0 || replaces.is_some() {
@@ -106,14 +106,28 @@ pub(super) fn present(
 }
 
 pub(super) fn drain(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Result<(), ChangeError> {
+    begin_draining(map, name)?;
+    settle_rings(map, moment).map(drop)
+}
+
+fn begin_draining(map: &mut ClusterMap, name: &str) -> Result<(), ChangeError> {
     let member = find_mut(map, name)?;
     if matches!(member.state, MemberState::Joining { .. }) {
         return Err(ChangeError::NotUp { name: name.to_owned() });
     }
     member.state = MemberState::Draining;
     member.devices.iter_mut().for_each(|device| device.weight = 0);
-    keep_replicas(map)?;
-    settle_rings(map, moment).map(drop)
+    keep_replicas(map)
+}
+
+/// A member that is replaced is given up if it is gone. One that answers is drained: it may have what nobody else has.
+fn give_way(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Result<(), ChangeError> {
+    let is_of_use = |device: &MemberDevice| !moment.standings.has_failed(name, &device.name);
+    if moment.standings.has_answered(name) && find_mut(map, name)?.devices.iter().any(is_of_use) {
+        begin_draining(map, name)
+    } else {
+        forget(map, name)
+    }
 }
 
 pub(super) fn remove(
@@ -122,10 +136,14 @@ pub(super) fn remove(
     force: bool,
     moment: Moment<'_>,
 ) -> Result<(), ChangeError> {
-    find_mut(map, name)?;
+    let has_devices = !find_mut(map, name)?.devices.is_empty();
     let partitions = held(map, |node, _| node == name)?;
     if partitions > 0 && !force {
         return Err(ChangeError::StillHolds { name: name.to_owned(), partitions });
+    }
+    // A drain empties it in the rings at once; its data follow.
+    if has_devices && !force && !moment.standings.are_whole() {
+        return Err(ChangeError::StillCopied { name: name.to_owned(), why: moment.standings.why() });
     }
     forget(map, name)?;
     if force {
@@ -151,7 +169,7 @@ pub(super) fn replace(
         *replaces = Some(old.to_owned());
         return Ok(());
     }
-    forget(map, old)?;
+    give_way(map, old, moment)?;
     keep_fragments(map)?;
     settle_rings(map, moment).map(drop)
 }
@@ -163,9 +181,9 @@ pub(super) fn remove_device(
     moment: Moment<'_>,
 ) -> Result<(), ChangeError> {
     device_mut(map, node, device)?;
-    keep_whole(map, (node, device), moment.standings)?;
     find_mut(map, node)?.devices.retain(|own| own.name != device);
     keep_replicas(map)?;
+    keep_whole(map, (node, device), moment.standings)?;
     settle_rings(map, moment).map(drop)
 }
 

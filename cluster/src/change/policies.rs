@@ -9,8 +9,6 @@ use crate::{ClusterMap, Member, Mode, Policy, RingFile};
 
 /// Policies at most: each has a ring in the map.
 const MAX_POLICIES: usize = 32;
-/// Overload of a code's ring: its fragments are kept apart whatever the devices weigh.
-const FRAGMENTS_APART: f64 = 1e6;
 /// Copies of a replicated policy at most.
 const MAX_REPLICAS: u16 = 16;
 
@@ -33,9 +31,6 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
     let (power, hours) = (new.part_power.unwrap_or(first.part_power()), first.min_part_hours());
     let seed = first.seed().wrapping_add(map.policies.len() as u64);
     let mut ring = RingBuilder::new(power, 1.0, hours, seed).map_err(refuses)?;
-    if matches!(new.protection, Protection::Erasure(_)) {
-        ring.set_overload(FRAGMENTS_APART).map_err(refuses)?;
-    }
     let mut policy = Policy {
         name: new.name.clone(),
         protection: new.protection,

@@ -8,6 +8,8 @@ use crate::{ClusterMap, Member, Policy, RingFile};
 
 /// A rebalance moves only what evens the devices out; those that are to be empty may take several.
 const ROUNDS: usize = 8;
+/// Overload of a code's ring: its fragments are kept apart whatever the devices weigh.
+const FRAGMENTS_APART: f64 = 1e6;
 /// Partitions of a ring that a device may hold in the mean when their number is raised: a hundred times what
 /// evens devices out, and as many as comparing replicas has been measured with.
 pub(super) const MAX_PARTITIONS_EACH: f64 = 16_384.0;
@@ -99,43 +101,75 @@ pub(super) fn refuses(ring: &str, error: &RingError) -> ChangeError {
     ChangeError::Ring { ring: ring.to_owned(), error: error.to_string() }
 }
 
-/// Refuses to take a device out of the rings while another replica of one of its partitions is not whole: what the
-/// device has could be all that there is.
+/// Refuses to take a device out of the rings while what it has could be all that there is, or nobody can take its place.
+/// One that has failed may always go: those who are being filled wait for its answer until then.
 pub(super) fn keep_whole(
     map: &ClusterMap,
     (node, name): (&str, &str),
     standings: &Standings,
 ) -> Result<(), ChangeError> {
-    if standings.are_whole() {
+    if standings.has_failed(node, name) {
         return Ok(());
     }
+    let leaves = |device: &Device| device.node == node && device.name == name;
+    let lacks = |device: &Device| !leaves(device) && standings.of(device) != Standing::Whole;
+    let takes =
+        |device: &&Device| !leaves(device) && device.weight > 0.0 && standings.of(device) != Standing::Away;
     for (of, file, _) in map.rings() {
         let ring = file.ring().map_err(|error| refuses(&of, &error))?;
-        let leaves = |device: &Device| device.node == node && device.name == name;
-        let is_last = |partition: Partition| {
-            let lacking = |device: &Device| !leaves(device) && standings.of(device) != Standing::Whole;
-            ring.primaries(partition).any(leaves) && ring.primaries(partition).any(lacking)
+        let mut held = ring.all_partitions().filter(|partition| ring.primaries(*partition).any(leaves));
+        let (node, device) = (node.to_owned(), name.to_owned());
+        let is_needed = match ring.replicas() {
+            1 if held.next().is_some() => return Err(ChangeError::OnlyReplica { node, device, ring: of }),
+            // Whoever has got one of its partitions copies it from the devices that are in the ring.
+            1 => ring.devices().any(lacks),
+            replicas => {
+                let has_heirs = ring.devices().filter(takes).count() >= replicas;
+                held.any(|partition| !has_heirs || ring.primaries(partition).any(lacks))
+            }
         };
-        if ring.all_partitions().any(is_last) {
-            let (device, why) = (name.to_owned(), standings.why());
-            return Err(ChangeError::Needed { node: node.to_owned(), device, why });
+        if is_needed {
+            return Err(ChangeError::Needed { node, device, why: standings.why() });
         }
     }
     Ok(())
 }
 
-/// Replicas that are not where the weights want them, of all rings.
+/// About how many replicas are not where they belong, of all rings.
 ///
 /// # Errors
 /// When a ring cannot be read.
 pub fn unsettled(map: &ClusterMap) -> Result<usize, ChangeError> {
     let members: Vec<Member> = map.active().cloned().collect();
-    let of = |(name, file, replicas): (String, &RingFile, u16)| {
-        let ring = file.builder().map_err(|error| refuses(&name, &error))?;
-        let open = Wanted { replicas, all: false }.of_devices(&members) - ring.replicas();
+    let of = |file: &RingFile, wanted: Wanted| {
+        let mut ring = file.builder()?;
+        // Rings of earlier versions went by the weights alone.
+        wanted.spread(&mut ring)?;
+        let open = wanted.of_devices(&members) - ring.replicas();
         Ok(ring.unsettled() + (open.max(0.0) * ring.partitions() as f64) as usize)
     };
-    map.rings().map(of).sum()
+    let wanted = [Wanted::of_directories(map); 2].into_iter().chain(map.policies.iter().map(Wanted::of));
+    let rings = map.rings().zip(wanted);
+    rings.map(|((name, file, _), wanted)| of(file, wanted).map_err(|error| refuses(&name, &error))).sum()
+}
+
+/// Moves what earlier changes could not; whether that leads to fewer [`unsettled`] replicas, so that it comes to an end. A
+/// step may only make room for the next ones: where nothing is in their way, these count too.
+pub(super) fn go_on(map: &mut ClusterMap, moment: Moment<'_>) -> Result<bool, ChangeError> {
+    let before = unsettled(map)?;
+    if before == 0 || settle_rings(map, moment)? == 0 {
+        return Ok(false);
+    }
+    let mut ahead = map.clone();
+    for _ in 0..ROUNDS {
+        if unsettled(&ahead)? < before {
+            return Ok(true);
+        }
+        if !moment.standings.are_whole() || settle_rings(&mut ahead, moment)? == 0 {
+            break;
+        }
+    }
+    Ok(false)
 }
 
 /// Brings all rings to what the members say, and moves as little as that asks for; how many replicas were moved.
@@ -147,7 +181,7 @@ pub(super) fn settle_rings(map: &mut ClusterMap, moment: Moment<'_>) -> Result<u
             settle_ring(&mut ring, &members, wanted, moment).map_err(|error| refuses(name, &error))?;
         Ok::<_, ChangeError>((RingFile::of(&ring), moved))
     };
-    let directories = Wanted { replicas: map.directory_replicas, all: false };
+    let directories = Wanted::of_directories(map);
     let (accounts, mut moved) = settled("account", &map.accounts, directories)?;
     let (containers, more) = settled("container", &map.containers, directories)?;
     (map.accounts, map.containers) = (accounts, containers);
@@ -200,6 +234,18 @@ impl Wanted {
         Wanted { replicas: policy.replicas, all }
     }
 
+    fn of_directories(map: &ClusterMap) -> Wanted {
+        Wanted { replicas: map.directory_replicas, all: false }
+    }
+
+    /// Gives each replica a machine of its own whatever the machines weigh, if there are enough: two of three replicas are
+    /// a majority, and a write that they have acknowledged would be lost with that one machine.
+    fn spread(self, ring: &mut RingBuilder) -> Result<(), RingError> {
+        let overload =
+            if self.all { FRAGMENTS_APART } else { ring.overload_for_nodes_apart().unwrap_or(0.0) };
+        ring.set_overload(overload)
+    }
+
     /// As many as there are devices for.
     fn of_devices(self, members: &[Member]) -> f64 {
         let holding =
@@ -243,6 +289,7 @@ pub(super) fn settle_ring(
     if replicas < ring.replicas() || replicas > ring.replicas() && is_whole(ring) {
         ring.set_replicas(replicas)?;
     }
+    wanted.spread(ring)?;
     let mut moved = ring.rebalance_around(hours, standing)?.moved;
     let placed: usize = ring.loads().iter().map(|load| load.partitions).sum();
     if wanted.all && (placed as f64) < ring.replicas() * ring.partitions() as f64 {

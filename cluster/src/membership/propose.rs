@@ -89,7 +89,7 @@ impl Membership {
         change: &Change,
     ) -> Result<Option<ClusterMap>, Refusal> {
         let standings = match change.moves(base) {
-            true => self.standings(base, change.gives_up(base)).await,
+            true => self.standings(base, change.gives_up()).await,
             false => Standings::default(),
         };
         let (map, wanted, doubts) = (base.clone(), change.clone(), standings.clone());

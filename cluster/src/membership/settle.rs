@@ -1,7 +1,7 @@
 //! Brings the rings to what the members say, as far as that could not be done at once.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
@@ -9,6 +9,23 @@ use super::{BEAT, LEASE, Membership};
 use crate::change::{Standings, unsettled};
 use crate::message::CallError;
 use crate::{Change, ClusterMap, Epoch, Refusal, Request, Response};
+
+/// What has moved nothing is tried again after so long, though nobody has been filled or has come back: a member may have
+/// been silent just then, or partitions had to rest (`--min-part-hours`).
+const AGAIN: Duration = Duration::from_secs(30);
+
+/// An attempt that has moved nothing.
+struct InVain {
+    epoch: Epoch,
+    standings: Standings,
+    at: Instant,
+}
+
+impl InVain {
+    fn would_repeat(&self, epoch: Epoch, standings: &Standings) -> bool {
+        self.epoch == epoch && self.standings.agree(standings) && self.at.elapsed() < AGAIN
+    }
+}
 
 impl Membership {
     /// How the devices in the rings are, but for those of a member that is given up.
@@ -41,7 +58,7 @@ impl Membership {
         let mut looks = tokio::time::interval(BEAT);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // The last map of which nothing is left, and what was tried in vain with another.
-        let (mut settled, mut tried): (Option<Epoch>, Option<(Epoch, Standings)>) = (None, None);
+        let (mut settled, mut tried): (Option<Epoch>, Option<InVain>) = (None, None);
         loop {
             looks.tick().await;
             let map = self.map();
@@ -59,15 +76,14 @@ impl Membership {
                 Err(error) => return Refusal::Failed(error.to_string()),
             }
             let standings = self.standings(&map, None).await;
-            if tried.as_ref().is_some_and(|(epoch, before)| *epoch == map.epoch && before.agree(&standings)) {
+            if tried.as_ref().is_some_and(|tried| tried.would_repeat(map.epoch, &standings)) {
                 continue;
             }
             match self.change(&Change::Settle).await {
                 Ok(next) if next.epoch > map.epoch => {
                     tracing::info!(epoch = %next.epoch, "more partitions move to where they belong");
                 }
-                // It goes on when somebody has been filled, or is back.
-                Ok(_) | Err(_) => tried = Some((map.epoch, standings)),
+                Ok(_) | Err(_) => tried = Some(InVain { epoch: map.epoch, standings, at: Instant::now() }),
             }
         }
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use kodiak_cluster::{Change, change};
+use kodiak_cluster::{Change, Member, MemberState, change};
 
 use crate::data;
 use crate::operator::Operator;
@@ -18,7 +18,8 @@ const REMOVE: &str = "Examples:
   kodiak node remove n2 --data /srv/kodiak            after it was drained
   kodiak node remove n2 --data /srv/kodiak --force    after it was lost; the other replicas fill its place";
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
-n4 has joined before. If it has not been up yet, it takes the place of n2 when it is; else at once.";
+n4 has joined before. If it has not been up yet, it takes the place of n2 when it is; else at once.
+If n2 is down then, it is given up with all that it holds. If it is up, it is drained: `kodiak node remove n2` afterwards.";
 
 /// See `kodiak node --help`.
 #[derive(Subcommand, Debug)]
@@ -77,6 +78,10 @@ pub fn run(command: NodeCommand) -> Result<()> {
             (Change::Replace { old, new: new.clone() }, new, data)
         }
     };
+    let leaving = match &change {
+        Change::Drain { name } | Change::Replace { old: name, .. } => Some(name.clone()),
+        _ => None,
+    };
     let folder = data.unwrap_or_else(data::default_folder);
     let mut operator = Operator::open(&folder)?;
     operator.change(change)?;
@@ -85,6 +90,15 @@ pub fn run(command: NodeCommand) -> Result<()> {
     match map.member(&name) {
         Some(_) => say!("Map {}: {name} is to hold {held} partitions.", map.epoch),
         None => say!("Map {}: {name} is no member any more.{}", map.epoch, knew(&folder)),
+    }
+    match leaving.and_then(|old| map.member(&old)) {
+        Some(Member { name: old, state: MemberState::Draining, .. }) => {
+            say!("Leave {old} up until `kodiak node remove {old}` succeeds: then its data have been copied.");
+        }
+        Some(Member { name: old, .. }) => {
+            say!("Now start {name}. {old} is drained if it is up then, and given up if not.")
+        }
+        None => {}
     }
     Ok(())
 }

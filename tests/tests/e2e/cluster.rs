@@ -241,10 +241,9 @@ async fn three_machines_go_on_without_one_of_them_and_have_it_back() -> Result<(
     ensure!(names == ["large", "small", "without"], "{names:?}");
     let status = cluster.status("n1")?;
     ensure!(status["members"][2]["up"] == false, "{status:#}");
-    // The map changes while it is away, but nothing is moved then.
+    // The map changes while it is away, but no device leaves that its partitions need.
     cluster.token(1)?;
-    let weigh = ["device", "set-weight", "d1", "90", "--node", "n2", "--data", &cluster.path("n1")];
-    let text = complaint(&weigh)?;
+    let text = complaint(&["device", "remove", "d1", "--data", &cluster.path("n2")])?;
     ensure!(text.contains("n3 does not answer"), "{text}");
 
     // Nodes have called it many times since, and said hello to it every three seconds.

@@ -182,7 +182,13 @@ fn add(arguments: Add) -> Result<()> {
     let mut operator = open(data)?;
     let new = NewPolicy { name: name.clone(), protection, replicas, part_power, default, mode };
     operator.change(Change::AddPolicy(new))?;
-    show(&operator, &name)
+    show(&operator, &name)?;
+    if erasure.map_or(replicas < 3 && mode == Mode::Strict, |code| code.write_quorum() == code.fragments()) {
+        say!(
+            "Writes need all devices of their partition: to go on without a machine, take 3 replicas or 2 parity fragments."
+        );
+    }
+    Ok(())
 }
 
 fn set(arguments: Set) -> Result<()> {

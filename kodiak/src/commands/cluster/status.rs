@@ -140,7 +140,7 @@ fn cluster(folder: &Path, with_jobs: bool) -> Result<(Value, String)> {
     let to_move = change::unsettled(&map)?;
     if to_move > 0 {
         text += &format!(
-            "\n{to_move} replicas are still to be moved: each waits until all others of its partition are filled and answer"
+            "\nabout {to_move} replicas are still to be moved: each waits until all others of its partition are filled and answer"
         );
     }
     let status = json!({
@@ -186,7 +186,7 @@ fn describe(member: &Member, status: &Result<NodeStatus, String>, partitions: u6
     };
     let mut text = format!(
         "{head}\n    up, map {}, kodiak {}, certificate until {}",
-        status.epoch,
+        status.placed,
         status.version,
         day(status.certificate_expires)
     );
@@ -220,7 +220,8 @@ fn member_json(member: &Member, status: &Result<NodeStatus, String>, partitions:
     });
     match status {
         Ok(status) => {
-            value["epoch"] = json!(status.epoch.0);
+            // The map that its devices go by: what they lack, they lack by that.
+            value["epoch"] = json!(status.placed.0);
             value["version"] = json!(status.version);
             value["certificate_expires"] = json!(status.certificate_expires);
             value["devices"] = json!(status.devices);
