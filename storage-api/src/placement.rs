@@ -340,6 +340,11 @@ impl Map {
         Ok(replicas)
     }
 
+    /// All devices of a tree's ring, those without weight too.
+    pub fn devices(&self, tree: Tree) -> Result<impl Iterator<Item = &Replica>, NodeError> {
+        Ok(self.ring_of(tree)?.devices.iter().flatten())
+    }
+
     /// The devices that stand in for those of a place, in their order.
     pub fn handoffs(&self, tree: Tree, place: Place) -> Result<Vec<Replica>, NodeError> {
         let placed = self.ring_of(tree)?;

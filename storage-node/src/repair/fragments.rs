@@ -10,50 +10,73 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kodiak_storage_api::jobs::yielding;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, ItemCopy, ItemKey, NodeError, Replica,
+    BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Replica,
 };
 
-use super::heal::{Healed, Healer, PAGE, Slice, read_items, scan};
+use super::heal::{Healed, Healer, PAGE, ROWS_AT_ONCE, Slice, read_items, scan};
 
 /// For each block, which fragments are there, and on which replica.
 type Found = BTreeMap<BlockKey, BTreeMap<usize, usize>>;
 
-impl Healer {
-    /// Mends the fragments of a partition that `local` lacks, or, where it is no primary, gives the
-    /// primaries those that they lack.
-    pub(super) async fn heal_fragments(
-        &self,
-        codec: &Codec,
-        slice: Slice,
-        local: &Replica,
-    ) -> Result<Healed, NodeError> {
-        let primaries = self.map.replicas(slice.tree, slice.partition)?;
-        let mine = primaries.iter().position(|primary| primary.is(local));
-        let mut replicas = primaries.clone();
-        if mine.is_none() {
-            replicas.push(local.clone());
-        }
-        let (mut healed, mut found, mut away) = (Healed::default(), Found::new(), Vec::new());
-        for (index, replica) in replicas.iter().enumerate() {
+/// What some devices have of a partition.
+#[derive(Default)]
+struct Survey {
+    found: Found,
+    /// Those that do not answer.
+    away: Vec<usize>,
+    /// Others' fragments on the primary that asks, with their blocks and numbers: an earlier ring gave it another place.
+    strays: Vec<(BlockKey, usize, Item)>,
+}
+
+impl Survey {
+    /// `replicas` begin with the primaries, which are asked last: what is handed back meanwhile is seen at one end.
+    async fn of(replicas: &[Replica], slice: Slice, mine: Option<usize>) -> Survey {
+        let mut survey = Survey::default();
+        for (index, replica) in replicas.iter().enumerate().rev() {
             let scanned = scan(replica, slice, (BucketSet::ALL, PAGE), |item| {
                 if let ItemKey::Block(key) = item.key
                     && let Some(fragment) = key.fragment()
                 {
                     let block = BlockKey { index: key.number(), ..key };
-                    let holder = found.entry(block).or_default().entry(fragment).or_insert(index);
+                    let holder = survey.found.entry(block).or_default().entry(fragment).or_insert(index);
                     // Who ought to hold it knows best.
                     if index == fragment {
                         *holder = index;
+                    } else if Some(index) == mine {
+                        survey.strays.push((block, fragment, item));
                     }
                 }
                 ControlFlow::Continue(())
             });
             if let Err(error) = scanned.await {
                 tracing::debug!(?slice, index, %error, "a replica does not say what it has");
-                away.push(index);
+                survey.away.push(index);
             }
         }
-        healed.away = away.len();
+        survey
+    }
+}
+
+impl Healer {
+    /// Mends the fragments of a partition that `local` lacks, from the primaries and from `others`; or, where it is no
+    /// primary but the first of the others, gives the primaries those that they lack.
+    pub(super) async fn heal_fragments(
+        &self,
+        codec: &Codec,
+        slice: Slice,
+        local: &Replica,
+        others: &[Replica],
+    ) -> Result<Healed, NodeError> {
+        let primaries = self.map.replicas(slice.tree, slice.partition)?;
+        let mine = primaries.iter().position(|primary| primary.is(local));
+        let replicas = [&primaries, others].concat();
+        let Survey { found, away, strays } = Survey::of(&replicas, slice, mine).await;
+        let mut healed = Healed { away: away.len(), ..Healed::default() };
+        let home = strays.into_iter().filter(|(block, fragment, _)| found[block][fragment] == *fragment);
+        let home: Vec<Item> = home.map(|(.., item)| item).collect();
+        for items in home.chunks(ROWS_AT_ONCE) {
+            yielding(|| local.node.forget(local.device, items.to_vec())).await?;
+        }
         for (block, fragments) in found {
             let targets: Vec<usize> = match mine {
                 Some(mine) => vec![mine],
@@ -66,6 +89,10 @@ impl Healer {
             };
             for target in targets.into_iter().filter(|target| *target < primaries.len()) {
                 if fragments.get(&target) == Some(&target) || away.contains(&target) {
+                    continue;
+                }
+                if !fragments.contains_key(&target) && fragments.len() < codec.code().data() {
+                    healed.short += 1;
                     continue;
                 }
                 match self.mend(codec, &replicas, block, &fragments, target).await {

@@ -63,6 +63,8 @@ pub struct Healed {
     /// Versions of objects that no majority holds and that are too young to be completed by anyone but their writer. Such rows
     /// do not count: whoever is being filled gets them, and under load a listing always has some.
     pub young: u64,
+    /// Blocks of which those who were asked have too few fragments to compute another.
+    pub short: u64,
     /// Replicas that did not answer.
     pub away: usize,
 }
@@ -81,6 +83,7 @@ impl Healed {
         self.settled += other.settled;
         self.failed += other.failed;
         self.young += other.young;
+        self.short += other.short;
         self.away += other.away;
     }
 }

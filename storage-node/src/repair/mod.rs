@@ -5,6 +5,7 @@
 //! of it works through [`kodiak_storage_api::StorageNode`], so that it does the same in a simulation, and it yields to clients: it has a rate, and waits while a device's queue is full.
 
 pub mod audit;
+mod fill;
 mod fragments;
 mod hand_back;
 pub mod heal;
@@ -144,6 +145,7 @@ impl Repairer {
         let now = || self.clock.wall_micros() / 1_000_000;
         // A process that is often started again reclaims all the same.
         let mut reclaimed = device.reclaimed.load().unwrap_or_else(now);
+        let (interval, mut rest) = (Duration::from_secs(self.settings.interval), Duration::ZERO);
         loop {
             let healer = Healer {
                 map: (self.map)(),
@@ -155,11 +157,11 @@ impl Repairer {
             };
             // As the map names it: a replica is known by that.
             let Some(node) = healer.map.node(&self.node).cloned() else {
-                tokio::time::sleep(Duration::from_secs(self.settings.interval)).await;
+                tokio::time::sleep(interval).await;
                 continue;
             };
             let local = Replica { node, device: device.device.index };
-            let again = self.pass(&mut device, &healer, &local).await;
+            let pass = self.pass(&mut device, &healer, &local).await;
             if now().saturating_sub(reclaimed) >= RECLAIM_EVERY.as_secs() {
                 reclaimed = now();
                 self.reclaim(&device, &healer, &local).await;
@@ -167,10 +169,10 @@ impl Repairer {
                     tracing::warn!(%error, "the time of the last search for tombstones could not be kept");
                 }
             }
-            let rest = if again { AGAIN } else { Duration::from_secs(self.settings.interval) };
+            rest = next_rest(pass.as_ref(), rest, interval);
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
-                () = self.newer_map(&healer.map) => {}
+                () = self.newer_map(&healer.map) => rest = Duration::ZERO,
             }
         }
     }
@@ -182,8 +184,8 @@ impl Repairer {
         }
     }
 
-    /// One pass; whether another one is to follow soon.
-    async fn pass(&self, device: &mut Device, healer: &Healer, local: &Replica) -> bool {
+    /// One pass; none if it ended early.
+    async fn pass(&self, device: &mut Device, healer: &Healer, local: &Replica) -> Option<Pass> {
         let begun = self.clock.wall_micros();
         let lost = begun.saturating_sub(device.contact.micros) > self.settings.reclaim_age * 1_000_000;
         let name = &device.device.name;
@@ -202,13 +204,13 @@ impl Repairer {
                     tracing::info!(device = name, "the repair goes on");
                 }
                 note(name, &pass);
-                pass.filled > 0 || pass.healed.copied > 0
+                Some(pass)
             }
             Err(error) => {
                 if device.said.is_news("pass", &error) {
                     tracing::warn!(device = name, %error, "a pass of the repair ended early, and is begun again");
                 }
-                false
+                None
             }
         }
     }
@@ -231,6 +233,16 @@ impl Repairer {
     }
 }
 
+/// How long to rest after a pass, where the `last` rest was so long. A device that could not be filled tries again soon and
+/// then less often: as a rule another one has taken up the new map a moment later.
+fn next_rest(pass: Option<&Pass>, last: Duration, interval: Duration) -> Duration {
+    match pass {
+        Some(pass) if pass.filled > 0 || pass.healed.copied > 0 => AGAIN,
+        Some(pass) if pass.missing == 0 => interval,
+        Some(_) | None => (last * 2).max(AGAIN).min(interval),
+    }
+}
+
 /// What is to be done with a device that was away for too long.
 const LOST: &str =
     "was away for longer than tombstones are kept: what it holds for others stays here; wipe the device";
@@ -242,7 +254,8 @@ fn note(device: &str, pass: &Pass) {
     metrics::counter!("kodiak_repair_settled_total", "device" => label()).increment(pass.healed.settled);
     metrics::counter!("kodiak_repair_handed_back_total", "device" => label()).increment(pass.handed_back);
     metrics::gauge!("kodiak_repair_differing", "device" => label()).set(pass.differing as f64);
-    metrics::gauge!("kodiak_repair_failed", "device" => label()).set(pass.healed.failed as f64);
+    metrics::gauge!("kodiak_repair_failed", "device" => label())
+        .set((pass.healed.failed + pass.healed.short) as f64);
     metrics::gauge!("kodiak_repair_waiting", "device" => label()).set(pass.waiting as f64);
     if pass.healed.copied > 0 || pass.handed_back > 0 || pass.filled > 0 {
         tracing::info!(

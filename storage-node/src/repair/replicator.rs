@@ -21,6 +21,7 @@ use kodiak_storage_api::{
     BucketSet, Clock, Digest, Item, Map, NodeError, Partition, Partitions, Replica, Tree,
 };
 
+use super::fill;
 use super::heal::{Healed, Healer, PAGE, Slice, scan};
 
 /// Partitions that are compared by one message.
@@ -45,6 +46,8 @@ pub struct Pass {
     pub healed: Healed,
     /// Partitions that the device lacked and has got whole.
     pub filled: u64,
+    /// … and those that it still lacks.
+    pub missing: u64,
     /// Everything the device holds for others was compared with a majority of those.
     pub complete: bool,
 }
@@ -95,8 +98,12 @@ fn is_cut(map: &Map, tree: Tree) -> Result<bool, NodeError> {
     }
 }
 
-fn tally(healed: &Healed) -> Tally {
-    Tally { changed: healed.copied + healed.settled, failed: healed.failed, waiting: healed.young }
+pub(super) fn tally(healed: &Healed) -> Tally {
+    Tally {
+        changed: healed.copied + healed.settled,
+        failed: healed.failed + healed.short,
+        waiting: healed.young,
+    }
 }
 
 /// The partitions of one message.
@@ -118,12 +125,14 @@ struct Compared {
 pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs) -> Result<Pass, NodeError> {
     let mut pass = Pass { complete: true, ..Pass::default() };
     jobs.begin(&healer.map)?;
-    let missing: HashSet<(Tree, Partition)> = local.node.missing(local.device).await?.into_iter().collect();
+    let missing = local.node.missing(local.device).await?;
+    let mut unvouched = fill::unvouched(&healer.map, local, &missing).await?;
+    let missing: HashSet<(Tree, Partition)> = missing.into_iter().collect();
     for tree in healer.map.trees() {
         let job = jobs.healing(&healer.map, tree)?;
         for some in healer.map.partitions(tree)?.chunks(PARTITIONS_AT_ONCE) {
             let compared = some.len() as u64;
-            let found = compare(healer, (local, &missing), tree, some).await?;
+            let found = compare(healer, (local, &missing), tree, some.clone()).await?;
             // Those that differ are done when they are healed.
             job.advance(compared - found.differing.len() as u64);
             pass.partitions += found.partitions;
@@ -131,7 +140,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             pass.differing += found.differing.len() as u64 + found.left;
             let mut whole = found.equal;
             let heals = stream::iter(found.differing).map(|partition| async move {
-                (partition, heal(healer, local, Slice { tree, partition }, None).await)
+                (partition, heal(healer, local, Slice { tree, partition }, &[]).await)
             });
             let mut heals = std::pin::pin!(heals.buffer_unordered(HEALED_AT_ONCE));
             while let Some((partition, healed)) = heals.next().await {
@@ -140,6 +149,9 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
                     Ok(healed) => {
                         if healed.is_whole() {
                             whole.push(partition);
+                        }
+                        if healed.short > 0 {
+                            unvouched.insert((tree, partition));
                         }
                         job.count(tally(&healed));
                         pass.healed.add(healed);
@@ -150,30 +162,40 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             // Whatever was acknowledged before this device was a replica, one of the others had when it was
             // compared: see `docs/consistency.md`.
             whole.retain(|partition| missing.contains(&(tree, *partition)));
-            if !whole.is_empty() {
-                pass.filled += whole.len() as u64;
-                local.node.filled(local.device, tree, whole).await?;
+            let slices: Vec<_> = whole.iter().map(|partition| (tree, *partition)).collect();
+            unvouched.extend(fill::unvouched(&healer.map, local, &slices).await?);
+            let (doubtful, whole): (Vec<_>, Vec<_>) =
+                whole.into_iter().partition(|partition| unvouched.contains(&(tree, *partition)));
+            fill::filled(local, tree, whole, &mut pass).await?;
+            if !doubtful.is_empty() {
+                fill::inherit(healer, local, (tree, &some), &doubtful, (&mut pass, job)).await?;
             }
             for partition in found.foreign.into_iter().filter(|_| give) {
                 foreign(healer, local, Slice { tree, partition }, (&mut pass, &jobs.hand_back)).await;
             }
         }
     }
+    pass.missing = missing.len() as u64 - pass.filled;
     Ok(pass)
 }
 
-async fn heal(
+/// Brings the primaries together, and gives them what `others` hold for them.
+pub(super) async fn heal(
     healer: &Healer,
     local: &Replica,
     slice: Slice,
-    extra: Option<&Replica>,
+    others: &[Replica],
 ) -> Result<Healed, NodeError> {
     if let Tree::Blocks(policy) = slice.tree
         && let Some(codec) = healer.map.codec(policy)?
     {
-        return healer.heal_fragments(&codec, slice, local).await;
+        return healer.heal_fragments(&codec, slice, local, others).await;
     }
-    healer.heal(slice, extra).await
+    let mut healed = healer.heal(slice, others.first()).await?;
+    for other in others.iter().skip(1) {
+        healed.add(healer.heal(slice, Some(other)).await?);
+    }
+    Ok(healed)
 }
 
 fn failed(pass: &mut Pass, job: &Job, error: &NodeError) {
@@ -185,7 +207,7 @@ fn failed(pass: &mut Pass, job: &Job, error: &NodeError) {
 async fn foreign(healer: &Healer, local: &Replica, slice: Slice, (pass, job): (&mut Pass, &Job)) {
     job.advance(1);
     let of = healer.map.replicas(slice.tree, slice.partition).map_or(0, |replicas| replicas.len());
-    match heal(healer, local, slice, Some(local)).await {
+    match heal(healer, local, slice, std::slice::from_ref(local)).await {
         Ok(healed) => {
             pass.complete &= healed.away < of.div_ceil(2);
             let all = healed.away == 0;
@@ -273,7 +295,7 @@ impl Peers {
     }
 }
 
-async fn digests(
+pub(super) async fn digests(
     replica: &Replica,
     tree: Tree,
     some: &Partitions,
@@ -288,7 +310,7 @@ async fn compare(
     some: Partitions,
 ) -> Result<Compared, NodeError> {
     let mine = digests(local, tree, &some).await?;
-    let mut compared = Compared::default();
+    let (mut compared, is_cut) = (Compared::default(), is_cut(&healer.map, tree)?);
     let mut peers = Peers { tree, some: some.clone(), known: Vec::new() };
     for partition in some {
         let replicas = healer.map.replicas(tree, partition)?;
@@ -299,7 +321,9 @@ async fn compare(
             continue;
         }
         compared.partitions += 1;
-        let (mut differs, mut all_answered) = (false, true);
+        // Digests do not tell fragments apart: what is left from another place in the partition looks like its own.
+        let mut differs = is_cut && missing.contains(&(tree, partition)) && mine.contains_key(&partition);
+        let mut all_answered = true;
         for replica in replicas.iter().filter(|replica| !replica.is(local)) {
             match &peers.peer(replica).await.digests {
                 Some(theirs) => differs |= theirs.get(&partition) != mine.get(&partition),

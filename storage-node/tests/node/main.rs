@@ -4,6 +4,7 @@
 
 mod cluster;
 mod digests;
+mod filling;
 mod listings;
 mod lossy;
 mod lost;

@@ -269,9 +269,13 @@ fn a_reaper_deletes_containers_that_are_split() {
 
 /// One run of the whole plane.
 fn run_plane(seed: u64, mutation: Mutation) -> (u64, Result<Moved, String>) {
+    run_plane_of(3, seed, mutation)
+}
+
+fn run_plane_of(replicas: u16, seed: u64, mutation: Mutation) -> (u64, Result<Moved, String>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let run = async {
-        let run = timeout(LIMIT, plane::run(seed, mutation)).await;
+        let run = timeout(LIMIT, plane::run(seed, replicas, mutation)).await;
         run.unwrap_or_else(|_| (0, Err("it does not end".into())))
     };
     runtime.expect("a runtime").block_on(run)
@@ -294,6 +298,17 @@ fn nothing_of_the_plane_is_lost_left_over_or_misplaced() {
     println!("{all:?} in {runs} runs");
     let moved = all.changes > runs && 4 * all.wiped > runs && all.fragments > runs;
     assert!(moved, "hardly anything has moved or was cut: {all:?} in {runs} runs");
+}
+
+#[test]
+fn nothing_of_the_plane_is_lost_with_fewer_replicas() {
+    let runs = seeds(0..100).flat_map(|seed| [(1, seed), (2, seed)]);
+    let wrong = |(replicas, seed)| {
+        let wrong = run_plane_of(replicas, seed, Mutation::default()).1.err()?;
+        Some(format!("{replicas} replicas, SIM_SEEDS={seed}..{}: {wrong}", seed + 1))
+    };
+    let wrong: Vec<String> = runs.filter_map(wrong).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

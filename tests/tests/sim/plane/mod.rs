@@ -74,14 +74,14 @@ pub struct Plane {
 }
 
 /// Runs until everything works again: a number that stands for what was seen, and what was wrong.
-pub async fn run(seed: u64, mutation: Mutation) -> (u64, Result<Moved, String>) {
+pub async fn run(seed: u64, replicas: u16, mutation: Mutation) -> (u64, Result<Moved, String>) {
     // One of them is in no ring at first.
     let nodes = if seed.is_multiple_of(3) { 4 } else { 5 };
     let protection = match seed % 3 {
-        1 => Protection::Erasure("2+2".parse().expect("a code")),
+        1 if replicas >= 3 => Protection::Erasure("2+2".parse().expect("a code")),
         _ => Protection::Replicated,
     };
-    let map = operator::found(nodes, nodes - 1, protection);
+    let map = operator::found(nodes, nodes - 1, replicas, protection);
     let shape = Shape { nodes, regions: 1, machines: true, max_upload: Some(MAX_UPLOAD) };
     let world = World::with_rings(seed, mutation, shape, operator::rings(&map));
     let crashes = (0..nodes).map(|_| Notify::new()).collect();
@@ -106,7 +106,7 @@ impl Plane {
         // The last replicas get it in the background.
         sleep(Duration::from_secs(2)).await;
         self.world.calm.store(false, Relaxed);
-        let storm = tokio::spawn(self.clone().storm());
+        let storm = tokio::spawn(self.clone().storm(map.directory_replicas));
         let operator = tokio::spawn(self.clone().operate(map));
         let working: Vec<_> =
             (0..CLIENTS).map(|_| tokio::spawn(clients.clone().client(OPERATIONS))).collect();
@@ -149,8 +149,7 @@ impl Plane {
         }
     }
 
-    /// Whether every machine goes by the newest rings and has what they give to it: only then does anything more move,
-    /// or is the next disk lost.
+    /// Whether every machine goes by the newest rings and has what they give to it: only then is the next disk lost.
     fn is_filled(&self) -> bool {
         let world = &self.world;
         let is_whole = world.nodes.iter().all(|node| !node.is_filling());
@@ -158,7 +157,7 @@ impl Plane {
     }
 
     /// Lets things go wrong until the end of the storm; how many disks were lost.
-    async fn storm(self: Arc<Self>) -> usize {
+    async fn storm(self: Arc<Self>, replicas: u16) -> usize {
         let world = &self.world;
         // One machine has a bad disk: what was acknowledged is on another one as well. Or disks are lost, one after the
         // other.
@@ -183,6 +182,8 @@ impl Plane {
                     world.skews[place].store(jump, Relaxed);
                 }
                 8 => drop(world.replace(place % PROXIES)),
+                // What is on one disk only is lost with it.
+                _ if replicas == 1 => {}
                 _ if wipes && self.is_filled() => {
                     self.wiped.lock().insert(node);
                     self.crashes[node].notify_one();

@@ -25,7 +25,7 @@ const MAX_POWER: u8 = 6;
 const NOW: u64 = 1_700_000_000;
 
 /// A cluster of so many machines, of which the first are up, with one storage policy.
-pub(super) fn found(machines: usize, up: usize, protection: Protection) -> ClusterMap {
+pub(super) fn found(machines: usize, up: usize, replicas: u16, protection: Protection) -> ClusterMap {
     let ring = RingFile::of(&RingBuilder::new(4, 1.0, 0, 1).expect("a ring"));
     let member = |number: usize| Member {
         name: format!("n{number}"),
@@ -40,7 +40,7 @@ pub(super) fn found(machines: usize, up: usize, protection: Protection) -> Clust
     let policy = Policy {
         name: "p".into(),
         protection: Protection::Replicated,
-        replicas: 3,
+        replicas,
         mode: Mode::Strict,
         ring: ring.clone(),
         deprecated: false,
@@ -55,7 +55,7 @@ pub(super) fn found(machines: usize, up: usize, protection: Protection) -> Clust
         removed: Vec::new(),
         accounts: ring.clone(),
         containers: ring,
-        directory_replicas: 3,
+        directory_replicas: replicas,
         policies: vec![policy],
         default_policy: 0,
         tokens: Vec::new(),
