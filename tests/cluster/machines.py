@@ -104,7 +104,8 @@ class Machine:
         """Whether every device in the rings has everything that it should, and nothing is to move."""
         status = self.status()
         return status["to_move"] == 0 and all(
-            member["up"] and all(device["missing"] == 0 for device in member["devices"])
+            member["up"] and member["epoch"] == status["epoch"]
+            and all(device["missing"] == 0 for device in member["devices"])
             for member in status["members"] if member["partitions"] > 0
         )
 
@@ -228,13 +229,13 @@ class Cluster:
         self.machines.append(machine)
         return machine
 
-    def join(self, machine, zone, instead_of=None):
+    def join(self, machine, zone, instead_of=None, devices=None):
         """Admits a machine and starts it; perhaps in the place of another, which is gone."""
         first = next(other for other in self.machines if other.process and other.process.poll() is None)
         token = first.kodiak("cluster", "token", "--data", first.data).split()[-1]
         machine.kodiak(
             "cluster", "join", "--token", token, "--data", machine.data, *machine.listeners,
-            "--node", machine.name, "--devices", self.devices, "--zone", zone,
+            "--node", machine.name, "--devices", devices or self.devices, "--zone", zone,
         )
         if instead_of:
             first.kodiak("node", "replace", instead_of.name, machine.name, "--data", first.data)

@@ -10,9 +10,8 @@ from machines import wait_for
 SOME = 100
 
 
-@pytest.mark.machines(3)
 def test_a_wiped_disk_is_filled_again_and_then_another_machine_may_fail(cluster):
-    first, second, third = cluster.machines
+    first, second, third, *_ = cluster.machines
     with Load(cluster.machines, SEED) as load:
         load.go_on(SOME * 3)
         second.stop()
@@ -54,20 +53,43 @@ def test_a_machine_joins_the_rings_are_cut_finer_and_another_leaves(cluster):
         load.go_on(SOME)
 
 
-@pytest.mark.machines(3)
 def test_a_lost_machine_is_replaced_and_then_another_may_fail(cluster):
-    first, second, third = cluster.machines
+    first, second, third, *_ = cluster.machines
     with Load(cluster.machines, SEED) as load:
         load.go_on(SOME * 3)
         second.kill()
         load.go_on(SOME)
-        fourth = cluster.add_machine(4)
-        cluster.join(fourth, 2, instead_of=second)
+        cluster.join(cluster.add_machine(6), 2, instead_of=second)
         load.go_on(SOME)
         first.wait_until_filled()
-        assert "m2" not in first.members() and first.partitions("m4") > 0
+        assert "m2" not in first.members() and first.partitions("m6") > 0
         # What it had is on the new one.
         third.kill()
         load.go_on(SOME * 2)
         third.up()
         first.wait_until_filled()
+
+
+@pytest.mark.machines(2)
+def test_the_largest_of_three_machines_may_be_lost(cluster):
+    with Load(cluster.machines, SEED) as load:
+        load.go_on(SOME)
+        largest = cluster.add_machine(3)
+        cluster.join(largest, 3, devices=4)
+        cluster.machines[0].wait_until_filled()
+        load.go_on(SOME)
+        largest.kill()
+        load.go_on(SOME)
+
+
+@pytest.mark.machines(4)
+def test_objects_of_one_replica_outlive_a_machine_that_is_removed_as_soon_as_it_may_be(cluster):
+    first, *_, last = cluster.machines
+    first.kodiak("cluster", "policy", "add", "once", "--replicas", 1, "--default", "--data", first.data)
+    first.wait_until_filled()
+    with Load(cluster.machines[:-1], SEED) as load:
+        load.go_on(SOME * 3)
+        first.kodiak("node", "drain", last.name, "--data", first.data)
+        wait_for("it is removed", lambda: first.kodiak("node", "remove", last.name, "--data", first.data))
+        last.kill()
+        load.go_on(SOME)

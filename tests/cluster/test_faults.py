@@ -30,6 +30,20 @@ def test_one_of_three_machines_at_a_time_is_killed_paused_and_cut_off(cluster):
             load.go_on(SOME // 2)
 
 
+def test_machines_of_five_are_killed_and_paused(cluster):
+    first, second, *_ = cluster.machines
+    with Load(cluster.machines, SEED) as load:
+        load.go_on(SOME)
+        first.kill()
+        load.go_on(SOME)
+        first.up()
+        first.wait_until_filled()
+        second.pause()
+        load.go_on(SOME)
+        second.resume()
+        load.go_on(SOME // 2)
+
+
 def test_slow_lossy_and_one_way_links(cluster):
     first, second, third, fourth, fifth = cluster.machines
     with Load(cluster.machines, SEED) as load:

@@ -15,7 +15,6 @@ def versions(machine):
     return {name: member["version"] for name, member in machine.members().items()}
 
 
-@pytest.mark.machines(3)
 def test_machines_are_upgraded_one_after_the_other_and_back(cluster):
     first = cluster.machines[0]
     before = versions(first)["m1"]

@@ -10,3 +10,4 @@ mod machine;
 #[path = "../node/rig.rs"]
 #[allow(dead_code, reason = "shared with the node's own tests")]
 mod rig;
+mod wiretap;
