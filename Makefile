@@ -97,4 +97,5 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
 
 bench-cluster: build ## Three nodes on this machine beside one
+	@scripts/packages iproute2
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" $(ARGS)

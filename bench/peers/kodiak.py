@@ -4,6 +4,9 @@ import json
 import time
 
 import install
+from hosts import Host
+
+NODES = ("n1", "n2", "n3")
 
 
 class Kodiak:
@@ -12,19 +15,20 @@ class Kodiak:
     api = "s3"
     skips = ()
 
-    def __init__(self, programs):
+    def __init__(self, programs, hosts=None):
         self.program = programs / "kodiak"
+        self.hosts = hosts or dict.fromkeys(NODES, Host())
 
     def install(self):
         return install.output_of(self.program, "version").split()[-1]
 
     def start(self, daemons, folder):
         data = folder / "data"
-        self.up(daemons, "kodiak", data, "--listen", "127.0.0.1:0", "--devices", "1")
+        self.up(daemons, "n1", data, "--listen", f"{self.hosts['n1'].address}:0", "--devices", "1")
         return json.loads((data / "endpoints.json").read_text())
 
     def up(self, daemons, name, data, *arguments):
-        process = daemons.start(name, self.program, "up", "--data", data, *arguments)
+        process = daemons.start(name, *self.hosts[name].enter, self.program, "up", "--data", data, *arguments)
         daemons.wait("endpoints.json", (data / "endpoints.json").exists)
         return process
 
@@ -33,12 +37,11 @@ class KodiakCluster(Kodiak):
     """Three nodes with one device each, a process each, and TLS between them."""
 
     name = "Kodiak, 3 replicas"
-    NODES = ("n1", "n2", "n3")
 
     def start(self, daemons, folder):
-        listeners = ("--listen", "127.0.0.1:0", "--cluster-listen", "127.0.0.1:0", "--devices", "1")
-        for zone, name in enumerate(self.NODES, 1):
-            data, place = folder / name, (*listeners, "--node", name, "--zone", zone)
+        for zone, name in enumerate(NODES, 1):
+            data, free = folder / name, f"{self.hosts[name].address}:0"
+            place = ("--listen", free, "--cluster-listen", free, "--devices", "1", "--node", name, "--zone", zone)
             if zone == 1:
                 install.output_of(self.program, "cluster", "init", "--data", data, "--replicas", "3", *place)
             else:
@@ -58,7 +61,7 @@ class KodiakCluster(Kodiak):
 
     def is_filled(self, folder):
         status = install.output_of(self.program, "cluster", "status", "--data", folder / "n1", "--json")
-        members = json.loads(status)["members"]
-        whole = [member["up"] and member["partitions"] > 0 and all(not device["missing"] for device in member["devices"])
-                 for member in members]
-        return len(whole) == len(self.NODES) and all(whole)
+        status = json.loads(status)
+        whole = [member["up"] and member["epoch"] == status["epoch"] and member["partitions"] > 0
+                 and all(not device["missing"] for device in member["devices"]) for member in status["members"]]
+        return len(whole) == len(NODES) and all(whole) and not status.get("to_move")
