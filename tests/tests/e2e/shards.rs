@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 use kodiak_tests::{Answer, Client, Store};
 use parking_lot::Mutex;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, settled};
 
 /// Rows with which a part of a listing is split.
 const ROWS: usize = 150;
@@ -413,10 +413,12 @@ async fn a_listing_splits_while_clients_write_and_list_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_splits_in_a_cluster_of_which_a_machine_dies_meanwhile() -> Result<()> {
-    let (_cluster, [mut first, mut second, mut third]) = Cluster::of_three()?;
+    let (cluster, [mut first, mut second, mut third]) = Cluster::of_three()?;
     for store in [&mut first, &mut second, &mut third] {
         configure(store, small)?;
     }
+    // Before that a partition may have no majority without the one that dies.
+    cluster.wait("n1", |status| settled(status, 3))?;
     let machines = Machines::of(&[&first, &second, &third], true).await?;
     let dies = Mutex::new(third);
     let told = storm(&machines, &[&first, &second], async || dies.lock().kill()).await?;

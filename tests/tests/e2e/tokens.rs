@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use kodiak_tests::{Client, Store};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, settled};
 
 /// What a machine says to a token.
 async fn says(machine: &Store, token: &str) -> Result<StatusCode> {
@@ -18,6 +18,7 @@ async fn says(machine: &Store, token: &str) -> Result<StatusCode> {
 #[tokio::test]
 async fn a_token_is_good_on_all_machines_and_after_a_restart() -> Result<()> {
     let (cluster, mut machines) = Cluster::of(2, &[])?;
+    cluster.wait("n1", |status| settled(status, 2))?;
     let [first, second] = machines.as_mut_slice() else { unreachable!("two were asked for") };
     let client = Client::log_in(first).await?;
     let token = client.token().to_owned();
