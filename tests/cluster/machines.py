@@ -229,13 +229,13 @@ class Cluster:
         self.machines.append(machine)
         return machine
 
-    def join(self, machine, zone, instead_of=None, devices=None):
+    def join(self, machine, zone, instead_of=None):
         """Admits a machine and starts it; perhaps in the place of another, which is gone."""
         first = next(other for other in self.machines if other.process and other.process.poll() is None)
         token = first.kodiak("cluster", "token", "--data", first.data).split()[-1]
         machine.kodiak(
             "cluster", "join", "--token", token, "--data", machine.data, *machine.listeners,
-            "--node", machine.name, "--devices", devices or self.devices, "--zone", zone,
+            "--node", machine.name, "--devices", self.devices, "--zone", zone,
         )
         if instead_of:
             first.kodiak("node", "replace", instead_of.name, machine.name, "--data", first.data)

@@ -70,26 +70,31 @@ def test_a_lost_machine_is_replaced_and_then_another_may_fail(cluster):
         first.wait_until_filled()
 
 
-@pytest.mark.machines(2)
+@pytest.mark.machines(3)
 def test_the_largest_of_three_machines_may_be_lost(cluster):
+    largest = cluster.machines[-1]
     with Load(cluster.machines, SEED) as load:
         load.go_on(SOME)
-        largest = cluster.add_machine(3)
-        cluster.join(largest, 3, devices=4)
-        cluster.machines[0].wait_until_filled()
+        for device in ("d1", "d2"):
+            largest.kodiak("device", "set-weight", device, 100_000, "--data", largest.data)
+        largest.wait_until_filled()
         load.go_on(SOME)
         largest.kill()
         load.go_on(SOME)
 
 
 @pytest.mark.machines(4)
-def test_objects_of_one_replica_outlive_a_machine_that_is_removed_as_soon_as_it_may_be(cluster):
+@pytest.mark.parametrize("how", ["drained", "replaced"])
+def test_objects_of_one_replica_outlive_a_machine_that_is_removed_as_soon_as_it_may_be(cluster, how):
     first, *_, last = cluster.machines
     first.kodiak("cluster", "policy", "add", "once", "--replicas", 1, "--default", "--data", first.data)
     first.wait_until_filled()
     with Load(cluster.machines[:-1], SEED) as load:
         load.go_on(SOME * 3)
-        first.kodiak("node", "drain", last.name, "--data", first.data)
+        if how == "drained":
+            first.kodiak("node", "drain", last.name, "--data", first.data)
+        else:
+            cluster.join(cluster.add_machine(5), 4, instead_of=last)
         wait_for("it is removed", lambda: first.kodiak("node", "remove", last.name, "--data", first.data))
         last.kill()
         load.go_on(SOME)
