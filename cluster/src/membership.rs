@@ -80,6 +80,9 @@ struct Presence {
     reached: Timestamp,
 }
 
+/// Is told of a member that has started.
+type OnStart = Box<dyn Fn(&Member) + Send + Sync>;
+
 /// This machine as a member of the cluster.
 pub struct Membership {
     name: String,
@@ -93,6 +96,7 @@ pub struct Membership {
     /// Refusals that have been logged, by who refuses or is refused.
     said: Said<String>,
     presences: Mutex<HashMap<String, Presence>>,
+    on_start: OnceLock<OnStart>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -117,6 +121,7 @@ impl Membership {
             report,
             said: Said::default(),
             presences: Mutex::default(),
+            on_start: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),
@@ -136,6 +141,12 @@ impl Membership {
     /// Sees each newer map.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.maps.subscribe()
+    }
+
+    /// Has `told` called when a member's process says its first hello, before that is answered: so before the member
+    /// calls itself healthy. It must return at once. Only the first one given is kept.
+    pub fn on_start(&self, told: impl Fn(&Member) + Send + Sync + 'static) {
+        let _ = self.on_start.set(Box::new(told));
     }
 
     /// Who has sent a certificate that TLS has found to be of the cluster's authority.
@@ -331,9 +342,14 @@ impl Membership {
             }
             reached = reached.max(before.reached);
         }
-        presences.insert(node, Presence { boot: hello.boot, address: hello.address, seen, reached });
+        let presence = Presence { boot: hello.boot, address: hello.address, seen, reached };
+        let is_new = presences.insert(node.clone(), presence).is_none_or(|before| before.boot != hello.boot);
         drop(presences);
-        Ok(Response::Done(self.map().epoch))
+        let map = self.map();
+        if is_new && let Some((told, member)) = self.on_start.get().zip(map.member(&node)) {
+            told(member);
+        }
+        Ok(Response::Done(map.epoch))
     }
 
     /// The other members that have been up.

@@ -102,7 +102,8 @@ impl Machine {
             report: Box::new(report),
         });
         let (party, view) = remote::party(&membership, clock);
-        let remotes = Remotes::new(party.clone(), node.clone(), client, affinity);
+        let remotes = Arc::new(Remotes::new(party.clone(), node.clone(), client, affinity));
+        remotes.follow_starts(&membership);
         let server = (credentials.server()?, ServerSettings::default());
         let server = Server::new(node.clone(), party, &server.0, Some(view), server.1);
         let present = Change::Present { name: cluster.node, address, devices };
@@ -202,7 +203,7 @@ struct Part {
     credentials: Arc<Credentials>,
     own: NodeKey,
     key: PlacementKey,
-    remotes: Remotes,
+    remotes: Arc<Remotes>,
     present: Change,
     placed: Placed,
 }

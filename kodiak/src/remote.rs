@@ -66,6 +66,20 @@ impl Remotes {
         Remotes { party, local, config, affinity, known: Mutex::default() }
     }
 
+    /// Calls members again as soon as they have started. Breakers alone take seconds to find that out, and in a rolling
+    /// restart the next machine is down by then.
+    pub fn follow_starts(self: &Arc<Self>, membership: &Membership) {
+        // The party holds the membership.
+        let remotes = Arc::downgrade(self);
+        membership.on_start(move |member| {
+            if let Some(remotes) = remotes.upgrade()
+                && let Some(node) = remotes.known.lock().get(&member.clock)
+            {
+                node.restarted();
+            }
+        });
+    }
+
     /// Which map's rings this machine goes by.
     pub fn gate(&self) -> &Gate {
         self.party.gate()

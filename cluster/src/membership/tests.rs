@@ -147,6 +147,21 @@ async fn a_change_is_on_all_members_and_on_their_disks() {
 }
 
 #[tokio::test]
+async fn each_start_of_a_member_is_told_once_and_before_it_serves() {
+    let cluster = Cluster::new(3, 0);
+    let started = Arc::new(Mutex::new(Vec::new()));
+    let told = started.clone();
+    cluster.member("n1").on_start(move |member| told.lock().push(member.name.clone()));
+    for starts in 1..=2 {
+        let second = cluster.start("n2");
+        second.announce_start(address(2)).await.unwrap();
+        assert_eq!(*started.lock(), vec!["n2"; starts]);
+        second.hello_all().await.unwrap();
+        assert_eq!(started.lock().len(), starts, "one that can call but not be called stays left alone");
+    }
+}
+
+#[tokio::test]
 async fn a_minority_changes_nothing_and_says_who_is_missing() {
     let cluster = Cluster::new(3, 0);
     cluster.cut(&["n2", "n3"]);

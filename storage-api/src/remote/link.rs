@@ -101,9 +101,15 @@ impl Link {
         let mut current = self.address.lock();
         if *current != address {
             address.clone_into(&mut current);
-            *self.messages.lock() = Slot::Empty;
-            self.idle.lock().clear();
+            self.reset();
         }
+    }
+
+    /// Another process answers now: connections to the one before, and its failures, are forgotten.
+    pub fn reset(&self) {
+        *self.messages.lock() = Slot::Empty;
+        self.idle.lock().clear();
+        self.breaker.succeeded();
     }
 
     /// Connects, and makes sure that it is the node that is meant; with the version that both speak.

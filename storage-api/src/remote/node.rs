@@ -116,6 +116,11 @@ impl RemoteNode {
         self.link.moved(address);
     }
 
+    /// The peer has started anew and serves: the next call goes to it, however many have failed.
+    pub fn restarted(&self) {
+        self.link.reset();
+    }
+
     /// How far away it is, as readers see it.
     pub fn set_distance(&self, distance: u32) {
         self.distance.store(distance, Ordering::Relaxed);

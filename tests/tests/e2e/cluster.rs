@@ -103,10 +103,12 @@ impl Cluster {
     }
 
     fn place(&self, name: &str, zone: u32) -> Vec<String> {
-        let free = "127.0.0.1:0";
+        // A machine comes back on the port that the others know. On 127.0.0.1 any other test may take it meanwhile.
+        let [a, b, c, ..] = *blake3::hash(self.path(name).as_bytes()).as_bytes();
+        let (free, own) = ("127.0.0.1:0", format!("127.{}.{b}.{c}:0", a.clamp(1, 254)));
         let (data, zone, devices) = (self.path(name), zone.to_string(), self.devices.to_string());
         let pairs =
-            [("--data", data.as_str()), ("--node", name), ("--listen", free), ("--cluster-listen", free)];
+            [("--data", data.as_str()), ("--node", name), ("--listen", free), ("--cluster-listen", &own)];
         let pairs = pairs.into_iter().chain([("--zone", zone.as_str()), ("--devices", devices.as_str())]);
         pairs.flat_map(|(option, value)| [option.to_owned(), value.to_owned()]).collect()
     }
@@ -261,6 +263,28 @@ async fn three_machines_go_on_without_one_of_them_and_have_it_back() -> Result<(
     is_there(&three, "/c/large", &large).await?;
     put(&three, "/c/again", &small).await?;
     is_there(&one, "/c/again", &small).await
+}
+
+#[tokio::test]
+async fn the_next_machine_may_go_as_soon_as_the_one_before_is_healthy() -> Result<()> {
+    let (cluster, [first, mut away, mut next]) = Cluster::of_three()?;
+    cluster.wait("n1", |status| settled(status, 3))?;
+    let (client, body) = (Client::log_in(&first).await?, content(1, 100));
+    put(&client, "/c", &Bytes::new()).await?;
+    away.stop()?;
+    for _ in 0..2 {
+        // The longer calls to a machine fail, the longer it is left alone.
+        let mut beats = tokio::time::interval(Duration::from_millis(100));
+        for _ in 0..40 {
+            beats.tick().await;
+            put(&client, "/c/o", &body).await?;
+        }
+        away.restart()?;
+        next.kill()?;
+        put(&client, "/c/o", &body).await.context("two of three machines are up")?;
+        std::mem::swap(&mut away, &mut next);
+    }
+    Ok(())
 }
 
 #[tokio::test]
