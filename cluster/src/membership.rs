@@ -29,7 +29,7 @@ const BEAT: Duration = Duration::from_secs(3);
 /// Seconds by which an emptied disk, which begins at its machine's clock, may seem older than the one before.
 const SKEW: u64 = 10;
 /// How long the members may take to answer before a start goes on without them.
-const FIRST_HELLO: Duration = Duration::from_secs(1);
+const FIRST_HELLO: Duration = Duration::from_secs(3);
 
 /// What the binary gives a membership.
 pub struct Parts {
@@ -235,6 +235,8 @@ impl Membership {
 
     /// How this machine is.
     pub fn status(&self) -> NodeStatus {
+        // Before the devices: that they lack nothing by one map must not be told of the next.
+        let placed = self.report.placed();
         NodeStatus {
             name: self.name.clone(),
             boot: self.boot,
@@ -242,7 +244,7 @@ impl Membership {
             certificate_expires: self.report.certificate_expires(),
             version: self.report.version(),
             devices: self.report.devices(),
-            placed: self.report.placed(),
+            placed,
         }
     }
 
@@ -411,7 +413,7 @@ impl Membership {
         }
     }
 
-    /// Says hello to all members for the first time. It goes on after a second: who is not there does not
+    /// Says hello to all members for the first time. It goes on after three seconds: who is not there does not
     /// hinder a start.
     ///
     /// # Errors

@@ -51,6 +51,8 @@ struct Machine {
     name: String,
     lacks: Arc<RwLock<HashSet<String>>>,
     lags: Arc<RwLock<HashSet<String>>>,
+    /// Whether it takes up the newest map right after each look at its devices.
+    catches_up: bool,
     reached: Arc<AtomicU64>,
 }
 
@@ -69,6 +71,9 @@ impl Report for Machine {
 
     fn devices(&self) -> Vec<DeviceRoom> {
         let missing = if self.lacks.read().contains(&self.name) { 7 } else { 0 };
+        if self.catches_up {
+            self.lags.write().remove(&self.name);
+        }
         vec![DeviceRoom { name: "d1".into(), available: 1, total: 2, failed: false, missing }]
     }
 
@@ -107,13 +112,13 @@ impl Cluster {
             authority: Authority::create(id, OffsetDateTime::now_utc()).unwrap(),
             settings: "users".into(),
             peers: Arc::new(Way { from: name.to_owned(), network: self.network.clone() }),
-            report: Box::new(Machine {
-                name: name.to_owned(),
-                lacks: self.lacks.clone(),
-                lags: self.lags.clone(),
-                reached: self.reached.clone(),
-            }),
+            report: Box::new(self.machine(name)),
         }
+    }
+
+    fn machine(&self, name: &str) -> Machine {
+        let (lacks, lags, reached) = (self.lacks.clone(), self.lags.clone(), self.reached.clone());
+        Machine { name: name.to_owned(), lacks, lags, catches_up: false, reached }
     }
 
     /// A process that has just started: what it knows is what its file says.
@@ -136,7 +141,7 @@ fn weigh(weight: u64) -> Change {
     Change::SetWeight { node: "n1".into(), device: "d1".into(), weight }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_on_all_members_and_on_their_disks() {
     let cluster = Cluster::new(3, 0);
     let map = cluster.member("n2").change(&weigh(7000)).await.unwrap();
@@ -146,7 +151,7 @@ async fn a_change_is_on_all_members_and_on_their_disks() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_start_of_a_member_is_told_once_and_before_it_serves() {
     let cluster = Cluster::new(3, 0);
     let started = Arc::new(Mutex::new(Vec::new()));
@@ -161,7 +166,7 @@ async fn each_start_of_a_member_is_told_once_and_before_it_serves() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_minority_changes_nothing_and_says_who_is_missing() {
     let cluster = Cluster::new(3, 0);
     cluster.cut(&["n2", "n3"]);
@@ -174,7 +179,7 @@ async fn a_minority_changes_nothing_and_says_who_is_missing() {
     assert_eq!(cluster.member("n1").map(), before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_was_away_gets_the_newest_map_with_its_first_hello() {
     let cluster = Cluster::new(3, 0);
     cluster.cut(&["n3"]);
@@ -186,7 +191,7 @@ async fn a_member_that_was_away_gets_the_newest_map_with_its_first_hello() {
     assert_eq!(back.map(), map);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changes_at_all_members_at_once_are_all_made_one_after_the_other() {
     let cluster = Cluster::new(3, 0);
     let first = cluster.member("n1").map().epoch;
@@ -216,7 +221,7 @@ fn join(token: &JoinToken, key: &NodeKey, name: &str) -> Request {
     }))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_admits_one_machine_even_if_its_answer_was_lost() {
     let cluster = Cluster::new(3, 0);
     let member = cluster.member("n1");
@@ -249,7 +254,7 @@ async fn a_token_admits_one_machine_even_if_its_answer_was_lost() {
     assert_eq!(member.map().members.len(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_machines_with_one_token_at_two_members_at_once_are_one_too_many() {
     let cluster = Cluster::new(3, 0);
     let member = cluster.member("n1");
@@ -267,7 +272,7 @@ async fn two_machines_with_one_token_at_two_members_at_once_are_one_too_many() {
     assert_eq!(cluster.member("n2").map().members.len(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_joined_gets_its_vote_and_partitions_when_it_is_up() {
     let cluster = Cluster::new(1, 2);
     let first = cluster.member("n1");
@@ -281,7 +286,7 @@ async fn a_machine_that_joined_gets_its_vote_and_partitions_when_it_is_up() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_copy_of_a_running_node_is_refused_and_a_restarted_one_is_not() {
     let cluster = Cluster::new(3, 0);
     let first = cluster.member("n2");
@@ -298,7 +303,7 @@ async fn a_copy_of_a_running_node_is_refused_and_a_restarted_one_is_not() {
     again.change(&weigh(7000)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_was_put_back_from_a_snapshot_is_refused() {
     let cluster = Cluster::new(3, 0);
     cluster.member("n2").announce_start(address(2)).await.unwrap();
@@ -323,7 +328,7 @@ fn the_hello_of_the_version_before_is_understood() {
     assert!(matches!(postcard::from_bytes(before), Ok(Request::Hello(read)) if read == hello));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_removed_member_and_a_foreign_certificate_are_told_so() {
     let cluster = Cluster::new(3, 0);
     let member = cluster.member("n1");
@@ -347,7 +352,7 @@ async fn a_removed_member_and_a_foreign_certificate_are_told_so() {
     assert_eq!(answer, Response::Refused(Refusal::Anonymous));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_lacks_something_holds_up_its_own_partitions_until_it_has_everything() {
     let cluster = Cluster::new(4, 0);
     let lacks = |names: &[&str]| *cluster.lacks.write() = names.iter().map(|&name| name.to_owned()).collect();
@@ -382,7 +387,7 @@ async fn what_lacks_something_holds_up_its_own_partitions_until_it_has_everythin
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_joins_while_a_member_is_down_takes_over_its_partitions_only() {
     let cluster = Cluster::new(3, 1);
     let (member, before) = (cluster.member("n1"), cluster.member("n1").map());
@@ -403,7 +408,7 @@ async fn who_joins_while_a_member_is_down_takes_over_its_partitions_only() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_could_be_given_nothing_joins_later() {
     let cluster = Cluster::new(2, 1);
     cluster.lacks.write().insert("n2".into());
@@ -413,4 +418,12 @@ async fn who_could_be_given_nothing_joins_later() {
     cluster.lacks.write().clear();
     let map = member.change(&testing::present(3, 1)).await.unwrap();
     assert!(crate::change::partitions_of(&map, "n3").unwrap() > 0);
+}
+
+#[test]
+fn what_devices_lack_is_not_told_of_a_map_that_came_later() {
+    let cluster = Cluster::new(1, 0);
+    cluster.lags.write().insert("n1".into());
+    let report = Box::new(Machine { catches_up: true, ..cluster.machine("n1") });
+    assert_eq!(Membership::new(Parts { report, ..cluster.parts("n1") }).status().placed, Epoch(0));
 }
