@@ -139,5 +139,5 @@ async fn read_from(
         }
     };
     let (mut answers, errors) = hedge::ask(&health, 1, hedge::PIECE_SLACK, ask).await;
-    answers.pop().map(|(_, bytes)| bytes).ok_or_else(|| super::error::worst(errors))
+    answers.pop().map(|(_, bytes)| bytes).ok_or_else(|| super::error::unread(errors))
 }

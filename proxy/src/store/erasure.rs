@@ -120,7 +120,7 @@ impl Fragments {
         let fetch = |index: usize| self.fetch(others[index], range.clone());
         let (answers, errors) = hedge::ask(&health, needed, hedge::PIECE_SLACK, fetch).await;
         if answers.len() < needed {
-            return Err(super::error::worst(errors));
+            return Err(super::error::unread(errors));
         }
         let mut found = vec![None; all];
         answers.into_iter().for_each(|(index, bytes)| found[others[index]] = Some(bytes));

@@ -87,3 +87,23 @@ pub(super) fn worst(errors: Vec<NodeError>) -> NodeError {
     let none = || NodeError::Unavailable("no replica".into());
     errors.into_iter().min_by_key(rank).unwrap_or_else(none)
 }
+
+/// Why a block cannot be read. It does not count as lost while a device that may have it has not answered.
+pub(super) fn unread(errors: Vec<NodeError>) -> NodeError {
+    let is_loss = |error: &NodeError| matches!(error, NodeError::NoBlock | NodeError::Corrupt(_));
+    let (lost, silent): (Vec<_>, Vec<_>) = errors.into_iter().partition(is_loss);
+    worst(if silent.is_empty() { lost } else { silent })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_is_lost_only_if_all_its_devices_say_so() {
+        let (down, damaged) = (NodeError::Unavailable("n2".into()), NodeError::Corrupt("d1".into()));
+        assert_eq!(unread(vec![NodeError::NoBlock, down.clone(), damaged.clone()]), down);
+        assert_eq!(unread(vec![NodeError::NoBlock, down, NodeError::OldMap]), NodeError::OldMap);
+        assert_eq!(unread(vec![NodeError::NoBlock, damaged.clone()]), damaged);
+    }
+}
