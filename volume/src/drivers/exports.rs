@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kodiak_service::nbd::Device;
@@ -37,6 +37,8 @@ pub const START: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(10);
 /// How long the end of this process may wait for what was written to volumes; `kodiak down` waits for a minute.
 const SETTLE: Duration = Duration::from_secs(30);
+/// How long somebody may still go by a row that has said that a volume is used.
+const WITHDRAWN: Duration = Duration::from_secs(30);
 /// How often is looked whether one has ended.
 pub const LOOK: Duration = Duration::from_millis(10);
 
@@ -45,6 +47,8 @@ pub struct Exports {
     folder: PathBuf,
     /// One change of a volume's server after the other.
     turns: Mutex<HashMap<String, Arc<Turn<()>>>>,
+    /// Volumes whose last user has just left, and when.
+    withdrawn: Mutex<HashMap<String, Instant>>,
     /// Servers in this process.
     own: Turn<HashMap<String, Server>>,
     /// For those who reach them by iSCSI.
@@ -104,7 +108,13 @@ impl Exports {
             }
         }
         let targets = iscsi.map(|iscsi| Targets::new(iscsi, &folder));
-        let exports = Exports { folder, turns: Mutex::default(), own: Turn::default(), targets };
+        let exports = Exports {
+            folder,
+            turns: Mutex::default(),
+            withdrawn: Mutex::default(),
+            own: Turn::default(),
+            targets,
+        };
         let running = exports.running()?;
         for volume in &running {
             exports.process(volume).into_iter().for_each(go_on);
@@ -166,13 +176,36 @@ impl Exports {
         turn.lock_owned().await
     }
 
+    async fn turn_to_serve(&self, volume: &str) -> Result<OwnedMutexGuard<()>> {
+        let turn = self.turn(volume).await;
+        match self.withdrawn.lock().get(volume) {
+            Some(since) if since.elapsed() < WITHDRAWN => {
+                Err(Error::Unavailable("Its last user has left.".into()))
+            }
+            _ => Ok(turn),
+        }
+    }
+
+    /// Stops a volume's server, and refuses for a while to start it: its row says only later that the last user has left,
+    /// and until then the server would be taken for one that has died.
+    pub async fn withdraw(&self, volume: &str) -> Result<()> {
+        self.withdrawn.lock().retain(|_, since| since.elapsed() < WITHDRAWN);
+        self.withdrawn.lock().insert(volume.to_owned(), Instant::now());
+        self.stop(volume).await
+    }
+
+    /// A volume has a new user: it may be served, though it was withdrawn.
+    pub fn allow(&self, volume: &str) {
+        self.withdrawn.lock().remove(volume);
+    }
+
     /// Serves in this process what is no file, if it is not served yet; where.
     pub async fn serve(
         &self,
         volume: &str,
         open: impl Future<Output = Result<Arc<dyn Device>>>,
     ) -> Result<PathBuf> {
-        let _turn = self.turn(volume).await;
+        let _turn = self.turn_to_serve(volume).await?;
         let socket = self.socket(volume);
         if self.own.lock().await.contains_key(volume) {
             return Ok(socket);
@@ -202,7 +235,7 @@ impl Exports {
 
     /// Serves a volume that is a file, if it is not served yet; where.
     pub async fn start(&self, volume: &str, opened: &Opened) -> Result<PathBuf> {
-        let _turn = self.turn(volume).await;
+        let _turn = self.turn_to_serve(volume).await?;
         let socket = self.socket(volume);
         if self.process(volume).is_some() {
             return Ok(socket);
@@ -221,7 +254,7 @@ impl Exports {
     /// Lets those with the password to a volume that is served by iSCSI; how they reach it. None: there is no such way.
     pub async fn lead(&self, volume: &str, password: &str) -> Result<Option<Value>> {
         let Some(targets) = &self.targets else { return Ok(None) };
-        let _turn = self.turn(volume).await;
+        let _turn = self.turn_to_serve(volume).await?;
         targets.start(volume, (&self.socket(volume), password)).await.map(Some)
     }
 

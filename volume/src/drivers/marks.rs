@@ -71,9 +71,10 @@ mod tests {
         // /tmp may be in memory, where times say less.
         let folder = tempfile::tempdir_in("/var/tmp").unwrap();
         let path = folder.path().join("a");
+        let now = Timestamp::now();
         fs::write(&path, "some bytes").unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
-        assert_eq!(mark(&file, Timestamp::now()).unwrap(), None);
+        assert_eq!(mark(&file, now).unwrap(), None);
         let first = mark(&file, later()).unwrap().expect("/var/tmp on ext4, XFS or btrfs, and Linux 6.8");
         assert_eq!(fs::read(&path).unwrap(), b"some bytes");
         assert_eq!(mark(&File::open(&path).unwrap(), later()).unwrap().as_ref(), Some(&first));

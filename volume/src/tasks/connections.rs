@@ -45,6 +45,7 @@ impl Task for Connect {
     type Service = Backend;
 
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
+        backend.exports.allow(&self.volume);
         // Some may write though others only read: their clients are told.
         let socket = backend.export(&self.volume, self.key.as_deref()).await?;
         let by_iscsi = match &self.password {
@@ -119,7 +120,7 @@ impl Task for Disconnect {
     type Service = Backend;
 
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
-        if self.last { backend.exports.stop(&self.volume).await } else { Ok(()) }
+        if self.last { backend.exports.withdraw(&self.volume).await } else { Ok(()) }
     }
 
     /// They do not use it any more, whatever went wrong.

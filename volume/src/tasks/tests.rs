@@ -491,3 +491,18 @@ async fn a_volume_is_written_anew_or_is_what_it_was() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_was_stopped_with_its_last_user_is_not_started_as_one_that_died() {
+    on_each_database(async |db| {
+        let scene = Scene::new(db).await;
+        let backend = scene.begin((VolumeStatus::InUse, SnapshotStatus::Available)).await;
+        backend.export("v", None).await.unwrap();
+        let mut disconnect = Disconnect { volume: "v".into(), attachment: None, last: true };
+        kodiak_service::queue::Task::act(&mut disconnect, Step::Work, &backend).await.unwrap();
+        // As the upkeep does, which has read the row before.
+        assert!(backend.export("v", None).await.is_err());
+        assert!(!backend.exports.is_running("v"));
+    })
+    .await;
+}

@@ -121,7 +121,9 @@ async fn a_used_volume_is_served_again_after_its_server_died_and_after_a_restart
         assert!(qemu_io(info, &["read 0 512"]).contains("Failed to connect"));
         let cloud = Cloud::over(db, folder, None).await;
         let read = async || {
-            let said = once_served(info, &["read -P 9 0 512"]).await;
+            let said =
+                until(async || qemu_io(info, &["read -P 9 0 512"]), |said| said.contains("read 512/512"))
+                    .await;
             assert!(!said.contains("verification failed"), "{said}");
         };
         read().await;
