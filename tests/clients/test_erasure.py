@@ -8,7 +8,7 @@ import pytest
 import swiftclient
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from conftest import KODIAK, down, kodiak, up
+from conftest import KODIAK, down, kodiak, until, up
 
 BLOCK = 4 << 20
 FRAGMENT = BLOCK // 4
@@ -112,6 +112,9 @@ def test_as_many_damaged_fragments_as_there_is_parity_are_rebuilt_and_one_more_i
     data, swift, _ = erasure
     content = random.Random(99).randbytes(BLOCK)
     swift.put_object("coded", "damaged", content)
+    # The last fragment is written after the answer.
+    heads = [content[at:at + 64] for at in range(0, BLOCK, FRAGMENT)]
+    until(lambda: all(any(head in volume.read_bytes() for volume in data.glob("d*/volumes/*")) for head in heads))
     for number in range(2):
         assert flip(data, content[number * FRAGMENT:][:64]) == 1
         assert swift.get_object("coded", "damaged")[1] == content

@@ -49,13 +49,6 @@ class Cloud:
         self.minutes = 0
         # Ids of images of which it has said that they have their bytes, or will have them.
         self.promised = set()
-        self.up()
-        down(data)
-        config = data / "kodiak.toml"
-        text = config.read_text()
-        assert "lease = 30\n" in text
-        # Who takes over from a dead worker waits for so long.
-        config.write_text(text.replace("lease = 30\n", "lease = 1\n"))
 
     def up(self):
         self.minutes += LATER

@@ -240,6 +240,8 @@ class Cluster:
         if instead_of:
             first.kodiak("node", "replace", instead_of.name, machine.name, "--data", first.data)
         machine.up()
+        # A start does not wait long for that, and until then the cluster counts as filled without it.
+        wait_for(f"{machine.name} is known to be up", lambda: first.members()[machine.name]["state"] == "active")
 
     def close(self):
         for machine in self.machines:

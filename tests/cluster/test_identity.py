@@ -1,6 +1,5 @@
 """Each machine serves identity, over one PostgreSQL."""
 
-import keystoneauth1.exceptions
 import openstack
 import pytest
 from machines import NETWORK, wait_for
@@ -49,8 +48,8 @@ def test_any_machine_knows_the_users_and_any_may_fail(cluster):
     admin.identity.unassign_project_role_from_user(project, ada, member)
 
     def is_refused():
-        with pytest.raises(keystoneauth1.exceptions.HttpError) as refused:
-            user.session.get(f"{path}/papers/one", headers={"X-Auth-Token": token}, authenticated=False)
-        return refused.value.http_status in (401, 403)
+        headers = {"X-Auth-Token": token}
+        answer = user.session.get(f"{path}/papers/one", headers=headers, authenticated=False, raise_exc=False)
+        return answer.status_code in (401, 403)
 
     wait_for("the role is gone everywhere", is_refused, 5)

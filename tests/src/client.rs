@@ -1,8 +1,8 @@
 //! A small client that sees every status. It speaks Swift, and S3 where only S3 has the operation.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -15,6 +15,9 @@ use hyper_util::rt::TokioExecutor;
 
 use crate::store::S3;
 use crate::{Endpoints, Store};
+
+/// Far less than the server keeps a connection: a test that blocks its thread does not see one being closed.
+const IDLE: Duration = Duration::from_secs(20);
 
 /// A logged-in client with its own connections.
 #[derive(Clone)]
@@ -47,7 +50,8 @@ impl Client {
     pub async fn log_in_at(endpoints: &Endpoints) -> Result<Client> {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        let http: Http<_, Full<Bytes>> = Http::builder(TokioExecutor::new()).build(connector);
+        let http: Http<_, Full<Bytes>> =
+            Http::builder(TokioExecutor::new()).pool_idle_timeout(IDLE).build(connector);
         let mut client =
             Client { http, url: String::new(), token: String::new(), s3: endpoints.s3.clone(), expires: 0 };
         let swift = &endpoints.swift;
@@ -170,6 +174,7 @@ impl Client {
         loop {
             let marker = names.last().cloned().unwrap_or_default();
             let page = self.get(&format!("/{container}?limit=1000&marker={marker}")).await?;
+            ensure!(page.status.is_success(), "the listing of {container}: {}", page.status);
             let before = names.len();
             names.extend(String::from_utf8(page.body.to_vec())?.lines().map(str::to_owned));
             if names.len() == before {

@@ -10,4 +10,4 @@ pub use client::{Answer, Client};
 pub use ledger::{Depth, Ledger, content};
 pub use linearizable::{Event, Operation, Value, linearizable};
 pub use load::{load, write};
-pub use store::{Endpoints, Store, program};
+pub use store::{Endpoints, Store, loopback, program};

@@ -1,6 +1,7 @@
 //! A store in a process of its own.
 
 use std::ffi::OsString;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,6 +12,8 @@ use tempfile::TempDir;
 
 /// How long a store may take to become healthy.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Of a store's log, for whoever has to find out why a test has failed.
+const LAST_LINES: usize = 12;
 
 /// A running store. Dropped, it is killed.
 pub struct Store {
@@ -167,6 +170,11 @@ impl Drop for Store {
         // It may be dead already.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        // Shown if the test has failed; the log itself goes with the folder.
+        let log = std::fs::read_to_string(self.folder().join("log")).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
+        println!("--- {}\n{}", self.folder().display(), last.join("\n"));
     }
 }
 
@@ -182,7 +190,7 @@ fn spawn(
     let program = program()?;
     let log = std::fs::OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
     let mut child = Command::new(&program)
-        .args(["up", "--listen", "127.0.0.1:0", "--data"])
+        .args(["up", "--listen", &loopback(folder), "--data"])
         .arg(folder)
         .args(arguments)
         .envs(environment.iter().map(|(name, value)| (name, value)))
@@ -202,6 +210,15 @@ fn spawn(
         std::thread::sleep(Duration::from_millis(2));
     }
     bail!("the store is not healthy after {PATIENCE:?}")
+}
+
+/// A free port on a loopback address that is this data folder's own. Peers and clients go on calling a store that is down,
+/// and on 127.0.0.1 any other test may have taken its port by then.
+pub fn loopback(folder: &Path) -> String {
+    let mut hasher = DefaultHasher::new();
+    folder.hash(&mut hasher);
+    let [a, b, c, ..] = hasher.finish().to_le_bytes();
+    format!("127.{}.{b}.{c}:0", a.clamp(1, 254))
 }
 
 /// The program: `$KODIAK`, or the one that was built with this test.

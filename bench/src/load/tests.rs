@@ -64,7 +64,7 @@ impl Fake {
             self.quit.notify_waiters();
         }
         if self.lie == Lie::Hangs && is_object && method == Method::GET {
-            tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+            std::future::pending::<()>().await;
         }
         let mut objects = self.objects.lock().unwrap();
         match (method, is_object) {
@@ -212,9 +212,9 @@ async fn faults_are_counted_by_status_and_explained() {
         (Lie::Fails, "--op get", "503"),
         (Lie::Forgets, "--op get", "404"),
         (Lie::Unlists, "--op list", "unlisted"),
-        (Lie::Hangs, "--op get --timeout 50ms", "timeout"),
+        (Lie::Hangs, "--op get --timeout 5s", "timeout"),
     ] {
-        let report = load(lie, &format!("{options} --count 10 --objects 10 --concurrency 2")).await;
+        let report = load(lie, &format!("{options} --count 10 --objects 10 --concurrency 10")).await;
         assert_eq!(report.runs[0].errors, 10, "{kind}");
         assert!(report.explanations().contains(kind), "{}", report.explanations());
         assert!(failed(&report), "nothing succeeded");

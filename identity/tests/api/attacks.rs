@@ -57,7 +57,8 @@ async fn a_token_ends_and_only_services_that_ask_for_it_see_it_then() {
         for (path, status) in
             [(path.to_owned(), StatusCode::NOT_FOUND), (format!("{path}?allow_expired=1"), StatusCode::OK)]
         {
-            let admin = cloud.admin().await;
+            // Tokens of that one live long.
+            let admin = cloud.another_instance().await.admin().await;
             let asked = cloud.ask_about(Method::GET, &path, (&admin, &old), Value::Null).await;
             assert_eq!(asked.status, status, "{path}");
         }
@@ -146,10 +147,11 @@ async fn no_session_is_lost_while_keys_change_under_load() {
 #[tokio::test]
 async fn a_revoked_token_is_not_shown_to_anybody_after_its_end_either() {
     on_each_database(async |db| {
-        let settings = Settings { token_life: 1, key_life: 0, ..Default::default() };
+        let settings = Settings { token_life: 4, key_life: 0, ..Default::default() };
         let cloud = Cloud::with(db, settings).await;
-        let [kept, revoked] = [cloud.admin().await, cloud.admin().await];
+        let revoked = cloud.admin().await;
         cloud.identity.revoke(&revoked).await.unwrap();
+        let kept = cloud.admin().await;
         let begun = Instant::now();
         while cloud.identity.verify(&kept).await.is_ok() {
             assert!(begun.elapsed() < PATIENCE, "it never ends");
@@ -166,7 +168,7 @@ async fn a_revoked_token_is_not_shown_to_anybody_after_its_end_either() {
         let elsewhere = cloud.another_instance().await;
         for (token, status) in [(&kept, StatusCode::OK), (&revoked, StatusCode::NOT_FOUND)] {
             for cloud in [&cloud, &elsewhere] {
-                let admin = cloud.admin().await;
+                let admin = elsewhere.admin().await;
                 let path = "/v3/auth/tokens?allow_expired=1";
                 let asked = cloud.ask_about(Method::GET, path, (&admin, token), Value::Null).await;
                 assert_eq!(asked.status, status);

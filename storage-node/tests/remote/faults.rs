@@ -160,14 +160,14 @@ impl Gated {
 }
 
 fn short() -> Settings {
-    Settings { message_deadline: Duration::from_millis(100), ..Settings::default() }
+    Settings { message_deadline: Duration::from_secs(3), ..Settings::default() }
 }
 
 #[tokio::test]
 async fn a_call_ends_at_its_deadline_here_and_there() {
     let gated = Gated::start(ServerSettings::default(), short()).await;
-    let why = refusal(&gated.machines.remote).await;
-    assert!(why.contains("no answer within 100ms"), "{why}");
+    let (why, ()) = tokio::join!(refusal(&gated.machines.remote), gated.waiting(1));
+    assert!(why.contains("no answer within 3s"), "{why}");
     gated.waiting(0).await;
     gated.open.add_permits(1);
     ask(&gated.machines.remote).await.expect("answered");

@@ -285,6 +285,8 @@ async fn an_available_container_is_deleted_only_when_all_its_devices_say_that_it
     assert_eq!(others.delete_container("a", "available").await, Err(StoreError::NotEmpty));
     assert_eq!(get(others, "available", "o").await.unwrap(), body("o", 1));
     delete(others, "available", "o").await.unwrap();
+    // The last device may get the tombstone in the background.
+    cluster.settle().await;
     others.delete_container("a", "available").await.unwrap();
     assert_eq!(get(others, "available", "o").await, Err(StoreError::NoContainer));
     cluster.end();
@@ -298,6 +300,8 @@ async fn what_was_set_on_an_available_container_ends_with_it() {
     store.update_container("a", "available", everybody).await.unwrap();
     put(store, ("available", "o"), 1, Precondition::None).await.unwrap();
     delete(store, "available", "o").await.unwrap();
+    // The last device may get the tombstone in the background.
+    cluster.settle().await;
     store.delete_container("a", "available").await.unwrap();
     store.create_container("a", "available", AVAILABLE, Vec::new()).await.unwrap();
     let info = store.container("a", "available").await.unwrap();

@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::StatusCode;
-use kodiak_tests::{Client, Store, program};
+use kodiak_tests::{Client, Store, loopback, program};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -103,12 +103,10 @@ impl Cluster {
     }
 
     fn place(&self, name: &str, zone: u32) -> Vec<String> {
-        // A machine comes back on the port that the others know. On 127.0.0.1 any other test may take it meanwhile.
-        let [a, b, c, ..] = *blake3::hash(self.path(name).as_bytes()).as_bytes();
-        let (free, own) = ("127.0.0.1:0", format!("127.{}.{b}.{c}:0", a.clamp(1, 254)));
+        let free = &*loopback(&self.data(name));
         let (data, zone, devices) = (self.path(name), zone.to_string(), self.devices.to_string());
         let pairs =
-            [("--data", data.as_str()), ("--node", name), ("--listen", free), ("--cluster-listen", &own)];
+            [("--data", data.as_str()), ("--node", name), ("--listen", free), ("--cluster-listen", free)];
         let pairs = pairs.into_iter().chain([("--zone", zone.as_str()), ("--devices", devices.as_str())]);
         pairs.flat_map(|(option, value)| [option.to_owned(), value.to_owned()]).collect()
     }

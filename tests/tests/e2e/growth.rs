@@ -107,7 +107,7 @@ async fn partitions_become_more_under_load_and_whoever_is_away_finds_out() -> Re
     };
     // Nothing is lacking at any time: every member that goes by the new map holds the halves of what it held.
     ensure!(grow("8")?.contains("has 256 partitions"));
-    let status = cluster.status("n1")?;
+    let status = cluster.status("n2")?;
     ensure!(has_partitions(&status, 256) && held(&status)? == 3 * 3 * 256, "{status:#}");
     let missing = |member: &Value| {
         let devices = member["devices"].as_array().map(Vec::as_slice).unwrap_or_default();

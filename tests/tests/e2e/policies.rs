@@ -53,6 +53,19 @@ async fn available(client: &Client) -> Result<u8> {
     Ok(available)
 }
 
+/// Waits until each device has looked for fragments that it lacks: a write is acknowledged with five of six.
+fn repaired(cluster: &Cluster) -> Result<()> {
+    let passes = |status: &serde_json::Value| -> Vec<u64> {
+        let members = status["members"].as_array().into_iter().flatten();
+        let jobs = members.filter_map(|member| member["jobs"].as_array()).flatten();
+        jobs.filter(|job| job["kind"] == "fragments").filter_map(|job| job["passes"].as_u64()).collect()
+    };
+    let before = passes(&cluster.wait("n1", |status| passes(status).len() == 6)?);
+    // One pass may be under way.
+    let done = |now: Vec<u64>| now.iter().zip(&before).filter(|(now, before)| **now >= *before + 2).count();
+    cluster.wait("n1", |status| done(passes(status)) == 6).map(drop)
+}
+
 #[tokio::test]
 async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_machines() -> Result<()> {
     let (cluster, mut stores) = Cluster::of(5, &["--replicas", "5"])?;
@@ -77,6 +90,7 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
         is_there(&of, &format!("/cold/{number}"), &content(number, SIZE)).await?;
     }
 
+    repaired(&cluster)?;
     stores[4].kill()?;
     ensure!(available(&first).await? == OBJECTS, "one machine is missed");
     stores[5].kill()?;

@@ -68,16 +68,17 @@ async fn a_head_or_a_body_that_does_not_come_is_given_up() -> Result<()> {
 
 #[tokio::test]
 async fn a_slow_but_steady_body_is_waited_for() -> Result<()> {
-    let (store, client) = impatient(1).await?;
-    let mut stream = begin_put(&store, &client, "o", 8, b"")?;
-    for byte in b"12345678" {
+    let (store, client) = impatient(4).await?;
+    let body = "takes six seconds...";
+    let mut stream = begin_put(&store, &client, "o", body.len() as u64, b"")?;
+    for byte in body.as_bytes() {
         std::thread::sleep(Duration::from_millis(300));
         stream.write_all(&[*byte])?;
     }
     let mut answer = [0; 12];
     stream.read_exact(&mut answer)?;
     assert_eq!(&answer, b"HTTP/1.1 201");
-    assert_eq!(Client::log_in(&store).await?.get("/c/o").await?.body, "12345678");
+    assert_eq!(Client::log_in(&store).await?.get("/c/o").await?.body, body);
     Ok(())
 }
 

@@ -169,7 +169,8 @@ async fn blocks_that_no_record_names_go_and_all_others_stay() {
         let written = rig.store.commit_as(Mode::Keep, staged, NewObject::default(), Precondition::None);
         written.await.unwrap();
     }
-    let before = rig.blocks().await;
+    // The third copy of each of the six is written after the answer.
+    let before = until(|| rig.blocks(), |blocks| *blocks == 6 * 3).await;
     let orphans = [
         rig.orphan(101, &path("plain")).await,
         rig.orphan(102, &path("never")).await,
