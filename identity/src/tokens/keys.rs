@@ -11,41 +11,24 @@ use chacha20poly1305::aead::KeyInit;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Database, execute, row, rows};
 use kodiak_service::{Error, Result, values};
-use parking_lot::Mutex;
 use rand::RngCore;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
 use super::Vault;
 use super::claims::{Claims, Kind, Sealed};
 
-/// A token that names a key that is not known makes us look for new ones, but not more often than this.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A new key seals nothing before every instance can have found it, even one that has just looked because of a forged token.
-const SETTLED: Duration = Duration::from_secs(2);
-
-struct TokenKey {
-    cipher: XChaCha20Poly1305,
-    made_at: Timestamp,
-}
-
-#[derive(Default)]
-struct Known(BTreeMap<u32, TokenKey>);
-
-impl Known {
-    /// The newest one that has settled, or the first one ever.
-    fn sealing(&self) -> Option<(u32, &XChaCha20Poly1305)> {
-        let now = Timestamp::now();
-        let settled = self.0.iter().rev().find(|(_, key)| key.made_at.after(SETTLED) <= now);
-        settled.or(self.0.first_key_value()).map(|(id, key)| (*id, &key.cipher))
-    }
-}
+/// The keys are not read more often than this, however many forged tokens name one that is not known.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Seals and opens tokens.
 pub struct TokenKeys {
-    known: ArcSwap<Known>,
+    known: ArcSwap<BTreeMap<u32, XChaCha20Poly1305>>,
     /// What [`Events::epoch_of_keys`](super::Events::epoch_of_keys) was when all keys were read.
     epoch: AtomicU64,
-    looked: Mutex<Timestamp>,
+    /// When the last reading began. Held while reading, so that an older one never replaces a newer one.
+    looked: Mutex<Option<Instant>>,
 }
 
 impl TokenKeys {
@@ -60,7 +43,7 @@ impl TokenKeys {
     /// Reads the keys again if some may be gone since the last time.
     pub async fn heed(&self, epoch: u64, db: &Database, vault: &Vault) -> Result<()> {
         if self.epoch.load(Ordering::Acquire) != epoch {
-            self.read(&mut *db.read().await?, vault).await?;
+            self.read(db, vault).await?;
             self.epoch.store(epoch, Ordering::Release);
         }
         Ok(())
@@ -77,19 +60,19 @@ impl TokenKeys {
     /// The token, or receipt, that says this.
     pub fn seal(&self, kind: Kind, claims: &Claims) -> Result<String> {
         let known = self.known.load();
-        let key = known.sealing().ok_or_else(|| Error::internal("there is no token key"))?;
-        claims.seal(kind, key).ok_or_else(|| Error::internal("the token would be too long"))
+        let (id, cipher) = known.last_key_value().ok_or_else(|| Error::internal("there is no token key"))?;
+        claims.seal(kind, (*id, cipher)).ok_or_else(|| Error::internal("the token would be too long"))
     }
 
     /// What a token says, if it is one of ours.
     pub async fn unseal(&self, (kind, token): (Kind, &str), db: &Database, vault: &Vault) -> Result<Claims> {
         let sealed = Sealed::read(kind, token).ok_or(Error::Unauthenticated)?;
-        if !self.known.load().0.contains_key(&sealed.key) && self.may_look() {
-            self.read(&mut *db.read().await?, vault).await?;
+        if !self.known.load().contains_key(&sealed.key) {
+            self.read(db, vault).await?;
         }
         let known = self.known.load();
-        let key = known.0.get(&sealed.key).ok_or(Error::Unauthenticated)?;
-        sealed.open(&key.cipher).ok_or(Error::Unauthenticated)
+        let cipher = known.get(&sealed.key).ok_or(Error::Unauthenticated)?;
+        sealed.open(cipher).ok_or(Error::Unauthenticated)
     }
 
     /// Makes a new key if the newest one is older than `life`, and forgets those that no token can be of: `shown` is the
@@ -114,29 +97,29 @@ impl TokenKeys {
             execute(&mut db, "DELETE FROM token_keys WHERE made_at < $1", values![oldest]).await?;
         }
         db.commit().await?;
-        self.read(&mut *database.read().await?, vault).await
+        self.read(database, vault).await
     }
 
-    async fn read(&self, db: &mut Connection, vault: &Vault) -> Result<()> {
-        let mut known = Known::default();
-        for row in rows(db, "SELECT id, sealed, made_at FROM token_keys", values![]).await? {
+    /// Makes every key known that was committed before this call. Those who wait together share one reading.
+    async fn read(&self, db: &Database, vault: &Vault) -> Result<()> {
+        let asked = Instant::now();
+        let mut looked = self.looked.lock().await;
+        match *looked {
+            Some(looked) if looked > asked => return Ok(()),
+            Some(looked) => sleep_until(looked + LOOK_AGAIN).await,
+            None => {}
+        }
+        let (begun, mut known) = (Instant::now(), BTreeMap::new());
+        for row in rows(&mut *db.read().await?, "SELECT id, sealed FROM token_keys", values![]).await? {
             let (id, sealed): (i64, String) = (row.get("id")?, row.get("sealed")?);
             let key = vault.unseal(&purpose(id), &sealed)?;
             let cipher = XChaCha20Poly1305::new_from_slice(&key).map_err(Error::internal)?;
             let id = u32::try_from(id).map_err(Error::internal)?;
-            known.0.insert(id, TokenKey { cipher, made_at: row.get("made_at")? });
+            known.insert(id, cipher);
         }
         self.known.store(known.into());
+        *looked = Some(begun);
         Ok(())
-    }
-
-    fn may_look(&self) -> bool {
-        let (now, mut looked) = (Timestamp::now(), self.looked.lock());
-        let may = looked.after(LOOK_AGAIN) <= now;
-        if may {
-            *looked = now;
-        }
-        may
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tokens that are not good, attempts to learn who there is, and keys that change while everybody works.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,8 @@ use crate::cloud::{Cloud, PASSWORD, on_each_cloud};
 
 /// How long a test waits for what takes some time.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How often each kind of refusal is timed.
+const ROUNDS: RangeInclusive<u32> = 25..=5_000;
 
 #[tokio::test]
 async fn a_token_of_another_cluster_or_a_piece_of_one_is_worth_nothing() {
@@ -74,18 +77,22 @@ async fn the_time_of_a_refusal_does_not_say_whether_there_is_such_a_user() {
         let admin = cloud.admin().await;
         cloud.make(&admin, "users", "user", json!({ "name": "known", "password": "right" })).await;
         cloud.make(&admin, "users", "user", json!({ "name": "without" })).await;
-        // The quickest of many in turn: what else the machine does makes some slower, and none faster.
+        // The quickest of many in turn: what else the machine does makes some slower, and none faster. So more rounds bring
+        // equal times together, however busy it is, and leave unequal ones apart.
         let mut quickest = [("known", PATIENCE), ("without", PATIENCE), ("unknown", PATIENCE)];
-        for _ in 0..25 {
+        for round in 1..=*ROUNDS.end() {
             for (name, quickest) in &mut quickest {
                 let begun = Instant::now();
                 assert_eq!(cloud.login(name, "wrong", Value::Null).await.status, StatusCode::UNAUTHORIZED);
                 *quickest = begun.elapsed().min(*quickest);
             }
+            let times = quickest.map(|(_, time)| time);
+            let (least, most) = (times.iter().min().unwrap(), times.iter().max().unwrap());
+            if ROUNDS.contains(&round) && *most < *least * 2 {
+                return;
+            }
         }
-        let times = quickest.map(|(_, time)| time);
-        let (least, most) = (times.iter().min().unwrap(), times.iter().max().unwrap());
-        assert!(*most < *least * 2, "{quickest:?}");
+        panic!("{quickest:?}");
     })
     .await;
 }
@@ -96,6 +103,40 @@ fn key(token: &str) -> u32 {
     u32::from_be_bytes(bytes[1..5].try_into().unwrap())
 }
 
+/// The token with the number of another key.
+fn forged(token: &str, key: u32) -> String {
+    let mut bytes = URL_SAFE_NO_PAD.decode(token).unwrap();
+    bytes[1..5].copy_from_slice(&key.to_be_bytes());
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// Lets a cloud whose `key_life` is 0 make a new key and seal with it.
+async fn change_key(cloud: &Cloud) {
+    let before = key(&cloud.admin().await);
+    let (stop, stopped) = watch::channel(false);
+    let upkeep = tokio::spawn(cloud.identity.clone().background(stopped));
+    let begun = Instant::now();
+    while key(&cloud.admin().await) == before {
+        assert!(begun.elapsed() < PATIENCE, "the key stays");
+    }
+    stop.send(true).unwrap();
+    upkeep.await.unwrap();
+}
+
+#[tokio::test]
+async fn all_who_come_at_once_with_a_new_key_are_let_in() {
+    on_each_database(async |db| {
+        let cloud = Cloud::with(db, Settings { key_life: 0, ..Default::default() }).await;
+        let (elsewhere, old) = (cloud.another_instance().await, cloud.admin().await);
+        assert!(elsewhere.identity.verify(&old).await.is_ok());
+        change_key(&cloud).await;
+        let new = cloud.admin().await;
+        let checks = join_all((0..16).map(|_| elsewhere.identity.verify(&new))).await;
+        assert_eq!(checks.iter().filter(|check| check.is_err()).count(), 0, "are refused");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_session_is_lost_while_keys_change_under_load() {
     on_each_database(async |db| {
@@ -103,18 +144,13 @@ async fn no_session_is_lost_while_keys_change_under_load() {
         let cloud = Cloud::with(db, Settings { key_life: 0, ..Default::default() }).await;
         let elsewhere = cloud.another_instance().await;
         let (first, done) = (cloud.admin().await, AtomicBool::new(false));
-        let forged = |key: u32| {
-            let mut bytes = URL_SAFE_NO_PAD.decode(&first).unwrap();
-            bytes[1..5].copy_from_slice(&key.to_be_bytes());
-            URL_SAFE_NO_PAD.encode(bytes)
-        };
         let work = async {
             let mut made_up = 1_000_000;
             let mut sessions = vec![first.clone()];
             while !done.load(Ordering::Relaxed) {
                 // Whoever sends keys that there are not must not keep others from finding new ones.
                 made_up += 1;
-                assert!(elsewhere.identity.verify(&forged(made_up)).await.is_err());
+                assert!(elsewhere.identity.verify(&forged(&first, made_up)).await.is_err());
                 let token = cloud.admin().await;
                 for token in sessions.iter().chain([&token]) {
                     assert!(elsewhere.identity.verify(token).await.is_ok(), "key {}", key(token));
@@ -127,15 +163,7 @@ async fn no_session_is_lost_while_keys_change_under_load() {
         };
         let rotate = async {
             for _ in 0..3 {
-                let before = key(&cloud.admin().await);
-                let (stop, stopped) = watch::channel(false);
-                let upkeep = tokio::spawn(cloud.identity.clone().background(stopped));
-                let begun = Instant::now();
-                while key(&cloud.admin().await) == before {
-                    assert!(begun.elapsed() < PATIENCE, "the key stays");
-                }
-                stop.send(true).unwrap();
-                upkeep.await.unwrap();
+                change_key(&cloud).await;
             }
             done.store(true, Ordering::Relaxed);
         };
@@ -157,14 +185,7 @@ async fn a_revoked_token_is_not_shown_to_anybody_after_its_end_either() {
             assert!(begun.elapsed() < PATIENCE, "it never ends");
         }
         // What is over is forgotten after a new key was made.
-        let before = key(&cloud.admin().await);
-        let (stop, stopped) = watch::channel(false);
-        let upkeep = tokio::spawn(cloud.identity.clone().background(stopped));
-        while key(&cloud.admin().await) == before {
-            assert!(begun.elapsed() < PATIENCE, "the key stays");
-        }
-        stop.send(true).unwrap();
-        upkeep.await.unwrap();
+        change_key(&cloud).await;
         let elsewhere = cloud.another_instance().await;
         for (token, status) in [(&kept, StatusCode::OK), (&revoked, StatusCode::NOT_FOUND)] {
             for cloud in [&cloud, &elsewhere] {
