@@ -19,6 +19,8 @@ use crate::tasks::Backend;
 const TURN: Duration = Duration::from_secs(5);
 /// A back end that does not answer for so long counts as away.
 const LONGEST: Duration = Duration::from_secs(20);
+/// Time for a volume's server to notice that its client has left.
+const LEAVING: Duration = Duration::from_secs(2);
 /// Turns from one time that the back ends say that they are there to the next.
 const GREETING: u32 = 2;
 /// Turns from one look at the schedules of backups to the next.
@@ -184,7 +186,15 @@ impl Volumes {
 
     /// Leaves no process behind that nobody needs. Those with a client go on, and the next start finds them.
     async fn end_idle_exports(&self) {
-        for volume in self.exports.running().unwrap_or_default() {
+        let running = self.exports.running().unwrap_or_default();
+        // Who has just left, as this process after its look at a size, counts until the server has noticed.
+        let all_left = async {
+            while running.iter().any(|volume| self.exports.is_used(volume)) {
+                tokio::time::sleep(LEAVING / 40).await;
+            }
+        };
+        let _ = timeout(LEAVING, all_left).await;
+        for volume in running {
             if !self.exports.is_used(&volume)
                 && let Err(error) = self.exports.stop(&volume).await
             {
