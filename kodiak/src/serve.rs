@@ -1,5 +1,6 @@
 //! Wires a configuration together and serves it.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,11 +59,11 @@ pub fn serve(
             Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
             None => None,
         };
-        let listener = bind(settings.proxy.listen).await?;
+        let listener = bind("proxy", settings.proxy.listen).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
         endpoints.cluster = address;
         if let Some(address) = settings.metrics.listen {
-            let listener = bind(address).await?;
+            let listener = bind("metrics", address).await?;
             endpoints.metrics = Some(format!("http://{}/metrics", listener.local_addr()?));
             tokio::spawn(metrics::serve(listener, recorder, opened.clone(), jobs.clone()));
         }
@@ -236,8 +237,8 @@ async fn until_told(
     }
 }
 
-async fn bind(address: std::net::SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
+async fn bind(section: &str, address: std::net::SocketAddr) -> Result<TcpListener> {
+    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address} ({section}.listen)"))
 }
 
 fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpoints> {
@@ -315,6 +316,7 @@ fn log() -> Log {
     let log = wanted.or_else(|| Log::new(LOGGED).ok()).unwrap_or_default();
     // Where standard error is closed, the complaint about that would go there too, and panic.
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let lines = if std::io::stderr().is_terminal() { lines } else { lines.with_ansi(false) };
     // Somebody who embeds this has set up their own.
     let _ = tracing_subscriber::registry().with(lines).with(log.clone()).try_init();
     log
