@@ -47,7 +47,8 @@ lint:
 	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --release --workspace --no-deps --locked --quiet
 
 unit: build ## Unit, property and fault tests, those of services on SQLite and on PostgreSQL
-	@$(ENV) scripts/postgres scripts/unit
+	@# No test cuts the power of this server, and its syncs would keep those of the store waiting.
+	@$(ENV) POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/unit
 
 soak: ## Simulate other seeds than CI does until it is stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)

@@ -92,6 +92,9 @@ mod tests {
 
     use super::*;
 
+    /// `set` changes what all threads of the process log.
+    static ALONE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
     /// Counts lines.
     struct Lines(Arc<AtomicUsize>);
 
@@ -103,6 +106,7 @@ mod tests {
 
     #[test]
     fn levels_change_while_it_runs() {
+        let _alone = ALONE.lock();
         let (log, lines) = (Log::new("info,part=warn").unwrap(), Arc::new(AtomicUsize::new(0)));
         let subscriber = tracing_subscriber::registry().with(Lines(lines.clone())).with(log.clone());
         let logged = || {
@@ -128,6 +132,7 @@ mod tests {
 
     #[test]
     fn lines_of_requests_are_asked_for_by_their_name() {
+        let _alone = ALONE.lock();
         let log = Log::new("info,kodiak::access=off").unwrap();
         log.set("", LevelFilter::DEBUG);
         log.set("kodiak", LevelFilter::INFO);

@@ -115,9 +115,18 @@ def test_as_many_damaged_fragments_as_there_is_parity_are_rebuilt_and_one_more_i
     # The last fragment is written after the answer.
     heads = [content[at:at + 64] for at in range(0, BLOCK, FRAGMENT)]
     until(lambda: all(any(head in volume.read_bytes() for volume in data.glob("d*/volumes/*")) for head in heads))
+
+    def is_readable():
+        try:
+            got = swift.get_object("coded", "damaged")[1]
+        except Exception:  # If the last fragment is parity, only this shows that it is still on its way.
+            return False
+        assert got == content
+        return True
+
     for number in range(2):
         assert flip(data, content[number * FRAGMENT:][:64]) == 1
-        assert swift.get_object("coded", "damaged")[1] == content
+        until(is_readable)
         got = swift.get_object("coded", "damaged", headers={"Range": "bytes=10-20"})[1]
         assert got == content[10:21]
     assert flip(data, content[2 * FRAGMENT:][:64]) == 1

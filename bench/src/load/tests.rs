@@ -123,7 +123,9 @@ fn plain(status: StatusCode, body: Bytes) -> Response<Full<Bytes>> {
 }
 
 async fn serve(lie: Lie) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // Clients go on calling one that has quit, and must not reach the server of another test.
+    let host = if lie == Lie::Quits { "127.0.0.2" } else { "127.0.0.1" };
+    let listener = TcpListener::bind((host, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let fake = Arc::new(Fake { lie, objects: Mutex::default(), quit: Notify::new() });
     let served = fake.clone();

@@ -16,7 +16,7 @@ use crate::clock::Timestamp;
 use crate::db::{Database, execute};
 use crate::error::{Error, Result};
 use crate::nbd::Device;
-use crate::testing::on_each_database;
+use crate::testing::{on_each_database, until};
 use crate::values;
 
 pub const SIZE: usize = 5 * CHUNK + 1000;
@@ -318,8 +318,14 @@ async fn what_no_log_can_have_is_flushed_before_it_is_answered() {
         for _ in 0..=changes::MOST / SIZE as u64 {
             editor.write(0, bytes.clone()).await.unwrap();
         }
-        let lengths = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
-        assert!(lengths.sum::<u64>() <= changes::MOST && objects.names().len() > before);
+        let length = async || -> u64 {
+            let files = fs::read_dir(&folder).unwrap();
+            files.filter_map(|file| file.unwrap().metadata().ok()).map(|about| about.len()).sum()
+        };
+        // Sooner than it would be flushed for its age.
+        let shorter = until(length, |length| *length <= changes::MOST);
+        tokio::time::timeout(Duration::from_secs(40), shorter).await.unwrap();
+        assert!(objects.names().len() > before);
     })
     .await;
 }
@@ -333,7 +339,10 @@ async fn who_writes_much_is_told_that_the_store_does_not_take_it() {
         let bytes = Bytes::from(vec![7; SIZE]);
         let mut told = Ok(());
         for _ in 0..=2 * changes::MOST / SIZE as u64 {
-            told = told.and(editor.write(0, bytes.clone()).await);
+            told = editor.write(0, bytes.clone()).await;
+            if told.is_err() {
+                break;
+            }
         }
         assert!(matches!(told, Err(Error::Conflict(_))), "{told:?}");
         other.write(0, bytes).await.unwrap();

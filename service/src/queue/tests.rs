@@ -173,7 +173,8 @@ async fn a_worker_that_lost_its_lease_records_nothing_more() {
     on_each_database(async |database| {
         prepare(&database).await;
         let house = begin(&database).await;
-        let queue = open(&database, QueueSettings::default()).await;
+        // No renewal gives the first one its lease back.
+        let queue = open(&database, QueueSettings { lease: 3600, ..Default::default() }).await;
         let (stop, _) = watch::channel(false);
         let slow = Arc::new(Site::slow());
         let first = tokio::spawn(worker(&queue, &slow, &stop).at_once(1).run());

@@ -130,6 +130,8 @@ async fn work<T: Task>(
             () = worker.run() => {}
             () = torment.died.notified() => {}
         }
+        // What the dead one has asked for comes first: it would take the job again.
+        database.group((), |(), _| Box::pin(async { Ok(()) })).await?;
         end_leases(database).await?;
     }
 }

@@ -25,8 +25,6 @@ use super::{
     socket, with_alpn,
 };
 
-/// Time for TCP and TLS.
-const CONNECT: Duration = Duration::from_secs(1);
 /// Connections for blocks that are kept for the next.
 const MAX_IDLE: usize = 16;
 /// They are closed after this long without use, before the server does it.
@@ -69,6 +67,7 @@ pub(super) struct Link {
     party: Arc<Party>,
     peer: String,
     address: Mutex<String>,
+    connect_deadline: Duration,
     host: String,
     for_messages: Arc<ClientConfig>,
     for_blocks: Arc<ClientConfig>,
@@ -78,7 +77,13 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(party: Arc<Party>, peer: &str, address: &str, config: &ClientConfig) -> Arc<Link> {
+    pub fn new(
+        party: Arc<Party>,
+        peer: &str,
+        address: &str,
+        config: &ClientConfig,
+        connect_deadline: Duration,
+    ) -> Arc<Link> {
         Arc::new(Link {
             host: host_name(peer, party.cluster()),
             for_messages: Arc::new(with_alpn(config, party.versions().offered(Carries::Messages))),
@@ -86,6 +91,7 @@ impl Link {
             party,
             peer: peer.to_owned(),
             address: Mutex::new(address.to_owned()),
+            connect_deadline,
             breaker: Breaker::new(peer),
             messages: Mutex::new(Slot::Empty),
             idle: Mutex::default(),
@@ -147,8 +153,9 @@ impl Link {
             self.party.view().admit(&identity.node, &identity.certificate)?;
             Ok((stream, version))
         };
-        let connected = timeout(CONNECT, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {CONNECT:?}")));
+        let deadline = self.connect_deadline;
+        let connected = timeout(deadline, connect).await;
+        let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {deadline:?}")));
         connected.map_err(|error| {
             let error = format!("{address} cannot be used as node {}: {error}", self.peer);
             self.breaker.failed(Instant::now(), error.clone());

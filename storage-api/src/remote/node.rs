@@ -26,6 +26,8 @@ use crate::{
 /// Bounds of the calls to one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
+    /// Longest time for TCP and TLS. Default 1 s.
+    pub connect_deadline: Duration,
     /// Longest time for a message. Default 5 s.
     pub message_deadline: Duration,
     /// Longest time for a block. Default 15 s.
@@ -39,6 +41,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
+            connect_deadline: Duration::from_secs(1),
             message_deadline: Duration::from_secs(5),
             block_deadline: Duration::from_secs(15),
             messages: 1024,
@@ -94,7 +97,7 @@ impl RemoteNode {
         settings: Settings,
     ) -> Arc<RemoteNode> {
         let peer = Peer {
-            link: Link::new(party.clone(), peer, address, config),
+            link: Link::new(party.clone(), peer, address, config, settings.connect_deadline),
             party,
             devices: RwLock::default(),
             messages: Lane::new(settings.messages, settings.message_deadline),

@@ -80,9 +80,8 @@ impl Cluster {
         self.nodes[node].shutdown();
         let folder = tempfile::tempdir().unwrap();
         let from = self.folder(node).join("d1");
-        let copied =
-            std::process::Command::new("cp").arg("-a").arg(from).arg(folder.path()).status().unwrap();
-        assert!(copied.success());
+        // Not by `cp`: a child process would hold the locks of other tests' devices for a moment.
+        crate::rig::copy(&from, &folder.path().join("d1"));
         self.folders[node] = folder;
         meanwhile(self.folder(node));
         self.nodes[node] = Node::open(small(self.folders[node].path()), self.clock.clone()).unwrap();

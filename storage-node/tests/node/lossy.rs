@@ -71,7 +71,9 @@ impl LossyDisk {
 
 impl Disk for LossyDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.on()?.unnamed.push(path.to_owned());
+        // Held until the file is there: a cut may remove it.
+        let mut state = self.on()?;
+        state.unnamed.push(path.to_owned());
         Ok(self.wrap(path, SystemDisk.create(path)?))
     }
 

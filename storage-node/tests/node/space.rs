@@ -92,6 +92,8 @@ async fn compaction_keeps_what_lives_and_gives_back_the_rest() {
     let folder = tempfile::tempdir().unwrap();
     let mut small = settings(folder.path(), 1);
     small.volume_size = 1 << 20;
+    // None but the one that is asked for.
+    small.compaction_interval = u64::MAX;
     let rig = Rig::open(small.clone());
     rig.create("a/c").await;
     for round in 0..20u8 {

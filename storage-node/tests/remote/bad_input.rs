@@ -9,7 +9,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kodiak_storage_api::remote::wire::{Kind, Reader};
 use kodiak_storage_api::remote::{
-    ALPN_GRPC, BULK_PATH, Carries, PROTOCOL, Party, RemoteNode, Settings, Versions, host_name, with_alpn,
+    ALPN_GRPC, BULK_PATH, Carries, PROTOCOL, Party, RemoteNode, Versions, host_name, with_alpn,
 };
 use kodiak_storage_api::{Clock, StorageNode};
 use kodiak_storage_node::{Body, Extension, Server, ServerSettings};
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::certificates::Authority;
-use crate::machine::{CLUSTER, Machines, Serving, ask, party, refusal};
+use crate::machine::{CLUSTER, Machines, Serving, ask, party, patient, refusal};
 
 #[tokio::test]
 async fn another_authority_is_refused_by_both_sides() {
@@ -154,7 +154,7 @@ async fn callers_without_a_certificate_reach_the_extension_only() {
             http::Response::new(Body::new(Full::new(bytes::Bytes::from(text))))
         }
     }
-    let (settings, server) = (Settings::default(), ServerSettings::default());
+    let (settings, server) = (patient(), ServerSettings::default());
     let machines = Machines::with(server, settings, Some(Arc::new(Hello)), |node| node).await;
     let credentials = machines.authority.node("n1", CLUSTER);
     let refused = post(&machines, &credentials.anonymous(), wire(&machines.client.head(0))).await;
@@ -175,7 +175,7 @@ async fn callers_without_a_certificate_reach_the_extension_only() {
 #[tokio::test]
 async fn callers_without_a_certificate_cannot_take_the_room_of_members() {
     let server = ServerSettings { strangers: 1, ..ServerSettings::default() };
-    let machines = Machines::with(server, Settings::default(), None, |node| node).await;
+    let machines = Machines::with(server, patient(), None, |node| node).await;
     let config = machines.authority.node("n1", CLUSTER).anonymous();
     let call = wire(&machines.client.head(0));
     let first = connect(&machines, &config, Carries::Blocks).await;
@@ -233,7 +233,7 @@ async fn versions_that_are_the_same_or_next_to_each_other_work_together_and_othe
     let serving = Serving::start(server, "127.0.0.1:0").await;
     for newest in [PROTOCOL, PROTOCOL + 1] {
         let (party, address) = (speaking(PROTOCOL, newest, "n1"), serving.address.to_string());
-        let remote = RemoteNode::new(party, "n2", &address, &credentials.client(), Settings::default());
+        let remote = RemoteNode::new(party, "n2", &address, &credentials.client(), patient());
         ask(&remote).await.expect("they have a version in common");
         let device = remote.device("d1").expect("every name is taken");
         let read = remote.read_items(device, Vec::new()).await;

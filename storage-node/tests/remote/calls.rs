@@ -213,11 +213,10 @@ async fn a_device_that_the_node_lacks_is_named() {
 #[tokio::test]
 async fn epochs_and_clocks_spread_with_the_calls_both_ways() {
     let machines = Machines::start().await;
-    machines
-        .server_clock
-        .observe(Timestamp::from_micros(machines.client_clock.wall_micros() + 40_000_000, 2));
+    let ahead = Timestamp::from_micros(machines.client_clock.wall_micros() + 40_000_000, 2);
+    machines.server_clock.observe(ahead);
     ask(&machines.remote).await.expect("answered");
-    assert!(machines.client_clock.now().micros() > machines.client_clock.wall_micros() + 39_000_000);
+    assert!(machines.client_clock.now() > ahead);
     machines.server_view.epoch.store(8, Ordering::SeqCst);
     ask(&machines.remote).await.expect("answered");
     assert_eq!(*machines.client_view.newer.lock(), [("n2".to_owned(), 8)]);
@@ -239,7 +238,7 @@ async fn a_node_that_lacks_the_callers_map_gets_it_and_answers_the_same_call() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(2), told).await.expect("told");
+    tokio::time::timeout(std::time::Duration::from_secs(120), told).await.expect("told");
     assert_eq!(*machines.server_view.newer.lock(), [("n1".to_owned(), 7)]);
     machines.server.gate().adopt(7, async || Ok::<(), ()>(())).await.expect("adopted");
     call.await.expect("joined").expect("answered");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kodiak_storage_api::remote::Settings;
+use kodiak_storage_api::remote::{RemoteNode, Settings};
 use kodiak_storage_api::{
     BlockKey, BlockWrite, DeviceIndex, DirectoryInfo, DirectoryKey, DirectoryWrite, Health, ListQuery,
     NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Promise, Row, RowDurability, StorageNode,
@@ -16,7 +16,7 @@ use kodiak_storage_api::{
 use kodiak_storage_node::{Server, ServerSettings};
 use tokio::sync::Semaphore;
 
-use crate::machine::{CLUSTER, Machines, Serving, ask, party, refusal};
+use crate::machine::{CLUSTER, Machines, Serving, ask, party, patient, refusal};
 use crate::rig::{block, directory_key};
 
 /// Lets a call for a directory or a block through for each permit.
@@ -160,7 +160,7 @@ impl Gated {
 }
 
 fn short() -> Settings {
-    Settings { message_deadline: Duration::from_secs(3), ..Settings::default() }
+    Settings { message_deadline: Duration::from_secs(3), ..patient() }
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn a_call_ends_at_its_deadline_here_and_there() {
 
 #[tokio::test]
 async fn a_call_that_is_dropped_is_cancelled_there() {
-    let gated = Gated::start(ServerSettings::default(), Settings::default()).await;
+    let gated = Gated::start(ServerSettings::default(), patient()).await;
     let remote = gated.machines.remote.clone();
     let call = tokio::spawn(async move { ask(&remote).await });
     let remote = gated.machines.remote.clone();
@@ -194,7 +194,7 @@ fn block_write() -> BlockWrite {
 
 #[tokio::test]
 async fn too_many_calls_are_refused_at_once_by_the_caller() {
-    let settings = Settings { messages: 2, ..Settings::default() };
+    let settings = Settings { messages: 2, ..patient() };
     let gated = Gated::start(ServerSettings::default(), settings).await;
     let calls: Vec<_> = (0..2)
         .map(|_| {
@@ -213,7 +213,7 @@ async fn too_many_calls_are_refused_at_once_by_the_caller() {
 #[tokio::test]
 async fn too_many_calls_are_refused_at_once_by_the_server() {
     let server = ServerSettings { calls: 1, ..ServerSettings::default() };
-    let gated = Gated::start(server, Settings::default()).await;
+    let gated = Gated::start(server, patient()).await;
     let remote = gated.machines.remote.clone();
     let call = tokio::spawn(async move { ask(&remote).await });
     gated.waiting(1).await;
@@ -229,7 +229,7 @@ async fn too_many_calls_are_refused_at_once_by_the_server() {
 
 #[tokio::test]
 async fn calls_do_not_wait_for_each_other_and_are_answered_when_the_server_stops() {
-    let gated = Gated::start(ServerSettings::default(), Settings::default()).await;
+    let gated = Gated::start(ServerSettings::default(), patient()).await;
     let remote = gated.machines.remote.clone();
     let slow = tokio::spawn(async move { ask(&remote).await });
     gated.waiting(1).await;
@@ -251,6 +251,17 @@ async fn calls_do_not_wait_for_each_other_and_are_answered_when_the_server_stops
     tokio::time::timeout(Duration::from_secs(5), stopping).await.expect("it ends").expect("joined");
 }
 
+/// Why a call is refused without being made. Now and then one is made all the same, as a probe.
+async fn left_alone(remote: &RemoteNode) -> String {
+    for _ in 0..20 {
+        let why = refusal(remote).await;
+        if why.contains("left alone") {
+            return why;
+        }
+    }
+    panic!("it is called again and again");
+}
+
 #[tokio::test]
 async fn a_peer_that_is_gone_is_left_alone_and_found_again_when_it_is_back() {
     let machines = Machines::start().await;
@@ -265,8 +276,8 @@ async fn a_peer_that_is_gone_is_left_alone_and_found_again_when_it_is_back() {
         ask(&remote).await.expect_err("nobody is there");
         assert!(begun.elapsed() < Duration::from_secs(10), "the breaker does not open");
     }
-    let why = refusal(&remote).await;
-    assert!(why.contains("left alone") && why.contains(&address), "{why}");
+    let why = left_alone(&remote).await;
+    assert!(why.contains(&address), "{why}");
     // The same node, served anew: calls of all kinds find it without help.
     let (again, _) = party(CLUSTER, "n2", machines.server_clock.clone());
     let config = machines.authority.node("n2", CLUSTER).server();
@@ -282,7 +293,7 @@ async fn a_peer_that_is_gone_is_left_alone_and_found_again_when_it_is_back() {
 
 #[tokio::test]
 async fn a_peer_that_accepts_and_says_nothing_opens_the_breaker() {
-    let machines = Machines::start().await;
+    let machines = Machines::with(ServerSettings::default(), Settings::default(), None, |node| node).await;
     // A listener whose backlog takes connections that nobody serves.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("an address");
     machines.remote.moved(&silent.local_addr().expect("bound").to_string());
@@ -292,9 +303,7 @@ async fn a_peer_that_accepts_and_says_nothing_opens_the_breaker() {
         assert!(why.contains("no connection within 1s"), "{why}");
         assert!(begun.elapsed() < Duration::from_secs(10), "the breaker does not open");
     }
-    let begun = Instant::now();
-    refusal(&machines.remote).await;
-    assert!(begun.elapsed() < Duration::from_millis(500), "refused at once");
+    left_alone(&machines.remote).await;
 }
 
 #[tokio::test]

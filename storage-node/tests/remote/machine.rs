@@ -86,7 +86,7 @@ pub struct Machines {
 
 impl Machines {
     pub async fn start() -> Machines {
-        Machines::with(ServerSettings::default(), Settings::default(), None, |node| node).await
+        Machines::with(ServerSettings::default(), patient(), None, |node| node).await
     }
 
     /// `decorate` may put something before the node.
@@ -104,7 +104,10 @@ impl Machines {
         let config = authority.node("n2", CLUSTER).server();
         let server =
             Server::new(decorate(node.clone()), server_party.clone(), &config, extension, server_settings);
-        let serving = Serving::start(server, "127.0.0.1:0").await;
+        // An address of its own, so that nobody takes its port while it is stopped.
+        static STARTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(1);
+        let own = format!("127.0.9.{}:0", STARTED.fetch_add(1, Ordering::Relaxed));
+        let serving = Serving::start(server, &own).await;
         let client_clock = Arc::new(Clock::system(1));
         let (client, client_view) = party(CLUSTER, "n1", client_clock.clone());
         let address = serving.address.to_string();
@@ -128,8 +131,14 @@ impl Machines {
     /// Calls `n2` with other credentials, as another party, or expecting another node.
     pub fn call_as(&self, credentials: &Credentials, party: Arc<Party>, peer: &str) -> Arc<RemoteNode> {
         let address = self.serving.address.to_string();
-        RemoteNode::new(party, peer, &address, &credentials.client(), Settings::default())
+        RemoteNode::new(party, peer, &address, &credentials.client(), patient())
     }
+}
+
+/// For tests that are not about deadlines: a busy machine reaches none of these.
+pub fn patient() -> Settings {
+    let long = std::time::Duration::from_secs(60);
+    Settings { connect_deadline: long, message_deadline: long, block_deadline: long, ..Settings::default() }
 }
 
 /// Asks for an account that is not there: the shortest call.

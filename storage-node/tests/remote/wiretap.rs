@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kodiak_storage_api::remote::{RemoteNode, Settings};
+use kodiak_storage_api::remote::RemoteNode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::machine::{CLUSTER, Machines, ask};
+use crate::machine::{CLUSTER, Machines, ask, patient};
 
 /// A connection of which both ends are in a stranger's hands.
 struct Tap {
@@ -26,13 +26,7 @@ impl Tap {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, config) =
             (listener.local_addr().unwrap(), machines.authority.node("n1", CLUSTER).client());
-        let remote = RemoteNode::new(
-            machines.client.clone(),
-            "n2",
-            &address.to_string(),
-            &config,
-            Settings::default(),
-        );
+        let remote = RemoteNode::new(machines.client.clone(), "n2", &address.to_string(), &config, patient());
         let call = call(&remote);
         let client = listener.accept().await.unwrap().0;
         let server = TcpStream::connect(machines.serving.address).await.unwrap();

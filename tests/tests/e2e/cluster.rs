@@ -217,13 +217,14 @@ async fn three_machines_go_on_without_one_of_them_and_have_it_back() -> Result<(
 
     let (code, report) = dispersion(&cluster)?;
     ensure!(code == Some(0) && report["missing"] == 0, "{report:#}");
-    for member in cluster.status("n3")?["members"].as_array().context("members")? {
+    // Each device compares itself with others.
+    let status = cluster.wait("n3", |status| {
+        let members = status["members"].as_array().into_iter().flatten();
+        let jobs = members.filter_map(|member| member["jobs"].as_array()).flatten();
+        jobs.filter(|job| job["kind"] == "heal" && job["passes"].as_u64() > Some(0)).count() == 6
+    })?;
+    for member in status["members"].as_array().context("members")? {
         let jobs = member["jobs"].as_array().context("jobs")?;
-        let healed = |job: &&Value| job["kind"] == "heal" && job["passes"].as_u64() > Some(0);
-        ensure!(
-            jobs.iter().filter(healed).count() == 2,
-            "each device compares itself with others: {member:#}"
-        );
         let audits = jobs.iter().filter(|job| job["kind"] == "audit" && job["rate"] == 16 << 20);
         ensure!(audits.count() == 2, "{member:#}");
     }

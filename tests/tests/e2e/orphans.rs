@@ -17,7 +17,8 @@ pub fn on_disk(store: &Store) -> Result<usize> {
     let mut blocks = 0;
     for device in 1..=3 {
         for entry in std::fs::read_dir(store.folder().join(format!("d{device}/volumes")))? {
-            blocks += entry?.metadata()?.blocks();
+            // One may have been removed since it was listed.
+            blocks += entry?.metadata().map_or(0, |file| file.blocks());
         }
     }
     Ok(blocks as usize * 512)

@@ -388,6 +388,20 @@ async fn ends_right(machines: &Machines, stores: &[&Store], told: &Told) -> Resu
     Ok(())
 }
 
+/// Waits for splits that the writers have outrun. A part is looked at when it changes, so names are written again.
+async fn has_split(machines: &Machines, stores: &[&Store], told: &Told, times: usize) -> Result<()> {
+    let (begun, told) = (Instant::now(), told.lock().clone());
+    let mut names = told.iter().filter(|(_, there)| **there).cycle();
+    while splits(stores)? < times {
+        ensure!(begun.elapsed() < PATIENCE, "it has split {} times", splits(stores)?);
+        let Some((name, _)) = names.next() else { bail!("nothing is written") };
+        for method in [Method::DELETE, Method::PUT] {
+            machines.send(0, method, &format!("/c/{name}")).await?;
+        }
+    }
+    Ok(())
+}
+
 /// A listing is split early, and what is left undone by others is finished soon.
 fn small(config: String) -> String {
     let small = format!("listing_rows = {ROWS}");
@@ -406,8 +420,7 @@ async fn a_listing_splits_while_clients_write_and_list_it() -> Result<()> {
     configure(&mut store, small)?;
     let machines = Machines::of(&[&store], false).await?;
     let told = storm(&machines, &[&store], async || Ok(())).await?;
-    let split = splits(&[&store])?;
-    ensure!(split >= 6, "it has split {split} times");
+    has_split(&machines, &[&store], &told, 6).await?;
     ends_right(&machines, &[&store], &told).await
 }
 
@@ -422,8 +435,7 @@ async fn a_listing_splits_in_a_cluster_of_which_a_machine_dies_meanwhile() -> Re
     let machines = Machines::of(&[&first, &second, &third], true).await?;
     let dies = Mutex::new(third);
     let told = storm(&machines, &[&first, &second], async || dies.lock().kill()).await?;
-    let split = splits(&[&first, &second])?;
-    ensure!(split >= 3, "it has split {split} times");
+    has_split(&machines, &[&first, &second], &told, 3).await?;
     let mut third = dies.into_inner();
     third.restart()?;
     let machines = Machines::of(&[&first, &second, &third], true).await?;

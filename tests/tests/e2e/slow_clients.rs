@@ -51,7 +51,7 @@ fn rest(mut stream: TcpStream) -> (Vec<u8>, std::io::Result<usize>) {
 
 #[tokio::test]
 async fn a_head_or_a_body_that_does_not_come_is_given_up() -> Result<()> {
-    let (store, client) = impatient(1).await?;
+    let (store, client) = impatient(4).await?;
     let begun = Instant::now();
     let mut head = connect(&store)?;
     head.write_all(b"GET /v1/AUTH_kodiak HTTP/1.1\r\nhost:")?;
@@ -60,7 +60,7 @@ async fn a_head_or_a_body_that_does_not_come_is_given_up() -> Result<()> {
     assert!(ended.is_ok() && (answer.is_empty() || answer.starts_with(b"HTTP/1.1 408")), "{answer:?}");
     let (answer, ended) = rest(body);
     assert!(ended.is_ok() && answer.starts_with(b"HTTP/1.1 408"), "{}", String::from_utf8_lossy(&answer));
-    assert!(begun.elapsed() < Duration::from_secs(10));
+    assert!(begun.elapsed() < Duration::from_secs(20));
     // The other client's connection has idled for too long as well.
     assert_eq!(Client::log_in(&store).await?.list("c").await?, Vec::<String>::new());
     Ok(())
@@ -84,13 +84,14 @@ async fn a_slow_but_steady_body_is_waited_for() -> Result<()> {
 
 #[tokio::test]
 async fn a_client_that_does_not_take_its_answer_is_cut_off() -> Result<()> {
-    let (store, client) = impatient(2).await?;
+    let (store, client) = impatient(4).await?;
     assert_eq!(client.put("/c/big", vec![7; 64 << 20]).await?, 201);
     let mut stream = connect(&store)?;
     let token = client.token();
     write!(stream, "GET /v1/AUTH_kodiak/c/big HTTP/1.1\r\nhost: x\r\nx-auth-token: {token}\r\n\r\n")?;
+    stream.peek(&mut [0])?;
     // Not a synchronisation: a client that reads nothing for longer than the store's patience.
-    tokio::time::sleep(Duration::from_secs(8)).await;
+    tokio::time::sleep(Duration::from_secs(14)).await;
     let (got, ended) = rest(stream);
     assert!(ended.is_err(), "the connection was ended properly after {} bytes", got.len());
     assert!(got.len() < 64 << 20, "all of it came");

@@ -26,6 +26,7 @@ async fn live(machine: Machine, ledger: &Ledger, round: u64, life: Duration) -> 
     let client = Client::log_in_at(machine.endpoints()).await?;
     ensure!(client.put("/c", Bytes::new()).await?.is_success(), "no container");
     let writers = load(&client, ledger, "c", round);
+    kodiak_service::testing::until(async || ledger.acknowledged(), |count| *count > 0).await;
     // Not a synchronisation: the moment of the loss is the random input of this test.
     tokio::time::sleep(life).await;
     machine.cut_power()?;

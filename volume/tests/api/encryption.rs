@@ -143,7 +143,8 @@ async fn a_volume_deleted_by_force_while_it_is_being_encrypted_leaves_no_disk() 
             row(&mut db.read().await.unwrap(), sql, values![]).await.unwrap().is_some()
         };
         until(left, |left| !left).await;
-        assert_eq!(disks(), 0);
+        // The thread that was copying removes its own file when it ends.
+        until(async || disks(), |disks| *disks == 0).await;
         cloud.end().await;
     })
     .await;

@@ -1,5 +1,7 @@
 //! Backups that nobody asks for each time.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use http::Method;
 use kodiak_service::testing::{on_each_database, until};
 use serde_json::{Value, json};
@@ -10,9 +12,19 @@ async fn backups(cloud: &Cloud) -> Vec<Value> {
     cloud.get("/v3/backups/detail", ALICE).await.body["backups"].as_array().unwrap().clone()
 }
 
+/// Waits for the next day if this one, and so perhaps a period, is about to end.
+async fn keep_clear_of_midnight() {
+    const DAY: u64 = 24 * 3600;
+    let left = DAY - UNIX_EPOCH.elapsed().unwrap().as_secs() % DAY;
+    if left < 120 {
+        tokio::time::sleep(Duration::from_secs(left + 1)).await;
+    }
+}
+
 #[tokio::test]
 async fn a_volume_is_backed_up_once_in_its_period() {
     on_each_database(async |db| {
+        keep_clear_of_midnight().await;
         let cloud = Cloud::new(db.clone()).await;
         let wrong = json!({ "volume": { "size": 1, "metadata": { "backup_schedule": "sometimes" } } });
         let refused = cloud.post("/v3/volumes", ALICE, wrong).await;
