@@ -128,9 +128,10 @@ async fn all_who_come_at_once_with_a_new_key_are_let_in() {
     on_each_database(async |db| {
         let cloud = Cloud::with(db, Settings { key_life: 0, ..Default::default() }).await;
         let (elsewhere, old) = (cloud.another_instance().await, cloud.admin().await);
-        assert!(elsewhere.identity.verify(&old).await.is_ok());
         change_key(&cloud).await;
         let new = cloud.admin().await;
+        // As one that is in use it has just read the events, or they would wait for those one after the other.
+        assert!(elsewhere.identity.verify(&old).await.is_ok());
         let checks = join_all((0..16).map(|_| elsewhere.identity.verify(&new))).await;
         assert_eq!(checks.iter().filter(|check| check.is_err()).count(), 0, "are refused");
     })
