@@ -11,8 +11,8 @@ use kodiak_ring::{NewDevice, RingBuilder};
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
 use rand::RngCore;
 
+use crate::control_plane::volume;
 use crate::settings::{ClusterSettings, LISTING_ROWS, MetricsSettings, ProxySettings, Settings};
-use crate::volume;
 
 /// The configuration in a data folder.
 pub const CONFIG: &str = "kodiak.toml";

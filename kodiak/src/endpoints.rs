@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::Login;
+use crate::control_plane::identity::Login;
 
 /// Name of the file in the data folder.
 pub const FILE: &str = "endpoints.json";

@@ -3,28 +3,16 @@
 // They panic where nobody reads: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod assignments;
-mod backup;
 mod commands;
-mod containers;
-mod control;
+mod control_plane;
 mod data;
 mod endpoints;
-mod identity;
-mod image;
-mod insiders;
-mod member;
 mod metrics;
-mod objects;
+mod object_plane;
 mod operator;
 mod output;
-mod remote;
 mod serve;
-mod services;
 mod settings;
-mod shared;
-mod users;
-mod volume;
 
 use clap::{Parser, Subcommand};
 use std::sync::LazyLock;

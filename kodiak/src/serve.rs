@@ -25,13 +25,14 @@ use tokio::sync::watch;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::assignments;
-use crate::control::Control;
+use crate::control_plane::control::Control;
+use crate::control_plane::services;
 use crate::endpoints::{Endpoints, S3, Swift};
-use crate::member::{self, Enlisted, Machine, Serving};
+use crate::metrics;
+use crate::object_plane::assignments;
+use crate::object_plane::member::{self, Enlisted, Machine, Serving};
+use crate::object_plane::users::Users;
 use crate::settings::Settings;
-use crate::users::Users;
-use crate::{metrics, services};
 
 /// Number of the clock of a store that is no member of a cluster.
 const CLOCK: u32 = 1;

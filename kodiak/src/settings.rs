@@ -18,7 +18,7 @@ use kodiak_storage_api::{Mode, Protection, check_policy_name};
 use kodiak_storage_node::NodeSettings;
 use serde::{Deserialize, Serialize};
 
-use crate::users::RoleSettings;
+use crate::object_plane::users::RoleSettings;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -11,12 +11,15 @@ use kodiak_storage_api::{
     Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
-use crate::directories::Fence;
-use crate::group::Request;
-use crate::needle::Forgotten;
+use crate::account_container::directories::Fence;
+use crate::account_container::listing;
+use crate::engine::group::Request;
+use crate::engine::needle::Forgotten;
+use crate::engine::work;
+use crate::engine::writer::Shared;
 use crate::node::Node;
-use crate::writer::Shared;
-use crate::{digests, listing, read, trees, work};
+use crate::object::read;
+use crate::replica::{digests, trees};
 
 /// A directory's key does not tell which of the two it is.
 const DIRECTORIES: [Tree; 2] = [Tree::Accounts, Tree::Containers];

@@ -1,10 +1,10 @@
 //! A way into the decoding of needles, for `fuzz/`. Not an interface.
 
-use crate::needle::{
+use crate::engine::needle::{
     self, BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Kind, NeedleError, ObjectMeta, Position,
     RowsMeta, Salt,
 };
-use crate::writer::Raw;
+use crate::engine::writer::Raw;
 
 const PLACE: Position = Position { volume: 3, offset: 128, group: 64 };
 const SALT: Salt = Salt(7);

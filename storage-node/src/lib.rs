@@ -10,37 +10,18 @@
 //! The log is the store: volumes are the only durable copy, and RocksDB is a view of them that is
 //! flushed at checkpoints and can be made anew.
 
-mod apply;
-mod audit;
+mod account_container;
 mod calls;
-mod compact;
-mod courtesy;
-mod device;
-mod digests;
-mod directories;
-pub mod disk;
-mod forget;
+mod engine;
 #[doc(hidden)]
 pub mod fuzzing;
-mod group;
-mod held;
-mod index;
-mod listing;
-mod needle;
 mod node;
-mod promise;
-mod quarantine;
-mod read;
-mod recover;
+mod object;
 pub mod repair;
-mod scan;
+mod replica;
 mod server;
-mod sweep;
-mod trees;
-mod volume;
-mod work;
-mod writer;
 
-pub use audit::{AuditCursor, Audited};
+pub use engine::disk;
 pub use node::{DeviceSettings, DeviceStatus, Node, NodeSettings, OpenError};
+pub use replica::audit::{AuditCursor, Audited};
 pub use server::{Body, Extension, Server, ServerSettings};

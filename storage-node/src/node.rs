@@ -13,16 +13,18 @@ use kodiak_storage_api::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::audit::{AuditCursor, Audited};
-use crate::device::{Device, Found};
-use crate::directories::{Directories, Fence};
-use crate::disk::{Disk, SystemDisk};
-use crate::group::Request;
-use crate::index::IndexMemory;
-use crate::recover::{self, Checkpoint, Replayed};
+use crate::account_container::directories::{Directories, Fence};
+use crate::engine::compact;
+use crate::engine::device::{Device, Found};
+use crate::engine::disk::{Disk, SystemDisk};
+use crate::engine::group::Request;
+use crate::engine::index::IndexMemory;
+use crate::engine::recover::{self, Checkpoint, Replayed};
+use crate::object::read;
+use crate::object::sweep::Snapshots;
 use crate::repair::RepairSettings;
-use crate::sweep::Snapshots;
-use crate::{audit, compact, digests, forget, read};
+use crate::replica::audit::{AuditCursor, Audited};
+use crate::replica::{audit, digests, forget};
 
 /// One device of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,7 +38,7 @@ pub struct DeviceSettings {
 
 impl DeviceSettings {
     fn is_damaged(&self) -> bool {
-        crate::index::is_damaged(&self.path.join(crate::device::INDEX))
+        crate::engine::index::is_damaged(&self.path.join(crate::engine::device::INDEX))
     }
 }
 
@@ -239,7 +241,7 @@ impl Node {
     /// Room of the devices.
     pub fn status(&self) -> Vec<DeviceStatus> {
         let status = |device: &Arc<Device>| {
-            let space = device.space().unwrap_or(crate::disk::Space { available: 0, total: 0 });
+            let space = device.space().unwrap_or(crate::engine::disk::Space { available: 0, total: 0 });
             DeviceStatus {
                 name: device.shared.name.clone(),
                 available: space.available,
@@ -333,7 +335,7 @@ impl Node {
 
     /// About how many bytes of a device are live.
     pub fn live_bytes(&self, device: DeviceIndex) -> Result<u64, NodeError> {
-        Ok(crate::compact::live_bytes(self.at(device)?))
+        Ok(crate::engine::compact::live_bytes(self.at(device)?))
     }
 
     /// Name and folder of a device.

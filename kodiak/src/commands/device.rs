@@ -7,10 +7,11 @@ use clap::{Args, Subcommand};
 use kodiak_cluster::disk::{Disks, Slot};
 use kodiak_cluster::{Change, Home};
 
+use crate::data;
+use crate::object_plane::member;
 use crate::operator::Operator;
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{data, member};
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
 Run it on the machine that has the device. It is put into use at the next start: kodiak down, kodiak up.";

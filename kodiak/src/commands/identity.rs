@@ -6,10 +6,11 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use kodiak_auth::Secret;
 
-use crate::backup::Backups;
+use crate::control_plane::backup::Backups;
+use crate::control_plane::{backup, identity};
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{backup, data, identity, operator, serve};
+use crate::{data, operator, serve};
 
 /// See `kodiak identity --help`.
 #[derive(Subcommand, Debug)]

@@ -8,9 +8,10 @@ use kodiak_service::db::Database;
 use kodiak_service::queue::{DeadLetter, Queue, QueueSettings};
 use serde_json::{Value, json};
 
+use crate::control_plane::identity;
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{data, identity, operator};
+use crate::{data, operator};
 
 const LIST: &str = "Examples:
   kodiak queue list --data /srv/kodiak

@@ -7,8 +7,8 @@ use kodiak_storage_api::jobs::{Cursor, Job, JobKind, Jobs, LocalDevice, Pace, Ta
 use kodiak_storage_api::{DeviceIndex, Said};
 use tokio::sync::watch;
 
-use crate::audit::{AuditCursor, Audited};
 use crate::node::Node;
+use crate::replica::audit::{AuditCursor, Audited};
 
 /// Bytes of one step.
 const STEP: u64 = 4 << 20;

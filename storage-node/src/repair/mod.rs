@@ -21,7 +21,7 @@ use kodiak_storage_api::{Clock, Map, Replica, Said};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
-use crate::disk::{Disk, SystemDisk};
+use crate::engine::disk::{Disk, SystemDisk};
 use heal::Healer;
 use replicator::{Pass, PassJobs};
 

@@ -13,9 +13,10 @@ use kodiak_ring::RingBuilder;
 use kodiak_storage_api::Protection;
 
 use super::{FOLDER, MachineArguments, seconds};
+use crate::data;
+use crate::object_plane::member;
+use crate::object_plane::shared::SharedIdentity;
 use crate::output::say;
-use crate::shared::SharedIdentity;
-use crate::{data, member};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 --devices 4

@@ -7,8 +7,8 @@ use kodiak_cluster::message::CallError;
 use kodiak_cluster::{Home, JoinToken, Request, Response, call, message, tls};
 
 use super::{FOLDER, MachineArguments};
+use crate::object_plane::shared::Shared;
 use crate::output::say;
-use crate::shared::Shared;
 use crate::{data, operator};
 
 pub const EXAMPLES: &str = "Example:

@@ -1,0 +1,477 @@
+//! Copies of the control plane's SQLite file, in the cloud's own store and in each one elsewhere: they outlive the machine that has
+//! the file, and those elsewhere outlive the cloud.
+//!
+//! A copy is a head, whose name is the time, and pieces, which are there before it. All of it is sealed with identity's master key,
+//! which is in no store: keep `identity.key` as well. Who can write to a store can neither read a copy nor make one that is believed.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::future::join_all;
+use hyper::body::Bytes;
+use kodiak_proxy::store::Store;
+use kodiak_service::Error;
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::Database;
+use kodiak_service::elsewhere::Elsewhere;
+use kodiak_service::objects::Objects;
+use kodiak_service::vault::{SEAL, Vault};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::fs::{File, OpenOptions, read_to_string, remove_file, rename};
+use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+use tokio::sync::{Mutex, watch};
+use tokio::time::MissedTickBehavior;
+
+use crate::control_plane::identity;
+use crate::control_plane::objects::Inside;
+use crate::data;
+use crate::settings::Settings;
+
+/// The container of the cloud's own store, and the folder in one elsewhere.
+const PLACE: &str = "control-plane";
+/// Bytes that are sealed at once.
+const PIECE: usize = 1 << 20;
+/// Bytes that a head has at most.
+const HEAD: u64 = 64 << 10;
+/// Names that are listed at once.
+const PAGE: usize = 10_000;
+
+/// The copies in a store.
+pub struct Backups {
+    objects: Arc<dyn Objects>,
+    /// What their names begin with; nothing in the cloud's own store.
+    folder: String,
+    vault: Vault,
+}
+
+/// What makes pieces a copy.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    pieces: u64,
+    /// Of what is sealed in them.
+    digest: String,
+    /// Which database it is of: what the names of its chunks begin with.
+    space: String,
+    /// The file of that name, if there was one.
+    openrc: Option<String>,
+}
+
+impl Backups {
+    /// Those in the cloud's own store.
+    pub fn own(store: Arc<Store>, settings: &Settings) -> Result<Backups> {
+        let objects = Arc::new(Inside::new(store, PLACE));
+        Ok(Backups { objects, folder: String::new(), vault: vault(settings)? })
+    }
+
+    /// Those in a store elsewhere, in a folder that only clouds with this `identity.key` have.
+    pub fn elsewhere(name: &str, settings: &Settings) -> Result<Backups> {
+        let store = settings.chunks.stores.get(name);
+        let store =
+            store.with_context(|| format!("the configuration has no section [chunks.store.{name}]"))?;
+        let (objects, vault) = (Arc::new(Elsewhere::open(store)?), vault(settings)?);
+        let key = std::fs::read_to_string(master_key(settings)?)?;
+        let whose = Sha256::new().chain_update("kodiak copies of the state").chain_update(key.trim());
+        let folder = format!("{PLACE}/{}/", &hex::encode(whose.finalize())[..32]);
+        Ok(Backups { objects, folder, vault })
+    }
+
+    /// When those were made that there are, the oldest first.
+    async fn list(&self) -> Result<Vec<String>> {
+        // The names of pieces come after those of heads.
+        let names = self.objects.list(&self.folder, "", PAGE).await?;
+        let times = names.iter().filter_map(|name| name.strip_prefix(&self.folder));
+        Ok(times.filter(|time| time.parse::<Timestamp>().is_ok()).map(ToOwned::to_owned).collect())
+    }
+
+    fn name(&self, time: &str) -> String {
+        format!("{}{time}", self.folder)
+    }
+
+    fn piece(&self, time: &str, number: u64) -> String {
+        format!("{}pieces/{time}.{number:08}", self.folder)
+    }
+
+    /// The head of a copy; none if it was not sealed with this key, or if an older version has made the copy.
+    async fn head(&self, time: &str) -> Result<Option<Head>> {
+        let sealed = self.objects.get(&self.name(time), 0..HEAD).await?;
+        let head = self.vault.unseal_bytes(&purpose_of_head(time), &sealed).ok();
+        Ok(head.and_then(|head| serde_json::from_slice(&head).ok()))
+    }
+
+    /// Keeps a copy of a file, unless the last one is the same, and the newest ones up to a number.
+    async fn add(&self, mut file: File, about: (&str, Option<String>), keep: usize) -> Result<()> {
+        let (space, openrc) = about;
+        let digest = digest(&mut file).await?;
+        let mut known = self.list().await?;
+        if let Some(last) = known.last()
+            && let Some(head) = self.head(last).await?
+        {
+            // A new cloud whose state was not restored yet must not push out what is to be restored.
+            ensure!(
+                self.folder.is_empty() || head.space == space,
+                "another cloud with this identity.key has its copies there: `kodiak identity restore --from` brings \
+                 its state back; if nobody needs that any more, delete {}",
+                self.folder
+            );
+            if head.digest == digest {
+                return Ok(());
+            }
+        }
+        let time = Timestamp::now().to_string();
+        let pieces = file.metadata().await?.len().div_ceil(PIECE as u64);
+        for number in 0..pieces {
+            let sealed = self.vault.seal_bytes(&purpose(&time, number, pieces), &next(&mut file).await?)?;
+            self.objects.put(&self.piece(&time, number), sealed.into()).await?;
+        }
+        let head = serde_json::to_vec(&Head { pieces, digest, space: space.to_owned(), openrc })?;
+        let sealed = self.vault.seal_bytes(&purpose_of_head(&time), &head)?;
+        self.objects.put(&self.name(&time), sealed.into()).await?;
+        known.push(time);
+        let kept = known.split_off(known.len().saturating_sub(keep.max(1)));
+        for old in known {
+            self.objects.delete(&self.name(&old)).await?;
+        }
+        self.tidy(&kept).await
+    }
+
+    /// Deletes pieces of copies that are gone, or that were never whole.
+    async fn tidy(&self, kept: &[String]) -> Result<()> {
+        let (prefix, mut after) = (self.name("pieces/"), String::new());
+        loop {
+            let names = self.objects.list(&prefix, &after, PAGE).await?;
+            let Some(last) = names.last() else { return Ok(()) };
+            after.clone_from(last);
+            for name in &names {
+                let piece = name.strip_prefix(&prefix).and_then(|piece| piece.rsplit_once('.'));
+                if piece.is_some_and(|(time, _)| kept.iter().all(|kept| kept != time)) {
+                    self.objects.delete(name).await?;
+                }
+            }
+        }
+    }
+
+    /// Writes a copy to a new file. One that was not sealed here, or not whole and under this name, is refused.
+    async fn write(&self, time: &str, file: &Path) -> Result<Option<Head>> {
+        let refused = || anyhow!("the copy {time} was not sealed with this identity.key, or was changed");
+        let head = self.head(time).await?;
+        // Older versions have put the pieces, one after the other, where the head is now. They knew no store elsewhere.
+        let whole = match head {
+            None if self.folder.is_empty() => self.objects.get(&self.name(time), 0..u64::MAX).await?,
+            _ => Bytes::new(),
+        };
+        let mut old = whole.chunks(PIECE + SEAL);
+        let pieces = head.as_ref().map_or(old.len() as u64, |head| head.pieces);
+        ensure!(pieces > 0, refused());
+        let mut options = OpenOptions::new();
+        let mut target = options.write(true).create(true).truncate(true).mode(0o600).open(file).await?;
+        for number in 0..pieces {
+            let sealed = match old.next() {
+                Some(sealed) => whole.slice_ref(sealed),
+                None => match self.objects.get(&self.piece(time, number), 0..(PIECE + SEAL) as u64).await {
+                    Err(Error::NotFound { .. }) => return Err(refused()),
+                    sealed => sealed?,
+                },
+            };
+            let piece = self.vault.unseal_bytes(&purpose(time, number, pieces), &sealed);
+            target.write_all(&piece.map_err(|_| refused())?).await?;
+        }
+        target.flush().await?;
+        target.sync_all().await?;
+        Ok(head)
+    }
+}
+
+/// A piece opens only in its place, of its copy, with all the others.
+fn purpose(time: &str, number: u64, pieces: u64) -> String {
+    format!("piece {number} of {pieces} of the state of {time}")
+}
+
+fn purpose_of_head(time: &str) -> String {
+    format!("head of the state of {time}")
+}
+
+fn master_key(settings: &Settings) -> Result<&Path> {
+    let identity = settings.identity.as_ref().context("the configuration has no section [identity]")?;
+    Ok(&identity.master_key)
+}
+
+fn vault(settings: &Settings) -> Result<Vault> {
+    let path = master_key(settings)?;
+    Vault::open(path, false)
+        .with_context(|| format!("cannot use the key that seals copies, {}", path.display()))
+}
+
+/// The next bytes of a file that are sealed at once; none at its end.
+async fn next(file: &mut File) -> std::io::Result<Vec<u8>> {
+    let mut piece = Vec::with_capacity(PIECE);
+    file.take(PIECE as u64).read_to_end(&mut piece).await?;
+    Ok(piece)
+}
+
+/// Of a whole file, which is at its beginning afterwards.
+async fn digest(file: &mut File) -> std::io::Result<String> {
+    let mut digest = Sha256::new();
+    loop {
+        let piece = next(file).await?;
+        if piece.is_empty() {
+            file.rewind().await?;
+            return Ok(hex::encode(digest.finalize()));
+        }
+        digest.update(&piece);
+    }
+}
+
+/// Puts a new file in the place of the database, which stays beside it as `….replaced`. On stable storage when this returns.
+async fn replace(file: &Path, new: &Path) -> Result<()> {
+    // The log of the old file must not be taken for one of the new one.
+    for part in ["", "-wal", "-shm"] {
+        let old = with_end(file, part);
+        if old.exists() {
+            rename(&old, with_end(&beside(file, "replaced"), part)).await?;
+        }
+    }
+    rename(new, file).await?;
+    Ok(File::open(file.parent().unwrap_or(Path::new("."))).await?.sync_all().await?)
+}
+
+/// `control.db.replaced`
+fn beside(file: &Path, what: &str) -> PathBuf {
+    with_end(file, &format!(".{what}"))
+}
+
+fn with_end(file: &Path, end: &str) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(end);
+    name.into()
+}
+
+/// What is copied, and with what.
+pub struct State {
+    /// The cloud's own store.
+    pub store: Arc<Store>,
+    /// The state.
+    pub database: Database,
+    /// What the names of its chunks begin with.
+    pub space: String,
+    /// Where the administrator's password is, in the data folder of `kodiak up`.
+    pub openrc: Option<PathBuf>,
+    /// The configuration.
+    pub settings: Settings,
+}
+
+impl State {
+    /// Makes copies until `stop` changes, the first ones at once. No store waits for another one.
+    pub async fn keep_copies(self, stop: watch::Receiver<bool>) {
+        let settings = &self.settings;
+        if settings.database.copy_every == 0 || settings.database.url.is_some() {
+            return;
+        }
+        if settings.cluster.folder.is_some() {
+            // It could not be read while this machine is down.
+            tracing::warn!(
+                "identity's state is a file of this machine alone, without copies: set database.url"
+            );
+            return;
+        }
+        let turn = Mutex::new(());
+        let elsewhere = settings.chunks.stores.keys().map(|name| Some(name.as_str()));
+        let stores = std::iter::once(None).chain(elsewhere);
+        join_all(stores.map(|name| self.keep_copies_in(name, &turn, stop.clone()))).await;
+    }
+
+    async fn keep_copies_in(&self, name: Option<&str>, turn: &Mutex<()>, mut stop: watch::Receiver<bool>) {
+        let mut turns = tokio::time::interval(Duration::from_secs(self.settings.database.copy_every));
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let copied = async {
+                turns.tick().await;
+                self.copy_to(name, turn).await
+            };
+            let copied = tokio::select! {
+                _ = stop.changed() => return,
+                copied = copied => copied,
+            };
+            if let Err(error) = copied {
+                tracing::warn!(
+                    store = name,
+                    error = format!("{error:#}"),
+                    "the control plane's state was not copied into the store"
+                );
+            }
+        }
+    }
+
+    /// Makes a copy in a store elsewhere, or in the cloud's own.
+    async fn copy_to(&self, name: Option<&str>, turn: &Mutex<()>) -> Result<()> {
+        let backups = match name {
+            Some(name) => Backups::elsewhere(name, &self.settings)?,
+            None => Backups::own(self.store.clone(), &self.settings)?,
+        };
+        let openrc = match &self.openrc {
+            Some(path) => read_to_string(path).await.ok(),
+            None => None,
+        };
+        let file = self.now(turn).await?;
+        backups.add(file, (&self.space, openrc), self.settings.database.copies).await?;
+        let label = name.map(|name| ("store", name.to_owned()));
+        metrics::gauge!("kodiak_state_copied_seconds", &Vec::from_iter(label))
+            .set(Timestamp::now().0 as f64 / 1e6);
+        Ok(())
+    }
+
+    /// The database as it is now, in a file that is gone when it is closed. One after the other.
+    async fn now(&self, turn: &Mutex<()>) -> Result<File> {
+        let _turn = turn.lock().await;
+        let path = beside(&self.settings.database.file, "copy");
+        // One that was left by a process that died.
+        if path.exists() {
+            remove_file(&path).await?;
+        }
+        self.database.copy_to(&path).await.context("cannot copy the database")?;
+        let file = File::open(&path).await?;
+        remove_file(&path).await?;
+        Ok(file)
+    }
+}
+
+/// Puts the copy of this time, or the newest one, in the place of the database of a data folder; its time. Tokens that had ended
+/// since then would be good again, so all end.
+pub async fn restore(
+    backups: Backups,
+    (settings, folder): (&Settings, &Path),
+    time: Option<String>,
+) -> Result<String> {
+    let known = backups.list().await?;
+    ensure!(!known.is_empty(), "the store has no copies of the state of a cloud with this identity.key");
+    let chosen = match &time {
+        Some(time) => known.iter().find(|known| *known == time),
+        None => known.last(),
+    };
+    let chosen =
+        chosen.with_context(|| format!("there is no such copy; there are\n  {}", known.join("\n  ")))?;
+    let mut restored = settings.clone();
+    restored.database.file = beside(&settings.database.file, "restored");
+    // Of an attempt that was interrupted.
+    for left in ["-wal", "-shm"].map(|part| with_end(&restored.database.file, part)) {
+        if left.exists() {
+            remove_file(&left).await?;
+        }
+    }
+    let head = backups.write(chosen, &restored.database.file).await?;
+    let database = identity::open_database(&restored).await?;
+    identity::open(&restored, database.clone()).await?.end_all_tokens().await?;
+    // Nothing is left in its log.
+    database.close().await;
+    if let Some(openrc) = head.and_then(|head| head.openrc) {
+        data::write_secret(&folder.join(identity::OPENRC), openrc.as_bytes())?;
+    }
+    replace(&settings.database.file, &restored.database.file).await?;
+    Ok(chosen.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_service::testing::MemoryObjects;
+
+    use super::*;
+
+    /// Two pieces and a bit, which differ.
+    fn state(first: u8) -> Vec<u8> {
+        let mut state: Vec<u8> = (0..2 * PIECE + 5).map(|at| (at / 1000) as u8).collect();
+        state[0] = first;
+        state
+    }
+
+    struct Rig {
+        objects: Arc<MemoryObjects>,
+        backups: Backups,
+        file: PathBuf,
+        _folder: tempfile::TempDir,
+    }
+
+    impl Rig {
+        fn new(folder: &str) -> Rig {
+            let (objects, vault) = (Arc::new(MemoryObjects::default()), Vault::new(&[1; 32]));
+            let backups = Backups { objects: objects.clone(), folder: folder.into(), vault };
+            let folder = tempfile::tempdir().unwrap();
+            Rig { objects, backups, file: folder.path().join("state"), _folder: folder }
+        }
+
+        async fn add(&self, first: u8, space: &str) -> Result<()> {
+            std::fs::write(&self.file, state(first)).unwrap();
+            self.backups.add(File::open(&self.file).await.unwrap(), (space, None), 2).await
+        }
+
+        /// What comes back of the newest one.
+        async fn newest(&self) -> Result<Vec<u8>> {
+            let time = self.backups.list().await.unwrap().pop().unwrap();
+            self.backups.write(&time, &self.file).await?;
+            Ok(std::fs::read(&self.file).unwrap())
+        }
+    }
+
+    #[tokio::test]
+    async fn the_newest_copies_are_kept_whole_and_nothing_else() {
+        for folder in ["", "of/a/cloud/"] {
+            let rig = Rig::new(folder);
+            for first in [1, 2, 2, 3] {
+                rig.add(first, "a").await.unwrap();
+                assert!(rig.newest().await.unwrap() == state(first));
+            }
+            // Two heads, and three pieces of each.
+            assert_eq!(rig.objects.names().len(), 8);
+            // Killed before its head is there, one is none; the next one takes away what is left of it.
+            assert!(rig.objects.killed_at(5, rig.add(4, "a")).await.is_none());
+            assert!(rig.newest().await.unwrap() == state(3));
+            rig.add(5, "a").await.unwrap();
+            assert!(rig.newest().await.unwrap() == state(5) && rig.objects.names().len() == 8);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_copy_that_was_changed_or_is_not_whole_is_refused() {
+        for change in 0..3 {
+            let rig = Rig::new("of/a/cloud/");
+            rig.add(1, "a").await.unwrap();
+            let names = rig.objects.names();
+            let [head, first, second, _] = names.as_slice() else { panic!("{names:?}") };
+            let of = async |name: &str| rig.objects.get(name, 0..u64::MAX).await.unwrap();
+            match change {
+                0 => rig.objects.damage(first, of(second).await),
+                1 => rig.objects.damage(head, of(first).await),
+                _ => rig.objects.delete(second).await.unwrap(),
+            }
+            let refused = rig.newest().await.unwrap_err().to_string();
+            assert!(refused.contains("was not sealed with this identity.key"), "{refused}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_cloud_pushes_out_no_copies_of_a_lost_one() {
+        let rig = Rig::new("of/a/cloud/");
+        rig.add(1, "lost").await.unwrap();
+        assert!(rig.add(2, "new").await.unwrap_err().to_string().contains("restore --from"));
+        assert!(rig.newest().await.unwrap() == state(1));
+        let own = Rig::new("");
+        own.add(1, "before").await.unwrap();
+        own.add(2, "restored").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn copies_of_older_versions_are_restored_and_go_in_their_turn() {
+        let rig = Rig::new("");
+        let (time, state) = ("2020-12-17T06:00:00.000000Z", state(1));
+        let sealed = state.chunks(PIECE).enumerate().map(|(number, piece)| {
+            rig.backups.vault.seal_bytes(&purpose(time, number as u64, 3), piece).unwrap()
+        });
+        rig.objects.damage(time, sealed.collect::<Vec<_>>().concat().into());
+        assert!(rig.newest().await.unwrap() == state);
+        rig.add(2, "a").await.unwrap();
+        assert_eq!(rig.objects.names()[0], time);
+        rig.add(3, "a").await.unwrap();
+        assert_ne!(rig.objects.names()[0], time);
+    }
+}

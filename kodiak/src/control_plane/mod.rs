@@ -1,0 +1,11 @@
+//! Wiring of the control plane: the database, the job queue and the OpenStack services.
+
+pub(crate) mod backup;
+pub(crate) mod containers;
+pub(crate) mod control;
+pub(crate) mod identity;
+pub(crate) mod image;
+pub(crate) mod insiders;
+pub(crate) mod objects;
+pub(crate) mod services;
+pub(crate) mod volume;

@@ -1,0 +1,4 @@
+//! The account and container servers: their records, totals and listings.
+
+pub(crate) mod directories;
+pub(crate) mod listing;

@@ -1,0 +1,122 @@
+//! The queues of work that a device keeps for the cluster's workers.
+
+use kodiak_storage_api::{NodeError, ObjectPath, Timestamp, Work, WorkId, WorkItem, WorkKind};
+use rocksdb::ReadOptions;
+
+use crate::engine::apply::{FreedValue, Unlisted};
+use crate::engine::index::{Family, WriteBatch, decode, directory_key, parse_directory_key};
+use crate::engine::writer::Shared;
+
+/// The first items that are due.
+pub fn next(shared: &Shared, kind: WorkKind, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    match kind {
+        WorkKind::Expire => expiring(shared, now, limit),
+        WorkKind::Free => freed(shared, now, limit),
+        WorkKind::Totals => changed(shared, limit),
+        WorkKind::Reap => doomed(shared, now, limit),
+        WorkKind::Rows => unlisted(shared, now, limit),
+    }
+}
+
+fn expiring(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_upper_bound((now + 1).to_be_bytes());
+    collect(shared, Family::Expiring, options, limit, |value| {
+        let (path, timestamp): (ObjectPath, Timestamp) = decode(value)?;
+        Ok(Work::Expire { path, timestamp })
+    })
+}
+
+fn doomed(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_upper_bound((now + 1).to_be_bytes());
+    collect(shared, Family::Doomed, options, limit, |value| {
+        let (account, since): (String, Timestamp) = decode(value)?;
+        Ok(Work::Reap { account, since })
+    })
+}
+
+/// In the order in which they were replaced; all with [`u64::MAX`].
+fn freed(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    collect(shared, Family::Freed, until(now), limit, |value| {
+        let FreedValue { path, policy, extents } = decode(value)?;
+        Ok(Work::Free { path, policy, extents })
+    })
+}
+
+fn unlisted(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    collect(shared, Family::Unlisted, until(now), limit, |value| {
+        Ok(match decode(value)? {
+            Unlisted::Object(path, policy, ballot) => Work::Row { path, policy, ballot },
+            Unlisted::Copied(path, policy) => Work::Listed { path, policy },
+            Unlisted::Container(path) => Work::Container { path },
+        })
+    })
+}
+
+/// Keys that begin with a timestamp, up to that second.
+fn until(now: u64) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if now < u64::MAX {
+        options.set_iterate_upper_bound(Timestamp::from_micros((now + 1) * 1_000_000, 0).to_bytes());
+    }
+    options
+}
+
+fn collect(
+    shared: &Shared,
+    family: Family,
+    options: ReadOptions,
+    limit: usize,
+    work: impl Fn(&[u8]) -> Result<Work, NodeError>,
+) -> Result<Vec<WorkItem>, NodeError> {
+    let mut items = Vec::new();
+    let mut iterator = shared.applier.index.iterate(family, options);
+    iterator.seek_to_first();
+    while let Some((key, value)) = iterator.item().filter(|_| items.len() < limit) {
+        items.push(WorkItem { id: WorkId(key.to_vec()), work: work(value)? });
+        iterator.next();
+    }
+    Ok(items)
+}
+
+fn changed(shared: &Shared, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    let directories = &shared.directories;
+    let mut items = Vec::new();
+    for key in directories.take_changed(limit) {
+        match directories.read(&key)? {
+            Some(info) => {
+                items.push(WorkItem { id: WorkId(directory_key(&key).to_vec()), work: Work::Totals { info } })
+            }
+            None => directories.delivered(key),
+        }
+    }
+    Ok(items)
+}
+
+/// Removes items. Totals are forgotten only after a checkpoint, since the account's row may still be
+/// in another device's memory.
+pub fn finish(shared: &Shared, kind: WorkKind, ids: &[WorkId]) -> Result<(), NodeError> {
+    let index = &shared.applier.index;
+    let family = match kind {
+        WorkKind::Expire => Family::Expiring,
+        WorkKind::Free => Family::Freed,
+        WorkKind::Rows => Family::Unlisted,
+        WorkKind::Totals => {
+            let mut batch = WriteBatch::default();
+            for key in ids.iter().filter_map(|id| parse_directory_key(&id.0)) {
+                if let Some(stored) = shared.directories.stored(&key)? {
+                    let (path, now) = (stored.directory.name, shared.clock.now());
+                    shared.applier.queue_container(&mut batch, path, now);
+                }
+                shared.directories.delivered(key);
+            }
+            return index.write(batch);
+        }
+        // It is in the queue as long as its record says so.
+        WorkKind::Reap => return Ok(()),
+    };
+    let mut batch = WriteBatch::default();
+    ids.iter().for_each(|id| batch.delete_cf(index.family(family), &id.0));
+    index.write(batch)
+}

@@ -1,0 +1,262 @@
+//! Where a device keeps which partitions it holds whole: see [`Share`].
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kodiak_storage_api::{Assignment, NodeError, Numbers, Partition, Place, Share, Tree};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+use crate::engine::disk::Disk;
+
+const FILE: &str = "held.json";
+const FORMAT: u32 = 2;
+
+/// A device's share of the rings, on stable storage.
+pub struct Held {
+    disk: Arc<dyn Disk>,
+    file: PathBuf,
+    share: RwLock<Share>,
+    /// Whether anything is missing: the check of every read.
+    filling: AtomicBool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    format: u32,
+    held: Vec<(Tree, Numbers)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    doubt: bool,
+}
+
+impl Held {
+    /// What the device in `folder` holds. A file that cannot be read counts as nothing held.
+    pub fn open(disk: Arc<dyn Disk>, folder: &Path) -> Held {
+        let file = folder.join(FILE);
+        let read = match disk.read(&file) {
+            Ok(bytes) => match serde_json::from_slice::<Stored>(&bytes) {
+                Ok(Stored { format: FORMAT, held, doubt }) => Ok(Some((held.into_iter().collect(), doubt))),
+                Ok(stored) => Err(format!("format {} is not known", stored.format)),
+                Err(error) => Err(error.to_string()),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.to_string()),
+        };
+        let share = read.map_or_else(
+            |error| {
+                tracing::error!(file = %file.display(), error, "every partition is filled anew");
+                Share::damaged()
+            },
+            |stored| {
+                let (whole, doubt) = stored.unzip();
+                let share = Share::restored(whole);
+                if doubt == Some(true) { share.doubted() } else { share }
+            },
+        );
+        Held { disk, file, share: RwLock::new(share), filling: AtomicBool::new(false) }
+    }
+
+    /// See [`Share::doubted`]. On stable storage when this returns.
+    pub fn doubt(&self) -> io::Result<()> {
+        let mut share = self.share.write();
+        let next = share.doubted();
+        self.replace(&mut share, next)
+    }
+
+    /// See [`Share::adopt`]. On stable storage when this returns.
+    pub fn adopt(&self, assignments: &[Assignment]) -> io::Result<()> {
+        let mut share = self.share.write();
+        let next = share.adopt(assignments);
+        self.replace(&mut share, next)
+    }
+
+    /// See [`Share::filled`]. On stable storage when this returns.
+    pub fn filled(&self, tree: Tree, partitions: &[Partition]) -> io::Result<()> {
+        let mut share = self.share.write();
+        let Some(next) = share.filled(tree, partitions) else { return Ok(()) };
+        self.replace(&mut share, next)
+    }
+
+    fn replace(&self, share: &mut Share, next: Share) -> io::Result<()> {
+        if (share.whole(), share.is_doubtful()) != (next.whole(), next.is_doubtful()) {
+            self.save(&next)?;
+        }
+        self.filling.store(!next.is_whole(), Ordering::Release);
+        *share = next;
+        Ok(())
+    }
+
+    /// See [`Share::was_assigned`].
+    pub fn was_assigned(&self, tree: Tree) -> bool {
+        self.share.read().was_assigned(tree)
+    }
+
+    /// See [`Share::assigned`].
+    pub fn assigned(&self) -> Vec<(Tree, u8, BTreeSet<u32>, BTreeSet<u32>)> {
+        self.share.read().assigned()
+    }
+
+    /// What is missing.
+    pub fn missing(&self) -> Vec<(Tree, Partition)> {
+        self.share.read().missing()
+    }
+
+    /// Whether the partition of a place is missing in one of these trees.
+    pub fn is_missing(&self, trees: &[Tree], place: Place) -> bool {
+        self.filling.load(Ordering::Acquire) && self.share.read().is_missing(trees, place)
+    }
+
+    /// See [`Share::is_replica`].
+    pub fn is_replica(&self, tree: Tree, place: Place) -> bool {
+        self.share.read().is_replica(tree, place)
+    }
+
+    /// Refuses a vote about what is in a partition that is missing.
+    pub fn vote(&self, trees: &[Tree], place: Place) -> Result<(), NodeError> {
+        if self.is_missing(trees, place) { Err(Share::no_vote()) } else { Ok(()) }
+    }
+
+    fn save(&self, share: &Share) -> io::Result<()> {
+        // A device that was never told of any ring has nothing to doubt.
+        let Some(whole) = share.whole() else { return Ok(()) };
+        let held = whole.iter().map(|(tree, partitions)| (*tree, partitions.clone())).collect();
+        let stored = Stored { format: FORMAT, held, doubt: share.is_doubtful() };
+        self.disk.replace(&self.file, &serde_json::to_vec(&stored)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::disk::SystemDisk;
+    use kodiak_storage_api::{Begins, PolicyIndex};
+
+    const TREE: Tree = Tree::Containers;
+
+    fn open(folder: &Path) -> Held {
+        Held::open(Arc::new(SystemDisk), folder)
+    }
+
+    const POWER: u8 = 8;
+
+    fn assigned(partitions: &[u32], begins: Begins) -> Vec<Assignment> {
+        at_power(POWER, partitions, begins)
+    }
+
+    fn at_power(power: u8, partitions: &[u32], begins: Begins) -> Vec<Assignment> {
+        let partitions = partitions.iter().map(|number| Partition::new(power, *number)).collect();
+        vec![Assignment { tree: TREE, power, partitions, begins, alone: false }]
+    }
+
+    fn place(number: u32) -> Place {
+        Place(number << 24 | 0xff_0000)
+    }
+
+    fn missing(held: &Held) -> Vec<u32> {
+        held.missing().into_iter().map(|(_, partition)| partition.number()).collect()
+    }
+
+    #[test]
+    fn a_device_that_knows_of_no_ring_and_one_of_a_fresh_ring_hold_everything() {
+        let folder = tempfile::tempdir().expect("folder");
+        let held = open(folder.path());
+        assert!(!held.is_missing(&[TREE], place(1)));
+        held.adopt(&assigned(&[1, 2], Begins::Whole)).expect("saved");
+        assert!(held.vote(&[TREE], place(1)).is_ok());
+    }
+
+    #[test]
+    fn what_a_ring_adds_is_missing_until_it_is_filled_across_starts() {
+        let folder = tempfile::tempdir().expect("folder");
+        open(folder.path()).adopt(&assigned(&[1, 2], Begins::Whole)).expect("saved");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[1, 2, 3, 4], Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&held), [3, 4]);
+        assert!(held.vote(&[Tree::Accounts, TREE], place(3)).is_err());
+        assert!(held.vote(&[Tree::Accounts], place(3)).is_ok());
+        held.filled(TREE, &[Partition::new(POWER, 3)]).expect("saved");
+        let again = open(folder.path());
+        again.adopt(&assigned(&[1, 2, 3, 4], Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&again), [4]);
+    }
+
+    #[test]
+    fn a_partition_that_went_and_came_back_is_missing() {
+        let folder = tempfile::tempdir().expect("folder");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[1, 2], Begins::Whole)).expect("saved");
+        held.adopt(&assigned(&[1], Begins::Lacking)).expect("saved");
+        held.adopt(&assigned(&[1, 2], Begins::Whole)).expect("saved");
+        assert_eq!(missing(&held), [2]);
+    }
+
+    #[test]
+    fn what_a_partition_has_its_halves_have_across_starts() {
+        let folder = tempfile::tempdir().expect("folder");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[1, 2], Begins::Whole)).expect("saved");
+        held.adopt(&assigned(&[1, 2, 3], Begins::Lacking)).expect("saved");
+        let halves = [2, 3, 4, 5, 6, 7];
+        held.adopt(&at_power(POWER + 1, &halves, Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&held), [6, 7]);
+        assert!(held.vote(&[TREE], place(2)).is_ok() && held.vote(&[TREE], place(3)).is_err());
+        // What was filled by the ring before says nothing of this one's partitions.
+        held.filled(TREE, &[Partition::new(POWER, 6)]).expect("nothing to save");
+        held.filled(TREE, &[Partition::new(POWER + 1, 7)]).expect("saved");
+        let again = open(folder.path());
+        again.adopt(&at_power(POWER + 1, &halves, Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&again), [6]);
+        again.adopt(&at_power(POWER + 3, &[8, 11, 24, 27, 28, 31], Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&again), [24, 27]);
+        // A ring whose power has shrunk is another one.
+        again.adopt(&assigned(&[1], Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&again), [1]);
+    }
+
+    #[test]
+    fn a_new_device_of_an_old_ring_and_one_whose_file_is_damaged_hold_nothing() {
+        let folder = tempfile::tempdir().expect("folder");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[5], Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&held), [5]);
+        std::fs::write(folder.path().join(FILE), b"{").expect("written");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[5], Begins::Whole)).expect("saved");
+        assert_eq!(missing(&held), [5]);
+    }
+
+    #[test]
+    fn a_policy_that_begins_in_a_running_cluster_is_whole_but_on_a_disk_that_was_wiped() {
+        let folder = tempfile::tempdir().expect("folder");
+        let of_policy = |begins| {
+            let begun =
+                Assignment { tree: Tree::Objects(PolicyIndex(1)), ..assigned(&[7], begins).remove(0) };
+            [assigned(&[1], Begins::Lacking), vec![begun]].concat()
+        };
+        // The disk was empty when it was told of the policy: it may have had what it does not know of.
+        let held = open(folder.path());
+        held.adopt(&of_policy(Begins::WholeUnlessWiped)).expect("saved");
+        assert_eq!(missing(&held), [1, 7]);
+        // It was in use before the policy began, whether it hears of it at once or after a restart.
+        std::fs::remove_file(folder.path().join(FILE)).expect("wiped");
+        open(folder.path()).adopt(&assigned(&[1], Begins::Lacking)).expect("saved");
+        let held = open(folder.path());
+        held.adopt(&of_policy(Begins::WholeUnlessWiped)).expect("saved");
+        assert_eq!(missing(&held), [1]);
+        // The partitions have moved since: others may have what it lacks.
+        let folder = tempfile::tempdir().expect("folder");
+        let held = open(folder.path());
+        held.adopt(&assigned(&[1], Begins::Whole)).expect("saved");
+        held.adopt(&of_policy(Begins::Lacking)).expect("saved");
+        assert_eq!(missing(&held), [7]);
+        // What is known to be held cannot be read.
+        std::fs::write(folder.path().join(FILE), b"{").expect("written");
+        let held = open(folder.path());
+        held.adopt(&of_policy(Begins::WholeUnlessWiped)).expect("saved");
+        assert_eq!(missing(&held), [1, 7]);
+    }
+}

@@ -1,0 +1,9 @@
+//! Per-device replica state that repair works from: digests, complete partitions, audits and quarantine.
+
+pub(crate) mod audit;
+pub(crate) mod courtesy;
+pub(crate) mod digests;
+pub(crate) mod forget;
+pub(crate) mod held;
+pub(crate) mod quarantine;
+pub(crate) mod trees;
