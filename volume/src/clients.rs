@@ -120,7 +120,7 @@ impl Glance {
         match answer.status() {
             StatusCode::OK => answer.json::<Shown>().await.map_err(|error| silent(&error))?.image(),
             StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => Err(unknown()),
-            status => Err(Error::Unavailable(format!("The image service answers with {status}."))),
+            status => Err(Error::Unavailable(format!("The image service returned {status}."))),
         }
     }
 
@@ -194,8 +194,8 @@ impl Shown {
 }
 
 fn silent(error: &reqwest::Error) -> Error {
-    tracing::warn!(%error, "the image service does not answer as it should");
-    Error::Unavailable("The image service does not answer.".into())
+    tracing::warn!(%error, "request to the image service failed");
+    Error::Unavailable("The image service is unavailable.".into())
 }
 
 /// What was answered to something that was done. A refusal is passed on in the image service's words.
@@ -213,7 +213,7 @@ async fn done(answer: Response) -> Result<Response> {
         StatusCode::PAYLOAD_TOO_LARGE => Error::TooLarge,
         StatusCode::INSUFFICIENT_STORAGE => Error::Full("for images"),
         status if status.is_client_error() => Error::invalid(said),
-        _ => Error::Unavailable(format!("The image service answers with {status}.")),
+        _ => Error::Unavailable(format!("The image service returned {status}.")),
     })
 }
 

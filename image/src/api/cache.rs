@@ -57,7 +57,7 @@ async fn clear(State(images): State<Images>, context: Context, headers: HeaderMa
         b"cache" => Entries::Filled,
         b"queue" => Entries::Queued,
         _ => {
-            return Err(Error::invalid(format!("If there is a {TARGET}, it is 'cache', 'queue' or empty.")));
+            return Err(Error::invalid(format!("The {TARGET} header must be 'cache', 'queue' or empty.")));
         }
     };
     images.uncache(which).await?;

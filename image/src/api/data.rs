@@ -43,7 +43,7 @@ async fn upload(
     let stores = images.stores();
     let Some((store, _)) = stores.iter().find(|(store, _)| store.as_bytes() == wanted) else {
         let names: Vec<&str> = stores.iter().map(|(store, _)| *store).collect();
-        return Err(Error::invalid(format!("There is no such store; there are {}.", names.join(", "))));
+        return Err(Error::invalid(format!("Unknown store. Available stores: {}.", names.join(", "))));
     };
     receive(&images, &id, (&context, Status::Saving, store), request).await
 }
@@ -95,7 +95,7 @@ async fn take(
     let begun = async {
         permitted(images, context, id).await?;
         if head.headers.get(CONTENT_TYPE).is_none_or(|kind| kind != BYTES) {
-            return Err(Error::Unsupported(format!("Image data is sent as {BYTES}.")));
+            return Err(Error::Unsupported(format!("The Content-Type of image data must be {BYTES}.")));
         }
         let rest = rest(&head.headers, length.exact())?;
         let (first, said) = match rest {
@@ -122,7 +122,7 @@ async fn take(
 fn said(headers: &HeaderMap) -> Result<Option<u64>> {
     let Some(size) = headers.get(SIZE) else { return Ok(None) };
     let size: Option<u64> = size.to_str().ok().and_then(|size| size.trim().parse().ok());
-    let size = size.ok_or_else(|| Error::invalid(format!("{SIZE} is a number of bytes.")))?;
+    let size = size.ok_or_else(|| Error::invalid(format!("{SIZE} must be a number of bytes.")))?;
     Ok(Some(size).filter(|size| *size > 0))
 }
 
@@ -138,7 +138,7 @@ fn rest(headers: &HeaderMap, length: Option<u64>) -> Result<Option<(u64, u64)>> 
         (is_rest && length.is_none_or(|length| length == size - first)).then_some((first, size))
     });
     let wrong =
-        "Content-Range names the body's bytes, up to the last one of the image: bytes FIRST-LAST/SIZE.";
+        "Content-Range must be 'bytes FIRST-LAST/SIZE', match the body and end at the image's last byte.";
     found.map(Some).ok_or_else(|| Error::invalid(wrong))
 }
 

@@ -64,7 +64,7 @@ pub fn described(images: &Images, context: &Context, mut given: Attributes) -> R
     if let Some(id) = given.remove("id") {
         let id = id.as_str().and_then(|id| Uuid::try_parse(id).ok());
         let id = id.ok_or_else(|| {
-            Error::invalid("Provided object does not match schema 'image': 'id': it is a UUID.")
+            Error::invalid("Provided object does not match schema 'image': 'id': must be a UUID.")
         })?;
         image.id = id.to_string();
     }

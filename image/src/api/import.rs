@@ -37,7 +37,9 @@ async fn import(
         "glance-direct" => Method::Direct,
         "web-download" => {
             let address = method["uri"].as_str();
-            Method::Web(address.ok_or_else(|| Error::invalid("web-download needs a 'uri'."))?.to_owned())
+            Method::Web(
+                address.ok_or_else(|| Error::invalid("web-download requires a 'uri' field."))?.to_owned(),
+            )
         }
         "glance-download" => from_region(&images, &id, (&context, &headers), method)?,
         "copy-image" => {
@@ -49,7 +51,7 @@ async fn import(
         }
         _ => {
             return Err(Error::invalid(format!(
-                "Unknown import method name '{name}'; there are {}.",
+                "Unknown import method name '{name}'. Available methods: {}.",
                 METHODS.join(", ")
             )));
         }
@@ -67,7 +69,7 @@ fn from_region(
     method: &Value,
 ) -> Result<Method> {
     let said = |name: &str| {
-        let missing = || Error::invalid(format!("glance-download needs a '{name}'."));
+        let missing = || Error::invalid(format!("glance-download requires a '{name}' field."));
         method[name].as_str().map(ToOwned::to_owned).ok_or_else(missing)
     };
     let interface = method["glance_service_interface"].as_str().unwrap_or("public").to_owned();
@@ -95,7 +97,7 @@ fn wanted_stores(images: &Images, body: &Attributes) -> Result<Stores> {
         Some(named) => {
             let name = |store: &Value| {
                 let name = store.as_str().filter(|store| known.contains(store)).map(ToOwned::to_owned);
-                let unknown = || format!("There is no store {store}; there are {}.", known.join(", "));
+                let unknown = || format!("Unknown store {store}. Available stores: {}.", known.join(", "));
                 name.ok_or_else(|| Error::Conflict(unknown()))
             };
             named.iter().map(name).collect::<Result<_>>()?

@@ -24,7 +24,7 @@ async fn import() -> Json<Value> {
 }
 
 fn store((name, kind): (&str, &str)) -> Value {
-    let mut store = json!({ "id": name, "description": format!("Chunks in a store elsewhere: {kind}") });
+    let mut store = json!({ "id": name, "description": format!("Chunks in an external store: {kind}") });
     if name == STORE {
         (store["description"], store["default"]) = ("Chunks in the object store".into(), "true".into());
     }
@@ -33,7 +33,7 @@ fn store((name, kind): (&str, &str)) -> Value {
 
 /// The one that keeps nothing: where images are that stay elsewhere.
 fn web() -> Value {
-    json!({ "id": WEB, "description": "Web servers, by an image's locations", "read-only": "true" })
+    json!({ "id": WEB, "description": "Image locations on HTTP servers", "read-only": "true" })
 }
 
 async fn stores(State(images): State<Images>) -> Json<Value> {

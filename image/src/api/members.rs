@@ -60,7 +60,7 @@ async fn share(
 ) -> Result<Json<Value>> {
     shared(&images, &context, &id, &member).await?;
     if member.is_empty() || member.len() > LONGEST_NAME {
-        return Err(Error::invalid("Member can't be empty, and has at most 255 characters."));
+        return Err(Error::invalid("Member can't be empty or longer than 255 bytes."));
     }
     Ok(Json(shown::member(&images.share(&id, &member).await?)))
 }
@@ -92,7 +92,7 @@ async fn answer(
 ) -> Result<Json<Value>> {
     shared(&images, &context, &id, &member).await?;
     let status = Consent::called(&status);
-    let status = status.ok_or_else(|| Error::invalid("The status is pending, accepted or rejected."))?;
+    let status = status.ok_or_else(|| Error::invalid("'status' must be pending, accepted or rejected."))?;
     Ok(Json(shown::member(&images.answer(&id, &member, status).await?)))
 }
 

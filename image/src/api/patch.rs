@@ -29,7 +29,11 @@ impl<S: Send + Sync> FromRequest<S> for Changes {
         let is_old = match kind.as_str() {
             NEW => false,
             OLD => true,
-            _ => return Err(Error::Unsupported(format!("The body of a change is {NEW} or {OLD}."))),
+            _ => {
+                return Err(Error::Unsupported(format!(
+                    "The Content-Type of a patch must be {NEW} or {OLD}."
+                )));
+            }
         };
         let Body(changes) = Body::<Vec<Attributes>>::from_request(request, state).await?;
         changes.into_iter().map(|change| read(change, is_old)).collect::<Result<_>>().map(Changes)
@@ -37,8 +41,9 @@ impl<S: Send + Sync> FromRequest<S> for Changes {
 }
 
 fn read(mut change: Attributes, is_old: bool) -> Result<Change> {
-    let unclear =
-        || Error::invalid(format!("An operation is one of {}, and has a path.", OPERATIONS.join(", ")));
+    let unclear = || {
+        Error::invalid(format!("Each change requires a path and one operation: {}.", OPERATIONS.join(", ")))
+    };
     let (operation, path) = if is_old {
         let mut found = OPERATIONS.iter().filter(|name| change.contains_key(**name));
         match (found.next(), found.next()) {

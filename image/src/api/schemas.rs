@@ -64,42 +64,42 @@ fn image() -> Value {
     let name =
         |about: &str| json!({ "type": ["null", "string"], "maxLength": LONGEST_NAME, "description": about });
     let properties = json!({
-        "id": { "type": "string", "pattern": UUID, "description": "Identifies the image" },
-        "name": name("What people call the image"),
+        "id": { "type": "string", "pattern": UUID, "description": "Image ID" },
+        "name": name("Image name"),
         "status": {
-            "type": "string", "readOnly": true, "description": "Where the image is on its way",
+            "type": "string", "readOnly": true, "description": "Image status",
             "enum": words(Status::ALL.iter().map(|status| status.word())),
         },
-        "visibility": one_of("string".into(), words(Visibility::ALL.iter().map(|to| to.word())), "Who sees the image"),
-        "protected": { "type": "boolean", "description": "Whether the image cannot be deleted" },
-        "os_hidden": { "type": "boolean", "description": "Whether lists leave the image out" },
-        "owner": name("The project that the image belongs to"),
+        "visibility": one_of("string".into(), words(Visibility::ALL.iter().map(|to| to.word())), "Image visibility"),
+        "protected": { "type": "boolean", "description": "If true, the image cannot be deleted" },
+        "os_hidden": { "type": "boolean", "description": "If true, listings omit the image by default" },
+        "owner": name("ID of the project that owns the image"),
         "disk_format": one_of(nullable("string"), or_none(&DISK_FORMATS), "Format of the disk"),
-        "container_format": one_of(nullable("string"), or_none(&CONTAINER_FORMATS), "What the disk is packed in"),
-        "min_ram": { "type": "integer", "description": "Megabytes of memory that a server needs" },
-        "min_disk": { "type": "integer", "description": "Gigabytes of disk that a server needs" },
+        "container_format": one_of(nullable("string"), or_none(&CONTAINER_FORMATS), "Container format"),
+        "min_ram": { "type": "integer", "description": "Minimum RAM to boot the image, in MB" },
+        "min_disk": { "type": "integer", "description": "Minimum disk size to boot the image, in GB" },
         "tags": {
-            "type": "array", "description": "Words to find the image by",
+            "type": "array", "description": "Image tags",
             "items": { "type": "string", "maxLength": LONGEST_NAME },
         },
-        "size": said(nullable("integer"), "Bytes of the image"),
-        "virtual_size": said(nullable("integer"), "Bytes of the disk that the image holds"),
-        "checksum": said(nullable("string"), "MD5 of the image, in hex digits"),
-        "os_hash_algo": said(nullable("string"), "What os_hash_value was made with"),
-        "os_hash_value": said(nullable("string"), "Another sum of the image, in hex digits"),
-        "created_at": said("string".into(), "When the image was made"),
-        "updated_at": said("string".into(), "When the image was last changed"),
-        "self": said("string".into(), "Where the image is"),
-        "file": said("string".into(), "Where its bytes are"),
-        "schema": said("string".into(), "Where this schema is"),
-        "stores": said("string".into(), "Stores that have its bytes"),
-        "direct_url": said("string".into(), "Where its bytes are in a store"),
+        "size": said(nullable("integer"), "Size of the image data in bytes"),
+        "virtual_size": said(nullable("integer"), "Size of the virtual disk in bytes"),
+        "checksum": said(nullable("string"), "MD5 of the image data, in hexadecimal"),
+        "os_hash_algo": said(nullable("string"), "Hash algorithm of os_hash_value"),
+        "os_hash_value": said(nullable("string"), "Hash of the image data, in hexadecimal"),
+        "created_at": said("string".into(), "Creation time"),
+        "updated_at": said("string".into(), "Time of the last update"),
+        "self": said("string".into(), "URL of the image"),
+        "file": said("string".into(), "URL of the image data"),
+        "schema": said("string".into(), "URL of this schema"),
+        "stores": said("string".into(), "Stores that hold the image data"),
+        "direct_url": said("string".into(), "URL of the image data in its store"),
         "locations": {
-            "type": "array", "description": "Everywhere that its bytes are",
+            "type": "array", "description": "Locations of the image data",
             "items": {
                 "type": "object", "required": ["url", "metadata"],
                 "properties": {
-                    "url": text("An address on the web"),
+                    "url": text("URL of the location"),
                     "metadata": { "type": "object" },
                     "validation_data": { "type": "object", "writeOnly": true },
                 },
@@ -121,33 +121,33 @@ fn image() -> Value {
 fn member() -> Value {
     json!({ "name": "member", "properties": {
         "member_id": text("The project that the image is shared with"),
-        "image_id": json!({ "type": "string", "pattern": UUID, "description": "The image" }),
-        "status": one_of("string".into(), words(Consent::ALL.iter().map(|said| said.word())), "What the project says to it"),
+        "image_id": json!({ "type": "string", "pattern": UUID, "description": "Image ID" }),
+        "status": one_of("string".into(), words(Consent::ALL.iter().map(|said| said.word())), "Membership status"),
         "created_at": text("When the image was shared"),
-        "updated_at": text("When that last changed"),
-        "schema": said("string".into(), "Where this schema is"),
+        "updated_at": text("Time of the last update"),
+        "schema": said("string".into(), "URL of this schema"),
     } })
 }
 
 fn task(is_whole: bool) -> Value {
     let mut properties = json!({
-        "id": { "type": "string", "pattern": UUID, "description": "Identifies the task" },
-        "type": one_of("string".into(), vec![IMPORT.into(), "api_image_import".into()], "What it does"),
-        "status": one_of("string".into(), words(Progress::ALL.iter().map(|how| how.word())), "How far it is"),
-        "owner": text("The project that it is done for"),
-        "user_id": text("Who asked for it"),
-        "request_id": text("The request that asked for it"),
-        "image_id": text("The image that it is about"),
-        "expires_at": { "type": ["null", "string"], "description": "When it is forgotten" },
-        "created_at": text("When it was asked for"),
-        "updated_at": text("When it last changed"),
-        "self": said("string".into(), "Where the task is"),
-        "schema": said("string".into(), "Where this schema is"),
+        "id": { "type": "string", "pattern": UUID, "description": "Task ID" },
+        "type": one_of("string".into(), vec![IMPORT.into(), "api_image_import".into()], "Task type"),
+        "status": one_of("string".into(), words(Progress::ALL.iter().map(|how| how.word())), "Task status"),
+        "owner": text("ID of the project that owns the task"),
+        "user_id": text("ID of the user who created the task"),
+        "request_id": text("ID of the request that created the task"),
+        "image_id": text("ID of the image that the task operates on"),
+        "expires_at": { "type": ["null", "string"], "description": "Expiry time of the task" },
+        "created_at": text("Creation time"),
+        "updated_at": text("Time of the last update"),
+        "self": said("string".into(), "URL of the task"),
+        "schema": said("string".into(), "URL of this schema"),
     });
     if is_whole {
-        properties["input"] = json!({ "type": ["null", "object"], "description": "What was asked for" });
-        properties["result"] = json!({ "type": ["null", "object"], "description": "What came of it" });
-        properties["message"] = text("Why it could not be done");
+        properties["input"] = json!({ "type": ["null", "object"], "description": "Task parameters" });
+        properties["result"] = json!({ "type": ["null", "object"], "description": "Task result" });
+        properties["message"] = text("Error message, if the task failed");
     }
     json!({ "name": "task", "properties": properties })
 }

@@ -47,7 +47,7 @@ async fn create(
 ) -> Result<Response> {
     context.permit(&own(&context))?;
     if kind != IMPORT {
-        return Err(Error::invalid(format!("A task that can be asked for is of the type '{IMPORT}'.")));
+        return Err(Error::invalid(format!("Only tasks of type '{IMPORT}' can be created.")));
     }
     let Input { import_from, import_from_format, image_properties: mut about } =
         overlay(json!({}), input.clone())?;

@@ -54,7 +54,7 @@ pub fn vhdx(head: &[u8], metadata: &[u8]) -> Result<Disk, Refusal> {
     let (one, other) = (part(head, 64 << 10, 64)?, part(head, 128 << 10, 64)?);
     let newest = if little(one, 8, 8)? > little(other, 8, 8)? { one } else { other };
     if newest[48..] != [0; 16] {
-        return Err("it was not closed, and its log has bytes that belong elsewhere".into());
+        return Err("the VHDX file was not closed cleanly and its log must be replayed".into());
     }
     let item = |id, length| little(metadata, vhdx::item(metadata, id)?, length);
     let (size, cluster) = (item(vhdx::DISK_SIZE, 8)?, item(vhdx::FILE_PARAMETERS, 4)?);
@@ -78,7 +78,8 @@ pub fn has_footer(head: &[u8]) -> bool {
 /// Where a VMDK says where its tables are, and how many bytes that takes.
 pub fn directory(header: &[u8]) -> Result<(u64, u64), Refusal> {
     let [size, grain, entries] = sparse::sizes(header)?;
-    let at = little(header, 56, 8)?.checked_mul(SECTOR).ok_or("its tables are out of reach")?;
+    let at =
+        little(header, 56, 8)?.checked_mul(SECTOR).ok_or("the grain directory offset is out of range")?;
     Ok((at, size.div_ceil(grain * entries) * 4))
 }
 

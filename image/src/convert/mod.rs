@@ -84,7 +84,7 @@ impl Disk {
                 let at = formats::region(&head, vhdx::METADATA).map_err(broken)?;
                 formats::vhdx(&head, &read(image, at, vhdx::METADATA_SIZE).await?)
             }
-            _ => Err("nobody knows how".into()),
+            _ => Err("the source format is not supported".into()),
         };
         disk.map_err(broken)
     }
@@ -139,11 +139,11 @@ impl Output {
                 left -= length;
             }
         }
-        if left == 0 { Ok(()) } else { Err(broken("its tables end before its disk does")) }
+        if left == 0 { Ok(()) } else { Err(broken("the allocation tables do not cover the whole disk")) }
     }
 
     async fn send(&self, bytes: Bytes) -> Result<()> {
-        self.pieces.send(Ok(bytes)).await.map_err(|_| broken("nobody wants it"))
+        self.pieces.send(Ok(bytes)).await.map_err(|_| broken("the conversion was cancelled"))
     }
 
     async fn zero(&self, mut length: u64) -> Result<()> {
@@ -158,7 +158,7 @@ impl Output {
     async fn copy(&self, mut at: u64, length: u64) -> Result<()> {
         let there = self.image.size().saturating_sub(at).min(length);
         if there == 0 {
-            return Err(broken("it names a place that there is not"));
+            return Err(broken("an offset points past the end of the file"));
         }
         let end = at + there;
         while at < end {
@@ -174,7 +174,7 @@ impl Output {
 }
 
 fn broken(why: impl Into<Refusal>) -> Error {
-    Error::Unsupported(format!("The image cannot be made raw: {}.", why.into()))
+    Error::Unsupported(format!("Cannot convert the image to raw: {}.", why.into()))
 }
 
 /// The sector that begins so many bytes before the end.
@@ -186,7 +186,7 @@ async fn end(image: &Random, before: u64) -> Result<Vec<u8>> {
 async fn read(image: &Random, at: u64, length: u64) -> Result<Vec<u8>> {
     let mut bytes = image.read(at..at.saturating_add(length)).await?.concat();
     if bytes.is_empty() && length > 0 {
-        return Err(broken("it names a place that there is not"));
+        return Err(broken("an offset points past the end of the file"));
     }
     bytes.resize(usize::try_from(length).map_err(Error::internal)?, 0);
     Ok(bytes)
@@ -202,7 +202,7 @@ fn unpack(packed: &[u8], size: u64, packing: Packing) -> Result<Vec<u8>> {
     let status = decoder.decompress(packed, &mut bytes, FlushDecompress::Finish);
     match status {
         Ok(Status::StreamEnd | Status::Ok | Status::BufError) if decoder.total_out() == size => Ok(bytes),
-        _ => Err(broken("a cluster is damaged")),
+        _ => Err(broken("a compressed cluster is corrupt")),
     }
 }
 
@@ -214,9 +214,9 @@ fn unpack_zstd(packed: &[u8], mut bytes: Vec<u8>) -> Result<Vec<u8>> {
     let mut input = InBuffer::around(packed);
     while output.pos() < size {
         let before = (input.pos(), output.pos());
-        decoder.run(&mut input, &mut output).map_err(|_| broken("a cluster is damaged"))?;
+        decoder.run(&mut input, &mut output).map_err(|_| broken("a compressed cluster is corrupt"))?;
         if before == (input.pos(), output.pos()) {
-            return Err(broken("a cluster ends too early"));
+            return Err(broken("a compressed cluster is truncated"));
         }
     }
     Ok(bytes)

@@ -35,10 +35,10 @@ impl Header {
         let (version, bits) = (number(bytes, 4, 4), number(bytes, 20, 4));
         let features = if version > 2 { number(bytes, 72, 8) } else { 0 };
         if !bytes.starts_with(b"QFI\xfb") || !(9..=21).contains(&bits) {
-            return Err(broken("it has no header"));
+            return Err(broken("the qcow2 header is missing or invalid"));
         }
         if number(bytes, 32, 4) != 0 || features & EXTENDED != 0 {
-            return Err(broken("encrypted ones and those with subclusters are left as they are"));
+            return Err(broken("qcow2 encryption and subclusters are not supported"));
         }
         let header = Header {
             size: number(bytes, 24, 8),
@@ -48,7 +48,7 @@ impl Header {
             bits: u32::try_from(bits).unwrap_or_default(),
         };
         if header.l1_entries * 8 > LARGEST_TABLE {
-            return Err(broken("its first table is too large"));
+            return Err(broken("the L1 table is too large"));
         }
         Ok(header)
     }

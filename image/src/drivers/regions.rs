@@ -85,13 +85,13 @@ impl Regions {
 
     /// What is known of the image at an address.
     pub async fn find(&self, token: &str, address: &str) -> Result<Source> {
-        read(ask(self.http.get(address), token, "The image in the other region").await?).await
+        read(ask(self.http.get(address), token, "The image in the remote region").await?).await
     }
 
     /// Its bytes.
     pub async fn fetch(&self, token: &str, address: &str) -> Result<Pieces> {
         let asked = self.http.get(format!("{address}/file")).timeout(LONGEST);
-        let answer = ask(asked, token, "The image in the other region").await?;
+        let answer = ask(asked, token, "The image in the remote region").await?;
         Ok(answer.bytes_stream().map(|piece| piece.map_err(|error| silent(&error))).boxed())
     }
 }
@@ -103,7 +103,7 @@ async fn ask(question: RequestBuilder, token: &str, what: &str) -> Result<Respon
         StatusCode::OK => Ok(answer),
         StatusCode::UNAUTHORIZED => Err(Error::invalid(format!("{what} cannot be read with your token."))),
         status if status.is_server_error() => {
-            Err(Error::Unavailable(format!("{what} cannot be read now: {status}.")))
+            Err(Error::Unavailable(format!("{what} is temporarily unavailable: {status}.")))
         }
         // An image without bytes answers with 204.
         status => Err(Error::invalid(format!("{what} cannot be read: {status}."))),
@@ -115,8 +115,8 @@ async fn read<T: DeserializeOwned>(answer: Response) -> Result<T> {
 }
 
 fn silent(error: &reqwest::Error) -> Error {
-    tracing::warn!(%error, "another region does not answer as it should");
-    Error::Unavailable("The other region does not answer.".into())
+    tracing::warn!(%error, "request to a remote region failed");
+    Error::Unavailable("The remote region is unavailable.".into())
 }
 
 #[cfg(test)]

@@ -65,17 +65,17 @@ impl Web {
             _ => (response.content_length(), range.start),
         };
         let size = size.filter(|size| *size > 0);
-        let size = size.ok_or_else(|| Error::invalid("The server does not say how many bytes there are."))?;
+        let size = size.ok_or_else(|| Error::invalid("The remote server reported no image size, or 0."))?;
         let length = range.end.min(size).saturating_sub(range.start);
         Ok((size, part(pieces(response), before, length)))
     }
 
     async fn ask(&self, address: &str, headers: HeaderMap) -> Result<Response> {
         let url = Url::parse(address).ok().filter(|url| is_allowed(&self.settings, url));
-        let url = url.ok_or_else(|| Error::invalid("The image is at an address that is not asked."))?;
+        let url = url.ok_or_else(|| Error::invalid("The image URL is invalid or not allowed."))?;
         let response = self.client()?.get(url).headers(headers).send().await.map_err(failed)?;
         if !response.status().is_success() {
-            let message = format!("The server that has the image answers {}", response.status());
+            let message = format!("The server that hosts the image returned {}", response.status());
             let again = response.status().is_server_error();
             return Err(if again { Error::Unavailable(message) } else { Error::invalid(message) });
         }
@@ -96,11 +96,11 @@ impl Web {
         let settings = self.settings.clone();
         let redirects = Policy::custom(move |attempt| {
             if attempt.previous().len() > REDIRECTS {
-                attempt.error("there are too many redirects")
+                attempt.error("too many redirects")
             } else if is_allowed(&settings, attempt.url()) {
                 attempt.follow()
             } else {
-                attempt.error("it leads to an address that is not asked")
+                attempt.error("redirected to a URL that is not allowed")
             }
         });
         let client = Client::builder()
@@ -140,7 +140,7 @@ fn part(
         }
         loop {
             let next = pieces.next().await;
-            let mut piece = next.ok_or_else(|| Error::Unavailable("The image ends too early.".into()))??;
+            let mut piece = next.ok_or_else(|| Error::Unavailable("The image is truncated.".into()))??;
             let passed = within(before, &piece);
             piece.advance(passed);
             before -= passed as u64;
@@ -159,7 +159,7 @@ fn failed(error: reqwest::Error) -> Error {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    Error::Unavailable(format!("The image cannot be fetched: {cause}"))
+    Error::Unavailable(format!("Failed to download the image: {cause}"))
 }
 
 /// Whether a URL may be asked as far as it says by itself where it leads. Names are judged by the [`Resolver`].
@@ -190,7 +190,7 @@ async fn addresses(settings: &ImportSettings, host: &str, port: u16) -> std::io:
     let found = tokio::net::lookup_host((host, port)).await?;
     let found: Vec<_> = found.filter(|found| settings.private_addresses || is_public(found.ip())).collect();
     if found.is_empty() {
-        return Err(std::io::Error::other("the name has no public address"));
+        return Err(std::io::Error::other("the host name does not resolve to a public address"));
     }
     Ok(found)
 }

@@ -123,18 +123,18 @@ fn check(format: Format, head: &[u8], tail: &[u8]) -> Result<Option<u64>, Refusa
         Format::Vhd => vhd::check(head, head),
         Format::Vdi => vdi(head).map(Some),
         Format::Iso => Ok(iso(head)),
-        Format::Qed | Format::Vhdx => Err(format!("{} is not taken", format.word())),
+        Format::Qed | Format::Vhdx => Err(format!("the {} format is not supported", format.word())),
     }
 }
 
 fn vdi(head: &[u8]) -> Result<u64, Refusal> {
     if !matches!(little(head, 0x4c, 4)?, 1 | 2) {
-        return Err("the image rests on another one".into());
+        return Err("the image depends on a parent image".into());
     }
     let (size, block, blocks) = (little(head, 0x170, 8)?, little(head, 0x178, 4)?, little(head, 0x180, 4)?);
     // QEMU knows no others.
     if block != 1 << 20 || size > block * blocks {
-        return Err(format!("{blocks} blocks of {block} bytes are no disk of {size}"));
+        return Err(format!("invalid VDI layout: {blocks} blocks of {block} bytes for a {size}-byte disk"));
     }
     Ok(size)
 }
@@ -147,7 +147,7 @@ fn iso(head: &[u8]) -> Option<u64> {
 
 /// Some bytes of a header.
 pub fn part(bytes: &[u8], at: usize, length: usize) -> Result<&[u8], Refusal> {
-    bytes.get(at..at.saturating_add(length)).ok_or_else(|| "the image ends in its header".into())
+    bytes.get(at..at.saturating_add(length)).ok_or_else(|| "the image header is truncated".into())
 }
 
 /// A number of at most 8 bytes, the least first.

@@ -11,7 +11,7 @@ const EXTERNAL_DATA: u64 = 0b100;
 pub fn check(head: &[u8]) -> Result<u64, Refusal> {
     let version = big(head, 4, 4)?;
     if !matches!(version, 2 | 3) {
-        return Err(format!("version {version} of qcow2 is unknown"));
+        return Err(format!("qcow2 version {version} is not supported"));
     }
     if big(head, 8, 8)? != 0 || big(head, 16, 4)? != 0 {
         return Err("the image has a backing file".into());

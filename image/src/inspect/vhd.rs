@@ -8,7 +8,7 @@ const LARGEST_BLOCK: u64 = 256 << 20;
 /// The disk's size, from the footer.
 pub fn check(head: &[u8], footer: &[u8]) -> Result<Option<u64>, Refusal> {
     if !footer.starts_with(b"conectix") {
-        return Err("a VHD has a footer".into());
+        return Err("the VHD footer is missing".into());
     }
     dynamic(head, footer)?;
     big(footer, 48, 8).map(Some)
@@ -19,13 +19,13 @@ pub fn dynamic<'a>(head: &'a [u8], footer: &[u8]) -> Result<Option<&'a [u8]>, Re
     match big(footer, 60, 4)? {
         2 => return Ok(None),
         3 => {}
-        _ => return Err("the image rests on another one".into()),
+        _ => return Err("the image depends on a parent image".into()),
     }
     let header = part(head, usize::try_from(big(footer, 16, 8)?).unwrap_or(usize::MAX), 1024)?;
     let (blocks, block) = (big(header, 28, 4)?, big(header, 32, 4)?);
     let is_sane = block.is_power_of_two() && (4096..=LARGEST_BLOCK).contains(&block);
     if !header.starts_with(b"cxsparse") || !is_sane || big(footer, 48, 8)? > blocks * block {
-        return Err(format!("{blocks} blocks of {block} bytes are not its disk"));
+        return Err(format!("invalid VHD dynamic disk header ({blocks} blocks of {block} bytes)"));
     }
     Ok(Some(header))
 }

@@ -27,7 +27,7 @@ const MOST: usize = 2047;
 /// Where a region begins.
 pub fn region(table: &[u8], id: u128) -> Result<u64, Refusal> {
     if !table.starts_with(b"regi") {
-        return Err("the image has no table of regions".into());
+        return Err("the VHDX region table is missing".into());
     }
     let entry = find(table, 16, little(table, 8, 4)?, id)?;
     little(table, entry + 16, 8)
@@ -36,16 +36,16 @@ pub fn region(table: &[u8], id: u128) -> Result<u64, Refusal> {
 /// The disk's size.
 pub fn check(metadata: &[u8]) -> Result<Option<u64>, Refusal> {
     if !metadata.starts_with(b"metadata") {
-        return Err("the image has no metadata".into());
+        return Err("the VHDX metadata table is missing".into());
     }
     let parameters = item(metadata, FILE_PARAMETERS)?;
     if little(metadata, parameters + 4, 4)? & HAS_PARENT != 0 {
-        return Err("the image rests on another one".into());
+        return Err("the image depends on a parent image".into());
     }
     let (block, sector) =
         (little(metadata, parameters, 4)?, little(metadata, item(metadata, SECTOR_SIZE)?, 4)?);
     if !block.is_power_of_two() || !BLOCK_SIZES.contains(&block) || !matches!(sector, 512 | 4096) {
-        return Err(format!("there are no blocks of {block} bytes with sectors of {sector}"));
+        return Err(format!("invalid VHDX block size {block} or sector size {sector}"));
     }
     little(metadata, item(metadata, DISK_SIZE)?, 8).map(Some)
 }
@@ -57,7 +57,7 @@ pub fn item(metadata: &[u8], id: u128) -> Result<usize, Refusal> {
 }
 
 fn far() -> Refusal {
-    "the image's metadata is out of reach".into()
+    "the VHDX metadata offset is out of range".into()
 }
 
 /// Where the entry with an id is.
@@ -68,7 +68,7 @@ fn find(table: &[u8], first: usize, count: u64, wanted: u128) -> Result<usize, R
             return Ok(at);
         }
     }
-    Err(format!("the image has no {wanted:x}"))
+    Err(format!("the required VHDX entry {wanted:x} is missing"))
 }
 
 /// The first three parts have their least byte first.

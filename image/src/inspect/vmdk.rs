@@ -18,16 +18,16 @@ const NO_PARENT: &str = "ffffffff";
 /// The disk's size.
 pub fn check(head: &[u8], tail: &[u8]) -> Result<u64, Refusal> {
     if !head.starts_with(b"KDMV") {
-        return Err("only a VMDK of one file is taken, with its descriptor inside".into());
+        return Err("only single-file VMDK images with an embedded descriptor are supported".into());
     }
     let (first, length) = (little(head, 28, 8)?, little(head, 36, 8)?);
     if first != TEXT {
-        return Err("the descriptor is not where it belongs".into());
+        return Err("the descriptor is at an unexpected offset".into());
     }
     let length = usize::try_from(length).unwrap_or(usize::MAX).saturating_mul(SECTOR);
     let text = part(head, SECTOR, length).map_err(|_| "the descriptor is too long".to_owned())?;
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
-    descriptor(std::str::from_utf8(text).map_err(|_| "the descriptor is no text")?)?;
+    descriptor(std::str::from_utf8(text).map_err(|_| "the descriptor is not valid UTF-8")?)?;
     if little(head, 56, 8)? == AT_END {
         footer(head, tail)?;
     }
@@ -38,7 +38,7 @@ pub fn check(head: &[u8], tail: &[u8]) -> Result<u64, Refusal> {
 pub fn sizes(header: &[u8]) -> Result<[u64; 3], Refusal> {
     let (grain, entries) = (little(header, 20, 8)?, little(header, 44, 4)?);
     if !grain.is_power_of_two() || !GRAINS.contains(&grain) || entries != ENTRIES {
-        return Err(format!("there are no tables of {entries} grains with {grain} sectors"));
+        return Err(format!("invalid VMDK grain table: {entries} entries, {grain} sectors per grain"));
     }
     let size = little(header, 12, 8)?.checked_mul(SECTOR as u64).ok_or("the disk is too large")?;
     Ok([size, grain * SECTOR as u64, entries])
@@ -49,7 +49,7 @@ fn footer(head: &[u8], tail: &[u8]) -> Result<(), Refusal> {
     let copy = part(tail, SECTOR, SECTOR)?;
     // Signature, version, flags, capacity, sizes of grains and tables, and the descriptor's place.
     if copy[..8] != head[..8] || copy[12..48] != head[12..48] || little(copy, 56, 8)? == AT_END {
-        return Err("the footer says otherwise than the header".into());
+        return Err("the footer does not match the header".into());
     }
     Ok(())
 }
@@ -66,19 +66,19 @@ fn descriptor(text: &str) -> Result<(), Refusal> {
             }
             continue;
         }
-        let (name, value) = lower.split_once('=').ok_or("the descriptor has a line that is unknown")?;
+        let (name, value) = lower.split_once('=').ok_or("the descriptor has an unrecognized line")?;
         let value = value.trim().trim_matches('"');
         match name.trim() {
             "createtype" => kind = Some(value.to_owned()),
-            "parentcid" if value != NO_PARENT => return Err("the image rests on another one".into()),
-            "parentfilenamehint" => return Err("the image rests on another one".into()),
+            "parentcid" if value != NO_PARENT => return Err("the image depends on a parent image".into()),
+            "parentfilenamehint" => return Err("the image depends on a parent image".into()),
             _ => {}
         }
     }
     match kind {
         Some(kind) if KINDS.contains(&kind.as_str()) && extents == 1 => Ok(()),
-        Some(kind) => Err(format!("a VMDK of the type {kind} with {extents} extents is not taken")),
-        None => Err("the descriptor has no type".into()),
+        Some(kind) => Err(format!("VMDK type {kind} with {extents} extents is not supported")),
+        None => Err("the descriptor has no createType".into()),
     }
 }
 

@@ -150,7 +150,8 @@ impl Images {
                 }
                 let room = images.settings.cache.size;
                 if !fits(&image, room) {
-                    let message = format!("The image is larger than the cache, which has {room} bytes.");
+                    let message =
+                        format!("The image is larger than the cache ({room} bytes, image.cache.size).");
                     return Err(Error::invalid(message));
                 }
                 if Entries::Of(id.clone()).select().first(db).await?.is_some() {

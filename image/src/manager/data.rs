@@ -59,7 +59,7 @@ impl From<Broken> for Error {
 /// The next piece of a body, which has to come in time.
 async fn next(body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin)) -> Result<Option<Bytes>> {
     let next = timeout(PATIENCE, body.next()).await;
-    next.map_err(|_| Error::invalid("The image data did not come in time."))?.transpose()
+    next.map_err(|_| Error::invalid("Timed out waiting for image data."))?.transpose()
 }
 
 /// Reads on for a while what has been refused: clients that send everything first get the answer then.
@@ -88,7 +88,7 @@ impl Images {
                     return Err(transition(image.status, *stage));
                 }
                 if *first > 0 && *first != image.offset() {
-                    let message = format!("An upload of this image goes on behind {} bytes.", image.offset());
+                    let message = format!("The upload must resume at byte offset {}.", image.offset());
                     return Err(Error::Conflict(message));
                 }
                 image.check_formats()?;
@@ -168,7 +168,7 @@ impl Images {
         body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin),
     ) -> Result<Content, Broken> {
         let place = timeout(PATIENCE, self.uploads.acquire()).await;
-        let _place = place.map_err(|_| Error::Unavailable("Too many images are coming in.".into()))?;
+        let _place = place.map_err(|_| Error::Unavailable("Too many uploads. Try again later.".into()))?;
         let algorithm = image.os_hash_algo.as_deref().and_then(Algorithm::called);
         let mut digests = Digests::new(algorithm.unwrap_or(self.settings.hash));
         let mut writer = self.write_to(&image.store).await?;
@@ -224,7 +224,7 @@ impl Images {
     pub(super) async fn check_disk(&self, image: &Image, size: u64) -> Result<()> {
         let most = self.settings.max_size;
         if size > most {
-            let message = format!("The image holds a disk of {size} bytes: raw images have at most {most}.");
+            let message = format!("The raw image would be {size} bytes, over the limit of {most} bytes.");
             return Err(Error::Unsupported(message));
         }
         match &image.owner {
@@ -234,7 +234,7 @@ impl Images {
     }
 
     pub(super) fn too_large(&self) -> Error {
-        let message = format!("An image has at most {} bytes.", self.settings.max_size);
+        let message = format!("The image exceeds the size limit of {} bytes.", self.settings.max_size);
         Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message }
     }
 
@@ -243,7 +243,7 @@ impl Images {
         let most = self.settings.max_virtual_size;
         match size {
             Some(size) if size > most => {
-                let message = format!("The image holds a disk of {size} bytes; at most {most} are taken.");
+                let message = format!("The virtual size of {size} bytes exceeds the limit of {most} bytes.");
                 Err(Error::Unsupported(message))
             }
             size => Ok(size),

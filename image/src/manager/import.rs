@@ -264,7 +264,7 @@ impl Import {
                 Ok(written) => self.copies.push((store.clone(), written)),
                 Err(error) if !self.stores.lenient => return Err(error),
                 Err(error) => {
-                    tracing::warn!(?error, store, image = image.id, "an image was not copied to a store");
+                    tracing::warn!(?error, store, image = image.id, "failed to copy image to store");
                     self.missed.push(store.clone());
                     failed = Some(error);
                 }

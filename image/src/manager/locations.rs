@@ -72,14 +72,14 @@ impl Elsewhere {
             match self.images.web.read(address, range.clone()).await {
                 Ok((size, pieces)) if size == self.size => return Ok(pieces),
                 Ok((size, _)) => {
-                    tracing::warn!(image = self.image, location, size, "a location has other bytes now");
+                    tracing::warn!(image = self.image, location, size, "image location has changed size");
                 }
                 Err(error) => {
-                    tracing::warn!(image = self.image, location, %error, "a location gives no bytes");
+                    tracing::warn!(image = self.image, location, %error, "failed to read image location");
                 }
             }
         }
-        Err(Error::Unavailable("No server that has the image's bytes gives them.".into()))
+        Err(Error::Unavailable("The image data is unavailable at all of its locations.".into()))
     }
 }
 

@@ -41,7 +41,7 @@ impl Images {
                 load(db, &member.image_id).await?;
                 let others = Select::<Member>::new().equal("image_id", &member.image_id);
                 if others.limit(MOST).all(db).await?.len() as i64 == MOST {
-                    let message = format!("An image has at most {MOST} members.");
+                    let message = format!("An image can have at most {MOST} members.");
                     return Err(Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message });
                 }
                 member.insert(db).await?;

@@ -95,7 +95,7 @@ impl Images {
     pub async fn open(settings: Settings, dependencies: Dependencies) -> Result<Images> {
         let Dependencies { db, queue, chunks, vault, regions } = dependencies;
         if let Some(name) = [STORE, WEB].into_iter().find(|name| chunks.stores().contains_key(*name)) {
-            return Err(Error::invalid(format!("{name} is a store by itself: call the other one otherwise")));
+            return Err(Error::invalid(format!("The store name {name} is reserved. Choose another name.")));
         }
         let protection = Protection::new(&settings.protected)?;
         db.migrate("image", MIGRATIONS).await?;
@@ -127,7 +127,7 @@ impl Images {
                     _ = turns.tick() => {}
                 }
                 if let Err(error) = self.look_after(Timestamp::now()).await {
-                    tracing::warn!(%error, "cannot look after images");
+                    tracing::warn!(%error, "image maintenance failed");
                 }
             }
         };
@@ -140,7 +140,7 @@ impl Images {
         let mut db = self.db.write().await?;
         let stale = Select::<Image>::new().and("busy_until < ?", values![now]).all(&mut db).await?;
         for mut image in stale {
-            tracing::warn!(image = image.id, "an upload has died");
+            tracing::warn!(image = image.id, "image upload heartbeat timed out");
             for manifest in image.empty() {
                 release(&mut db, &manifest).await?;
             }

@@ -45,7 +45,7 @@ impl Near {
                     }
                     Err(error) => {
                         let Some(Near { images, image, .. }) = near.take() else { return Err(error) };
-                        tracing::warn!(image = image.id, %error, "the cache does not have an image any more");
+                        tracing::warn!(image = image.id, %error, "failed to read image from the cache");
                         pieces = images.original(&image).await?.read(left.clone()).await?;
                     }
                 }
@@ -102,7 +102,7 @@ impl Images {
         });
         // Whoever reads does not have to wait until there is room to write that down.
         if let Err(error) = hit.await {
-            tracing::warn!(image = image.id, %error, "nobody knows that an image was read");
+            tracing::warn!(image = image.id, %error, "failed to record image cache hit");
         }
         Ok(Some(Near { images: self.clone(), image: Arc::new(image.clone()), reader }))
     }

@@ -34,7 +34,9 @@ impl Protection {
             let names = Regex::new(&rule.names).map_err(|error| wrong(error.to_string()))?;
             for roles in [&rule.create, &rule.read, &rule.update, &rule.delete] {
                 if ["@", "!"].iter().all(|sign| roles.iter().any(|role| role == sign)) {
-                    return Err(wrong("it cannot be everybody (@) and nobody (!)".into()));
+                    return Err(wrong(
+                        "a role list cannot contain both @ (allow all) and ! (deny all)".into(),
+                    ));
                 }
             }
             Ok((names, rule.clone()))

@@ -52,7 +52,7 @@ impl Images {
         mut image: Image,
         (remote, behalf): (&Remote, &Behalf),
     ) -> Result<(Content, Source)> {
-        let lost = |_| Error::invalid("Nobody knows any more by whose token to import: ask again.");
+        let lost = |_| Error::invalid("Cannot decrypt the token saved for this import. Start it again.");
         let token = self.vault.unseal(&purpose(&image.id), &behalf.token).map_err(lost)?;
         let token = std::str::from_utf8(&token).map_err(Error::internal)?;
         let address = self.regions.address(token, (&remote.region, &remote.interface), &remote.image).await?;

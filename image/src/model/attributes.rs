@@ -55,7 +55,7 @@ pub fn set(image: &mut Image, name: &str, value: Value) -> Result<()> {
         "visibility" => {
             let known = value.as_str().and_then(Visibility::called);
             image.visibility =
-                known.ok_or_else(|| wrong(name, "it is public, community, shared or private"))?;
+                known.ok_or_else(|| wrong(name, "must be public, community, shared or private"))?;
         }
         "protected" => image.protected = flag(name, &value)?,
         "os_hidden" => image.os_hidden = flag(name, &value)?,
@@ -71,12 +71,12 @@ pub fn set(image: &mut Image, name: &str, value: Value) -> Result<()> {
         }
         "tags" => image.tags = tags(value)?,
         "locations" => {
-            return Err(Error::Refused("An image gets its locations after it has been made.".into()));
+            return Err(Error::Refused("Locations can only be added after the image is created.".into()));
         }
         _ => {
-            let Value::String(_) = value else { return Err(wrong(name, "it is a text")) };
+            let Value::String(_) = value else { return Err(wrong(name, "must be a string")) };
             if name.is_empty() || name.chars().count() > LONGEST_NAME {
-                return Err(wrong(name, "the name of a property has 1 to 255 characters"));
+                return Err(wrong(name, "property names must have 1 to 255 characters"));
             }
             image.properties.insert(name.to_owned(), value);
         }
@@ -101,24 +101,24 @@ fn text(name: &str, value: Value, longest: usize) -> Result<Option<String>> {
     match value {
         Value::Null => Ok(None),
         Value::String(text) if text.chars().count() <= longest => Ok(Some(text)),
-        _ => Err(wrong(name, &format!("it is a text of at most {longest} characters"))),
+        _ => Err(wrong(name, &format!("must be a string of at most {longest} characters"))),
     }
 }
 
 fn flag(name: &str, value: &Value) -> Result<bool> {
-    value.as_bool().ok_or_else(|| wrong(name, "it is true or false"))
+    value.as_bool().ok_or_else(|| wrong(name, "must be true or false"))
 }
 
 fn number(name: &str, value: &Value) -> Result<i64> {
     let known = value.as_i64().filter(|number| (0..=i64::from(i32::MAX)).contains(number));
-    known.ok_or_else(|| wrong(name, "it is a whole number from 0 to 2147483647"))
+    known.ok_or_else(|| wrong(name, "must be an integer from 0 to 2147483647"))
 }
 
 fn one_of(name: &str, value: Value, known: &[&str]) -> Result<Option<String>> {
     match value {
         Value::Null => Ok(None),
         Value::String(format) if known.contains(&format.as_str()) => Ok(Some(format)),
-        _ => Err(wrong(name, &format!("it is one of {}", known.join(", ")))),
+        _ => Err(wrong(name, &format!("must be one of {}", known.join(", ")))),
     }
 }
 
@@ -132,10 +132,11 @@ fn replace_format(status: Status, name: &str, own: &mut Option<String>, new: Opt
 }
 
 fn tags(value: Value) -> Result<Vec<String>> {
-    let Value::Array(values) = value else { return Err(wrong("tags", "it is a list of texts")) };
+    let Value::Array(values) = value else { return Err(wrong("tags", "must be a list of strings")) };
     let mut tags = Vec::new();
     for value in values {
-        let tag = text("tags", value, LONGEST_NAME)?.ok_or_else(|| wrong("tags", "it is a list of texts"))?;
+        let tag =
+            text("tags", value, LONGEST_NAME)?.ok_or_else(|| wrong("tags", "must be a list of strings"))?;
         if !tags.contains(&tag) {
             tags.push(tag);
         }

@@ -209,7 +209,7 @@ impl Image {
     pub fn believes(&self, content: &Content) -> Result<()> {
         for (said, is) in [(&self.checksum, &content.checksum), (&self.os_hash_value, &content.hash)] {
             if said.as_ref().is_some_and(|said| !said.eq_ignore_ascii_case(is)) {
-                return Err(Error::invalid(format!("The image's bytes add up to {is}, which was not said.")));
+                return Err(Error::invalid(format!("Checksum mismatch: the image data hashes to {is}.")));
             }
         }
         Ok(())

@@ -55,8 +55,8 @@ impl Sums {
         if is_hash && self.checksum.as_deref().is_none_or(|checksum| is_hex(checksum, MD5)) {
             return Ok(());
         }
-        let message = "The validation_data are an 'os_hash_value' with its 'os_hash_algo', sha512, sha256 or blake2b, and a \
-                       'checksum' by MD5; all in hex digits.";
+        let message = "Invalid validation_data: 'os_hash_value' must be a hex digest for 'os_hash_algo' \
+                       (sha512, sha256 or blake2b), and 'checksum' a hex MD5 digest.";
         Err(Error::invalid(message))
     }
 }
@@ -136,7 +136,7 @@ impl Image {
         }
         let size = i64::try_from(location.size).map_err(Error::internal)?;
         if self.status == Status::Active && self.size != Some(size) {
-            let message = format!("There are {size} bytes at {}, and others in the image.", location.url);
+            let message = format!("The size of {} ({size} bytes) differs from the image size.", location.url);
             return Err(Error::Conflict(message));
         }
         self.believe(&location.validation_data)?;
@@ -188,7 +188,7 @@ impl Image {
         }
         let known = self.whereabouts();
         if !locations.iter().map(|location| &location.url).eq(known.iter().map(|(url, _)| url)) {
-            let message = "Locations of an image that has bytes are added and removed one by one.";
+            let message = "Cannot replace the locations of an image with data. Add or remove each one.";
             return Err(Error::invalid(message));
         }
         for location in locations {

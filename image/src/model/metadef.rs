@@ -94,16 +94,16 @@ impl Kind {
         body.retain(|_, value| !value.is_null());
         let name = match body.remove("name") {
             Some(Value::String(name)) if (1..=LONGEST).contains(&name.chars().count()) => name,
-            _ => return Err(wrong(self.single(), "'name' is a text of 1 to 80 characters")),
+            _ => return Err(wrong(self.single(), "'name' must be a string of 1 to 80 characters")),
         };
         if self == Kind::Property {
             property(&body)?;
         } else if let Some(unknown) = body.keys().find(|name| !known.contains(&name.as_str())) {
-            return Err(wrong(self.single(), &format!("'{unknown}' is unknown")));
+            return Err(wrong(self.single(), &format!("unknown field '{unknown}'")));
         }
         let properties = body.get("properties").map(|properties| properties.as_object());
         for (_, value) in properties.flatten().into_iter().flatten() {
-            property(value.as_object().ok_or_else(|| wrong("property", "it is an object"))?)?;
+            property(value.as_object().ok_or_else(|| wrong("property", "must be an object"))?)?;
         }
         Ok((name, body))
     }
@@ -112,7 +112,7 @@ impl Kind {
 fn property(body: &Map<String, Value>) -> Result<()> {
     let text = |name: &str| body.get(name).and_then(Value::as_str);
     if text("title").is_none() || !text("type").is_some_and(|kind| TYPES.contains(&kind)) {
-        return Err(wrong("property", "'title' is a text, and 'type' says what values are"));
+        return Err(wrong("property", "a string 'title' and a valid 'type' are required"));
     }
     Ok(())
 }
@@ -122,6 +122,6 @@ pub fn short(name: &str, value: Option<&Value>, longest: usize) -> Result<Option
     match value {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) if text.chars().count() <= longest => Ok(Some(text.clone())),
-        _ => Err(wrong("namespace", &format!("'{name}' is a text of at most {longest} characters"))),
+        _ => Err(wrong("namespace", &format!("'{name}' must be a string of at most {longest} characters"))),
     }
 }

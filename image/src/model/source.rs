@@ -29,7 +29,7 @@ impl Source {
     /// Leaves out what does not go along, and refuses what an image here cannot be.
     pub fn check(mut self, may_have: impl Fn(&str) -> bool) -> Result<Source> {
         if self.status != "active" {
-            let message = format!("The image in the other region is {}, not active.", self.status);
+            let message = format!("The image in the remote region is {}, not active.", self.status);
             return Err(Error::invalid(message));
         }
         let goes_along = |name: &str| ALONG.iter().any(|begin| name.starts_with(begin)) && may_have(name);

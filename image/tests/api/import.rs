@@ -208,7 +208,7 @@ async fn a_small_image_with_a_large_disk_is_made_raw_only_if_that_may_be() {
         let quotas = QuotaSettings { image_size_total: 100, ..Default::default() };
         let world = World::new(db, Settings { import: raw, quotas, ..Default::default() }).await;
         let direct = || json!({ "name": "glance-direct" });
-        for (size, why) in [(2 << 40, "raw images have at most"), (200 << 20, "over limit of 100")] {
+        for (size, why) in [(2 << 40, "The raw image would be"), (200 << 20, "over limit of 100")] {
             let id = world.make(ANN, json!({ "disk_format": "qcow2" })).await;
             assert_eq!(world.send(ANN, &id, "stage", zeros(size)).await.status, 204);
             assert_eq!(import(&world, ANN, &id, direct()).await, 202);

@@ -77,7 +77,7 @@ async fn act(
     match name.as_str() {
         "os-reimage" => reimage(&volumes, &call, &volume, given).await,
         EXTENDED => {
-            let text = "waits for no server to make it larger.";
+            let text = "is not waiting for a server to complete an extend operation.";
             Err(Error::invalid(format!("Invalid volume: Volume {} {text}", volume.id)))
         }
         "os-extend" | "os-retype" | "os-migrate_volume" | "os-unmanage" | "revert" | "os-force_delete" => {
@@ -193,7 +193,7 @@ async fn upload(volumes: &Volumes, call: &Call, volume: &Volume, given: Value) -
     call.takes(1, ("protected", &sent.protected))?;
     let (format, container) = (sent.disk_format.unwrap_or_else(|| "raw".into()), sent.container_format);
     if !FORMATS.contains(&format.as_str()) || container.as_deref().is_some_and(|it| it != "bare") {
-        let text = format!("Images of volumes are bare here, and one of {}.", FORMATS.join(", "));
+        let text = format!("container_format must be bare, and disk_format one of {}.", FORMATS.join(", "));
         return Err(Error::NotImplemented(text));
     }
     let new = NewImage {
@@ -350,7 +350,7 @@ async fn connect(volumes: &Volumes, volume: &Volume, (name, given): (&str, Value
         "os-attach" => {
             let Attach { instance_uuid, host_name, mountpoint, mode } = arguments(given)?;
             if instance_uuid.is_some() == host_name.is_some() {
-                return Err(Error::invalid("Either instance_uuid or host_name is needed."));
+                return Err(Error::invalid("Specify exactly one of instance_uuid and host_name."));
             }
             let mode = mode.unwrap_or_else(|| "rw".into());
             volumes.mark_attached(volume, (instance_uuid, host_name, mountpoint, mode)).await?;

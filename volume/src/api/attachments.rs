@@ -113,13 +113,13 @@ async fn create(
     call.since(27)?;
     let volume: Volume = call.find(&volumes, &new.volume_uuid).await?;
     if volume.status.is_error() {
-        let text = format!("Invalid volume: Volume {} is in the state {}.", volume.id, volume.status);
+        let text = format!("Invalid volume: Volume {} has status {}.", volume.id, volume.status);
         return Err(Error::invalid(text));
     }
     call.takes(54, ("mode", &new.mode))?;
     let mode = new.mode.filter(|mode| mode != "null");
     if !matches!(mode.as_deref(), None | Some("rw" | "ro")) {
-        return Err(Error::invalid("Invalid input for field 'mode': it is 'rw' or 'ro'."));
+        return Err(Error::invalid("Invalid input for field 'mode': must be 'rw' or 'ro'."));
     }
     let connector = new.connector.filter(|connector| !connector.is_empty()).map(Value::from);
     let new = NewAttachment { instance: new.instance_uuid, mode, connector };
@@ -146,7 +146,7 @@ async fn update(
     call.since(27)?;
     let attachment: Attachment = call.find(&volumes, &id).await?;
     if connector.is_empty() {
-        return Err(Error::invalid("Invalid input for field 'connector': it says nothing."));
+        return Err(Error::invalid("Invalid input for field 'connector': must not be empty."));
     }
     let attachment = volumes.connect(&attachment, connector.into()).await?;
     Ok(Json(json!({ "attachment": full(&call, &attachment) })))

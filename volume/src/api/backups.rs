@@ -151,7 +151,7 @@ async fn create(
         None => None,
     };
     if snapshot.as_ref().is_some_and(|snapshot| snapshot.volume_id != volume.id) {
-        return Err(Error::invalid("Invalid snapshot: It is none of the volume."));
+        return Err(Error::invalid("Invalid snapshot: The snapshot belongs to a different volume."));
     }
     let wanted = NewBackup {
         id: None,
@@ -266,11 +266,11 @@ async fn import(
     call.permit()?;
     if record.backup_service != FORMAT {
         return Err(Error::Unavailable(format!(
-            "No service here reads records of {}.",
+            "Cannot import backup records of the backup service {}.",
             record.backup_service
         )));
     }
-    let wrong = || Error::invalid("Invalid input for field 'backup_url': it is no record of a backup.");
+    let wrong = || Error::invalid("Invalid input for field 'backup_url': not a valid backup record.");
     let decoded = STANDARD.decode(record.backup_url).map_err(|_| wrong())?;
     let mut record: BackupRecord = serde_json::from_slice(&decoded).map_err(|_| wrong())?;
     // It belongs to who brings it back.

@@ -178,7 +178,7 @@ impl Call {
     pub fn project(&self) -> Result<&str> {
         match &self.context.asker().scope {
             Scope::Project { project, .. } => Ok(&project.id),
-            _ => Err(Error::invalid("This needs a token for a project.")),
+            _ => Err(Error::invalid("This request requires a project-scoped token.")),
         }
     }
 
@@ -239,7 +239,7 @@ impl Call {
         let before = match self.query.get("offset").map(str::parse::<usize>) {
             None | Some(Ok(0)) => return self.query.page_as(CINDER, select, filters, &mut db).await,
             Some(Ok(offset)) if offset <= MAX_PAGE => offset,
-            Some(_) => return Err(Error::invalid(format!("offset is a number of at most {MAX_PAGE}"))),
+            Some(_) => return Err(Error::invalid(format!("offset must be an integer from 0 to {MAX_PAGE}"))),
         };
         let without = |names: [&str; 2]| {
             let kept = self.query.pairs().filter(|(name, _)| !names.contains(name));

@@ -56,10 +56,10 @@ impl Specs {
             return wrong("provider");
         }
         if self.control_location.as_ref().is_some_and(|at| !matches!(at.as_str(), "front-end" | "back-end")) {
-            return wrong("control_location: it is front-end or back-end");
+            return wrong("control_location: must be front-end or back-end");
         }
         if self.cipher.as_ref().is_some_and(|cipher| !cipher.starts_with("aes-xts")) {
-            return wrong("cipher: it is aes-xts-plain64");
+            return wrong("cipher: must be aes-xts-plain64");
         }
         let said = [
             ("provider", self.provider.map(Value::from)),

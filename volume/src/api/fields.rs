@@ -23,7 +23,7 @@ impl<'de> Deserialize<'de> for Flag {
             Value::String(text) => text.trim().to_lowercase(),
             other => other.to_string(),
         };
-        flag(&text).map(Flag).ok_or_else(|| D::Error::custom(format!("{value} is neither true nor false")))
+        flag(&text).map(Flag).ok_or_else(|| D::Error::custom(format!("{value} is not a boolean")))
     }
 }
 
@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for Whole {
         let number = number.filter(|number| i32::try_from(*number).is_ok());
         number
             .map(Whole)
-            .ok_or_else(|| D::Error::custom(format!("{value} is no whole number, or a too large one")))
+            .ok_or_else(|| D::Error::custom(format!("{value} is not an integer or is out of range")))
     }
 }
 
@@ -63,7 +63,7 @@ impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Text, D::Error> {
         let text = String::deserialize(from)?.trim().to_owned();
         if text.chars().count() > LONGEST {
-            return Err(D::Error::custom(format!("it has more than {LONGEST} characters")));
+            return Err(D::Error::custom(format!("must have at most {LONGEST} characters")));
         }
         Ok(Text(text))
     }
@@ -89,7 +89,7 @@ impl<'de> Deserialize<'de> for Pairs {
         for (key, value) in &pairs {
             if key.is_empty() || key.chars().count() > LONGEST || value.chars().count() > LONGEST {
                 return Err(D::Error::custom(format!(
-                    "{key:?}: keys have 1 to {LONGEST} characters, and values at most {LONGEST}"
+                    "{key:?}: keys must have 1 to {LONGEST} characters, and values at most {LONGEST}"
                 )));
             }
         }
@@ -124,14 +124,16 @@ pub fn action(body: Attributes) -> Result<(String, Value)> {
     let mut names = body.into_iter();
     match (names.next(), names.next()) {
         (Some(action), None) => Ok(action),
-        _ => Err(Error::invalid("The body names one action.")),
+        _ => Err(Error::invalid("The request body must contain exactly one action.")),
     }
 }
 
 /// What comes with an action.
 pub fn arguments<T: serde::de::DeserializeOwned>(value: Value) -> Result<T> {
     let value = if value.is_null() { Value::Object(Attributes::new()) } else { value };
-    let Value::Object(given) = value else { return Err(Error::invalid("An action comes with an object.")) };
+    let Value::Object(given) = value else {
+        return Err(Error::invalid("Action parameters must be an object."));
+    };
     kodiak_service::body::overlay(Value::Object(Attributes::new()), given)
 }
 

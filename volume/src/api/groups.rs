@@ -231,7 +231,7 @@ pub(super) async fn change(
         && members.removed.is_empty()
     {
         return Err(Error::invalid(
-            "At least one of name, description, add_volumes or remove_volumes is needed.",
+            "Specify at least one of name, description, add_volumes or remove_volumes.",
         ));
     }
     let labels = (changes.name.map(text), changes.description.map(text));

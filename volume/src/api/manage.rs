@@ -69,7 +69,7 @@ struct Reference {
 impl Reference {
     fn name(self) -> Result<String> {
         let name = self.source_name.filter(|_| self.other.is_empty());
-        name.ok_or_else(|| Error::invalid("ref names the disk as {\"source-name\": NAME}."))
+        name.ok_or_else(|| Error::invalid("ref must have the form {\"source-name\": NAME}."))
     }
 }
 

@@ -201,8 +201,8 @@ async fn capabilities(
         "visibility": null,
         "replication_targets": [],
         "properties": {
-            "thin_provisioning": property("Thin Provisioning", "Volumes take the space of what was written."),
-            "multiattach": property("Multiattach", "Several may use a volume at once."),
+            "thin_provisioning": property("Thin Provisioning", "Volumes use space only for written data."),
+            "multiattach": property("Multiattach", "A volume can have several attachments at once."),
         },
     })))
 }

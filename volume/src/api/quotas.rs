@@ -143,7 +143,7 @@ async fn update_class(
 ) -> Result<Json<Value>> {
     call.permit()?;
     if class != DEFAULT_CLASS {
-        return Err(Error::invalid(format!("Only the quota class '{DEFAULT_CLASS}' has limits of its own.")));
+        return Err(Error::invalid(format!("Only the quota class '{DEFAULT_CLASS}' can be updated.")));
     }
     Ok(Json(json!({ "quota_class_set": set(&volumes, EVERYBODY, quota_class_set).await? })))
 }

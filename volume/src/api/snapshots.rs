@@ -233,7 +233,9 @@ async fn act(
     let status = called(SnapshotStatus::called, &status)?;
     if name == "os-update_snapshot_status" {
         if !progress.as_deref().is_none_or(is_percentage) {
-            return Err(Error::invalid("Invalid input for field 'progress': it is a percentage, as 80%."));
+            return Err(Error::invalid(
+                "Invalid input for field 'progress': must be a percentage, such as 80%.",
+            ));
         }
         use SnapshotStatus::{Available, Creating, Deleting, Error as Failed, ErrorDeleting};
         let right = match snapshot.status {

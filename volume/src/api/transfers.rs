@@ -109,7 +109,7 @@ async fn offer(
     let volume: Volume = call.find(volumes, &new.volume_id).await?;
     let no_snapshots = new.no_snapshots.is_some_and(|flag| flag.0);
     if volume.sealed_key.is_some() && (no_snapshots || !encrypted) {
-        let text = "An encrypted volume is transferred only from 3.70 on, and with its snapshots.";
+        let text = "Transferring an encrypted volume requires microversion 3.70 and must include snapshots.";
         return Err(Error::invalid(format!("Invalid volume: {text}")));
     }
     let (transfer, key) = volumes.offer(&volume, (text(new.name), no_snapshots)).await?;

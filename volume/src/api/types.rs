@@ -156,7 +156,7 @@ impl Specs {
             }
             if !value.as_str().is_some_and(short) {
                 return Err(Error::invalid(format!(
-                    "Invalid input for field '{name}': it is no text, or too long."
+                    "Invalid input for field '{name}': the value is not a string or is too long."
                 )));
             }
         }

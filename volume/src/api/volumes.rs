@@ -399,7 +399,7 @@ async fn wanted(volumes: &Volumes, call: &Call, new: NewVolume) -> Result<Wanted
         }
         (None, None, None, None) => Source::Nothing,
         _ => {
-            let text = "A volume has one source: a snapshot, a backup, an image or another volume.";
+            let text = "Specify at most one source: a snapshot, a backup, an image or another volume.";
             return Err(Error::invalid(text));
         }
     };
@@ -447,7 +447,7 @@ async fn update(
     let volume: Volume = call.find(&volumes, &id).await?;
     if call.knows(53) && changes.name.is_none() && changes.description.is_none() && changes.metadata.is_none()
     {
-        return Err(Error::invalid("A name, a description or metadata is needed."));
+        return Err(Error::invalid("Specify a name, a description or metadata."));
     }
     let change = |volume: &mut Volume| {
         if let Some(name) = changes.name {

@@ -78,7 +78,7 @@ def make(backend, name, size, source=None):
         try:
             drop(part)
         except Exception:
-            LOG.exception("%s is left until the next start", part.name)
+            LOG.exception("failed to delete %s; will retry at the next start", part.name)
         raise
 
 
@@ -161,7 +161,7 @@ def start(backend, state):
                     volume._ovo.update(changes)
                     volume.save()
         except Exception:
-            LOG.exception("%s is left as it is", volume.name)
+            LOG.exception("failed to clean up or re-export %s", volume.name)
     return backend
 
 
@@ -183,7 +183,7 @@ try:
     from oslo_config import cfg
     opened = start(**json.loads(requests.readline()))
 except Exception as error:
-    LOG.exception("cannot open the storage")
+    LOG.exception("failed to open the storage backend")
     answer({"error": str(error) or repr(error)})
     sys.exit(1)
 answer({"ready": True})

@@ -65,7 +65,7 @@ impl Given {
         let mut child = started
             .map_err(|error| Error::internal(format!("cannot run {}: {error}", self.python.display())))?;
         let (Some(requests), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(Error::internal("a child without pipes"));
+            return Err(Error::internal("the cinderlib process has no stdin or stdout pipe"));
         };
         let answers = BufReader::new(answers).lines();
         let mut running = Running { requests, answers, last: 0, _child: child };
@@ -85,7 +85,7 @@ impl Given {
         *child = Some(running);
         match answer.error {
             None => Ok(answer.ok),
-            Some(_) if answer.missing => Err(Error::Conflict("The bytes of the volume are gone.".into())),
+            Some(_) if answer.missing => Err(Error::Conflict("The volume data is missing.".into())),
             Some(error) => Err(Error::internal(format!("cinderlib: {error}"))),
         }
     }
@@ -102,10 +102,10 @@ impl Running {
     async fn ask(&mut self, request: &Value) -> Result<Value> {
         self.requests.write_all(format!("{request}\n").as_bytes()).await.map_err(Error::internal)?;
         let answer = self.answers.next_line().await.map_err(Error::internal)?;
-        let answer = answer.ok_or_else(|| Error::internal("cinderlib has ended: its log says why"))?;
+        let answer = answer.ok_or_else(|| Error::internal("cinderlib exited unexpectedly: see its log"))?;
         let answer: Value = serde_json::from_str(&answer).map_err(Error::internal)?;
         match answer["id"].is_null().then(|| answer["error"].as_str()).flatten() {
-            Some(error) => Err(Error::internal(format!("cinderlib does not start: {error}"))),
+            Some(error) => Err(Error::internal(format!("cinderlib failed to start: {error}"))),
             None => Ok(answer),
         }
     }
@@ -122,7 +122,7 @@ fn opened(connection: &Value, options: &DriverOptions) -> Result<Opened> {
     let text = |name: &str| match &data[name] {
         Value::String(text) => Ok(text.clone()),
         Value::Number(number) => Ok(number.to_string()),
-        _ => Err(Error::internal(format!("the driver does not say the volume's {name}"))),
+        _ => Err(Error::internal(format!("the driver's connection info has no {name}"))),
     };
     match connection["type"].as_str().unwrap_or_default() {
         "iscsi" => {
@@ -141,7 +141,8 @@ fn opened(connection: &Value, options: &DriverOptions) -> Result<Opened> {
         }
         "rbd" => {
             let name = text("name")?;
-            let (pool, image) = name.split_once('/').ok_or_else(|| Error::internal("no pool"))?;
+            let (pool, image) =
+                name.split_once('/').ok_or_else(|| Error::internal("RBD name has no pool"))?;
             let mut opened = Opened::by("rbd").with("pool", pool).with("image", image);
             if let Some(conf) = options.0.get("rbd_ceph_conf").and_then(Value::as_str) {
                 opened = opened.with("conf", conf);
@@ -153,8 +154,7 @@ fn opened(connection: &Value, options: &DriverOptions) -> Result<Opened> {
         }
         "local" | "file" => Ok(Opened::by("file").with("filename", &text("device_path")?)),
         other => {
-            let text =
-                format!("Volumes that are reached by {other} cannot be used here: only iSCSI and RBD.");
+            let text = format!("The connection type {other} is not supported. Use iSCSI or RBD.");
             Err(Error::NotImplemented(text))
         }
     }

@@ -28,13 +28,13 @@ impl Wanted {
 
     /// Goes on only if somebody waits.
     pub fn check(&self) -> io::Result<()> {
-        if *self.0.lock() { Ok(()) } else { Err(io::Error::other("nobody waits for it any more")) }
+        if *self.0.lock() { Ok(()) } else { Err(io::Error::other("the operation was cancelled")) }
     }
 
     /// Shows the result if somebody waits. Nobody stops waiting meanwhile.
     pub fn show(&self, show: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let wanted = self.0.lock();
-        if *wanted { show() } else { Err(io::Error::other("nobody waits for it any more")) }
+        if *wanted { show() } else { Err(io::Error::other("the operation was cancelled")) }
     }
 }
 

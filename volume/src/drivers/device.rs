@@ -55,7 +55,7 @@ pub(super) async fn work<T: Send + 'static>(
 ) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await.map_err(Error::internal)?;
     done.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Error::Conflict("The bytes of the volume are gone.".into()),
+        io::ErrorKind::NotFound => Error::Conflict("The volume data is missing.".into()),
         _ => Error::of_disk(error),
     })
 }

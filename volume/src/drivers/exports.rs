@@ -69,7 +69,7 @@ impl Deref for Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.0) {
-            tracing::warn!(%error, "a file that nobody needs is left");
+            tracing::warn!(%error, "failed to remove temporary file");
         }
     }
 }
@@ -91,7 +91,7 @@ impl Drop for Paused {
 
 fn go_on(pid: Pid) {
     if let Err(error) = kill_process(pid, Signal::CONT) {
-        tracing::warn!(%error, ?pid, "a server of a volume is gone");
+        tracing::warn!(%error, ?pid, "failed to resume volume export process");
     }
 }
 
@@ -180,7 +180,7 @@ impl Exports {
         let turn = self.turn(volume).await;
         match self.withdrawn.lock().get(volume) {
             Some(since) if since.elapsed() < WITHDRAWN => {
-                Err(Error::Unavailable("Its last user has left.".into()))
+                Err(Error::Unavailable("The volume was just detached. Try again shortly.".into()))
             }
             _ => Ok(turn),
         }
@@ -280,11 +280,11 @@ impl Exports {
     /// to the next one.
     pub async fn settle(&self) {
         let settling: Vec<_> = self.own.lock().await.values().map(Server::settle).collect();
-        let late = || Error::Unavailable("It takes too long.".into());
+        let late = || Error::Unavailable("Timed out flushing the volume.".into());
         let settling = settling.into_iter().map(|one| tokio::time::timeout(SETTLE, one));
         for settled in join_all(settling).await {
             if let Err(error) = settled.map_err(|_| late()).flatten() {
-                tracing::warn!(%error, "what was written to a volume is on this machine only");
+                tracing::warn!(%error, "failed to flush volume; recent writes are on this node only");
             }
         }
     }
@@ -346,7 +346,7 @@ pub async fn end(pid: Pid, lives: impl Fn() -> bool) {
         }
     };
     if tokio::time::timeout(END, ended).await.is_err() {
-        tracing::warn!(?pid, "a server of a volume had to be killed");
+        tracing::warn!(?pid, "volume export process did not exit in time; killing it");
         let _ = kill_process(pid, Signal::KILL);
     }
 }
@@ -356,7 +356,7 @@ async fn start(mut command: Command, log: &Path) -> Result<()> {
     let errors = fs::File::create(log).map_err(Error::internal)?;
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors).process_group(0);
     let status = tokio::time::timeout(START, command.status()).await;
-    let status = status.map_err(|_| Error::Unavailable("qemu-nbd does not start in time.".into()))?;
+    let status = status.map_err(|_| Error::Unavailable("Timed out starting qemu-nbd.".into()))?;
     let status = status.map_err(|error| Error::internal(format!("cannot run qemu-nbd: {error}")))?;
     let said = fs::read_to_string(log).unwrap_or_default();
     remove(log)?;
@@ -367,7 +367,7 @@ fn check(socket: &Path) -> Result<()> {
     if socket.as_os_str().len() < LONGEST {
         return Ok(());
     }
-    Err(Error::internal(format!("{} is too long for a socket: set volume.exports", socket.display())))
+    Err(Error::internal(format!("socket path {} is too long: shorten volume.exports", socket.display())))
 }
 
 pub fn argument(name: &str, path: &Path) -> String {

@@ -96,7 +96,9 @@ fn extents(file: &File, size: u64) -> io::Result<Vec<Extent>> {
             Some(last) if last.flags & LAST == 0 && last.logical + last.length > start => {
                 start = last.logical + last.length;
             }
-            Some(last) if last.flags & LAST == 0 => return Err(io::Error::other("extents without an end")),
+            Some(last) if last.flags & LAST == 0 => {
+                return Err(io::Error::other("the extent map is incomplete"));
+            }
             _ => break,
         }
     }

@@ -57,7 +57,7 @@ impl FileDriver {
     fn found(&self, name: &str) -> Result<PathBuf> {
         let plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
         let file = self.folder.join(format!("{}.{RAW}", name.strip_suffix(".raw").unwrap_or(name)));
-        if plain { Ok(file) } else { Err(Error::invalid(format!("{name:?} is no name of a disk."))) }
+        if plain { Ok(file) } else { Err(Error::invalid(format!("Invalid disk name {name:?}."))) }
     }
 
     /// Does something that waits for disks on a thread for that. Whoever stops waiting ends it.
@@ -70,7 +70,7 @@ impl FileDriver {
         let done = tokio::task::spawn_blocking(move || work(&folder, &wanted)).await;
         drop(waiting);
         done.map_err(Error::internal)?.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Error::Conflict("The bytes of the volume are gone.".into()),
+            io::ErrorKind::NotFound => Error::Conflict("The volume data is missing.".into()),
             _ => Error::of_disk(error),
         })
     }

@@ -156,7 +156,7 @@ impl Targets {
         let name = format!("{NAMES}{volume}");
         // Without tgtd nobody reaches anything.
         let targets =
-            self.targets().await.inspect_err(|error| tracing::warn!(?error, "tgtd does not answer"));
+            self.targets().await.inspect_err(|error| tracing::warn!(?error, "failed to list tgtd targets"));
         if let Some((number, _)) = targets.unwrap_or_default().into_iter().find(|(_, target)| *target == name)
         {
             self.delete(&number.to_string(), volume).await?;

@@ -56,7 +56,9 @@ pub async fn open(
     let under = driver.open(disk).await?;
     let bytes = under.size();
     let lent = exports.lend(under)?;
-    let Lent::Served { socket, .. } = &lent else { return Err(Error::internal("it is served nowhere")) };
+    let Lent::Served { socket, .. } = &lent else {
+        return Err(Error::internal("the volume has no NBD socket"));
+    };
     let opened = unlocked(bytes, key).with("file.file.driver", "nbd").with("file.file.export", NAME);
     let opened = opened.with("file.file.server.type", "unix");
     let opened = opened.with("file.file.server.path", &socket.to_string_lossy());
@@ -89,10 +91,10 @@ async fn header(folder: &Path, key: &Key) -> Result<Bytes> {
     remove(&file)?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(Error::internal(format!("qemu-img makes no header: {}", said.trim())));
+        return Err(Error::internal(format!("qemu-img failed to create a LUKS header: {}", said.trim())));
     }
     let mut made = made.map_err(Error::internal)?;
     made.truncate(made.len().saturating_sub(SMALL));
     let fits = made.starts_with(MAGIC) && made.len() as u64 <= HEADER;
-    if fits { Ok(made.into()) } else { Err(Error::internal("a header of LUKS that is none")) }
+    if fits { Ok(made.into()) } else { Err(Error::internal("qemu-img created an invalid LUKS header")) }
 }

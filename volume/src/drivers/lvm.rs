@@ -85,7 +85,7 @@ struct Sizes {
 }
 
 fn number(text: &str) -> Result<u64> {
-    text.parse().map_err(|_| Error::internal(format!("LVM says {text:?} where a number belongs")))
+    text.parse().map_err(|_| Error::internal(format!("expected a number from LVM, got {text:?}")))
 }
 
 async fn say<T: DeserializeOwned>(command: &str, columns: &str, group: &str) -> Result<T> {
@@ -211,7 +211,7 @@ impl Group {
     }
 
     async fn resize(&self, name: &str, size: u64) -> Result<()> {
-        let gone = || Error::Conflict("The bytes of the volume are gone.".into());
+        let gone = || Error::Conflict("The volume data is missing.".into());
         let volume = self.volume(name).await?.ok_or_else(gone)?;
         let (before, extent) = (number(&volume.lv_size)?, number(&volume.vg_extent_size)?);
         let after = size.next_multiple_of(extent.max(1));
@@ -265,16 +265,16 @@ pub async fn take_usual_group(folder: &Path) -> Result<Option<(String, Option<St
         Ok(groups) => groups,
         // Who may not ask for groups still sees the devices of one.
         Err(_) if Path::new("/dev").join(USUAL_GROUP).exists() => {
-            return Err(Error::Refused("LVM wants the rights of root".into()));
+            return Err(Error::Refused("LVM requires root privileges".into()));
         }
         Err(_) => return Ok(None),
     };
     // Groups are found without device-mapper, but nothing in them can be used.
     let usable = run("dmsetup", &["version"]).await;
-    usable.map_err(|_| Error::Refused("device-mapper does not answer".into()))?;
+    usable.map_err(|_| Error::Refused("device-mapper is unavailable".into()))?;
     let is_there = |other: &&str| Path::new(other) != folder && Path::new(other).exists();
     if let Some(other) = groups.vg_tags.split(',').filter_map(|tag| tag.strip_prefix(TAKEN)).find(is_there) {
-        return Err(Error::Conflict(format!("the cloud in {other} has it")));
+        return Err(Error::Conflict(format!("the volume group is used by the deployment in {other}")));
     }
     run("vgchange", &["-qq", "--addtag", &format!("{TAKEN}{}", folder.display()), USUAL_GROUP]).await?;
     let pool = group.volume(USUAL_POOL).await?.map(|pool| pool.lv_name);
@@ -352,7 +352,7 @@ impl Driver for LvmDriver {
             let sizes = self.group.sizes().await?;
             return Ok(Room { total: number(&sizes.vg_size)?, free: number(&sizes.vg_free)? });
         };
-        let pool = self.group.volume(pool).await?.ok_or_else(|| Error::internal("the thin pool is gone"))?;
+        let pool = self.group.volume(pool).await?.ok_or_else(|| Error::internal("thin pool not found"))?;
         // `12.34`: always with two digits behind the point.
         let percent = |text: &str| number(&text.replace('.', ""));
         let total = number(&pool.lv_size)?;

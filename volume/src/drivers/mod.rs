@@ -113,12 +113,12 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Everything that is there, by the names that operators see, and its bytes. Our own are called as [`Disk`]s.
     async fn disks(&self) -> Result<Vec<(String, u64)>> {
-        Err(Error::NotImplemented("This back end has nothing but its volumes.".into()))
+        Err(Error::NotImplemented("This backend does not support managing existing disks.".into()))
     }
 
     /// Makes something that is there a disk of ours, whose size becomes whole GiB: its bytes.
     async fn adopt(&self, _name: &str, _disk: &Disk) -> Result<u64> {
-        Err(Error::NotImplemented("This back end has nothing but its volumes.".into()))
+        Err(Error::NotImplemented("This backend does not support managing existing disks.".into()))
     }
 
     /// Gives a disk that was adopted its name back, if it was.

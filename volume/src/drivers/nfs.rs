@@ -19,7 +19,7 @@ pub async fn open(
     match mounted(&std::fs::read_to_string("/proc/self/mounts").map_err(Error::internal)?, &folder) {
         Some(there) if there == share => {}
         Some(other) => {
-            let text = format!("{other} is mounted at {}, where {share} belongs.", folder.display());
+            let text = format!("{other} is mounted at {}, but {share} was expected.", folder.display());
             return Err(Error::invalid(text));
         }
         None => {

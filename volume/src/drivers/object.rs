@@ -58,7 +58,7 @@ impl ObjectDriver {
             return Ok(editor);
         }
         let manifest = self.manifest(&mut *self.db.read().await?, disk).await?;
-        let gone = || Error::Conflict("The bytes of the volume are gone.".into());
+        let gone = || Error::Conflict("The volume data is missing.".into());
         let editor = self.chunks.edit_with_log(&manifest.ok_or_else(gone)?, &self.logs).await?;
         let editor = Arc::new(editor);
         open.insert(disk.clone(), Arc::downgrade(&editor));
@@ -104,7 +104,7 @@ impl Driver for ObjectDriver {
         let mut open = self.open.lock().await;
         let mut db = self.db.write().await?;
         let manifest = self.manifest(&mut db, disk).await?;
-        let manifest = manifest.ok_or_else(|| Error::Conflict("The bytes of the volume are gone.".into()))?;
+        let manifest = manifest.ok_or_else(|| Error::Conflict("The volume data is missing.".into()))?;
         chunks::resize(&mut db, &manifest, size).await?;
         db.commit().await?;
         // Who uses it goes on with the length that it had; the next one sees the new one.

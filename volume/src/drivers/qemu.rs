@@ -53,7 +53,7 @@ impl SecretFile {
 impl Drop for SecretFile {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.0) {
-            tracing::warn!(%error, "a file with a secret is left");
+            tracing::warn!(%error, "failed to remove secret file");
         }
     }
 }
@@ -102,8 +102,7 @@ impl Opened {
         let connected = tokio::time::timeout(START, connect(&mut child, &socket)).await;
         let said = fs::read_to_string(&log).unwrap_or_default();
         remove(&log)?;
-        let connected =
-            connected.map_err(|_| Error::Unavailable("qemu-nbd does not start in time.".into()))?;
+        let connected = connected.map_err(|_| Error::Unavailable("Timed out starting qemu-nbd.".into()))?;
         let stream =
             connected.map_err(|error| Error::internal(format!("qemu-nbd: {error}: {}", said.trim())))?;
         fs::remove_file(&socket).map_err(Error::internal)?;

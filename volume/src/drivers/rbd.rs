@@ -68,7 +68,7 @@ fn parse<T: DeserializeOwned>(said: &[u8]) -> Result<T> {
 }
 
 fn gone() -> Error {
-    Error::Conflict("The bytes of the volume are gone.".into())
+    Error::Conflict("The volume data is missing.".into())
 }
 
 impl Pool {
@@ -152,7 +152,7 @@ impl Pool {
     async fn sweep(&self) -> Result<()> {
         for image in self.images().await?.into_iter().filter(|image| image.starts_with(GONE)) {
             if let Err(why) = self.rbd(&["rm", "--no-progress", &self.full(&image)]).await {
-                tracing::debug!(image, ?why, "a deleted image stays");
+                tracing::debug!(image, ?why, "cannot purge deleted RBD image yet");
             }
         }
         Ok(())
@@ -229,7 +229,7 @@ impl Driver for RbdDriver {
         // Large ones take minutes.
         tokio::spawn(async move {
             if let Err(error) = pool.sweep().await {
-                tracing::warn!(?error, "deleted images stay for now");
+                tracing::warn!(?error, "failed to purge deleted RBD images");
             }
         });
         Ok(())
@@ -282,7 +282,7 @@ impl Driver for RbdDriver {
         let df = [&who.each_ref().map(String::as_str)[..], &["df", "--format", "json"]].concat();
         let usage: Usage = parse(&run("ceph", &df).await?)?;
         let pool = usage.pools.into_iter().find(|pool| pool.name == self.0.name);
-        let Stats { stored, max_avail } = pool.ok_or_else(|| Error::internal("the pool is gone"))?.stats;
+        let Stats { stored, max_avail } = pool.ok_or_else(|| Error::internal("Ceph pool not found"))?.stats;
         Ok(Room { total: stored + max_avail, free: max_avail })
     }
 }

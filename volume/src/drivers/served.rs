@@ -62,7 +62,7 @@ impl Only {
 
     async fn device(&self) -> Result<RwLockReadGuard<'_, Arc<dyn Device>>> {
         let device = RwLockReadGuard::try_map(self.device.read().await, Option::as_ref);
-        device.map_err(|_| Error::Gone("The volume is not served any more.".into()))
+        device.map_err(|_| Error::Gone("The volume is no longer exported.".into()))
     }
 
     /// What a change ends with.
@@ -75,7 +75,7 @@ impl Only {
             tokio::time::sleep(OLD).await;
             let Ok(device) = self.device().await else { return };
             if let Err(error) = device.flush().await {
-                tracing::warn!(%error, volume = self.name, "what was written to a volume is on this machine only");
+                tracing::warn!(%error, volume = self.name, "flush failed; recent writes are only local");
             }
         }
     }
@@ -109,7 +109,7 @@ impl Server {
                 let only = serving.clone();
                 sessions.spawn(async move {
                     if let Err(error) = nbd::serve(stream.into_split(), &*only).await {
-                        tracing::debug!(%error, volume = only.name, "somebody does not use a volume any more");
+                        tracing::debug!(%error, volume = only.name, "NBD connection ended with an error");
                     }
                 });
             }
@@ -201,7 +201,7 @@ impl Drop for Lent {
             device.take();
         }
         if let Err(error) = fs::remove_file(socket) {
-            tracing::warn!(%error, "a socket that nobody needs is left");
+            tracing::warn!(%error, "failed to remove unused socket");
         }
     }
 }

@@ -123,7 +123,7 @@ impl Pool {
         let metadata = self.device("_tmeta");
         let asked = ["--metadata-snap", "--snap1", &one, "--snap2", &other, &metadata];
         let said = run("thin_delta", &asked).await?;
-        let strange = || Error::internal("thin_delta says what is not known here");
+        let strange = || Error::internal("failed to parse thin_delta output");
         ranges(&String::from_utf8_lossy(&said), wanted).ok_or_else(strange).map(Some)
     }
 

@@ -76,7 +76,7 @@ impl Volumes {
         let mut db = self.db.read().await?;
         let volume: Volume = get(&mut db, "volume", &seen.volume_id).await?;
         if volume.status.is_error() {
-            return Err(Error::Conflict(format!("Volume {} is in the state {}.", volume.id, volume.status)));
+            return Err(Error::Conflict(format!("Volume {} has status {}.", volume.id, volume.status)));
         }
         let others = attachments(&mut db, &volume.id).await?;
         let other = others.iter().find(|other| {
@@ -106,7 +106,7 @@ impl Volumes {
         if volume.readonly == Some(true) && mode != "ro" {
             return Err(Error::invalid(format!("Invalid attaching mode 'rw' for volume {}.", volume.id)));
         }
-        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no place.", volume.id));
+        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let topic = volume.topic().ok_or_else(unplaced)?;
         let password = match connector.get("initiator") {
             Some(Value::String(_)) => Some(self.target_password(&volume.id).await?),
@@ -124,7 +124,7 @@ impl Volumes {
             connection: None,
         };
         let done = self.queue.call(&topic, &task, PATIENCE).await?;
-        done.connection.ok_or_else(|| Error::internal("a volume was served nowhere"))
+        done.connection.ok_or_else(|| Error::internal("the volume export returned no connection info"))
     }
 
     /// All who reach a volume by iSCSI at once have one.
@@ -134,7 +134,7 @@ impl Volumes {
         execute(&mut db, sql, values![password(), volume]).await?;
         let volume: Volume = get(&mut db, "volume", volume).await?;
         db.commit().await?;
-        volume.target_password.ok_or_else(|| Error::internal("a volume without a password"))
+        volume.target_password.ok_or_else(|| Error::internal("the volume has no iSCSI target password"))
     }
 
     /// Limits of speed that whoever uses the volume has to see to.
@@ -151,7 +151,10 @@ impl Volumes {
         let mut db = self.db.write().await?;
         let mut attachment = again(&mut db, seen).await?;
         if !matches!(attachment.status, AttachStatus::Attaching | AttachStatus::Attached) {
-            return Err(Error::invalid(format!("Attachment {} is {}.", attachment.id, attachment.status)));
+            return Err(Error::invalid(format!(
+                "Cannot complete attachment {}: its status is {}.",
+                attachment.id, attachment.status
+            )));
         }
         attachment.status = AttachStatus::Attached;
         attachment.update(&mut db).await?;

@@ -102,7 +102,7 @@ impl Volumes {
         }
         let size = snapshot.map_or(volume.size, |snapshot| snapshot.size);
         QUOTAS.check(&mut db, &volume.project_id, &[("backups", 1), ("backup_gigabytes", size)]).await?;
-        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no place.", volume.id));
+        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let host = volume.host.clone().ok_or_else(unplaced)?;
         let now = Timestamp::now();
         let is_named = new.container.is_some();
@@ -211,7 +211,7 @@ impl Volumes {
         }
         same(backup.sealed_key.is_some(), volume.sealed_key.is_some())?;
         not_copied(&mut db, &volume.id).await?;
-        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no place.", volume.id));
+        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let topic = volume.topic().ok_or_else(unplaced)?;
         let task = RestoreBackup {
             backup: backup.id.clone(),
@@ -256,7 +256,7 @@ impl Volumes {
             return Err(Error::invalid(format!("Invalid backup: Backup {} already exists.", record.id)));
         }
         let backend =
-            self.backends.first().ok_or_else(|| Error::Unavailable("There is no back end.".into()))?;
+            self.backends.first().ok_or_else(|| Error::Unavailable("No backend is configured.".into()))?;
         let (backup, container) = (record.id.clone(), record.place.store.clone());
         let (manifest, place) = (record.manifest, record.place.clone());
         let inventory = record.inventory;
@@ -302,7 +302,8 @@ impl Volumes {
 
     /// That of one whose bytes are there.
     pub(super) async fn record_of(&self, backup: Backup) -> Result<BackupRecord> {
-        let manifest = backup.manifest.ok_or_else(|| Error::invalid("Invalid backup: It has no bytes."))?;
+        let manifest =
+            backup.manifest.ok_or_else(|| Error::invalid("Invalid backup: Backup has no data."))?;
         Ok(BackupRecord {
             inventory: Some(self.chunks.write_down(&manifest).await?),
             manifest,

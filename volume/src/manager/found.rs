@@ -50,7 +50,7 @@ impl Volumes {
         };
         same(false, !kind.encryption.is_empty())?;
         if let Some(id) = known_as(&mut db, &wanted.source).await? {
-            return Err(Error::invalid(format!("{} belongs to {id} already.", wanted.source)));
+            return Err(Error::invalid(format!("{} is already managed as {id}.", wanted.source)));
         }
         // How large it is only the back end knows, and then it is one already.
         quotas::check(&mut db, &who.project, &kind.id, &[("volumes", 1)]).await?;
@@ -99,11 +99,11 @@ impl Volumes {
     ) -> Result<Snapshot> {
         let mut db = self.db.write().await?;
         let volume = again(&mut db, seen).await?;
-        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no place.", volume.id));
+        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let host = volume.host.clone().ok_or_else(unplaced)?;
         same(false, volume.sealed_key.is_some())?;
         if let Some(id) = known_as(&mut db, &source).await? {
-            return Err(Error::invalid(format!("{source} belongs to {id} already.")));
+            return Err(Error::invalid(format!("{source} is already managed as {id}.")));
         }
         quotas::check_each(&mut db, &volume.project_id, "snapshots", &[&volume]).await?;
         let mut snapshot = new_snapshot(&volume, (who, &host), about);
@@ -120,7 +120,7 @@ impl Volumes {
         let mut db = self.db.write().await?;
         let snapshot = again(&mut db, seen).await?;
         if snapshot.status != SnapshotStatus::Available || snapshot.group_snapshot_id.is_some() {
-            let text = "It must be available and no part of a group.";
+            let text = "It must be available and must not be part of a group.";
             return Err(Error::invalid(format!("Invalid snapshot: Snapshot {}: {text}", snapshot.id)));
         }
         Snapshot::delete(&mut db, &snapshot.id).await?;
@@ -152,7 +152,7 @@ impl Volumes {
         let services = Select::<Service>::new().all(&mut *self.db.read().await?).await?;
         let named = |service: &Service| service.host == host || service.pool() == host;
         let found = services.into_iter().find(|service| named(service) && host.contains('@'));
-        found.ok_or_else(|| Error::invalid(format!("There is no back end {host}.")))
+        found.ok_or_else(|| Error::invalid(format!("Backend {host} was not found.")))
     }
 }
 

@@ -60,7 +60,7 @@ impl Volumes {
             wanted.iter().all(serves)
         });
         let place = choose(&services, &promised, Demand { size: 0, zone, kind: &wanted[0] });
-        let place = place.ok_or_else(|| Error::invalid("No back end serves all these volume types."))?;
+        let place = place.ok_or_else(|| Error::invalid("No backend supports all of these volume types."))?;
         let group = Group {
             id: new_id(),
             project_id: who.project.clone(),
@@ -203,8 +203,8 @@ impl Volumes {
             let free = matches!(volume.status, VolumeStatus::Available | VolumeStatus::InUse);
             if !fits || !free || volume.group_id.is_some() {
                 return Err(Error::invalid(format!(
-                    "Cannot add volume {id}: it must be available or in-use, in no group, and of the group's types and \
-                     back end."
+                    "Cannot add volume {id}: it must be available or in-use, belong to no group, and match \
+                     the group's volume types and backend."
                 )));
             }
             volume.group_id = Some(group.id.clone());

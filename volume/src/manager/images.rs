@@ -28,7 +28,7 @@ pub struct NewImage {
 
 impl Volumes {
     fn glance(&self) -> Result<&Glance> {
-        self.images.as_deref().ok_or_else(|| Error::NotImplemented("There is no image service.".into()))
+        self.images.as_deref().ok_or_else(|| Error::NotImplemented("No image service is configured.".into()))
     }
 
     /// An image that can become a volume, as whoever has the token sees it.
@@ -53,7 +53,7 @@ impl Volumes {
         if begun.is_err()
             && let Err(error) = glance.delete(&image).await
         {
-            tracing::warn!(%error, image, "an image without bytes is left");
+            tracing::warn!(%error, image, "failed to delete empty image");
         }
         begun.map(|()| image)
     }
@@ -62,7 +62,7 @@ impl Volumes {
         let mut db = self.db.write().await?;
         let mut volume = again(&mut db, seen).await?;
         let used = may_upload(&volume, new)?;
-        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no place.", volume.id));
+        let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let topic = volume.topic().ok_or_else(unplaced)?;
         let (id, image, request) = (volume.id.clone(), image.to_owned(), who.request.clone());
         let (encrypted, format) = (volume.sealed_key.is_some(), converted(&new.format)?.map(Into::into));
@@ -91,8 +91,10 @@ impl Volumes {
             return Err(Error::invalid(text));
         };
         if image.least > volume.size {
-            let text =
-                format!("Invalid image: It needs {} GiB, and the volume has {}.", image.least, volume.size);
+            let text = format!(
+                "Invalid image: Image requires {} GiB, but the volume has {} GiB.",
+                image.least, volume.size
+            );
             return Err(Error::invalid(text));
         }
         not_copied(&mut db, &volume.id).await?;
@@ -115,7 +117,7 @@ impl Volumes {
 pub(super) fn picture(image: &Image) -> Result<Picture> {
     let encrypted = image.key.is_some();
     if converted(&image.format)?.is_some() && encrypted {
-        return Err(Error::invalid("Invalid image: What is encrypted has to be raw."));
+        return Err(Error::invalid("Invalid image: An encrypted image must use 'raw' disk_format."));
     }
     Ok(Picture { id: image.id.clone(), format: image.format.clone(), bytes: image.bytes, encrypted })
 }

@@ -13,7 +13,7 @@ use crate::tasks::{KEY, SEAL};
 impl Volumes {
     /// Whether there can be encrypted volumes.
     pub fn may_encrypt(&self) -> Result<()> {
-        let text = "Volumes and backups can be encrypted only where [identity] is in the same process: its key seals theirs.";
+        let text = "Encrypting volumes and backups requires [identity] to run in the same process.";
         self.vault.as_ref().map(drop).ok_or_else(|| Error::NotImplemented(text.into()))
     }
 
@@ -39,7 +39,7 @@ impl Volumes {
         self.may_encrypt()?;
         let opened = self.vault.as_ref().and_then(|vault| vault.unseal(KEY, sealed).ok());
         let foreign =
-            || Error::invalid("Invalid image: It is encrypted with a key that is not this cloud's.");
+            || Error::invalid("Invalid image: Its encryption key does not belong to this deployment.");
         opened.map(drop).ok_or_else(foreign)
     }
 
@@ -57,7 +57,7 @@ impl Volumes {
         self.may_encrypt()?;
         let mut key = [0; 32];
         rand::rng().fill_bytes(&mut key);
-        let vault = self.vault.as_ref().ok_or_else(|| Error::internal("no vault"))?;
+        let vault = self.vault.as_ref().ok_or_else(|| Error::internal("encryption requires [identity]"))?;
         vault.seal(purpose, hex::encode(key).as_bytes())
     }
 }
@@ -69,7 +69,7 @@ pub(super) fn same(has: bool, wanted: bool) -> Result<()> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "Invalid volume type: Its bytes are {}, and volumes of the type are {}.",
+        "Invalid volume type: The source data is {}, but volumes of this type are {}.",
         are(has),
         are(wanted)
     )))

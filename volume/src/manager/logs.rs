@@ -69,5 +69,5 @@ fn machine(host: &str) -> &str {
 fn back_end<'s>(services: &'s [Service], there: &str) -> Result<&'s str> {
     let fits = |service: &&Service| service.kind == ServiceKind::Volume && machine(&service.host) == there;
     let found = services.iter().find(fits).map(|service| service.host.as_str());
-    found.ok_or_else(|| Error::Unavailable(format!("No back end of {there} answers.")))
+    found.ok_or_else(|| Error::Unavailable(format!("No volume backend is available on host {there}.")))
 }

@@ -81,11 +81,11 @@ impl Volumes {
         if choose(&own, &Default::default(), demand).is_none() {
             if !may_move {
                 let text =
-                    "Its back end does not serve the new type, and migration_policy does not let it move.";
+                    "The current backend does not support the new type. Set migration_policy to 'on-demand'.";
                 return Err(Error::invalid(text));
             }
             if rekey {
-                let text = "A volume changes its back end or whether it is encrypted, not both at once.";
+                let text = "A retype cannot change both the backend and the encryption of a volume.";
                 return Err(Error::invalid(text));
             }
             let status = VolumeStatus::Retyping;
@@ -94,7 +94,7 @@ impl Volumes {
         }
         if rekey {
             if !may_move {
-                let text = "Its bytes have to be written anew, and migration_policy does not allow that.";
+                let text = "Changing encryption rewrites the volume. Set migration_policy to 'on-demand'.";
                 return Err(Error::invalid(text));
             }
             self.begin_rekey(&mut db, (volume, who), &kind).await?;

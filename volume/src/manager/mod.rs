@@ -180,7 +180,7 @@ async fn late(backend: BackendSettings, host: String, sockets: PathBuf) -> Resul
         BackendSettings::Cinderlib { python, state, options } => {
             Box::new(CinderlibDriver::open((python, options, state), &sockets).await?)
         }
-        _ => return Err(Error::internal("that back end is always there")),
+        _ => return Err(Error::internal("this backend type does not support deferred initialization")),
     })
 }
 

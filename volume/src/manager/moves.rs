@@ -42,13 +42,13 @@ impl Volumes {
         let mut services = services.to_vec();
         services.retain(|service| service.pool() != from);
         let chosen = choose(&services, &promised, demand);
-        let chosen = chosen.ok_or_else(|| Error::invalid("No valid back end was found for the volume."))?;
+        let chosen = chosen.ok_or_else(|| Error::invalid("No valid backend was found for the volume."))?;
         let pools = (from, chosen.pool());
         let sql = "SELECT volume FROM volume_leftovers WHERE host = $1 AND volume = $2";
         if row(db, sql, values![pools.1, volume.id]).await?.is_some() {
             // What it left there the last time is about to be deleted.
             return Err(Error::Conflict(
-                "The volume has only just left that back end. Try again soon.".into(),
+                "The volume was just migrated off that backend. Try again shortly.".into(),
             ));
         }
         let task = MoveVolume {
@@ -108,8 +108,8 @@ pub(super) async fn may_leave(db: &mut Connection, volume: &Volume) -> Result<St
     match &volume.host {
         Some(pool) if free && snapshots.is_none() => Ok(pool.clone()),
         _ => Err(Error::invalid(format!(
-            "Invalid volume: Volume {} is {}. To leave its back end it must be available, have no snapshots and belong \
-             to no group.",
+            "Invalid volume: Volume {} is {}. To leave its backend it must be available, have no snapshots \
+             and belong to no group.",
             volume.id, volume.status
         ))),
     }

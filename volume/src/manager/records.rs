@@ -102,7 +102,7 @@ impl Volumes {
                 looked = looked => looked,
             };
             if let Err(error) = looked {
-                tracing::warn!(%error, "cannot look which records of backups are missing");
+                tracing::warn!(%error, "failed to check for missing backup records");
             }
         }
     }
@@ -121,7 +121,7 @@ impl Volumes {
             if !self.replace(&seen, Some(&held)).await? {
                 continue;
             }
-            let late = || Error::Unavailable("The object store does not answer in time.".into());
+            let late = || Error::Unavailable("The object store request timed out.".into());
             let done = timeout(LONGEST, self.put_right(&held)).await.map_err(|_| late()).flatten();
             let unchanged = match done {
                 Ok(true) => {
@@ -169,7 +169,7 @@ impl Volumes {
             ?error,
             backup = held.id,
             tries = held.tries,
-            "a record of a backup is not as it should be"
+            "failed to write or delete backup record; will retry"
         );
         if held.tries == 0 {
             let mut db = self.db.write().await?;

@@ -41,7 +41,7 @@ impl Volumes {
         }));
         for (volume, wish) in wanted {
             if let Err(error) = self.follow(&volume, wish, now).await {
-                tracing::warn!(%error, volume = volume.id, "a volume is not backed up as its schedule says");
+                tracing::warn!(%error, volume = volume.id, "failed to apply backup schedule");
             }
         }
         Ok(())

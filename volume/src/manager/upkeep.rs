@@ -50,15 +50,15 @@ impl Volumes {
             if turn % GREETING == 0
                 && let Err(error) = self.greet().await
             {
-                tracing::warn!(%error, "back ends cannot say that they are there");
+                tracing::warn!(%error, "failed to record backend heartbeats");
             }
             if turn == 0
                 && let Err(error) = self.forget().await
             {
-                tracing::warn!(%error, "cannot forget old messages");
+                tracing::warn!(%error, "failed to delete expired user messages");
             }
             if let Err(error) = self.tidy_up().await {
-                tracing::warn!(%error, "what volumes left that have moved is still there");
+                tracing::warn!(%error, "failed to clean up after volume migrations");
             }
             if turn % SCHEDULES == 0 {
                 self.forget_copies().await;
@@ -66,10 +66,10 @@ impl Volumes {
             if turn % SCHEDULES == 0
                 && let Err(error) = self.back_up_by_schedule(Timestamp::now()).await
             {
-                tracing::warn!(%error, "cannot look which volumes are to be backed up");
+                tracing::warn!(%error, "failed to check backup schedules");
             }
             if let Err(error) = self.serve_those_used(&mut strange).await {
-                tracing::warn!(%error, "cannot compare what is served with what should be");
+                tracing::warn!(%error, "failed to reconcile volume exports");
             }
         }
         workers.join_all().await;
@@ -98,7 +98,7 @@ impl Volumes {
             let said = match said.map_err(|_| late()).flatten() {
                 Ok(said) => said,
                 Err(error) => {
-                    tracing::warn!(?error, backend = backend.host, "a back end of volumes is away");
+                    tracing::warn!(?error, backend = backend.host, "volume backend is unavailable");
                     continue;
                 }
             };
@@ -123,7 +123,7 @@ impl Volumes {
         for backend in &self.backends {
             let forgotten = timeout(LONGEST, backend.forget_copies(&self.db)).await;
             if let Err(error) = forgotten.map_err(|_| late()).flatten() {
-                tracing::warn!(%error, backend = backend.host, "copies that nobody needs are still there");
+                tracing::warn!(%error, backend = backend.host, "failed to delete unused backup snapshots");
             }
         }
     }
@@ -145,7 +145,7 @@ impl Volumes {
         let unused: HashSet<String> = running.into_iter().filter(|volume| !used.contains(volume)).collect();
         for volume in unused.intersection(strange) {
             if let Err(error) = self.exports.stop(volume).await {
-                tracing::warn!(%error, volume, "a volume that nobody uses is still served");
+                tracing::warn!(%error, volume, "failed to stop unused volume export");
             }
         }
         *strange = unused;
@@ -176,9 +176,9 @@ impl Volumes {
             };
             let served = timeout(LONGEST, served).await;
             answers = served.is_ok();
-            let late = || Error::Unavailable("Its back end does not answer.".into());
+            let late = || Error::Unavailable("The volume backend timed out.".into());
             if let Err(error) = served.map_err(|_| late()).flatten() {
-                tracing::warn!(?error, volume, "a volume that is used is not served");
+                tracing::warn!(?error, volume, "failed to export attached volume");
             }
         }
         Ok(used)
@@ -198,7 +198,7 @@ impl Volumes {
             if !self.exports.is_used(&volume)
                 && let Err(error) = self.exports.stop(&volume).await
             {
-                tracing::warn!(%error, volume, "a volume is still served");
+                tracing::warn!(%error, volume, "failed to stop volume export at shutdown");
             }
         }
         // The machine may go down before there is a next start.
@@ -207,7 +207,7 @@ impl Volumes {
 }
 
 fn late() -> Error {
-    Error::Unavailable("It does not answer.".into())
+    Error::Unavailable("The volume backend timed out.".into())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "capacities are shown with two digits")]

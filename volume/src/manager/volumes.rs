@@ -143,7 +143,7 @@ impl Volumes {
             return Err(Error::invalid(format!("Group {} is {}.", group.id, group.status)));
         }
         if !group.volume_types.contains(&kind.id) {
-            let text = format!("The volume type {} is none of those of the group {}.", kind.name, group.id);
+            let text = format!("Volume type {} is not supported by group {}.", kind.name, group.id);
             return Err(Error::invalid(text));
         }
         Ok(kind)
@@ -256,7 +256,7 @@ impl Volumes {
         let promised = store::promised(&mut db).await?;
         #[expect(clippy::cast_precision_loss, reason = "sizes in GiB are far below 2^52")]
         if service.is_none_or(|service| room(service, &promised) < more as f64) {
-            return Err(Error::invalid(format!("There is no room for {more} GiB more in {pool}.")));
+            return Err(Error::invalid(format!("Pool {pool} has no space for another {more} GiB.")));
         }
         let (sizes, encrypted) = ((volume.size, size), volume.sealed_key.is_some());
         let request = who.request.clone();
@@ -275,7 +275,7 @@ impl Volumes {
             last.ok_or_else(|| Error::invalid(format!("Volume {} doesn't have any snapshots.", volume.id)))?;
         if snapshot != Some(&last.id) {
             let text =
-                format!("Only the latest snapshot of volume {} will do, which is {}.", volume.id, last.id);
+                format!("Volume {} can only be reverted to its latest snapshot, {}.", volume.id, last.id);
             return Err(Error::invalid(text));
         }
         same(last.sealed_key.is_some(), volume.sealed_key.is_some())?;
@@ -321,7 +321,7 @@ fn size_of(wanted: &Wanted) -> Result<i64> {
         Source::Snapshot(snapshot) => (snapshot.size, "snapshot"),
         Source::Volume(volume) => (volume.size, "source volume"),
         Source::Backup(backup) => (backup.size, "backup"),
-        Source::Image(image) => (image.least, "image's disk and its minimum"),
+        Source::Image(image) => (image.least, "image's virtual size and min_disk"),
     };
     match wanted.size {
         Some(size) if size >= least => Ok(size),
@@ -332,7 +332,7 @@ fn size_of(wanted: &Wanted) -> Result<i64> {
             "Invalid input received: Volume size '{size}'GB cannot be smaller than original volume size {least}GB. \
              They must be >= the {what}."
         ))),
-        None if what.is_empty() => Err(Error::invalid("Invalid input received: A volume needs a size.")),
+        None if what.is_empty() => Err(Error::invalid("Invalid input received: Volume size is required.")),
         None => Ok(least),
     }
 }

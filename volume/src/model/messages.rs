@@ -95,7 +95,7 @@ impl Reason {
             Reason::Record => (
                 "VOLUME_BACKUP",
                 "013_001",
-                "keep record of backup:Its container does not take the record, or does not let go of it.",
+                "keep record of backup:Failed to write or delete the backup record in its container.",
             ),
             Reason::SnapshotDelete => {
                 ("VOLUME_SNAPSHOT", "010_016", "delete snapshot:Snapshot failed to delete.")

@@ -70,8 +70,9 @@ impl FromStr for Schedule {
 
     fn from_str(text: &str) -> Result<Schedule> {
         let wrong = || {
-            let text =
-                format!("{text:?} is no schedule. One is like daily=7,weekly=4,monthly=12, or hourly=24.");
+            let text = format!(
+                "Invalid backup schedule {text:?}. Examples: daily=7,weekly=4,monthly=12 or hourly=24."
+            );
             Error::invalid(text)
         };
         let mut periods = Vec::new();

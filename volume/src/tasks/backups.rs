@@ -166,7 +166,7 @@ impl MakeBackup {
         match backend.copy(&self.of, &self.copy(), self.size).await {
             // There may be no room even for what costs nothing. The volume itself will do.
             Err(error) if !self.used => {
-                tracing::warn!(%error, backup = self.backup, "a backup is made without a copy");
+                tracing::warn!(%error, backup = self.backup, "snapshot failed; backing up without one");
                 self.keeps = false;
                 return backend.driver.delete(&self.copy()).await;
             }
@@ -208,7 +208,7 @@ impl MakeBackup {
             None => Ok(None),
         };
         let data = data.unwrap_or_else(|error| {
-            tracing::warn!(%error, backup = self.backup, "nobody knows where a volume has only zeros");
+            tracing::warn!(%error, backup = self.backup, "failed to list allocated extents of volume");
             None
         });
         data.unwrap_or_else(|| vec![ALL])
@@ -219,7 +219,7 @@ impl MakeBackup {
         let kept = self.kept(backend).filter(|_| self.keeps);
         let Some((kept, volume)) = kept else { return Ok(None) };
         let changes = kept.changes(volume, &self.copy()).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, volume, "nobody knows what has changed since the last backup");
+            tracing::warn!(%error, volume, "failed to list changes since the last backup");
             None
         });
         let Some((words, changed)) = changes else { return Ok(None) };
@@ -243,7 +243,7 @@ impl MakeBackup {
             match kept.keep(&self.copy(), (volume, &words)).await {
                 Ok(()) => return Ok(()),
                 // The next backup takes longer.
-                Err(error) => tracing::warn!(%error, volume, "a copy is not kept"),
+                Err(error) => tracing::warn!(%error, volume, "failed to keep snapshot for the next backup"),
             }
         }
         if self.is_of_copy() { backend.driver.delete(&self.copy()).await } else { Ok(()) }
@@ -305,7 +305,7 @@ impl Task for MakeBackup {
             }
             (Event::Acted(_) | Event::Undone(_), _) => return Ok(()),
             (Event::Done, Some(written)) => (BackupStatus::Available, None, Some(written.id.clone())),
-            (Event::Done, None) => return Err(Error::internal("a backup was written nowhere")),
+            (Event::Done, None) => return Err(Error::internal("the backup finished without a manifest")),
             (Event::Failed(reason), _) => (BackupStatus::Error, Some(reason.to_owned()), None),
         };
         let sql = "UPDATE volume_backups SET status = $1, fail_reason = $2, manifest = $3, job = NULL, updated_at = $4
@@ -411,7 +411,7 @@ pub async fn write_out(
     while let Some(piece) = pieces.try_next().await? {
         let (begin, end) = (at, at + piece.len() as u64);
         if end > disk.size() {
-            return Err(Error::invalid("There are more bytes than the volume has room for."));
+            return Err(Error::invalid("The data is larger than the volume."));
         }
         if !blank || !is_zero(&piece) {
             disk.write(begin, piece).await?;
@@ -549,7 +549,7 @@ impl Task for CopyBackup {
                 keep(db, &self.backup, written).await?;
                 (BackupStatus::Available, None)
             }
-            (Event::Done, None) => return Err(Error::internal("a backup was written nowhere")),
+            (Event::Done, None) => return Err(Error::internal("the backup finished without a manifest")),
             (Event::Failed(reason), _) => (BackupStatus::Error, Some(reason.to_owned())),
         };
         let sql = "UPDATE volume_backups SET status = $1, fail_reason = $2, job = NULL WHERE id = $3";

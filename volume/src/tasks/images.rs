@@ -44,13 +44,13 @@ pub fn converted(format: &str) -> Result<Option<&'static str>> {
         "vhd" => Ok(Some("vpc")),
         "vhdx" => Ok(Some("vhdx")),
         "vmdk" => Ok(Some("vmdk")),
-        other => Err(Error::invalid(format!("Images whose format is {other} cannot become volumes."))),
+        other => Err(Error::invalid(format!("Cannot create a volume from an image in {other} format."))),
     }
 }
 
 impl Backend {
     fn images(&self) -> Result<&Glance> {
-        self.images.as_deref().ok_or_else(|| Error::NotImplemented("There is no image service.".into()))
+        self.images.as_deref().ok_or_else(|| Error::NotImplemented("No image service is configured.".into()))
     }
 }
 
@@ -105,10 +105,10 @@ async fn check(image: &Path, (format, most): (&str, u64)) -> Result<()> {
     let said: Value = serde_json::from_slice(&run(&mut info).await?).map_err(Error::internal)?;
     let data = &said["format-specific"]["data"];
     if !said["backing-filename"].is_null() || !data["data-file"].is_null() {
-        return Err(Error::invalid("Invalid image: It names other files."));
+        return Err(Error::invalid("Invalid image: Backing files and external data files are not allowed."));
     }
     if said["virtual-size"].as_u64().is_none_or(|size| size > most) {
-        return Err(Error::invalid("Invalid image: Its disk is larger than the volume."));
+        return Err(Error::invalid("Invalid image: Its virtual size is larger than the volume."));
     }
     Ok(())
 }
@@ -121,7 +121,7 @@ fn has_its_bytes(image: &Path) -> Result<()> {
     if read.is_ok() && head.starts_with(b"KDMV") && head[12..] != [0; 8] {
         return Ok(());
     }
-    Err(Error::invalid("Invalid image: Only a VMDK that is one file is taken."))
+    Err(Error::invalid("Invalid image: Only single-file VMDK images are supported."))
 }
 
 /// What a program prints. It ends with whoever waits for it.
@@ -131,7 +131,7 @@ async fn run(command: &mut Command) -> Result<Vec<u8>> {
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         tracing::warn!(said = said.trim(), "qemu-img cannot read an image");
-        return Err(Error::invalid("Invalid image: It cannot be read."));
+        return Err(Error::invalid("Invalid image: qemu-img cannot read it."));
     }
     Ok(output.stdout)
 }

@@ -147,8 +147,10 @@ impl Backend {
     }
 
     fn unseal(&self, purpose: &str, sealed: &str) -> Result<Zeroizing<Vec<u8>>> {
-        let vault =
-            self.vault.as_ref().ok_or_else(|| Error::internal(format!("nothing opens a {purpose}")))?;
+        let vault = self
+            .vault
+            .as_ref()
+            .ok_or_else(|| Error::internal(format!("cannot decrypt the {purpose} without [identity]")))?;
         vault.unseal(purpose, sealed)
     }
 
@@ -219,7 +221,7 @@ async fn tell<T: Owned>(
     let Some(found) = T::get(db, thing).await? else { return Ok(()) };
     let mut message = reason.message(found.project(), thing, request);
     if full {
-        message.user_message += " There is no room left for it.";
+        message.user_message += " No space left in storage.";
     }
     message.insert(db).await
 }

@@ -157,7 +157,7 @@ impl Task for MoveVolume {
             (MoveStep::Fill, Some(manifest)) => {
                 fill(backend, &disk, (whole(self.size, self.encrypted), manifest, None)).await
             }
-            (MoveStep::Fill, None) => Err(Error::internal("a volume was carried nowhere")),
+            (MoveStep::Fill, None) => Err(Error::internal("the migration source returned no manifest")),
         }
     }
 

@@ -133,7 +133,7 @@ async fn create<P: Part>(
     let found = permitted(&images, &context, &namespace).await?;
     let (name, body) = P::KIND.read(body)?;
     let made = images.add_items(&found.id, vec![(P::KIND, name, body)], None).await?;
-    let made = made.first().ok_or_else(|| Error::internal("a part was not made"))?;
+    let made = made.first().ok_or_else(|| Error::internal("failed to create the metadata definition"))?;
     Ok((StatusCode::CREATED, Json(shown(&namespace, made, ""))))
 }
 
@@ -157,7 +157,9 @@ async fn replace_tags(
     let tags = body.get("tags").and_then(Value::as_array).cloned();
     let tags = tags.ok_or_else(|| Error::invalid("'tags' is a required property"))?;
     let read = |tag: Value| {
-        let Value::Object(tag) = tag else { return Err(Error::invalid("a tag is an object with a name")) };
+        let Value::Object(tag) = tag else {
+            return Err(Error::invalid("Each tag must be an object with a 'name'."));
+        };
         Kind::Tag.read(tag).map(|(name, body)| (Kind::Tag, name, body))
     };
     let tags = tags.into_iter().map(read).collect::<Result<_>>()?;

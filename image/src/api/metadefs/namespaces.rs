@@ -121,10 +121,10 @@ fn read(context: &Context, body: &Attributes) -> Result<Namespace> {
     let visibility = match short("visibility", body.get("visibility"), 80)? {
         None => Scope::Private,
         Some(word) => {
-            Scope::called(&word).ok_or_else(|| Error::invalid("'visibility' is public or private"))?
+            Scope::called(&word).ok_or_else(|| Error::invalid("'visibility' must be public or private"))?
         }
     };
-    let flag = |value: &Value| value.as_bool().ok_or_else(|| Error::invalid("'protected' is true or false"));
+    let flag = |value: &Value| value.as_bool().ok_or_else(|| Error::invalid("'protected' must be a boolean"));
     Ok(Namespace {
         id: Uuid::new_v4().to_string(),
         namespace: name.ok_or_else(|| Error::invalid("'namespace' is a required property"))?,
@@ -152,11 +152,11 @@ fn parts(body: &Attributes) -> Result<Definitions> {
                 };
                 properties.iter().map(named).collect()
             }
-            Some(_) => return Err(Error::invalid(format!("'{}' are not as they should be", kind.word()))),
+            Some(_) => return Err(Error::invalid(format!("'{}' has the wrong JSON type", kind.word()))),
         };
         for item in given {
             let Value::Object(item) = item else {
-                return Err(Error::invalid(format!("'{}' are objects", kind.word())));
+                return Err(Error::invalid(format!("Each entry of '{}' must be an object", kind.word())));
             };
             let (name, body) = kind.read(item)?;
             parts.push((*kind, name, body));
