@@ -27,7 +27,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 pub(crate) async fn receive<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes> {
     Bytes::from_request(request, state).await.map_err(|rejection| match rejection.into_response().status() {
         StatusCode::PAYLOAD_TOO_LARGE => Error::TooLarge,
-        _ => Error::invalid("The body ended before it was complete."),
+        _ => Error::invalid("The request body is incomplete."),
     })
 }
 
@@ -60,7 +60,7 @@ fn complaint(path: &str, error: &serde_json::Error) -> Error {
 /// its default again: clients send nulls for what a person did not say.
 pub fn overlay<T: DeserializeOwned>(base: Value, given: Attributes) -> Result<T> {
     let Value::Object(mut attributes) = base else {
-        return Err(Error::internal("attributes belong to an object"));
+        return Err(Error::internal("attributes can only be merged into a JSON object"));
     };
     for (name, value) in given {
         match value {
@@ -76,7 +76,7 @@ pub fn overlay<T: DeserializeOwned>(base: Value, given: Attributes) -> Result<T>
 pub fn unwrap(mut body: Attributes, name: &str) -> Result<Attributes> {
     match body.remove(name) {
         Some(Value::Object(attributes)) => Ok(attributes),
-        Some(_) => Err(Error::invalid(format!("Invalid input for field '{name}': it is not an object."))),
+        Some(_) => Err(Error::invalid(format!("Invalid input for field '{name}': must be an object."))),
         None => Err(Error::invalid(format!("'{name}' is a required property"))),
     }
 }

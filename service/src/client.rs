@@ -21,7 +21,7 @@ pub fn client(authorities: Option<&Path>) -> Result<reqwest::Client> {
     let client = match authorities {
         // A system without certificates, as small containers are, still asks others over plain HTTP.
         None => builder().build().or_else(|error| {
-            tracing::warn!(%error, "no HTTPS to others: the system trusts no authority");
+            tracing::warn!(%error, "outgoing HTTPS is unavailable: failed to load system CA certificates");
             builder().tls_certs_only([]).build()
         }),
         Some(file) => {

@@ -218,6 +218,6 @@ impl<S: Sync> FromRequestParts<S> for Context {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Context> {
-        parts.extensions.get().cloned().ok_or_else(|| Error::internal("the route names no rule"))
+        parts.extensions.get().cloned().ok_or_else(|| Error::internal("the route has no policy rule"))
     }
 }

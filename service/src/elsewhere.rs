@@ -86,7 +86,8 @@ pub struct Elsewhere {
 impl Elsewhere {
     /// Opens a store. Whether it answers shows when it is used.
     pub fn open(settings: &StoreSettings) -> Result<Elsewhere> {
-        let invalid = |error: &dyn fmt::Display| Error::invalid(format!("a store cannot be used: {error}"));
+        let invalid =
+            |error: &dyn fmt::Display| Error::invalid(format!("cannot open external store: {error}"));
         Ok(match settings {
             StoreSettings::S3(settings) => {
                 let store = s3(settings).map_err(|error| invalid(&error))?;
@@ -128,7 +129,7 @@ fn failed(name: &str, error: object_store::Error) -> Error {
         object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {
             Error::internal(error)
         }
-        error => Error::Unavailable(format!("The store does not do what it is asked to: {error}")),
+        error => Error::Unavailable(format!("External store request failed: {error}")),
     }
 }
 

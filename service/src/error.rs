@@ -52,7 +52,7 @@ pub enum Error {
     #[error("{0}")]
     Conflict(String),
     /// The key of a repeated request came with another request.
-    #[error("The Idempotency-Key was used for another request.")]
+    #[error("The Idempotency-Key was already used for a different request.")]
     KeyReused,
     /// A quota does not allow it. Services differ in the status.
     #[error("{message}")]
@@ -136,8 +136,8 @@ impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
         match error {
             sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed | sqlx::Error::Io(_) => {
-                tracing::warn!(%error, "the database does not answer");
-                Error::Unavailable("The database does not answer in time.".into())
+                tracing::warn!(%error, "database unavailable");
+                Error::Unavailable("The database is unavailable or timed out.".into())
             }
             // Of SQLite and of PostgreSQL.
             sqlx::Error::Database(error) if matches!(error.code().as_deref(), Some("13" | "53100")) => {
@@ -158,7 +158,7 @@ pub(crate) struct Failure {
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         if let Error::Internal(source) = &self {
-            tracing::error!(error = source, "a request failed");
+            tracing::error!(error = source, "request failed");
         }
         let status = self.status();
         let mut response = status.into_response();

@@ -70,7 +70,7 @@ impl<S: Sync> FromRequestParts<S> for BaseUrl {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<BaseUrl, Error> {
-        parts.extensions.get().cloned().ok_or_else(|| Error::internal("there is no frame"))
+        parts.extensions.get().cloned().ok_or_else(|| Error::internal("missing Frame layer"))
     }
 }
 
@@ -86,7 +86,8 @@ impl<S: Sync> FromRequestParts<S> for Unhurried {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Unhurried, Error> {
-        let leisure: &Leisure = parts.extensions.get().ok_or_else(|| Error::internal("there is no frame"))?;
+        let leisure: &Leisure =
+            parts.extensions.get().ok_or_else(|| Error::internal("missing Frame layer"))?;
         leisure.0.store(true, Ordering::Relaxed);
         Ok(Unhurried)
     }
@@ -128,7 +129,7 @@ async fn surround(State(frame): State<Arc<Frame>>, mut request: Request, next: N
     let response = match answered {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => Error::internal("the handler panicked").into_response(),
-        Err(_) => Error::Unavailable("The request took too long.".into()).into_response(),
+        Err(_) => Error::Unavailable("The request timed out.".into()).into_response(),
     };
     let mut response = frame.render(response);
     let headers = response.headers_mut();

@@ -102,7 +102,7 @@ impl Keystone {
 
     /// Asks as ourselves, with a new token if the old one has ended.
     async fn ask<T: DeserializeOwned>(&self, request: impl Fn() -> RequestBuilder) -> Result<T> {
-        let busy = || Error::Unavailable("Too much is asked of Keystone.".into());
+        let busy = || Error::Unavailable("Too many concurrent requests to Keystone.".into());
         let turn = timeout(PATIENCE, self.turns.acquire()).await.map_err(|_| busy())?;
         let _turn = turn.map_err(|_| busy())?;
         let mut refused = None;
@@ -114,7 +114,7 @@ impl Keystone {
                 StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => return Err(Error::Unauthenticated),
                 status if status.is_success() => return answer.json().await.map_err(silent),
                 status => {
-                    return Err(Error::Unavailable(format!("Keystone answers its client with {status}.")));
+                    return Err(Error::Unavailable(format!("Keystone returned {status}.")));
                 }
             }
         }
@@ -138,7 +138,7 @@ impl Keystone {
         let answer = passed_on(login).send().await.map_err(silent)?;
         let token = answer.headers().get("x-subject-token").and_then(|token| token.to_str().ok());
         let token = token.ok_or_else(|| {
-            Error::Unavailable(format!("Keystone does not let its client in: {}.", answer.status()))
+            Error::Unavailable(format!("The service user failed to log in to Keystone: {}.", answer.status()))
         })?;
         Ok(own.insert(token.to_owned()).clone())
     }
@@ -204,8 +204,8 @@ impl Verifier for Keystone {
 }
 
 fn silent(error: reqwest::Error) -> Error {
-    tracing::warn!(%error, "Keystone does not answer as it should");
-    Error::Unavailable("Keystone does not answer.".into())
+    tracing::warn!(%error, "Keystone request failed");
+    Error::Unavailable("Keystone is unavailable.".into())
 }
 
 #[derive(Deserialize)]

@@ -43,7 +43,7 @@ impl<S: Sync> FromRequestParts<S> for Microversion {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Microversion> {
-        parts.extensions.get().copied().ok_or_else(|| Error::internal("nobody has looked for a microversion"))
+        parts.extensions.get().copied().ok_or_else(|| Error::internal("missing microversion middleware"))
     }
 }
 

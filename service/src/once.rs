@@ -65,7 +65,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Idempotent<T> {
             return Ok(Idempotent { body: parse(&bytes)?, once: Once(None) });
         };
         if key.is_empty() || key.len() > LONGEST {
-            return Err(Error::invalid(format!("An Idempotency-Key has 1 to {LONGEST} characters.")));
+            return Err(Error::invalid(format!("Idempotency-Key must be 1 to {LONGEST} characters long.")));
         }
         let context = Context::from_request_parts(&mut parts, state).await?;
         let mut sent = blake3::Hasher::new();
@@ -134,14 +134,16 @@ impl Asked {
         let text = serde_json::to_vec(&(status.as_u16(), body)).map_err(Error::internal)?;
         let payload = Payload { msg: &text, aad: &self.request };
         let sealed = self.seal.encrypt(&XNonce::from(nonce), payload);
-        let sealed = sealed.map_err(|_| Error::internal("cannot seal an answer"))?;
+        let sealed =
+            sealed.map_err(|_| Error::internal("failed to encrypt the response for idempotent replay"))?;
         Ok(hex::encode([nonce.as_slice(), &sealed].concat()))
     }
 
     fn open(&self, sealed: &str) -> Result<Answer> {
         let sealed = hex::decode(sealed).map_err(Error::internal)?;
-        let (nonce, sealed) =
-            sealed.split_first_chunk::<NONCE>().ok_or_else(|| Error::internal("a kept answer is cut off"))?;
+        let (nonce, sealed) = sealed
+            .split_first_chunk::<NONCE>()
+            .ok_or_else(|| Error::internal("stored response is truncated"))?;
         let payload = Payload { msg: sealed, aad: &self.request };
         let text = self.seal.decrypt(&XNonce::from(*nonce), payload).map_err(|_| Error::KeyReused)?;
         let (status, body): (u16, Value) = serde_json::from_slice(&text).map_err(Error::internal)?;

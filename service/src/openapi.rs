@@ -9,16 +9,16 @@ use crate::routes::Route;
 
 /// What calls may be answered with beside what they are for, and when.
 const REFUSALS: [(&str, &str); 10] = [
-    ("400", "The request makes no sense."),
-    ("401", "Nobody has said who they are, or not so that it can be believed."),
-    ("403", "Whoever asks may not do this."),
-    ("404", "There is no such thing."),
-    ("405", "The path does not know the method."),
-    ("409", "It cannot be done as things are."),
-    ("413", "The body is too long."),
-    ("422", "The key of a repeated request came with another request."),
-    ("429", "That was asked too often."),
-    ("503", "Too much is under way, or something that is needed does not answer."),
+    ("400", "The request is invalid."),
+    ("401", "The credentials are missing or invalid."),
+    ("403", "The caller is not permitted to perform this action."),
+    ("404", "The resource was not found."),
+    ("405", "The method is not allowed for this path."),
+    ("409", "The request conflicts with the current state of the resource."),
+    ("413", "The request body is too large."),
+    ("422", "The Idempotency-Key was already used for a different request."),
+    ("429", "Too many requests."),
+    ("503", "The service is overloaded or a dependency is unavailable."),
 ];
 
 /// The document of a service with these routes.
@@ -65,8 +65,8 @@ fn operation(route: &Route) -> Value {
         (status.to_owned(), json!({ "description": why, "content": content }))
     };
     let mut answers: BTreeMap<String, Value> = REFUSALS.into_iter().map(refusal).collect();
-    answers.insert("2XX".into(), json!({ "description": "It is done." }));
-    answers.insert("300".into(), json!({ "description": "There are several versions." }));
+    answers.insert("2XX".into(), json!({ "description": "The request succeeded." }));
+    answers.insert("300".into(), json!({ "description": "The list of available API versions." }));
     let mut operation = json!({
         "operationId": format!("{} {}", route.method, route.path),
         "parameters": parameters,
@@ -74,7 +74,7 @@ fn operation(route: &Route) -> Value {
     });
     if let Some(rule) = route.rule {
         operation["security"] = json!([{ "token": [] }]);
-        operation["description"] = format!("The rule {rule} says who may.").into();
+        operation["description"] = format!("Authorized by the policy rule {rule}.").into();
     }
     if matches!(route.method.as_str(), "POST" | "PATCH" | "PUT") {
         operation["requestBody"] =

@@ -154,7 +154,8 @@ impl Query {
             None => manner.most,
             Some(Ok(limit)) if limit >= least => limit.min(manner.most),
             Some(_) => {
-                let text = format!("Invalid input for field 'limit': it is a number of at least {least}.");
+                let text =
+                    format!("Invalid input for field 'limit': must be an integer of at least {least}.");
                 return Err(Error::invalid(text));
             }
         };

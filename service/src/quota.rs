@@ -161,7 +161,7 @@ impl Quotas {
             return Err(no_quota(name));
         }
         if limit.is_some_and(|limit| limit < UNLIMITED) {
-            return Err(Error::invalid(format!("The quota of {name} must be -1 (none) or more.")));
+            return Err(Error::invalid(format!("The quota for {name} must be -1 (unlimited) or greater.")));
         }
         set(db, self.service, (project, name), limit).await
     }
@@ -213,7 +213,7 @@ async fn set(
 }
 
 fn no_quota(name: &str) -> Error {
-    Error::invalid(format!("There is no quota for {name}."))
+    Error::invalid(format!("Unknown quota resource: {name}."))
 }
 
 /// As Nova refuses.

@@ -161,7 +161,7 @@ fn filter(method: &Method) -> MethodFilter {
 
 async fn guard(rule: &'static str, mut request: Request, next: Next) -> Response {
     let Some(gate) = request.extensions().get::<Gate>().cloned() else {
-        return Error::internal("there is no gate").into_response();
+        return Error::internal("missing authorization middleware").into_response();
     };
     // Access rules name the path that the client asked for.
     let asked = request.extensions().get::<AskedPath>();
@@ -174,7 +174,7 @@ async fn guard(rule: &'static str, mut request: Request, next: Next) -> Response
     request.extensions_mut().insert(context);
     let response = next.run(request).await;
     if response.status().is_success() && !asked.decided() {
-        return Error::internal(format!("the handler never asked whether {rule} permits it")).into_response();
+        return Error::internal(format!("the handler did not check policy rule {rule}")).into_response();
     }
     response
 }

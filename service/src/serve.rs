@@ -101,7 +101,7 @@ async fn accept(
     }
     drop(listener);
     if tokio::time::timeout(Duration::from_secs(settings.drain), graceful.shutdown()).await.is_err() {
-        tracing::warn!("requests were still under way at the end of the shutdown");
+        tracing::warn!("shutdown drain timed out with requests still in flight");
     }
 }
 
@@ -112,7 +112,7 @@ fn connection(
     (permit, head_time): (OwnedSemaphorePermit, Duration),
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%peer, %error, "the connection is gone");
+        tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
         return;
     }
     let router = router.clone();

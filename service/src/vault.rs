@@ -38,12 +38,13 @@ impl Vault {
             text => text?,
         };
         if std::fs::metadata(path)?.mode() & 0o077 != 0 {
-            tracing::warn!(path = %path.display(), "others can read the master key: chmod 600");
+            tracing::warn!(path = %path.display(), "master key file is accessible to other users; run chmod 600");
         }
         let text = Zeroizing::new(text);
         let mut master = Zeroizing::new([0; 32]);
-        hex::decode_to_slice(text.trim(), &mut *master)
-            .map_err(|_| std::io::Error::new(ErrorKind::InvalidData, "it does not hold 64 hex digits"))?;
+        hex::decode_to_slice(text.trim(), &mut *master).map_err(|_| {
+            std::io::Error::new(ErrorKind::InvalidData, "the file must contain 64 hex digits")
+        })?;
         Ok(Vault::new(&master))
     }
 
@@ -57,7 +58,8 @@ impl Vault {
         let mut sealed = vec![0; NONCE];
         rand::rng().fill_bytes(&mut sealed);
         let payload = Payload { msg: secret, aad: purpose.as_bytes() };
-        let text = self.0.encrypt(&nonce(&sealed)?, payload).map_err(|_| Error::internal("cannot seal"))?;
+        let text =
+            self.0.encrypt(&nonce(&sealed)?, payload).map_err(|_| Error::internal("cannot encrypt"))?;
         sealed.extend(text);
         Ok(sealed)
     }
@@ -70,7 +72,8 @@ impl Vault {
 
     /// The same with bytes.
     pub fn unseal_bytes(&self, purpose: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
-        let broken = || Error::internal(format!("the {purpose} was sealed with another master key"));
+        let broken =
+            || Error::internal(format!("cannot decrypt {purpose}: wrong master key or corrupt data"));
         let (head, text) = sealed.split_at_checked(NONCE).ok_or_else(broken)?;
         let payload = Payload { msg: text, aad: purpose.as_bytes() };
         self.0.decrypt(&nonce(head)?, payload).map(Zeroizing::new).map_err(|_| broken())

@@ -53,7 +53,7 @@ fn wanted(query: &Query) -> Result<AssignmentQuery> {
     let mut places = places.into_iter().flatten();
     let place = places.next();
     if places.next().is_some() {
-        return Err(Error::invalid("Specify a domain, a project or the system, not several."));
+        return Err(Error::invalid("Specify only one of domain, project and system."));
     }
     // Whoever asks for what is inherited asks for nothing else.
     let inherited = query.get("scope.OS-INHERIT:inherited_to").map(|_| true);

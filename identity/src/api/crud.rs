@@ -62,7 +62,7 @@ pub async fn put<R: Resource>(
     let mut given = unwrap(body, R::KIND)?;
     if given.get("id").is_some_and(|given| *given != *id) {
         return Err(Error::invalid(format!(
-            "The {}'s id is another one in the path than in the body.",
+            "The {} ID in the request body does not match the ID in the URL.",
             R::KIND
         )));
     }

@@ -76,7 +76,7 @@ fn part(names: &HashMap<String, String>) -> Part<'_> {
 
 /// The domain that the path names, if the asker has a right to it.
 async fn domain(identity: &Identity, context: &Context, names: &HashMap<String, String>) -> Result<Domain> {
-    let id = names.get("id").ok_or_else(|| Error::internal("the path names no domain"))?;
+    let id = names.get("id").ok_or_else(|| Error::internal("the route has no domain parameter"))?;
     context.permit_found(identity.get::<Domain>(id).await, Domain::target)
 }
 

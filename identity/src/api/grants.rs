@@ -95,7 +95,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Grant {
         let actor = match (names.remove("user"), names.remove("group")) {
             (Some(user), _) => Actor::User(user),
             (None, Some(group)) => Actor::Group(group),
-            _ => return Err(Error::internal("the path names neither user nor group")),
+            _ => return Err(Error::internal("the route has no user or group parameter")),
         };
         let place = match (names.remove("project"), names.remove("domain")) {
             (Some(project), _) => Place::Project(project),
@@ -117,7 +117,7 @@ impl Grant {
 
     async fn assignment(self, identity: &Identity, context: &Context) -> Result<Assignment> {
         let Grant { actor, place, role, inherited } = self.permitted(identity, context).await?;
-        let role_id = role.ok_or_else(|| Error::internal("the path names no role"))?;
+        let role_id = role.ok_or_else(|| Error::internal("the route has no role parameter"))?;
         Ok(Assignment { actor, place, role_id, inherited })
     }
 }

@@ -49,11 +49,14 @@ async fn create_all<R: Resource>(
 ) -> Result<Response> {
     context.permit(&Vec::new())?;
     let Some(Value::Array(given)) = body.remove(R::PLURAL) else {
-        return Err(Error::invalid(format!("'{}' is a required property, and a list.", R::PLURAL)));
+        return Err(Error::invalid(format!("'{}' is a required property and must be a list.", R::PLURAL)));
     };
     let drafts = given.into_iter().map(|given| match given {
         Value::Object(given) => identity.draft::<R>(given, DEFAULT_DOMAIN),
-        _ => Err(Error::invalid(format!("Invalid input for field '{}': each is an object.", R::PLURAL))),
+        _ => Err(Error::invalid(format!(
+            "Invalid input for field '{}': each item must be an object.",
+            R::PLURAL
+        ))),
     });
     let created = identity.create_all(drafts.collect::<Result<_>>()?).await?;
     let created = created.iter().map(|record| reply::shown(&base, record)).collect::<Result<Value>>()?;

@@ -36,12 +36,12 @@ async fn token(
     asked: Result<Form<Asked>, FormRejection>,
 ) -> Result<Response> {
     let Ok(Form(asked)) = asked else {
-        return Ok(refusal("invalid_request", "The request is no form."));
+        return Ok(refusal("invalid_request", "The request body must be a valid URL-encoded form."));
     };
     match asked.grant_type.as_deref() {
         Some("client_credentials") => {}
         Some(_) => {
-            return Ok(refusal("unsupported_grant_type", "The only grant type is client_credentials."));
+            return Ok(refusal("unsupported_grant_type", "grant_type must be client_credentials."));
         }
         None => return Ok(refusal("invalid_request", "The parameter grant_type is required.")),
     }

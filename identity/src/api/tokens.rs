@@ -124,7 +124,7 @@ async fn subject(
     let token = token.ok_or_else(|| Error::invalid("The header X-Subject-Token is missing."))?;
     let says = match identity.verify_late(token, late).await {
         // Anybody may know: whoever has a token can find out by using it.
-        Err(Error::Unauthenticated) => return Err(Error::not_found("token", "it is not valid")),
+        Err(Error::Unauthenticated) => return Err(Error::not_found("token", "invalid or expired")),
         says => says?,
     };
     context.permit(&vec![("target.token.user_id", says.asker.user.id.clone())])?;
@@ -140,7 +140,10 @@ async fn validate(
     let leave = says.asker.delegation.as_ref();
     let is_limited = leave.is_some_and(|leave| !leave.access_rules().is_empty());
     if is_limited && !headers.contains_key(HEEDS_RULES) {
-        return Err(Error::not_found("token", "it has access rules, which the asker does not heed"));
+        return Err(Error::not_found(
+            "token",
+            "access rules require the OpenStack-Identity-Access-Rules header",
+        ));
     }
     let body = body(&identity, &says, (!query.flag("nocatalog")).then_some(&base)).await?;
     Ok(([(SUBJECT_TOKEN, token)], Json(body)).into_response())

@@ -38,7 +38,7 @@ fn password(given: &mut Attributes) -> Result<Option<Secret>> {
     match given.remove("password") {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(password)) => Ok(Some(Secret::new(password))),
-        Some(_) => Err(Error::invalid("Invalid input for field 'password': it is a text.")),
+        Some(_) => Err(Error::invalid("Invalid input for field 'password': must be a string.")),
     }
 }
 

@@ -65,13 +65,13 @@ impl Directory {
     /// Checks the settings, and connects to nothing.
     pub fn new(settings: DirectorySettings) -> Result<Directory, String> {
         if !["ldap://", "ldaps://"].iter().any(|scheme| settings.url.starts_with(scheme)) {
-            return Err(format!("url: {:?} is not ldaps://HOST or ldap://HOST", settings.url));
+            return Err(format!("url {:?} must start with ldaps:// or ldap://", settings.url));
         }
         if settings.user_tree_dn.is_empty() {
             return Err("user_tree_dn is missing".into());
         }
         if settings.page_size == 0 || settings.refresh == 0 {
-            return Err("page_size and refresh are above 0".into());
+            return Err("page_size and refresh must be greater than 0".into());
         }
         let tls = match &settings.tls_cacertfile {
             None => None,
@@ -139,7 +139,7 @@ impl Directory {
         ldap.unbind().await.map_err(unavailable)?;
         if bound.rc != 0 && bound.rc != INVALID_CREDENTIALS {
             // Locked, expired, not allowed: what the server says of the account is its business.
-            tracing::info!(code = bound.rc, text = bound.text, "the directory refuses a log-in");
+            tracing::info!(code = bound.rc, text = bound.text, "LDAP server rejected a login");
         }
         Ok((entry, bound.rc == 0))
     }
@@ -185,7 +185,7 @@ impl Directory {
         // Ends with the last handle.
         tokio::spawn(async move {
             if let Err(error) = connection.drive().await {
-                tracing::debug!(%error, "the connection to a directory ended");
+                tracing::debug!(%error, "LDAP connection closed");
             }
         });
         if let (Some(user), Some(password)) = (&settings.user, &settings.password) {
@@ -197,6 +197,6 @@ impl Directory {
 }
 
 fn unavailable(error: LdapError) -> Error {
-    tracing::warn!(%error, "a directory cannot be asked");
-    Error::Unavailable("The directory of the domain does not answer as it should.".into())
+    tracing::warn!(%error, "LDAP request failed");
+    Error::Unavailable("The domain's LDAP server is unavailable or returned an error.".into())
 }

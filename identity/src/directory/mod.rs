@@ -36,7 +36,7 @@ impl Directories {
             let wrong = |why: String| Error::internal(format!("identity.directories.{domain}: {why}"));
             if domain == DEFAULT_DOMAIN {
                 return Err(wrong(
-                    "the administrator is in this domain, and has to be in no directory".into(),
+                    "the default domain contains the administrator and cannot use LDAP".into(),
                 ));
             }
             directories.insert(domain.clone(), Directory::new(settings.clone()).map_err(wrong)?);
@@ -58,7 +58,7 @@ impl Directories {
     pub fn check_writable(&self, domain: &str) -> Result<()> {
         match self.get(domain) {
             Some(_) => Err(Error::Refused(format!(
-                "Users and groups of the domain {domain} are changed in its directory."
+                "Users and groups in domain {domain} are read-only. Change them in the LDAP directory."
             ))),
             None => Ok(()),
         }

@@ -33,7 +33,7 @@ impl Identity {
         loop {
             turns.tick().await;
             if let Err(error) = self.refresh(&domain).await {
-                tracing::warn!(%error, domain, "the domain stays as it is: its directory cannot be read");
+                tracing::warn!(%error, domain, "failed to sync domain from LDAP; will retry");
             }
         }
     }
@@ -66,7 +66,7 @@ impl Identity {
         let known = Select::<User>::new().equal("domain_id", domain);
         let known = known.all(&mut *self.db.read().await?).await?;
         if wanted.is_empty() && !known.is_empty() {
-            tracing::warn!(domain, "the directory has no users any more: nobody is disabled");
+            tracing::warn!(domain, "LDAP returned no users; keeping the existing users");
             return Ok(());
         }
         let mut known: HashMap<String, User> =
@@ -103,7 +103,7 @@ impl Identity {
             }
             db.commit().await?;
         }
-        tracing::debug!(domain, changed = changed.len(), "users compared with the directory");
+        tracing::debug!(domain, changed = changed.len(), "synced users from LDAP");
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl Identity {
         let known = Select::<Group>::new().equal("domain_id", domain);
         let known = known.all(&mut *self.db.read().await?).await?;
         if wanted.is_empty() && !known.is_empty() {
-            tracing::warn!(domain, "the directory has no groups any more: they stay as they are");
+            tracing::warn!(domain, "LDAP returned no groups; keeping the existing groups");
             return Ok(false);
         }
         let mut known: HashMap<String, Group> =
@@ -212,7 +212,7 @@ fn unambiguous<T>(found: Vec<T>, name: impl Fn(&T) -> &String) -> Vec<T> {
         if names.insert(name(&one).clone()) {
             kept.push(one);
         } else {
-            tracing::warn!(name = name(&one), "the directory has this name twice: the second is left out");
+            tracing::warn!(name = name(&one), "skipping LDAP entry with a duplicate name");
         }
     }
     kept

@@ -42,6 +42,6 @@ async fn find(identity: &Identity, given: &Given) -> Result<Option<ApplicationCr
             let found = Select::new().equal("user_id", login.user_id).equal("name", name);
             Ok(found.first(&mut *identity.db.read().await?).await?)
         }
-        _ => Err(Error::invalid("An application credential is named by its id, or its name and its user.")),
+        _ => Err(Error::invalid("Specify the application credential by ID, or by name and user.")),
     }
 }

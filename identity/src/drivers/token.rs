@@ -22,7 +22,7 @@ pub async fn prove(identity: &Identity, given: Given) -> Result<Proof> {
     identity.token(&claims).await.map_err(unknown)?;
     if claims.delegation.is_some() {
         return Err(Error::Forbidden(
-            "a token of a trust or an application credential gets no other one".into(),
+            "a trust or application credential token cannot be exchanged for another token".into(),
         ));
     }
     Ok(Proof { user: claims.user.clone(), token: Some(claims), ..Default::default() })
@@ -31,7 +31,7 @@ pub async fn prove(identity: &Identity, given: Given) -> Result<Proof> {
 /// Keystone looks for the token, and clients tell a token that has ended from a wrong password by that.
 fn unknown(error: Error) -> Error {
     match error {
-        Error::Unauthenticated => Error::not_found("token", "it is not valid"),
+        Error::Unauthenticated => Error::not_found("token", "invalid or expired"),
         error => error,
     }
 }

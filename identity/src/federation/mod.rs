@@ -138,7 +138,7 @@ async fn groups(db: &mut Connection, mapped: &Mapped) -> Result<Vec<String>> {
         };
         match select.first(db).await? {
             Some(group) => found.push(group.id),
-            None => tracing::debug!(?group, "a mapping names a group that there is not"),
+            None => tracing::debug!(?group, "mapping refers to a group that does not exist"),
         }
     }
     Ok(found)

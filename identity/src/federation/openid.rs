@@ -65,7 +65,7 @@ impl OpenId {
             let local = ["http://127.0.0.1:", "http://localhost:"];
             let secure = settings.issuer.starts_with("https://");
             if !secure && !local.iter().any(|local| settings.issuer.starts_with(local)) {
-                return Err(Error::internal(format!("identity.openid.{id}: the issuer is not https://HOST")));
+                return Err(Error::internal(format!("identity.openid.{id}: issuer must be an https:// URL")));
             }
             let http = client(settings.ca_file.as_deref())?;
             let provider = Provider { settings: settings.clone(), http, keys: Mutex::default() };
@@ -78,7 +78,7 @@ impl OpenId {
     pub async fn check(&self, provider: &str, token: &str) -> Result<(String, Assertion)> {
         let provider = self.0.get(provider).ok_or(Error::Unauthenticated)?;
         let refuse = |error: jsonwebtoken::errors::Error| {
-            tracing::debug!(%error, "a provider's token is refused");
+            tracing::debug!(%error, "rejected an identity provider token");
             Error::Unauthenticated
         };
         let header = decode_header(token).map_err(refuse)?;
@@ -122,15 +122,17 @@ impl Provider {
             jwks_uri: String,
         }
         let silent = |error: reqwest::Error| {
-            tracing::warn!(%error, issuer = self.settings.issuer, "the identity provider does not answer");
-            Error::Unavailable("The identity provider does not answer.".into())
+            tracing::warn!(%error, issuer = self.settings.issuer, "identity provider request failed");
+            Error::Unavailable("The identity provider is unavailable.".into())
         };
         let url = format!("{}/.well-known/openid-configuration", self.settings.issuer.trim_end_matches('/'));
         let get =
             async |url: &str| self.http.get(url).send().await.and_then(reqwest::Response::error_for_status);
         let configuration: Configuration = get(&url).await.map_err(silent)?.json().await.map_err(silent)?;
         if configuration.issuer != self.settings.issuer {
-            return Err(Error::Unavailable("The identity provider calls itself by another name.".into()));
+            return Err(Error::Unavailable(
+                "The identity provider's issuer does not match the configured issuer.".into(),
+            ));
         }
         get(&configuration.jwks_uri).await.map_err(silent)?.json().await.map_err(silent)
     }

@@ -96,7 +96,7 @@ pub fn parse(text: &str) -> Result<Vec<Rule>> {
         .map_err(|error| Error::invalid(format!("Invalid input for field 'rules': {error}.")))?;
     if rules.is_empty() || rules.iter().any(|rule| rule.local.is_empty() || rule.remote.is_empty()) {
         return Err(Error::invalid(
-            "Invalid input for field 'rules': each rule has a local and a remote part.",
+            "Invalid input for field 'rules': specify at least one rule, each with 'local' and 'remote'.",
         ));
     }
     for pattern in rules.iter().flat_map(|rule| &rule.remote).flat_map(Remote::patterns) {
@@ -160,7 +160,7 @@ impl Remote {
             let found = fancy_regex::Regex::new(pattern)
                 .and_then(|regex| Ok(regex.find(value)?.map(|found| found.start())));
             let found = found.map_err(|error| {
-                tracing::warn!(pattern, %error, "a pattern of a mapping cannot be tried");
+                tracing::warn!(pattern, %error, "failed to evaluate a mapping's regular expression");
                 Error::Unauthenticated
             })?;
             if found == Some(0) {

@@ -84,16 +84,16 @@ impl Resource for AccessRule {
 
     async fn check(&mut self, _before: Option<&Self>, _db: &mut Change) -> Result<()> {
         if self.service.is_empty() || self.service.len() > 64 {
-            return Err(Error::invalid("Invalid input for field 'service': it has 1 to 64 letters."));
+            return Err(Error::invalid("Invalid input for field 'service': must be 1 to 64 bytes long."));
         }
         if !METHODS.contains(&self.method.as_str()) {
             return Err(Error::invalid(format!(
-                "Invalid input for field 'method': it is one of {METHODS:?}."
+                "Invalid input for field 'method': must be one of {METHODS:?}."
             )));
         }
         if !self.path.starts_with('/') || self.path.len() > MAX_PATH {
             return Err(Error::invalid(format!(
-                "Invalid input for field 'path': it begins with a slash and has at most {MAX_PATH} letters."
+                "Invalid input for field 'path': must start with '/' and be at most {MAX_PATH} bytes long."
             )));
         }
         Ok(())
@@ -122,7 +122,7 @@ impl Identity {
         check_unrestricted(asker)?;
         check_end(new.expires_at)?;
         let project = project_of(asker).ok_or_else(|| {
-            Error::invalid("An application credential is good for one project: use a token for that project.")
+            Error::invalid("Creating an application credential requires a project-scoped token.")
         })?;
         let roles = match &new.roles {
             Some(wanted) if !wanted.is_empty() => {
@@ -142,7 +142,7 @@ impl Identity {
         let known = Select::<ApplicationCredential>::new().equal("user_id", user).all(&mut db).await?;
         if known.len() >= MAX_CREDENTIALS {
             return Err(Error::Refused(format!(
-                "A user has at most {MAX_CREDENTIALS} application credentials."
+                "A user can have at most {MAX_CREDENTIALS} application credentials."
             )));
         }
         let access_rules = rules(&mut db, user, new.access_rules.unwrap_or_default()).await?;
@@ -176,7 +176,7 @@ impl Identity {
 async fn rules(db: &mut Change, user: &str, given: Vec<GivenRule>) -> Result<Vec<String>> {
     if given.len() > MAX_RULES {
         return Err(Error::invalid(format!(
-            "An application credential has at most {MAX_RULES} access rules."
+            "An application credential can have at most {MAX_RULES} access rules."
         )));
     }
     let mut ids = Vec::new();
@@ -195,7 +195,7 @@ async fn rules(db: &mut Change, user: &str, given: Vec<GivenRule>) -> Result<Vec
                     None => insert(new, db).await?.id,
                 }
             }
-            _ => return Err(Error::invalid("An access rule has a service, a method and a path, or an id.")),
+            _ => return Err(Error::invalid("An access rule requires an ID, or a service, method and path.")),
         };
         if !ids.contains(&id) {
             ids.push(id);

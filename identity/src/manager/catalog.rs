@@ -33,7 +33,7 @@ impl Resource for Region {
         let mut above = self.parent_region_id.clone();
         while let Some(id) = above {
             if id == self.id {
-                return Err(Error::Refused(format!("The region {id} cannot be a part of itself.")));
+                return Err(Error::Refused(format!("Region {id} cannot be its own ancestor.")));
             }
             let parent = Region::get(db, &id).await?;
             above = parent.ok_or_else(|| Error::not_found("region", id))?.parent_region_id;
@@ -86,16 +86,16 @@ impl Resource for Endpoint {
         match self.extra.remove("region") {
             Some(Value::String(region)) if !is_changed => self.region_id = Some(region),
             None | Some(Value::String(_)) => {}
-            Some(_) => return Err(Error::invalid("Invalid input for field 'region': it is a text.")),
+            Some(_) => return Err(Error::invalid("Invalid input for field 'region': must be a string.")),
         }
         if !["public", "internal", "admin"].contains(&self.interface.as_str()) {
             return Err(Error::invalid(
-                "Invalid input for field 'interface': it is public, internal or admin.",
+                "Invalid input for field 'interface': must be public, internal or admin.",
             ));
         }
         if addressed(&self.url, |name| PLACEHOLDERS.contains(&name).then_some("")).is_none() {
             return Err(Error::invalid(format!(
-                "Invalid input for field 'url': in $(NAME)s the name is one of {PLACEHOLDERS:?}."
+                "Invalid input for field 'url': NAME in $(NAME)s must be one of {PLACEHOLDERS:?}."
             )));
         }
         if Service::get(db, &self.service_id).await?.is_none() {

@@ -50,7 +50,7 @@ impl Resource for Credential {
         let count: i64 =
             row(db, count, values![self.user_id]).await?.map_or(Ok(0), |row| row.get("count"))?;
         if count >= MAX_CREDENTIALS {
-            return Err(Error::Refused(format!("A user has at most {MAX_CREDENTIALS} credentials.")));
+            return Err(Error::Refused(format!("A user can have at most {MAX_CREDENTIALS} credentials.")));
         }
         Ok(())
     }
@@ -63,8 +63,9 @@ impl Resource for Credential {
 impl Credential {
     /// The key pair that it holds, if it is one.
     pub fn key(&self) -> Result<Ec2Key> {
-        serde_json::from_str(&self.blob)
-            .map_err(|_| Error::invalid("Invalid blob in credential: it is JSON with access and secret."))
+        serde_json::from_str(&self.blob).map_err(|_| {
+            Error::invalid("Invalid blob in credential: must be JSON with 'access' and 'secret'.")
+        })
     }
 
     /// An EC2 key is a whole one.

@@ -130,7 +130,7 @@ pub fn chosen(wanted: &[RoleReference], offered: &[Named]) -> Result<Vec<String>
             RoleReference { name, .. } => name.as_ref().is_some_and(|name| role.name == *name),
         };
         let name = wanted.id.as_ref().or(wanted.name.as_ref());
-        let name = name.ok_or_else(|| Error::invalid("A role is named by its id or its name."))?;
+        let name = name.ok_or_else(|| Error::invalid("Specify the role by ID or name."))?;
         let role = offered.iter().find(is_wanted).ok_or_else(|| Error::not_found("role", name))?;
         chosen.insert(role.id.clone());
     }
@@ -141,7 +141,7 @@ pub fn chosen(wanted: &[RoleReference], offered: &[Named]) -> Result<Vec<String>
 pub fn check_end(expires_at: Option<Timestamp>) -> Result<()> {
     match expires_at {
         Some(end) if end <= Timestamp::now() => {
-            Err(Error::invalid("Invalid input for field 'expires_at': it has passed."))
+            Err(Error::invalid("Invalid input for field 'expires_at': must be in the future."))
         }
         _ => Ok(()),
     }

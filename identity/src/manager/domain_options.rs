@@ -49,7 +49,7 @@ impl Part<'_> {
         let Some(section) = self.section else { return Ok(sent) };
         let expected = self.option.unwrap_or(section);
         if sent.len() != 1 || !sent.contains_key(expected) {
-            return Err(refused(&format!("the request is for {expected} only")));
+            return Err(refused(&format!("the request must contain only {expected}")));
         }
         Ok(match self.option {
             None => sent,
@@ -59,7 +59,7 @@ impl Part<'_> {
 
     fn unknown(self) -> Error {
         let part = [self.section, self.option].into_iter().flatten().collect::<Vec<_>>().join(" ");
-        Error::not_found("domain configuration", if part.is_empty() { "it has none" } else { part.as_str() })
+        Error::not_found("domain configuration", if part.is_empty() { "none is set" } else { part.as_str() })
     }
 }
 
@@ -69,7 +69,7 @@ fn refused(reason: &str) -> Error {
 
 /// What holds where a domain sets nothing.
 pub fn default_options(part: Part<'_>) -> Result<Value> {
-    part.of(defaults()).ok_or_else(|| refused("there is no such group or option"))
+    part.of(defaults()).ok_or_else(|| refused("unknown group or option"))
 }
 
 impl Identity {
@@ -149,7 +149,7 @@ fn checked(sent: Attributes) -> Result<Vec<(String, String, Value)>> {
     let mut options = Vec::new();
     for (section, given) in sent {
         let Value::Object(given) = given else {
-            return Err(refused(&format!("{section} is no group of options")));
+            return Err(refused(&format!("the group {section} must be an object")));
         };
         for (name, value) in given {
             let known = defaults[&section].get(&name).is_some()
@@ -158,7 +158,7 @@ fn checked(sent: Attributes) -> Result<Vec<(String, String, Value)>> {
                 return Err(refused(&format!("the option {name} in group {section} is not supported")));
             }
             if value.is_object() || value.is_array() {
-                return Err(refused(&format!("the option {name} in group {section} is a single value")));
+                return Err(refused(&format!("the option {name} in group {section} must be a scalar")));
             }
             options.push((section.clone(), name, value));
         }

@@ -33,7 +33,7 @@ impl Resource for EndpointGroup {
     async fn check(&mut self, _before: Option<&EndpointGroup>, _db: &mut Change) -> Result<()> {
         check_name("Endpoint group", &self.name, 255)?;
         if self.service_id.is_none() && self.region_id.is_none() && self.interface.is_none() {
-            return Err(Error::invalid("'filters' has at least one of service_id, region_id and interface."));
+            return Err(Error::invalid("'filters' must contain service_id, region_id or interface."));
         }
         Ok(())
     }

@@ -27,13 +27,13 @@ impl Resource for IdentityProvider {
     async fn check(&mut self, before: Option<&IdentityProvider>, db: &mut Change) -> Result<()> {
         check_name("Identity provider", &self.id, 64)?;
         if self.authorization_ttl.is_some_and(|minutes| minutes < 0) {
-            return Err(Error::invalid("Invalid input for field 'authorization_ttl': it is not negative."));
+            return Err(Error::invalid("Invalid input for field 'authorization_ttl': must not be negative."));
         }
         for other in Select::<IdentityProvider>::new().all(db).await? {
             let both = other.remote_ids.iter().find(|id| self.remote_ids.contains(id));
             if let Some(remote_id) = both.filter(|_| other.id != self.id) {
                 return Err(Error::Conflict(format!(
-                    "Duplicate remote ID: {remote_id} is of the identity provider {}.",
+                    "Duplicate remote ID: {remote_id} is already used by identity provider {}.",
                     other.id
                 )));
             }
@@ -96,7 +96,7 @@ impl Resource for Mapping {
     async fn check(&mut self, _before: Option<&Mapping>, _db: &mut Change) -> Result<()> {
         check_name("Mapping", &self.id, 64)?;
         if self.schema_version != "1.0" {
-            return Err(Error::invalid("Invalid input for field 'schema_version': only 1.0 is known."));
+            return Err(Error::invalid("Invalid input for field 'schema_version': only 1.0 is supported."));
         }
         federation::parse(&self.rules).map(drop)
     }
@@ -104,7 +104,9 @@ impl Resource for Mapping {
     async fn clear(&self, db: &mut Change) -> Result<()> {
         match Select::<Protocol>::new().equal("mapping_id", &self.id).first(db).await? {
             None => Ok(()),
-            Some(user) => Err(Error::Refused(format!("The mapping {} is used by {}.", self.id, user.id))),
+            Some(user) => {
+                Err(Error::Refused(format!("Mapping {} is in use by protocol {}.", self.id, user.id)))
+            }
         }
     }
 }
@@ -132,7 +134,7 @@ impl Resource for Protocol {
         }
         match Mapping::get(db, &self.mapping_id).await? {
             Some(_) => Ok(()),
-            None => Err(Error::invalid(format!("There is no mapping {}.", self.mapping_id))),
+            None => Err(Error::invalid(format!("Could not find mapping: {}.", self.mapping_id))),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::model::{Domain, Limit, Project, Region, RegisteredLimit, Service};
 
 /// Name and description of the model, for services that ask how limits work together.
 pub const MODEL: (&str, &str) =
-    ("flat", "The limit of a project is its own. It depends on no limit of a project above or below it.");
+    ("flat", "Each project's limit is independent of the limits of its parent and child projects.");
 
 /// What a limit is of: two for the same thing are compared by it.
 type Resourced<'a> = (&'a str, Option<&'a str>, &'a str);
@@ -74,7 +74,7 @@ impl Resource for Limit {
             let same = self.of() == before.of()
                 && (&self.project_id, &self.domain_id) == (&before.project_id, &before.domain_id);
             if !same {
-                let refused = "Of a limit only resource_limit and description can be changed.";
+                let refused = "Only a limit's resource_limit and description can be changed.";
                 return Err(Error::invalid(refused));
             }
             return self.tell_service(db, Some(self.resource_limit)).await;
@@ -82,7 +82,7 @@ impl Resource for Limit {
         let exists = match (&self.project_id, &self.domain_id) {
             (Some(id), None) => Project::get(db, id).await?.is_some_and(|project| !project.is_domain),
             (None, Some(id)) => Domain::get(db, id).await?.is_some(),
-            _ => return Err(Error::invalid("A limit has either a project_id or a domain_id.")),
+            _ => return Err(Error::invalid("A limit requires exactly one of project_id and domain_id.")),
         };
         if !exists {
             return Err(Error::invalid("Could not find the project or domain of the limit."));
@@ -118,7 +118,7 @@ fn check_amount(field: &str, amount: i64) -> Result<()> {
     if (-1..=i64::from(i32::MAX)).contains(&amount) {
         return Ok(());
     }
-    Err(Error::invalid(format!("Invalid input for field '{field}': it is between -1 and {}.", i32::MAX)))
+    Err(Error::invalid(format!("Invalid input for field '{field}': must be between -1 and {}.", i32::MAX)))
 }
 
 async fn check_resource(db: &mut Connection, (service, region, resource): Resourced<'_>) -> Result<()> {

@@ -67,7 +67,7 @@ impl Lockouts {
             }
             if count + 1 == limit {
                 let from = place.1.map(tracing::field::display);
-                tracing::warn!(user, from, attempts = limit, "a user is locked out after wrong passwords");
+                tracing::warn!(user, from, attempts = limit, "user locked out after too many failed logins");
             }
             failures.insert(place, Failures { generation, count: count + 1, last: Instant::now() });
         }

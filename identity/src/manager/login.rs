@@ -57,12 +57,12 @@ impl TryFrom<Value> for ScopeRequest {
             return if value == "unscoped" {
                 Ok(ScopeRequest::Unscoped)
             } else {
-                Err("it is an object".into())
+                Err("scope must be an object".into())
             };
         };
         let complaint = |error: serde_json::Error| error.to_string();
         if scope.len() != 1 {
-            return Err("it has one of project, domain, system and OS-TRUST:trust".into());
+            return Err("scope must contain exactly one of project, domain, system and OS-TRUST:trust".into());
         }
         if let Some(project) = scope.remove("project") {
             return Ok(ScopeRequest::Project(serde_json::from_value(project).map_err(complaint)?));
@@ -71,14 +71,14 @@ impl TryFrom<Value> for ScopeRequest {
             return Ok(ScopeRequest::Domain(serde_json::from_value(domain).map_err(complaint)?));
         }
         if let Some(trust) = scope.remove("OS-TRUST:trust") {
-            let id = trust["id"].as_str().ok_or("a trust is named by its id")?;
+            let id = trust["id"].as_str().ok_or("trust scope requires an ID")?;
             return Ok(ScopeRequest::Trust(id.to_owned()));
         }
         match scope.remove("system") {
             Some(system) if system["all"] == true => Ok(ScopeRequest::System),
-            Some(_) => Err("of the system there is only all".into()),
+            Some(_) => Err("system scope requires 'all' to be true".into()),
             None if scope.contains_key("unscoped") => Ok(ScopeRequest::Unscoped),
-            None => Err(format!("{:?} is not known", scope.keys().collect::<Vec<_>>())),
+            None => Err(format!("unknown scope {:?}", scope.keys().collect::<Vec<_>>())),
         }
     }
 }
@@ -177,8 +177,8 @@ impl Identity {
             ScopeRequest::Domain(domain) => ScopeId::Domain(self.domain_id(&domain).await?),
             ScopeRequest::Project(Reference { id: Some(id), .. }) => ScopeId::Project(id),
             ScopeRequest::Project(Reference { name, domain, .. }) => {
-                let name = name
-                    .ok_or_else(|| Error::invalid("A project is named by its id, or its name and domain."))?;
+                let name =
+                    name.ok_or_else(|| Error::invalid("Specify the project by ID, or by name and domain."))?;
                 let domain = self.domain_id(&domain.unwrap_or_default()).await?;
                 let found = Select::<Project>::new().equal("name", name).equal("domain_id", domain);
                 let found = found.first(&mut *self.db.read().await?).await?;
@@ -201,7 +201,7 @@ impl Identity {
                     Select::<Domain>::new().equal("name", name).first(&mut *self.db.read().await?).await?;
                 Ok(found.ok_or(Error::Unauthenticated)?.id)
             }
-            _ => Err(Error::invalid("A domain is named by its id or its name.")),
+            _ => Err(Error::invalid("Specify the domain by ID or name.")),
         }
     }
 
@@ -220,7 +220,7 @@ impl Identity {
                     None => return Ok(None),
                 }
             }
-            _ => return Err(Error::invalid("A user is named by their id, or their name and domain.")),
+            _ => return Err(Error::invalid("Specify the user by ID, or by name and domain.")),
         };
         logins::login(&mut *self.db.read().await?, &id).await
     }

@@ -136,7 +136,7 @@ impl Identity {
                 _ = turns.tick() => self.look_after_keys().await,
                 _ = confirmations.tick() => {
                     if let Err(error) = self.end_federated_memberships().await {
-                        tracing::warn!(%error, "cannot end memberships that identity providers no longer confirm");
+                        tracing::warn!(%error, "failed to remove expired federated group memberships");
                     }
                 }
             }
@@ -149,7 +149,7 @@ impl Identity {
         let shown = Duration::from_secs(self.settings.token_life) + ALLOW_EXPIRED + 2 * UPKEEP;
         let rotated = self.keys.rotate(&self.db, &self.vault, (life, shown)).await;
         if let Err(error) = rotated.and(self.events.forget(&self.db).await) {
-            tracing::warn!(%error, "cannot look after the token keys");
+            tracing::warn!(%error, "failed to rotate token keys or prune revocation events");
         }
     }
 

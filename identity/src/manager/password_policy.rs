@@ -45,7 +45,7 @@ impl Policy {
         let wrong = |what: String| Error::internal(format!("identity.password_policy: {what}"));
         let pattern = settings.pattern.as_deref().map(Regex::new).transpose();
         if settings.unique_last > MAX_UNIQUE {
-            return Err(wrong(format!("unique_last is at most {MAX_UNIQUE}")));
+            return Err(wrong(format!("unique_last must be at most {MAX_UNIQUE}")));
         }
         Ok(Policy {
             pattern: pattern.map_err(|error| wrong(format!("pattern: {error}")))?,
@@ -109,15 +109,15 @@ pub fn check_user_options(options: &Attributes) -> Result<()> {
             };
             if !rules.is_some_and(|rules| rules.iter().all(is_right)) {
                 let message =
-                    format!("Invalid input for option {name:?}: it is a list of lists of {METHODS:?}.");
+                    format!("Invalid input for option {name:?}: must be a list of lists of {METHODS:?}.");
                 return Err(Error::invalid(message));
             }
         } else if !SWITCHES.contains(&name.as_str()) {
             return Err(Error::invalid(format!(
-                "Invalid option {name:?}: known are {SWITCHES:?} and {FACTORS:?}."
+                "Invalid option {name:?}: valid options are {SWITCHES:?} and {FACTORS:?}."
             )));
         } else if !value.is_boolean() {
-            return Err(Error::invalid(format!("Invalid input for option {name:?}: it is true or false.")));
+            return Err(Error::invalid(format!("Invalid input for option {name:?}: must be a boolean.")));
         }
     }
     Ok(())
@@ -161,13 +161,13 @@ impl Identity {
     /// Whether a user may change their password to this one by themselves.
     pub async fn check_own_change(&self, login: &LoginRow, new: &Secret) -> Result<()> {
         if is_on(&login.options, "lock_password") {
-            return Err(Error::invalid("Only an administrator changes this password."));
+            return Err(Error::invalid("Only an administrator can change this password."));
         }
         let settings = &self.policy.settings;
         let free = login.changed_at.map(|since| since.after(DAY * settings.minimum_age_days));
         if free.is_some_and(|free| free > Timestamp::now()) {
             return Err(Error::invalid(format!(
-                "You cannot change your password at this time: it has to be used for {} day(s) before.",
+                "You cannot change your password at this time: the minimum password age is {} day(s).",
                 settings.minimum_age_days
             )));
         }
@@ -179,7 +179,7 @@ impl Identity {
         for hash in past {
             if self.passwords.is_right(new, Some(hash)).await? {
                 return Err(Error::invalid(format!(
-                    "The new password cannot be identical to one of the last {}.",
+                    "The new password cannot be identical to any of the last {} password(s).",
                     settings.unique_last
                 )));
             }

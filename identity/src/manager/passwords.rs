@@ -49,7 +49,7 @@ impl Passwords {
     /// What is stored of a password.
     pub async fn hash(&self, password: &Secret) -> Result<String> {
         if password.expose().is_empty() || password.expose().len() > LONGEST {
-            return Err(Error::invalid(format!("A password has between 1 and {LONGEST} bytes.")));
+            return Err(Error::invalid(format!("A password must be 1 to {LONGEST} bytes long.")));
         }
         let (argon2, password) = (self.argon2.clone(), password.clone());
         self.in_turn(move || hash(&argon2, &password)).await?
@@ -70,7 +70,7 @@ impl Passwords {
     }
 
     async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-        let busy = |_| Error::Unavailable("Too many people are logging in. Try again in a moment.".into());
+        let busy = |_| Error::Unavailable("Too many concurrent logins. Try again shortly.".into());
         let _place = self.queue.clone().try_acquire_owned().map_err(busy)?;
         let turn = self.turns.clone().acquire_owned().await.map_err(Error::internal)?;
         let done = tokio::task::spawn_blocking(move || {

@@ -162,7 +162,7 @@ impl Project {
     async fn find_place(&mut self, db: &mut Change) -> Result<()> {
         if self.is_domain {
             if self.parent_id.is_some() {
-                return Err(Error::invalid("A project acting as a domain has no parent."));
+                return Err(Error::invalid("A project acting as a domain cannot have a parent."));
             }
             self.domain_id = None;
             return Ok(());
@@ -179,7 +179,7 @@ impl Project {
                 return Err(Error::Refused(format!("Max hierarchy depth reached for {id} branch.")));
             }
             if project.is_domain && self.domain_id.as_ref().is_some_and(|domain| *domain != project.id) {
-                return Err(Error::invalid("A project and its parent are in the same domain."));
+                return Err(Error::invalid("A project must be in the same domain as its parent."));
             }
             if project.is_domain {
                 self.domain_id = Some(project.id);
@@ -197,7 +197,8 @@ fn check_tags(tags: &[String]) -> Result<()> {
     let different: BTreeSet<&String> = tags.iter().collect();
     if tags.len() > MAX_TAGS || different.len() < tags.len() || tags.iter().any(is_wrong) {
         return Err(Error::invalid(format!(
-            "A project has at most {MAX_TAGS} different tags of up to {LONGEST_TAG} letters, without slash or comma."
+            "A project can have at most {MAX_TAGS} tags. Each must be unique, \
+             have 1 to {LONGEST_TAG} characters and contain no slash or comma."
         )));
     }
     Ok(())

@@ -200,7 +200,7 @@ pub(super) fn check_name(kind: &str, name: &str, longest: usize) -> Result<()> {
     }
     if length > longest {
         return Err(Error::invalid(format!(
-            "Invalid input for field 'name': {length} letters are too long, {longest} is the limit."
+            "Invalid input for field 'name': too long ({length} characters; the limit is {longest})."
         )));
     }
     Ok(())
@@ -210,10 +210,10 @@ pub(super) fn check_name(kind: &str, name: &str, longest: usize) -> Result<()> {
 pub(super) fn check_options(options: &Attributes, known: &[&str]) -> Result<()> {
     for (name, value) in options {
         if !known.contains(&name.as_str()) {
-            return Err(Error::invalid(format!("Invalid option {name:?}: known are {known:?}.")));
+            return Err(Error::invalid(format!("Invalid option {name:?}: valid options are {known:?}.")));
         }
         if !value.is_boolean() {
-            return Err(Error::invalid(format!("Invalid input for option {name:?}: it is true or false.")));
+            return Err(Error::invalid(format!("Invalid input for option {name:?}: must be a boolean.")));
         }
     }
     Ok(())

@@ -55,7 +55,7 @@ impl Identity {
         }
         let mut db = self.change().await?;
         if !access::imply(&mut db, &prior.id, &implied.id).await? {
-            return Err(Error::Conflict(format!("{} implies {} already.", prior.id, implied.id)));
+            return Err(Error::Conflict(format!("Role {} already implies role {}.", prior.id, implied.id)));
         }
         db.tell(Event::Everybody);
         db.commit().await

@@ -57,7 +57,7 @@ impl Resource for Trust {
         User::get(db, trustee).await?.ok_or_else(|| Error::not_found("user", trustee))?;
         let given = Select::<Trust>::new().equal("trustor_user_id", &self.trustor_user_id).all(db).await?;
         if given.len() >= MAX_TRUSTS {
-            return Err(Error::Refused(format!("A user gives at most {MAX_TRUSTS} trusts.")));
+            return Err(Error::Refused(format!("A user can be the trustor of at most {MAX_TRUSTS} trusts.")));
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ async fn offered(db: &mut Connection, asker: &Asker, project: &str) -> Result<Ve
     match &asker.delegation {
         None => access::roles_at(db, &asker.user.id, project).await,
         Some(_) if project_of(asker) != Some(project) => {
-            Err(Error::Forbidden("the token is good for another project".into()))
+            Err(Error::Forbidden("the token is scoped to a different project".into()))
         }
         Some(Delegation::Trust { .. }) => Ok(asker.roles.clone()),
         Some(Delegation::ApplicationCredential { .. }) => {
@@ -175,7 +175,7 @@ fn passed_on(trust: Trust, before: Trust, count: Option<i64>) -> Result<Trust> {
     }
     let left = before.redelegation_count - 1;
     if count.is_some_and(|count| count > left) {
-        return refuse("redelegation_count is greater than what the redelegated trust has left");
+        return refuse("redelegation_count exceeds the remaining depth of the redelegated trust");
     }
     if trust.impersonation && !before.impersonation {
         return refuse("impersonation is not allowed because the redelegated trust does not specify it");

@@ -60,7 +60,7 @@ impl TokenKeys {
     /// The token, or receipt, that says this.
     pub fn seal(&self, kind: Kind, claims: &Claims) -> Result<String> {
         let known = self.known.load();
-        let (id, cipher) = known.last_key_value().ok_or_else(|| Error::internal("there is no token key"))?;
+        let (id, cipher) = known.last_key_value().ok_or_else(|| Error::internal("no token key is loaded"))?;
         claims.seal(kind, (*id, cipher)).ok_or_else(|| Error::internal("the token would be too long"))
     }
 

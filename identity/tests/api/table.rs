@@ -1,18 +1,27 @@
-//! `docs/rights.md`: every route against every kind of asker, as the rules judge them.
+//! `docs/permissions-identity.md`: every route against every kind of asker, as the rules judge them.
 
 use kodiak_service::context::{Named, Owned, Scope};
 use kodiak_service::testing::{check_document, rights, somebody};
 
-const FILE: &str = "../docs/rights.md";
+const FILE: &str = "../docs/permissions-identity.md";
 
-const HEAD: &str = "# Who may do what in identity
+const HEAD: &str = "# Identity API permissions
 
-Made from the routes and `identity/src/policy.toml`; `KODIAK_WRITE_DOCS=1 make unit` makes it anew, and a test says when it is old.
-`identity/tests/api/routes.rs` tries every route as somebody who has no right to what it is about.
+This page lists the roles that can call each route under the default policy.
 
-**yes**: to everything. **own**: to what is their own, or in the domain or project that their token is for. Nobody else is let in.
-An administrator is `admin` with a token for the system or for the project `admin`; the other columns are roles with a token for what
-stands below them.
+- **yes**: Allowed for all resources.
+- **own**: Allowed for the caller's own resources, or for those in the token's domain or project.
+- Empty cell: Denied.
+
+An administrator has the `admin` role and a token scoped to the system or to the `admin` project.
+Each other column names a role and, below it, the token's scope.
+
+`identity/tests/api/routes.rs` calls every route as an unauthorized user.
+This page is generated from the routes and `identity/src/policy.toml`, and a test fails if it is out of date. To regenerate it:
+
+```sh
+KODIAK_WRITE_DOCS=1 cargo test -p kodiak-identity --test api table::
+```
 
 ";
 

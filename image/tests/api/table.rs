@@ -1,18 +1,27 @@
-//! `docs/rights-images.md`: every route against every kind of asker, as the rules judge them.
+//! `docs/permissions-images.md`: every route against every kind of asker, as the rules judge them.
 
 use kodiak_service::context::{Owned, Scope};
 use kodiak_service::testing::{check_document, rights, somebody};
 
-const FILE: &str = "../docs/rights-images.md";
+const FILE: &str = "../docs/permissions-images.md";
 
-const HEAD: &str = "# Who may do what with images
+const HEAD: &str = "# Image API permissions
 
-Made from the routes and `image/src/policy.toml`; `KODIAK_WRITE_DOCS=1 make unit` makes it anew, and a test says when it is old.
-`image/tests/api/routes.rs` tries every route as somebody who has no right to what it is about.
+This page lists the roles that can call each route under the default policy.
 
-**yes**: to all images. **own**: to those of the project that their token is for and, where it is about reading, to those that are
-public, or shared with it. An administrator is `admin` with a token for the system or for the project `admin`; the other columns are
-roles with a token for a project.
+- **yes**: Allowed for all resources.
+- **own**: Allowed for images in the token's project. Reads also cover public and community images, and images shared with the project.
+- Empty cell: Denied.
+
+An administrator has the `admin` role and a token scoped to the system or to the `admin` project.
+The other columns are roles with a project-scoped token.
+
+`image/tests/api/routes.rs` calls every route as an unauthorized user.
+This page is generated from the routes and `image/src/policy.toml`, and a test fails if it is out of date. To regenerate it:
+
+```sh
+KODIAK_WRITE_DOCS=1 cargo test -p kodiak-image --test api table::
+```
 
 ";
 

@@ -23,9 +23,9 @@ pub(super) fn pack(bytes: Bytes) -> Bytes {
 
 /// The chunk of this size and digest, of which the object was read.
 pub(super) fn unpack(object: Bytes, size: usize, (digest, key): (&str, Option<&Key>)) -> Result<Bytes> {
-    let broken = |why: String| Error::internal(format!("the chunk {digest} is damaged: {why}"));
+    let broken = |why: String| Error::internal(format!("chunk {digest} is corrupt: {why}"));
     let object = match key {
-        Some(key) => key.unseal(digest, &object).map_err(|_| broken("its key does not open it".into()))?,
+        Some(key) => key.unseal(digest, &object).map_err(|_| broken("decryption failed".into()))?,
         None => object,
     };
     let bytes = if object.len() < size {
@@ -34,7 +34,7 @@ pub(super) fn unpack(object: Bytes, size: usize, (digest, key): (&str, Option<&K
         object
     };
     if bytes.len() != size || self::digest(&bytes, key) != digest {
-        return Err(broken(format!("{} bytes that are others", bytes.len())));
+        return Err(broken(format!("size or checksum mismatch ({} bytes)", bytes.len())));
     }
     Ok(bytes)
 }

@@ -140,7 +140,7 @@ async fn flush_in_time(disk: Arc<Disk>) {
             continue;
         }
         if let Err(error) = disk.settle().await {
-            tracing::warn!(%error, "what was written to a volume does not come into the store");
+            tracing::warn!(%error, "failed to flush volume writes to the object store; will retry");
             sleep(PAUSE).await;
         }
     }
@@ -165,7 +165,7 @@ impl Disk {
         });
         if opened.await? != sizes {
             // It has only just become longer.
-            return Err(Error::Conflict("Its size changes.".into()));
+            return Err(Error::Conflict("The volume was resized while being opened. Try again.".into()));
         }
         let inherited = disk.inherited.get_mut().clone();
         Left::delete(left.into_iter().filter(|one| !inherited.contains(one)).collect()).await?;

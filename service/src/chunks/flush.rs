@@ -36,7 +36,7 @@ impl Disk {
             self.store(stage, &leaving, says).await?;
         }
         if let Err(error) = self.forget(next).await {
-            tracing::warn!(%error, "a log of writes to a volume that nobody needs is left");
+            tracing::warn!(%error, "failed to delete an obsolete volume write log");
         }
         Ok(())
     }

@@ -85,7 +85,7 @@ impl Chunks {
     ) -> Result<Bytes> {
         let length = usize::try_from(length).map_err(Error::internal)?;
         let Some((_, name, size)) = chunk else { return Ok(vec![0; length].into()) };
-        let wrong = || Error::internal(format!("{name} is no chunk"));
+        let wrong = || Error::internal(format!("{name} is not a valid chunk name"));
         let digest = name.rsplit('/').next().and_then(|it| it.split('.').next()).ok_or_else(wrong)?;
         let chunk = Chunk { id: 0, digest: digest.into(), size, plain: false, store: place.into() };
         let bytes = reader::fetch_object(self, (&name, &chunk), key).await?;

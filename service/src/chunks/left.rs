@@ -78,7 +78,7 @@ impl Left {
                 _ => None,
             };
         if stays.is_none() {
-            tracing::warn!(path = ?self.path, "a log of writes to a volume does not fit the volume: it is ignored");
+            tracing::warn!(path = ?self.path, "ignoring a write log that does not match the volume's stored state");
         }
         Ok(stays.map(|stays| (Changes(bytes.split_off(first + 1)), stays)))
     }

@@ -226,7 +226,7 @@ impl Log {
         };
         let mut files = self.files.lock().await;
         if let Err(error) = done {
-            tracing::warn!(%error, "a log of writes to a volume cannot be synced: the volume is flushed to the store");
+            tracing::warn!(%error, "failed to sync the volume write log; flushing to the object store instead");
             // Nobody knows what has become of them, and another sync would not tell.
             files.missing = files.written;
             return false;
@@ -285,7 +285,7 @@ impl Files {
     fn append(&mut self, part: &Part) -> bool {
         let appended = self.try_append(part);
         if let Err(error) = &appended {
-            tracing::warn!(%error, "there is no log of writes to a volume: they are flushed to the store at once");
+            tracing::warn!(%error, "failed to append to the volume write log; flushing to the object store instead");
         }
         appended.is_ok()
     }

@@ -163,7 +163,7 @@ impl Chunks {
     /// Those of a database, in the cloud's own store and in those of the settings. [`Chunks::background`] has to run as well.
     pub async fn open(settings: ChunkSettings, db: Database, objects: Arc<dyn Objects>) -> Result<Chunks> {
         if !SIZES.contains(&settings.size) || settings.at_once == 0 {
-            let message = "chunks.size is 4 KiB to 64 MiB, and chunks.at_once at least 1";
+            let message = "chunks.size must be 4 KiB to 64 MiB, and chunks.at_once must be at least 1";
             return Err(Error::invalid(message));
         }
         let mut stores = BTreeMap::from([(OWN.to_owned(), objects)]);
@@ -216,8 +216,7 @@ impl Chunks {
     }
 
     fn objects(&self, store: &str) -> Result<&Arc<dyn Objects>> {
-        let missing =
-            || Error::Unavailable(format!("This machine has no store {store} in its configuration."));
+        let missing = || Error::Unavailable(format!("Store {store} is not configured on this node."));
         self.0.stores.get(store).ok_or_else(missing)
     }
 
@@ -229,7 +228,7 @@ impl Chunks {
     /// So many zeros, in chunks of a size of their own: to be kept, and then changed.
     pub async fn blank(&self, size: u64, chunk_size: u64) -> Result<Written> {
         if !SIZES.contains(&usize::try_from(chunk_size).unwrap_or(0)) {
-            return Err(Error::invalid("a chunk has 4 KiB to 64 MiB"));
+            return Err(Error::invalid("chunk size must be 4 KiB to 64 MiB"));
         }
         Ok(Written { id: self.begin(chunk_size, OWN).await?, size })
     }

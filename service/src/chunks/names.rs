@@ -39,7 +39,7 @@ impl Names {
 }
 
 fn lost() -> Error {
-    Error::Unavailable("The database did not take the change.".into())
+    Error::Unavailable("The database transaction failed.".into())
 }
 
 /// Who has gone away does not want to know.
@@ -51,7 +51,7 @@ fn answer(writers: Vec<oneshot::Sender<Result<Named>>>, named: Result<Vec<Option
             }
         }
         Err(error) => {
-            tracing::warn!(%error, chunks = writers.len(), "chunks were not named");
+            tracing::warn!(%error, chunks = writers.len(), "failed to record chunk references");
             for writer in writers {
                 let _ = writer.send(Err(match error {
                     Error::Full(place) => Error::Full(place),

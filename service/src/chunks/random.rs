@@ -177,7 +177,7 @@ fn slice(bytes: &Bytes, range: Range<u64>) -> Result<Bytes> {
     let at = |place: u64| usize::try_from(place).map_err(Error::internal);
     let range = at(range.start)?..at(range.end)?;
     if range.end > bytes.len() {
-        return Err(Error::internal("a chunk is too short for its place"));
+        return Err(Error::internal("chunk is shorter than the requested range"));
     }
     Ok(bytes.slice(range))
 }

@@ -138,7 +138,7 @@ pub(super) async fn fetch_part(chunks: &Chunks, chunk: &Chunk, range: Range<u64>
     if part.len() as u64 == wanted {
         return Ok(part);
     }
-    Err(Error::internal(format!("the chunk {} is too short for its place", chunk.digest)))
+    Err(Error::internal(format!("chunk {} is shorter than expected", chunk.digest)))
 }
 
 impl Piece {
@@ -151,7 +151,7 @@ impl Piece {
         }
         let bytes = fetch(&chunks, &chunk, key.as_ref()).await?;
         if range.end > bytes.len() {
-            return Err(Error::internal(format!("the chunk {} is too short for its place", chunk.digest)));
+            return Err(Error::internal(format!("chunk {} is shorter than expected", chunk.digest)));
         }
         Ok(bytes.slice(range))
     }

@@ -59,7 +59,7 @@ pub(super) async fn space(db: &mut Write) -> Result<String> {
 
 /// Of a writer that was silent for too long.
 pub(super) fn given_up() -> Error {
-    Error::Conflict("The upload was given up, because nothing came for too long.".into())
+    Error::Conflict("The upload was aborted because it was idle for too long.".into())
 }
 
 pub(super) fn integer(size: u64) -> Result<i64> {
@@ -256,7 +256,7 @@ pub(super) async fn editor(db: &mut Connection, id: &str) -> Result<Option<Strin
 }
 
 fn lost() -> Error {
-    Error::Conflict("It is gone, or somebody else has opened it.".into())
+    Error::Conflict("The volume was deleted or opened by another writer.".into())
 }
 
 /// What a flush changes.

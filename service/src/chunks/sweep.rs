@@ -39,7 +39,7 @@ impl Chunks {
                 _ = turns.tick() => self.sweep(Timestamp::now()).await,
             };
             if let Err(error) = done {
-                tracing::warn!(%error, "chunks that nothing names are not freed");
+                tracing::warn!(%error, "failed to delete unreferenced chunks");
             }
         }
     }

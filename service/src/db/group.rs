@@ -36,7 +36,7 @@ impl Groups {
             while waiting.recv_many(&mut members, LARGEST).await > 0 {
                 let failure = commit(&writers, &mut members).await.err();
                 if let Some(error) = &failure {
-                    tracing::warn!(%error, changes = members.len(), "a group of changes was not committed");
+                    tracing::warn!(%error, changes = members.len(), "group commit failed");
                 }
                 let fate = match failure.map(Error::from) {
                     None => Fate::Committed,
@@ -71,7 +71,7 @@ enum Fate {
 }
 
 fn lost() -> Error {
-    Error::Unavailable("The database did not take the change.".into())
+    Error::Unavailable("The database transaction failed.".into())
 }
 
 async fn commit(writers: &Writers, members: &mut [Box<dyn Member>]) -> Result<(), sqlx::Error> {
@@ -132,8 +132,8 @@ impl<D: Send + Sync, T: Send> Member for Change<D, T> {
             let work = AssertUnwindSafe(work).catch_unwind();
             let result = match tokio::time::timeout(PATIENCE, work).await {
                 Ok(Ok(result)) => result,
-                Ok(Err(_)) => Err(Error::internal("a change panicked")),
-                Err(_) => Err(Error::Unavailable("The change took too long.".into())),
+                Ok(Err(_)) => Err(Error::internal("a database operation panicked")),
+                Err(_) => Err(Error::Unavailable("The database operation timed out.".into())),
             };
             self.result.insert(result).is_ok()
         })

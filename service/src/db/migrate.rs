@@ -28,7 +28,7 @@ pub async fn run(database: &Database, service: &str, migrations: &[Migration]) -
     let known: BTreeSet<i64> = migrations.iter().map(|migration| migration.version).collect();
     if let Some(unknown) = done.difference(&known).next() {
         let message =
-            format!("the tables of {service} have change {unknown}, which this program does not know");
+            format!("the database has unknown {service} migration {unknown}; use a newer Kodiak version");
         return Err(sqlx::Error::Configuration(message.into()));
     }
     // Not only those after the newest: what was written side by side may land in any order.
@@ -36,7 +36,7 @@ pub async fn run(database: &Database, service: &str, migrations: &[Migration]) -
         db.execute(AssertSqlSafe(migration.sql)).await?;
         let note = "INSERT INTO migrations (service, version) VALUES ($1, $2)";
         execute(&mut db, note, values![service, migration.version]).await?;
-        tracing::info!(service, version = migration.version, "tables migrated");
+        tracing::info!(service, version = migration.version, "applied database migration");
     }
     db.commit().await
 }

@@ -90,7 +90,7 @@ fn undecodable(name: &str, source: impl Into<Box<dyn std::error::Error + Send + 
 
 /// The error for a column that holds a word which this program does not know.
 pub fn unknown_word(column: &str, word: &str) -> sqlx::Error {
-    undecodable(column, format!("there is no such value: {word}"))
+    undecodable(column, format!("unknown value: {word}"))
 }
 
 impl<T: Bind + ?Sized> Bind for &T {

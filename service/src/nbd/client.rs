@@ -60,11 +60,11 @@ struct Told {
 }
 
 fn nonsense() -> Error {
-    Error::internal("the other side does not speak NBD")
+    Error::internal("invalid NBD response from the server")
 }
 
 fn closed() -> Error {
-    Error::Unavailable("The connection to a block device is lost.".into())
+    Error::Unavailable("The NBD connection was lost.".into())
 }
 
 /// An answer to an option: its kind, and what it says.
@@ -134,7 +134,7 @@ impl Client {
         };
         let wanted = [wire::named(name), vec![0, 0]].concat();
         let about = choose((&mut replies, &mut requests), (option::GO, &wanted)).await?;
-        let about = about.map_err(|why| Error::internal(format!("the export cannot be had: {why}")))?;
+        let about = about.map_err(|why| Error::internal(format!("cannot open the NBD export: {why}")))?;
         let export = about.iter().find(|info| info.starts_with(&[0, 0]) && info.len() == 12);
         let mut export = &export.ok_or_else(nonsense)?[2..];
         let (size, flags) = (export.get_u64(), export.get_u16());
@@ -146,7 +146,7 @@ impl Client {
                 written = write(requests, sent) => written,
             };
             if let Err(error) = ended {
-                tracing::debug!(%error, "a connection to a block device ends");
+                tracing::debug!(%error, "NBD connection closed");
             }
             // Who waits learns it by this.
             kept.0.lock().take();
@@ -281,7 +281,7 @@ impl Asked {
     fn tell(self) {
         let told = match self.failure {
             None => Ok(Told { data: self.data, parts: self.parts }),
-            Some(error) => Err(Error::internal(format!("a block device answers with the error {error}"))),
+            Some(error) => Err(Error::internal(format!("the NBD server returned error {error}"))),
         };
         // Whoever asked may have given up.
         let _ = self.done.send(told);

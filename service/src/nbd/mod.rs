@@ -84,7 +84,7 @@ pub trait Device: Send + Sync + 'static {
 }
 
 fn read_only() -> Error {
-    Error::Refused("It can only be read.".into())
+    Error::Refused("The block device is read-only.".into())
 }
 
 /// What can be had.
@@ -101,7 +101,7 @@ where
     W: AsyncWrite + Send + Unpin + 'static,
 {
     let wanted = timeout(PATIENCE, session::negotiate(&mut requests, &mut replies, exports)).await;
-    match wanted.map_err(|_| Error::invalid("nothing was asked for in time"))?? {
+    match wanted.map_err(|_| Error::invalid("NBD handshake timed out"))?? {
         Some(device) => session::transmit(requests, replies, device).await,
         None => Ok(()),
     }

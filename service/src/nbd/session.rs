@@ -73,7 +73,7 @@ where
         };
         send(replies, &bytes).await?;
     }
-    Err(Error::invalid("there are too many options"))
+    Err(Error::invalid("too many options in the NBD handshake"))
 }
 
 async fn send<W: AsyncWrite + Unpin>(replies: &mut W, bytes: &[u8]) -> Result<()> {
@@ -85,7 +85,7 @@ async fn read_option<R: AsyncRead + Unpin>(requests: &mut R) -> Result<(u32, Vec
     let chosen = requests.read_u32().await.map_err(Error::internal)?;
     let length = requests.read_u32().await.map_err(Error::internal)?;
     if magic != wire::OPTION_MAGIC || length > wire::LONGEST_OPTION {
-        return Err(Error::invalid("that is no option of NBD"));
+        return Err(Error::invalid("invalid NBD option header"));
     }
     Ok((chosen, read_bytes(requests, length).await?))
 }
@@ -106,7 +106,7 @@ where
     loop {
         let mut bytes = [0; Request::SIZE];
         requests.read_exact(&mut bytes).await.map_err(Error::internal)?;
-        let request = Request::parse(&bytes).ok_or_else(|| Error::invalid("that is no request of NBD"))?;
+        let request = Request::parse(&bytes).ok_or_else(|| Error::invalid("invalid NBD request header"))?;
         let (is_read, is_write) = (request.command == command::READ, request.command == command::WRITE);
         if request.command == command::DISCONNECT {
             // What it has asked for before is done first.
@@ -154,7 +154,7 @@ async fn perform(device: &dyn Device, request: Request, data: Bytes) -> Result<V
 }
 
 fn failed(failure: &Error) -> u32 {
-    tracing::warn!(error = %failure, "a block device does not do what was asked");
+    tracing::warn!(error = %failure, "NBD request failed");
     if matches!(failure, Error::Full(_)) { error::NO_SPACE } else { error::IO }
 }
 

@@ -34,10 +34,10 @@ pub enum Verdict {
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
     /// It is no TOML of names and texts.
-    #[error("the rules are not a table of texts: {0}")]
+    #[error("policy rules must be a TOML table of strings: {0}")]
     Table(#[from] toml::de::Error),
     /// A rule makes no sense.
-    #[error("the rule {name:?} makes no sense at {near:?}")]
+    #[error("policy rule {name:?} has a syntax error at {near:?}")]
     Syntax {
         /// The rule.
         name: String,
@@ -45,7 +45,7 @@ pub enum PolicyError {
         near: String,
     },
     /// A rule names another one that there is not, or that leads back to it.
-    #[error("the rule {name:?} rests on {other:?}, which does not exist or rests on it")]
+    #[error("policy rule {name:?} refers to {other:?}, which is undefined or forms a cycle")]
     Unfounded {
         /// The rule.
         name: String,
@@ -53,7 +53,7 @@ pub enum PolicyError {
         other: String,
     },
     /// Somebody replaces a rule that the service does not have.
-    #[error("there is no rule {name:?} to replace; the nearest is {nearest:?}")]
+    #[error("cannot override unknown policy rule {name:?}; did you mean {nearest:?}?")]
     Unknown {
         /// The name.
         name: String,
@@ -258,6 +258,6 @@ mod tests {
         assert!(matches!(policy("not rule:r"), Err(PolicyError::Unfounded { .. })));
         let replaced = [("admn".to_owned(), "@".to_owned())].into();
         let error = Policy::new("admin = \"role:admin\"", &replaced).unwrap_err().to_string();
-        assert!(error.contains("the nearest is \"admin\""), "{error}");
+        assert!(error.contains("did you mean \"admin\""), "{error}");
     }
 }

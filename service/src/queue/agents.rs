@@ -145,7 +145,7 @@ impl Agents {
             ours && links.remove(&topic).is_some()
         });
         link.calls.lock().take();
-        tracing::info!(topic, "an agent is gone");
+        tracing::info!(topic, "agent disconnected");
     }
 }
 
@@ -171,12 +171,12 @@ impl tonic::server::StreamingService<Report> for Door {
             let mut reports = request.into_inner();
             let topic = reports.message().await?.map(|hello| hello.topic).unwrap_or_default();
             if !may.is_some_and(|may| may(&topic)) {
-                return Err(Status::permission_denied(format!("this machine does no work of {topic:?}")));
+                return Err(Status::permission_denied(format!("this node may not serve topic {topic:?}")));
             }
             let (orders, given) = mpsc::channel(WAITING);
             let link = Arc::new(Link { orders, calls: Mutex::new(Some(HashMap::new())) });
             agents.0.links.send_modify(|links| drop(links.insert(topic.clone(), link.clone())));
-            tracing::info!(topic, "an agent is there");
+            tracing::info!(topic, "agent connected");
             tokio::spawn(agents.listen(topic, link, reports));
             let orders =
                 stream::unfold(given, async |mut given| given.recv().await.map(|order| (Ok(order), given)));
@@ -302,7 +302,7 @@ impl<S: Send + Sync + 'static> Agent<S> {
                     Err(error) => Err(error.to_string()),
                 };
                 if let Err(error) = ended {
-                    tracing::warn!(error, topic = self.topic, "an agent has lost the queue");
+                    tracing::warn!(error, topic = self.topic, "agent's connection to the job queue failed");
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -364,7 +364,7 @@ impl<S: Send + Sync + 'static> Agent<S> {
             }
             // During an upgrade it may come to know it.
             None => {
-                let unknown = Error::Unavailable(format!("The agent does not know {}.", order.task));
+                let unknown = Error::Unavailable(format!("The agent does not support task {}.", order.task));
                 Box::pin(async { Err(unknown) })
             }
         }

@@ -31,7 +31,7 @@ impl Queue {
         };
         let answer: Result<Result<String, Failure>> = match timeout(patience + GRACE, answer).await {
             Ok(answer) => answer,
-            Err(_) => Err(Error::Unavailable(format!("{topic} does not answer in time."))),
+            Err(_) => Err(Error::Unavailable(format!("Timed out waiting for a response from {topic}."))),
         };
         let data = answer?.map_err(|failure| failure.error())?;
         serde_json::from_str(&data).map_err(Error::internal)

@@ -199,7 +199,10 @@ impl Queue {
     fn add(&self, db: &mut Write, job: NewJob) -> Result<()> {
         if self.0.lengths.lock().get(&job.topic).copied().unwrap_or(0) >= self.0.settings.limit.into() {
             metrics::counter!("kodiak_queue_refused_total", "topic" => job.topic.clone()).increment(1);
-            return Err(Error::Unavailable(format!("Too much work is waiting for {}.", job.topic)));
+            return Err(Error::Unavailable(format!(
+                "The job queue for {} is full. Try again later.",
+                job.topic
+            )));
         }
         store::insert(db, &job);
         self.expect(db, job.topic);

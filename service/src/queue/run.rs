@@ -72,7 +72,7 @@ impl<T: Task> Run<T> {
     async fn advance(&mut self) -> bool {
         let (stage, task) = match (self.stage(), serde_json::from_str::<T>(&self.job.data)) {
             (Some(stage), Ok(task)) => (stage, task),
-            (None, _) => return bury(&self.context, &self.job, "there is no such step").await,
+            (None, _) => return bury(&self.context, &self.job, "unknown task step").await,
             (_, Err(error)) => return bury(&self.context, &self.job, &error.to_string()).await,
         };
         let trouble = match self.perform(stage, task).await {
@@ -85,7 +85,7 @@ impl<T: Task> Run<T> {
             },
             Some(Err(trouble)) => trouble,
             None => {
-                tracing::warn!(job = self.job.id, task = T::NAME, "a lease was lost");
+                tracing::warn!(job = self.job.id, task = T::NAME, "job lease lost");
                 return false;
             }
         };
@@ -104,7 +104,7 @@ impl<T: Task> Run<T> {
     async fn perform(&mut self, stage: Stage, mut task: T) -> Option<Result<T, Trouble>> {
         let acting = matches!(stage, Stage::Act(_));
         if stage.exhausted(self.attempts(), T::ATTEMPTS) {
-            let error = Error::internal("its workers ended before they could say what came of it");
+            let error = Error::internal("retry limit reached: the worker stopped before reporting a result");
             return Some(Err(Trouble { error, again: false }));
         }
         if acting && self.job.cancelled {
@@ -143,7 +143,7 @@ impl<T: Task> Run<T> {
             step,
             error = failure.text,
             again,
-            "a step failed"
+            "job step failed"
         );
         // What goes wrong while it is undone does not hide why.
         if matches!(stage, Stage::Act(_)) || self.job.failure.is_none() {
@@ -175,7 +175,7 @@ impl<T: Task> Run<T> {
             tracing::warn!(
                 job = self.job.id,
                 task = T::NAME,
-                "a worker came too late: another one has the job"
+                "discarding step result: another worker has taken over the job"
             );
             return Ok(false);
         };
@@ -298,11 +298,11 @@ fn name(step: &impl std::fmt::Debug) -> String {
 }
 
 fn cancelled() -> Trouble {
-    Error::Conflict("It was cancelled.".into()).into()
+    Error::Conflict("The job was cancelled.".into()).into()
 }
 
 fn too_late() -> Trouble {
-    Trouble { error: Error::Unavailable("It was not done in time.".into()), again: false }
+    Trouble { error: Error::Unavailable("The job timed out.".into()), again: false }
 }
 
 /// Keeps the lease while a stage takes its time. Ends if the stage has to: says why, or nothing if the lease is lost.
@@ -326,7 +326,7 @@ async fn guard(queue: &Queue, job: &mut Job, acting: bool) -> Option<Trouble> {
             Ok(Ok(Some(_))) => job.until = until,
             Ok(Ok(None)) | Err(_) => return None,
             Ok(Err(error)) => {
-                tracing::warn!(%error, job = job.id, "cannot renew a lease");
+                tracing::warn!(%error, job = job.id, "failed to renew job lease");
                 sleep(LOOK).await;
             }
         }
@@ -336,10 +336,16 @@ async fn guard(queue: &Queue, job: &mut Job, acting: bool) -> Option<Trouble> {
 /// Makes it a dead letter as it is; the task is not asked. Never goes on.
 async fn bury<S>(context: &Context<S>, job: &Job, why: &str) -> bool {
     let text = match &job.failure {
-        Some(failure) => format!("{why}; it was undone because: {}", failure.text),
+        Some(failure) => format!("{why}; the rollback was caused by: {}", failure.text),
         None => why.to_owned(),
     };
-    tracing::error!(job = job.id, task = job.task, step = job.step, why, "a job needs an operator");
+    tracing::error!(
+        job = job.id,
+        task = job.task,
+        step = job.step,
+        why,
+        "job moved to the dead-letter queue"
+    );
     let entry = Entry { failure: Some(Failure { status: 500, text }), ..Entry::of(job) };
     write(context, job, entry).await;
     false
@@ -349,7 +355,7 @@ async fn bury<S>(context: &Context<S>, job: &Job, why: &str) -> bool {
 pub(super) async fn give_up<S>(context: Context<S>, job: Job) {
     let (most, pause) = STRANGE;
     if job.attempts >= most {
-        bury(&context, &job, "no worker of the topic knows the task").await;
+        bury(&context, &job, "no worker on this topic supports the task").await;
         return;
     }
     let due: Timestamp = context.queue.now().after(pause);
@@ -369,6 +375,6 @@ async fn write<S>(context: &Context<S>, job: &Job, entry: Entry) {
         })
     });
     if let Err(error) = written.await {
-        tracing::warn!(%error, job = job.id, "a job waits until its lease ends");
+        tracing::warn!(%error, job = job.id, "failed to update job; it will be retried when its lease expires");
     }
 }

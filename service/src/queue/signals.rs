@@ -113,7 +113,7 @@ impl Signals {
                     row(&mut db, "SELECT pg_notify($1, $2)", values![CHANNEL, payload]).await
                 };
                 if let Err(error) = told.await {
-                    tracing::debug!(%error, "other processes were not told of new jobs");
+                    tracing::debug!(%error, "failed to notify other processes of new jobs");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -140,7 +140,7 @@ impl Signals {
     async fn hear(&self, url: &str) {
         loop {
             if let Err(error) = self.hear_until_it_fails(url).await {
-                tracing::debug!(%error, "new jobs of other processes are not heard of");
+                tracing::debug!(%error, "failed to listen for job notifications");
             }
             tokio::time::sleep(PAUSE).await;
         }

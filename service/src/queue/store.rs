@@ -231,7 +231,7 @@ pub async fn answer(db: &mut Write, id: &str) -> Result<Option<Result<String, Fa
     }
     let sql = "SELECT due, status, error FROM jobs WHERE id = $1";
     let Some(row) = row(db, sql, values![id]).await? else {
-        let text = "The job is gone.".to_owned();
+        let text = "The job no longer exists.".to_owned();
         return Ok(Some(Err(Failure { status: 503, text })));
     };
     if row.get::<Option<i64>>("due")?.is_some() {

@@ -218,7 +218,7 @@ async fn a_cancelled_job_is_undone_at_once() {
         let dead = async || queue.dead_letters(10).await.unwrap();
         let letter = until(dead, |letters| !letters.is_empty()).await.remove(0);
         assert_eq!(look(&database).await, ("error".into(), 10));
-        assert_eq!((letter.error.as_str(), letter.stuck), ("It was cancelled.", None));
+        assert_eq!((letter.error.as_str(), letter.stuck), ("The job was cancelled.", None));
         // An operator tries again.
         let mut db = database.write().await.unwrap();
         assert!(!queue.cancel(&mut db, &id).await.unwrap());

@@ -40,7 +40,7 @@ impl Queue {
                 if turn == 0 { self.tidy().await } else { Ok(()) }
             };
             if let Err(error) = done.await {
-                tracing::warn!(%error, "cannot look after the queue");
+                tracing::warn!(%error, "job queue maintenance failed");
             }
         }
     }

@@ -88,7 +88,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             Box::pin(async move { store::release(db, worker, *now).await })
         });
         if let Err(error) = released.await {
-            tracing::warn!(%error, "jobs have to wait until leases end");
+            tracing::warn!(%error, "failed to release job leases; the jobs resume when the leases expire");
         }
     }
 
@@ -109,7 +109,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             if more && room > self.concurrency / 4 {
                 news.mark_unchanged();
                 let taken = self.take(room).await.unwrap_or_else(|error| {
-                    tracing::warn!(%error, topic = %self.context.topic, "cannot take jobs");
+                    tracing::warn!(%error, topic = %self.context.topic, "failed to claim jobs");
                     Vec::new()
                 });
                 more = taken.len() >= room;
@@ -130,7 +130,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             Box::pin(async move { store::greet(db, worker, topic, *now).await })
         });
         if let Err(error) = greeted.await {
-            tracing::warn!(%error, "cannot say that a worker is there");
+            tracing::warn!(%error, "failed to record worker heartbeat");
         }
     }
 

@@ -30,7 +30,7 @@ pub fn rights(routes: &[Route], policy: &Policy, askers: &[(&str, Asker)]) -> St
             },
         };
         let may: Vec<&str> = askers.iter().map(judge).collect();
-        let open = if route.rule.is_none() { ", without a token" } else { "" };
+        let open = if route.rule.is_none() { " (no token required)" } else { "" };
         lines.push(format!("| `{} {}`{open} | {} |", route.method, route.path, may.join(" | ")));
     }
     lines.join("\n") + "\n"
@@ -46,5 +46,5 @@ pub fn check_document(file: &str, text: &str) {
         std::fs::write(file, text).expect("the document can be written");
     }
     let written = std::fs::read_to_string(file).unwrap_or_default();
-    assert!(written == text, "{file} is old: KODIAK_WRITE_DOCS=1 makes it anew");
+    assert!(written == text, "{file} is out of date: rerun with KODIAK_WRITE_DOCS=1 to regenerate it");
 }
