@@ -98,7 +98,8 @@ pub fn processor_seconds(pids: &[u32]) -> anyhow::Result<f64> {
     let mut seen = BTreeSet::new();
     let mut ticks = 0;
     for &pid in pids {
-        ticks += ticks_below(pid, &mut seen).with_context(|| format!("processor time of process {pid}"))?;
+        ticks += ticks_below(pid, &mut seen)
+            .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
     }
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }

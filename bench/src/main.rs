@@ -37,9 +37,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Drive an S3 or Swift endpoint and verify what it answers
+    /// Generate load on an S3 or Swift endpoint and verify the responses
     Load(Box<load::LoadArgs>),
-    /// Measure one part of Kodiak in this process
+    /// Benchmark one Kodiak component in this process
     #[command(subcommand)]
     Micro(micro::MicroCommand),
 }

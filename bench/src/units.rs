@@ -11,7 +11,7 @@ pub fn parse_size(text: &str) -> anyhow::Result<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().with_context(|| format!("{text:?} is no size such as 4KiB"))?;
+    let number: u64 = number.parse().with_context(|| format!("invalid size {text:?} (example: 4KiB)"))?;
     let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" | "kib" => 1 << 10,
@@ -20,7 +20,7 @@ pub fn parse_size(text: &str) -> anyhow::Result<u64> {
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
-        other => bail!("{other:?} is no unit of size: use B, KiB, MiB, GiB, KB, MB or GB"),
+        other => bail!("unknown size unit {other:?}: use B, KiB, MiB, GiB, KB, MB or GB"),
     };
     number.checked_mul(factor).with_context(|| format!("{text} is too large"))
 }
@@ -30,13 +30,13 @@ pub fn parse_duration(text: &str) -> anyhow::Result<Duration> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().with_context(|| format!("{text:?} is no duration such as 10s"))?;
+    let number: f64 = number.parse().with_context(|| format!("invalid duration {text:?} (example: 10s)"))?;
     let seconds = match unit.trim() {
         "ms" => number / 1000.0,
         "" | "s" => number,
         "m" | "min" => number * 60.0,
         "h" => number * 3600.0,
-        other => bail!("{other:?} is no unit of time: use ms, s, m or h"),
+        other => bail!("unknown time unit {other:?}: use ms, s, m or h"),
     };
     Duration::try_from_secs_f64(seconds).with_context(|| format!("{text} is too long"))
 }
@@ -70,12 +70,12 @@ impl Sizes {
         for part in text.split(',') {
             let (size, weight) = part.split_once(':').unwrap_or((part, "1"));
             let weight: u64 =
-                weight.trim().parse().with_context(|| format!("{weight:?} is no weight in {text:?}"))?;
+                weight.trim().parse().with_context(|| format!("invalid weight {weight:?} in {text:?}"))?;
             parts.push((parse_size(size)?, weight));
         }
         let total = parts.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
-            bail!("the weights of {text:?} add up to nothing");
+            bail!("the weights in {text:?} add up to zero");
         }
         Ok(Sizes { parts, total })
     }

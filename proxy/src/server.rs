@@ -135,7 +135,7 @@ pub async fn serve(
     }
     drop(listener);
     if tokio::time::timeout(drain, graceful.shutdown()).await.is_err() {
-        tracing::warn!("requests were still under way at the end of the shutdown");
+        tracing::warn!("shutdown timed out with requests still in progress");
     }
 }
 

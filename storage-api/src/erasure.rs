@@ -30,8 +30,8 @@ pub struct ErasureCode {
 /// Why a text or two numbers are not an [`ErasureCode`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not an erasure code: write data+parity, for example 4+2, with at least 2 data fragments, \
-     1 parity fragment and no more of both than {MAX_FRAGMENTS}"
+    "invalid erasure code {0:?}: use data+parity, for example 4+2, with at least 2 data fragments, at \
+     least 1 parity fragment and at most {MAX_FRAGMENTS} in total"
 )]
 pub struct ErasureCodeError(String);
 

@@ -19,7 +19,7 @@ pub struct ObjectPath {
 
 /// Why a string is not an [`ObjectPath`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not account/container/object")]
+#[error("invalid object path {0:?}: expected account/container/object")]
 pub struct PathError(String);
 
 impl ObjectPath {

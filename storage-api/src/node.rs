@@ -392,5 +392,5 @@ pub trait StorageNode: Send + Sync + 'static {
 
 /// Answer of nodes that keep no digests (those of tests that never repair).
 fn no_repair() -> NodeError {
-    NodeError::Unavailable("this node keeps no digests".into())
+    NodeError::Unavailable("this node does not support repair digests".into())
 }

@@ -109,7 +109,7 @@ pub type Nodes = HashMap<String, Arc<dyn StorageNode>>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// A ring names a device that no node has.
-    #[error("the ring names device {device} of node {node}, which is not there")]
+    #[error("the ring refers to unknown device {device} on node {node}")]
     NoSuchDevice {
         /// Node of the ring.
         node: String,
@@ -117,7 +117,7 @@ pub enum PlacementError {
         device: String,
     },
     /// Fragments have no stand-ins that readers would find.
-    #[error("a policy with an erasure code cannot be `available`: make it `strict`, or replicate it")]
+    #[error("an erasure-coded policy cannot be `available`: use `strict` mode or replication")]
     AvailableErasure,
     /// A fragment needs a device.
     #[error("the erasure code {code} needs a ring of {} replicas, but its ring has {replicas}", .code.fragments())]

@@ -64,11 +64,11 @@ pub fn check_policy_name(name: &str) -> Result<(), String> {
     let letters = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if name.is_empty() || name.len() > MAX_NAME || !letters {
         return Err(format!(
-            "{name:?} is no name of a policy: up to {MAX_NAME} letters, digits and -, since it is part of header names"
+            "invalid policy name {name:?}: use 1 to {MAX_NAME} letters, digits and hyphens (it appears in header names)"
         ));
     }
     if name.eq_ignore_ascii_case(STANDARD) {
-        return Err("S3 calls the default policy STANDARD, whatever its name: choose another name".into());
+        return Err("STANDARD is reserved as the S3 name of the default policy: choose another name".into());
     }
     Ok(())
 }

@@ -225,11 +225,11 @@ pub struct ShardMap {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ShardError {
     /// Too many ranges, or too many bytes of names.
-    #[error("the listing has as many ranges as it may: {MAX_RANGES}, or {MAX_BYTES} bytes of names")]
+    #[error("the listing has reached its limit of {MAX_RANGES} shard ranges or {MAX_BYTES} bytes of names")]
     Full,
     /// The directory has no part in it, or is not done with the change before, or the name is not within it, or
     /// there is none before it to merge with.
-    #[error("this directory cannot be split or merged now")]
+    #[error("this shard range cannot be split or merged now")]
     Busy,
 }
 
@@ -421,7 +421,7 @@ impl ShardMap {
 
     /// The inverse of [`ShardMap::encode`].
     pub fn decode(bytes: &[u8]) -> Result<ShardMap, NodeError> {
-        let corrupt = || NodeError::Corrupt("the map of a listing cannot be read".into());
+        let corrupt = || NodeError::Corrupt("cannot decode the shard map".into());
         let (format, rest) = bytes.split_first().ok_or_else(corrupt)?;
         let map = match *format {
             FORMAT => postcard::from_bytes::<ShardMap>(rest).map_err(|_| corrupt())?,

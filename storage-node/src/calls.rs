@@ -284,7 +284,9 @@ impl StorageNode for Node {
             Ok(Some(device.held.filled(tree, &partitions)))
         };
         let noted = read::blocking(fill).await?;
-        noted.map_err(|error| NodeError::Unavailable(format!("cannot note what the device holds: {error}")))
+        noted.map_err(|error| {
+            NodeError::Unavailable(format!("cannot save the device's partition state: {error}"))
+        })
     }
 
     async fn forget(&self, device: DeviceIndex, items: Vec<Item>) -> Result<usize, NodeError> {

@@ -175,7 +175,7 @@ impl Node {
             devices = devices.len(),
             needles = replayed.needles,
             ms = begun.elapsed().as_millis() as u64,
-            "node open"
+            "storage node opened"
         );
         let (stop, stopped) = bounded(1);
         let (kept, of) = (devices.clone(), settings.clone());
@@ -204,7 +204,7 @@ impl Node {
         self.devices.iter().for_each(|device| device.join());
         self.devices.iter().for_each(|device| device.ceiling.close());
         if let Err(error) = checkpoint(&self.devices) {
-            tracing::error!(%error, "no checkpoint at the end: the next start replays");
+            tracing::error!(%error, "final checkpoint failed: the next start will replay the log");
         }
         self.devices.iter().for_each(|device| device.shared.applier.index.stop());
     }
@@ -213,7 +213,7 @@ impl Node {
     /// anything is written, and only if no other node may hold records that name this one's blocks.
     pub fn sweep_orphans(&self) -> std::io::Result<()> {
         if self.damaged {
-            tracing::warn!("orphans are left alone: needles are damaged");
+            tracing::warn!("skipping orphaned block cleanup: some log records are damaged");
             return Ok(());
         }
         let devices = self.devices.clone();
@@ -224,9 +224,9 @@ impl Node {
             let _ = taken.send(());
             match snapshots.sweep() {
                 Ok(0) => {}
-                Ok(blocks) => tracing::info!(blocks, "blocks of interrupted uploads deleted"),
+                Ok(blocks) => tracing::info!(blocks, "deleted orphaned blocks of interrupted uploads"),
                 Err(_) if devices.iter().any(|device| device.stopping()) => {}
-                Err(error) => tracing::warn!(%error, "blocks of interrupted uploads stay behind"),
+                Err(error) => tracing::warn!(%error, "failed to delete orphaned blocks"),
             }
         };
         *self.sweeper.lock() = Some(std::thread::Builder::new().name("sweeper".into()).spawn(sweep)?);
@@ -298,8 +298,9 @@ impl Node {
     pub fn adopt(&self, device: DeviceIndex, assignments: &[Assignment]) -> Result<(), NodeError> {
         let device = self.at(device)?;
         let adopted = device.held.adopt(assignments);
-        adopted
-            .map_err(|error| NodeError::Unavailable(format!("cannot note what the device holds: {error}")))?;
+        adopted.map_err(|error| {
+            NodeError::Unavailable(format!("cannot save the device's partition state: {error}"))
+        })?;
         if device.held.missing().is_empty() {
             return Ok(());
         }
@@ -420,7 +421,7 @@ fn each<T: Send, D: Sync>(
     std::thread::scope(|scope| {
         let threads: Vec<_> = devices.iter().map(|device| scope.spawn(|| step(device))).collect();
         let joined = threads.into_iter().map(|thread| {
-            let panicked = || OpenError::Index { device: "?".into(), message: "opening panicked".into() };
+            let panicked = || OpenError::Index { device: "?".into(), message: "panic during open".into() };
             thread.join().unwrap_or_else(|_| Err(panicked()))
         });
         joined.collect()
@@ -473,7 +474,7 @@ fn compact_device(device: &Arc<Device>, rate: u64) {
             Ok(true) => device.evacuated(number),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(device = device.shared.name, volume = number, %error, "not compacted");
+                tracing::warn!(device = device.shared.name, volume = number, %error, "compaction failed");
                 return;
             }
         }

@@ -25,13 +25,13 @@ pub struct Address {
 impl Address {
     /// The address and the path of an `http://` URL; the path has no slash at its end.
     pub fn parse(url: &str) -> anyhow::Result<(Address, String)> {
-        let uri: Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
+        let uri: Uri = url.parse().with_context(|| format!("invalid URL {url:?}"))?;
         match uri.scheme_str() {
             Some("http") => {}
-            Some("https") => bail!("{url}: TLS is not supported; measure behind it"),
+            Some("https") => bail!("{url}: TLS is not supported; use an http:// endpoint"),
             _ => bail!("{url:?} does not begin with http://"),
         }
-        let host = uri.authority().with_context(|| format!("{url:?} names no host"))?.to_string();
+        let host = uri.authority().with_context(|| format!("URL {url:?} has no host"))?.to_string();
         let name = uri.host().unwrap_or_default();
         let connect = format!("{name}:{}", uri.port_u16().unwrap_or(80));
         Ok((Address { connect, host }, uri.path().trim_end_matches('/').to_string()))

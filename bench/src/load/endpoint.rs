@@ -61,7 +61,7 @@ impl EndpointsFile {
     /// Reads the file.
     pub fn read(path: &Path) -> anyhow::Result<EndpointsFile> {
         let text = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        serde_json::from_slice(&text).with_context(|| format!("{} is not as expected", path.display()))
+        serde_json::from_slice(&text).with_context(|| format!("invalid endpoints file {}", path.display()))
     }
 }
 
@@ -211,7 +211,7 @@ impl Requester {
         match status {
             200 | 201 => Ok(true),
             202 | 409 => Ok(false),
-            _ => bail!("making the bucket was answered with {status}: {text}"),
+            _ => bail!("creating the bucket failed with status {status}: {text}"),
         }
     }
 
@@ -219,7 +219,7 @@ impl Requester {
     pub async fn delete_bucket(&mut self) -> anyhow::Result<()> {
         match self.once(Method::DELETE, About::Bucket).await? {
             (200..300 | 404, _) => Ok(()),
-            (status, text) => bail!("deleting the bucket was answered with {status}: {text}"),
+            (status, text) => bail!("deleting the bucket failed with status {status}: {text}"),
         }
     }
 

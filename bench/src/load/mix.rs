@@ -91,16 +91,18 @@ impl Mix {
     pub fn parse(text: &str) -> anyhow::Result<Mix> {
         let mut parts = Vec::new();
         for part in text.split(',') {
-            let (name, weight) =
-                part.split_once('=').with_context(|| format!("{part:?} is no name=weight"))?;
+            let (name, weight) = part
+                .split_once('=')
+                .with_context(|| format!("invalid --mix entry {part:?}: expected name=weight"))?;
             let operation = Operation::ALL.into_iter().find(|known| known.to_string() == name.trim());
-            let operation = operation.with_context(|| format!("{name:?} is no operation of a mix"))?;
-            let weight: u64 = weight.trim().parse().with_context(|| format!("{weight:?} is no weight"))?;
+            let operation = operation.with_context(|| format!("unknown operation {name:?} in --mix"))?;
+            let weight: u64 =
+                weight.trim().parse().with_context(|| format!("invalid weight {weight:?} in --mix"))?;
             parts.push((operation, weight));
         }
         let total = parts.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
-            bail!("the weights of {text:?} add up to nothing");
+            bail!("the weights in {text:?} add up to zero");
         }
         Ok(Mix { parts, total, overwrite: false })
     }

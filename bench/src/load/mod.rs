@@ -76,7 +76,7 @@ impl Bench {
         processor_seconds(&settings.server_pids)?;
         let endpoint = &settings.endpoint;
         let mut requester = endpoint.requester(&settings.bucket, &settings.prefix, settings.page).await?;
-        let made_bucket = requester.make_bucket().await.context("cannot begin")?;
+        let made_bucket = requester.make_bucket().await.context("cannot set up the bucket")?;
         let started = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
         let plan = Plan {
             content: Content::new(settings.seed, settings.sizes.clone()),
@@ -106,7 +106,7 @@ impl Bench {
                 }
                 Err(error) if report.runs.is_empty() => return Err(error),
                 Err(error) => {
-                    println!("\nno run at concurrency {concurrency}: {error:#}");
+                    println!("\nrun at concurrency {concurrency} failed: {error:#}");
                     report.incomplete = true;
                     break;
                 }

@@ -24,7 +24,7 @@ pub enum Api {
 #[derive(Args, Clone, Debug)]
 #[command(args_override_self = true)]
 pub struct LoadArgs {
-    /// S3 service, such as http://127.0.0.1:8080
+    /// S3 endpoint, such as http://127.0.0.1:8080
     #[arg(long, value_name = "URL", help_heading = "Endpoint", conflicts_with_all = ["swift", "endpoints"])]
     s3: Option<String>,
     #[arg(long, help_heading = "Endpoint", requires = "s3", env = "AWS_ACCESS_KEY_ID")]
@@ -33,10 +33,10 @@ pub struct LoadArgs {
     secret_key: Option<String>,
     #[arg(long, help_heading = "Endpoint", default_value = "us-east-1")]
     region: String,
-    /// Sign the SHA-256 of bodies in place of UNSIGNED-PAYLOAD
+    /// Sign the SHA-256 of each body instead of using UNSIGNED-PAYLOAD
     #[arg(long, help_heading = "Endpoint")]
     signed_payload: bool,
-    /// Swift login, such as http://127.0.0.1:8080/auth/v1.0
+    /// Swift auth URL, such as http://127.0.0.1:8080/auth/v1.0
     #[arg(long, value_name = "AUTH_URL", help_heading = "Endpoint", conflicts_with = "endpoints")]
     swift: Option<String>,
     #[arg(long, help_heading = "Endpoint", env = "ST_USER")]
@@ -46,19 +46,19 @@ pub struct LoadArgs {
     /// The endpoints.json that `kodiak up` writes
     #[arg(long, value_name = "FILE", help_heading = "Endpoint")]
     endpoints: Option<PathBuf>,
-    /// Which API of --endpoints
+    /// API to use with --endpoints
     #[arg(long, value_enum, help_heading = "Endpoint", default_value = "s3")]
     api: Api,
-    /// Bucket or container; made if it is not there
+    /// Bucket or container; created if missing
     #[arg(long, help_heading = "Endpoint", default_value = "kodiak-bench")]
     bucket: String,
-    /// Names of objects begin with it and a slash
+    /// Object name prefix; a slash is appended
     #[arg(long, help_heading = "Endpoint", default_value = "load")]
     prefix: String,
 
     #[arg(long, value_enum, help_heading = "Work", default_value = "mixed")]
     op: OperationArg,
-    /// Weights of --op mixed
+    /// Operation weights for --op mixed
     #[arg(long, help_heading = "Work", default_value = "put=30,get=60,delete=5,head=5")]
     mix: String,
     /// Size of every object
@@ -67,50 +67,50 @@ pub struct LoadArgs {
     /// Sizes with weights, such as 4KiB:80,1MiB:20
     #[arg(long, help_heading = "Work")]
     sizes: Option<String>,
-    /// Workers, each with its own connection; a list makes several runs
+    /// Number of workers, each with its own connection; a list gives one run per value
     #[arg(long, help_heading = "Work", default_value = "8", value_delimiter = ',')]
     concurrency: Vec<usize>,
-    /// Runs so long before it counts
+    /// Warm-up time before measurement starts
     #[arg(long, help_heading = "Work", default_value = "2s")]
     warmup: String,
-    /// Counts at most so long; 10s without --count
+    /// Maximum measurement time; defaults to 10s unless --count is set
     #[arg(long, help_heading = "Work")]
     duration: Option<String>,
-    /// Counts at most so many operations
+    /// Maximum number of operations to measure
     #[arg(long, help_heading = "Work")]
     count: Option<u64>,
-    /// Objects that are prepared for every operation but put
+    /// Number of objects to prepare for operations that need existing objects
     #[arg(long, help_heading = "Work", default_value = "1000")]
     objects: usize,
-    /// Put writes prepared objects again, in place of new ones
+    /// Make put overwrite prepared objects instead of creating new ones
     #[arg(long, help_heading = "Work")]
     overwrite: bool,
-    /// Names on a page of list
+    /// Page size for list
     #[arg(long, help_heading = "Work", default_value = "1000")]
     page: usize,
-    /// Makes content and choices repeat
+    /// Random seed for object content and the choice of operations
     #[arg(long, help_heading = "Work", default_value = "1")]
     seed: u64,
-    /// An answer may take so long
+    /// Request timeout
     #[arg(long, help_heading = "Work", default_value = "60s")]
     timeout: String,
-    /// Acknowledge every segment at once (TCP_QUICKACK); some peers stall 40 ms otherwise
+    /// Disable delayed ACKs (TCP_QUICKACK); some servers stall for 40 ms otherwise
     #[arg(long, help_heading = "Work")]
     quickack: bool,
-    /// Threads of the client
+    /// Number of client threads
     #[arg(long, help_heading = "Work", default_value = "1")]
     threads: usize,
 
-    /// Process whose processor time is divided by operations, with its children; may be repeated
+    /// Report CPU time per operation for this process and its children; may be repeated
     #[arg(long, value_name = "PID", help_heading = "Report")]
     server_pid: Vec<u32>,
-    /// Write everything here
+    /// Write the full report to this file as JSON
     #[arg(long, value_name = "FILE", help_heading = "Report")]
     json: Option<PathBuf>,
-    /// Draw throughput against concurrency here
+    /// Write an SVG chart of throughput against concurrency to this file
     #[arg(long, value_name = "FILE", help_heading = "Report")]
     svg: Option<PathBuf>,
-    /// Leave the objects there
+    /// Keep the objects after the run
     #[arg(long, help_heading = "Report")]
     keep: bool,
 }
@@ -219,7 +219,7 @@ fn endpoint(args: &LoadArgs, pids: &mut Vec<u32>) -> anyhow::Result<(Endpoint, A
         if pids.is_empty() {
             pids.extend(file.pid.into_iter().chain(file.pids));
         }
-        let missing = || format!("{} names no {:?} endpoint", path.display(), args.api);
+        let missing = || format!("{} has no {:?} endpoint", path.display(), args.api);
         return Ok(match args.api {
             Api::S3 => (Endpoint::of_s3(file.s3.with_context(missing)?, args.signed_payload), Api::S3),
             Api::Swift => (Endpoint::of_swift(file.swift.with_context(missing)?), Api::Swift),
@@ -231,7 +231,7 @@ fn endpoint(args: &LoadArgs, pids: &mut Vec<u32>) -> anyhow::Result<(Endpoint, A
         let entry = S3Entry { url, access_key, secret_key, region: args.region.clone() };
         return Ok((Endpoint::of_s3(entry, args.signed_payload), Api::S3));
     }
-    let auth_url = args.swift.clone().context("name an endpoint: --s3, --swift or --endpoints")?;
+    let auth_url = args.swift.clone().context("specify --s3, --swift or --endpoints")?;
     let user = args.user.clone().context("--swift needs --user")?;
     let key = args.key.clone().context("--swift needs --key")?;
     Ok((Endpoint::of_swift(SwiftEntry { auth_url, user, key }), Api::Swift))

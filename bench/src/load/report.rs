@@ -250,7 +250,7 @@ impl Report {
             for FaultReport { operation, kind, count, example } in &run.faults {
                 let _ = writeln!(
                     text,
-                    "concurrency {}: {count} × {operation} {kind}: {}; the first: {example}",
+                    "concurrency {}: {count} × {operation} {kind}: {}; first error: {example}",
                     run.concurrency,
                     meaning(kind)
                 );
@@ -272,12 +272,12 @@ fn meaning(kind: &str) -> &'static str {
         "stale" => "an older write than the last acknowledged one",
         "unlisted" => "an acknowledged object was missing from a listing",
         "connection" => "could not connect, or the connection broke",
-        "timeout" => "no answer in time",
-        "request" => "the client could not make the request",
-        "401" | "403" => "refused: wrong keys or clock",
+        "timeout" => "the request timed out",
+        "request" => "the client could not build the request",
+        "401" | "403" => "access denied: check the credentials and the clock",
         "404" => "an acknowledged object was not found",
-        "429" | "503" => "the server asks for fewer requests",
-        "507" => "the server has no room",
-        _ => "answered with that status",
+        "429" | "503" => "the server is throttling requests or is unavailable",
+        "507" => "the server is out of space",
+        _ => "unexpected HTTP status",
     }
 }

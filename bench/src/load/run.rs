@@ -60,7 +60,7 @@ impl Fleet {
         self.objects.extend(kept);
         if let Some((key, faults)) = outcome.tally.faults.first_key_value() {
             let (number, example) = (outcome.tally.count_faults(None), &faults.example);
-            bail!("{number} of {missing} objects could not be prepared; the first: {}: {example}", key.1);
+            bail!("{number} of {missing} objects could not be prepared; first error: {}: {example}", key.1);
         }
         eprintln!("prepared {missing} objects in {:.1} s", begun.elapsed().as_secs_f64());
         Ok(())
@@ -81,7 +81,7 @@ impl Fleet {
         tally.faults.retain(|key, _| key.1 != "404");
         if let Some((key, faults)) = tally.faults.first_key_value() {
             let (number, example) = (tally.count_faults(None), &faults.example);
-            bail!("{number} of {count} objects could not be deleted; the first: {}: {example}", key.1);
+            bail!("{number} of {count} objects could not be deleted; first error: {}: {example}", key.1);
         }
         eprintln!("deleted {count} objects in {:.1} s", begun.elapsed().as_secs_f64());
         Ok(())

@@ -156,7 +156,7 @@ impl Signer {
 }
 
 fn keyed(key: &[u8]) -> anyhow::Result<Hmac<Sha256>> {
-    Hmac::new_from_slice(key).context("a key for HMAC")
+    Hmac::new_from_slice(key).context("invalid HMAC key")
 }
 
 #[cfg(test)]

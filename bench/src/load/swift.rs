@@ -38,13 +38,17 @@ impl Login {
             .header("x-auth-user", &self.user)
             .header("x-auth-key", &self.key)
             .body(Payload::default())?;
-        let response = connection.send(request).await.context("no answer to the login")?;
+        let response = connection.send(request).await.context("login request failed")?;
         if !response.status().is_success() {
             let status = response.status();
-            bail!("the login at {} was answered with {status}: {}", self.auth_url, read_text(response).await);
+            bail!("login at {} failed with status {status}: {}", self.auth_url, read_text(response).await);
         }
         let header = |name: &str| {
-            response.headers().get(name).cloned().with_context(|| format!("the login gave no {name}"))
+            response
+                .headers()
+                .get(name)
+                .cloned()
+                .with_context(|| format!("login response has no {name} header"))
         };
         let mut token = header("x-auth-token")?;
         token.set_sensitive(true);

@@ -14,10 +14,10 @@ use crate::table::Table;
 /// What `micro erasure` takes.
 #[derive(Args, Clone, Debug)]
 pub struct ErasureArgs {
-    /// The codes
+    /// Erasure codes to measure, as data+parity
     #[arg(long, num_args = 1.., default_values = ["4+2", "8+3", "10+4"])]
     codes: Vec<ErasureCode>,
-    /// Blocks of each round
+    /// Blocks per round
     #[arg(long, default_value_t = 500)]
     blocks: usize,
     #[command(flatten)]

@@ -25,7 +25,7 @@ const ROUNDS: u32 = 200;
 pub struct ListArgs {
     #[command(flatten)]
     folder: FolderArgs,
-    /// Rows in the container; a list makes several runs
+    /// Listing entries in the container; a list gives one run per value
     #[arg(long, default_value = "10000,1000000", value_delimiter = ',')]
     rows: Vec<u64>,
 }
@@ -51,7 +51,8 @@ pub fn main(args: &ListArgs) -> anyhow::Result<()> {
     let mut all = Vec::new();
     let mut table = Table::new(&["listing", "rows", "entries", "p50", "p99", "filled rows/s"]);
     for &rows in &args.rows {
-        let folder = tempfile::tempdir_in(&args.folder.folder).context("cannot make a folder")?;
+        let folder =
+            tempfile::tempdir_in(&args.folder.folder).context("cannot create a temporary directory")?;
         let figures = runtime.block_on(measure(folder.path(), rows))?;
         for one in &figures.listings {
             table.row(vec![
@@ -139,7 +140,11 @@ impl Container {
             let begun = Instant::now();
             let page = self.list(query).await?;
             latency::record(&mut latency, begun.elapsed());
-            ensure!(page.entries.len() == want, "{what}: {} entries in place of {want}", page.entries.len());
+            ensure!(
+                page.entries.len() == want,
+                "{what}: got {} entries, expected {want}",
+                page.entries.len()
+            );
             ensure!(
                 page.entries.is_sorted_by_key(|entry: &Entry| entry.name().to_string()),
                 "{what}: out of order"

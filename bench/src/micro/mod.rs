@@ -20,22 +20,22 @@ use crate::facts::Machine;
 pub enum MicroCommand {
     /// Lookups and rebalances of a large ring
     Ring(ring::RingArgs),
-    /// Durable 4 KiB writes of a storage node, beside a file for each object
+    /// Durable 4 KiB writes on a storage node, compared with one file per object
     Volume(volume::VolumeArgs),
-    /// Listings of containers
+    /// Container listings
     List(list::ListArgs),
-    /// CPU time of durable 4 KiB writes to another machine
+    /// CPU time of durable 4 KiB writes over the node protocol
     Remote(remote::RemoteArgs),
-    /// Comparing unchanged replicas, and refilling a wiped device
+    /// Comparison of unchanged replicas, and backfill of a wiped device
     Repair(repair::RepairArgs),
-    /// Erasure codes
+    /// Erasure encoding and reconstruction
     Erasure(erasure::ErasureArgs),
 }
 
 /// What all take.
 #[derive(Args, Clone, Debug)]
 pub struct MicroArgs {
-    /// Write the figures here
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 }
@@ -43,7 +43,7 @@ pub struct MicroArgs {
 /// What all that write to a disk take.
 #[derive(Args, Clone, Debug)]
 pub struct FolderArgs {
-    /// Folder to write in, on the disk to measure; what is written is deleted again
+    /// Directory on the disk to measure; benchmark data is deleted afterwards
     #[arg(long, default_value = ".")]
     pub folder: PathBuf,
     #[command(flatten)]

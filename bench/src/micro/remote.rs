@@ -28,10 +28,10 @@ use super::{FolderArgs, write_json};
 pub struct RemoteArgs {
     #[command(flatten)]
     pub folder: FolderArgs,
-    /// Durable 4 KiB writes of each kind
+    /// Number of durable 4 KiB writes per variant
     #[arg(long, default_value_t = 20_000)]
     pub writes: usize,
-    /// Writes at once
+    /// Number of concurrent writers
     #[arg(long, default_value_t = 32)]
     pub writers: usize,
 }

@@ -31,13 +31,13 @@ pub struct RepairArgs {
     /// Objects on each device
     #[arg(long, default_value_t = 100_000)]
     objects: u64,
-    /// Bytes of each
+    /// Object size in bytes
     #[arg(long, default_value_t = 4096)]
     size: usize,
     /// Partition power of the rings
     #[arg(long, default_value_t = 14)]
     power: u8,
-    /// Bytes a second that may be copied
+    /// Repair rate limit in bytes per second
     #[arg(long, default_value_t = 1 << 40)]
     rate: u64,
     #[command(flatten)]

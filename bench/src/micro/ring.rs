@@ -15,13 +15,13 @@ use crate::table::{Table, nanoseconds};
 /// What `micro ring` takes.
 #[derive(Args, Clone, Debug)]
 pub struct RingArgs {
-    /// The ring has 2 to the power of this partitions
+    /// Partition power: the ring has 2^N partitions
     #[arg(long, default_value_t = 18)]
     part_power: u8,
-    /// Replicas of each
+    /// Replicas per partition
     #[arg(long, default_value_t = 3)]
     replicas: u8,
-    /// Devices, ten to a node, in two regions of five zones; at least 100
+    /// Number of devices (at least 100): ten per node, in two regions of five zones
     #[arg(long, default_value_t = 1000)]
     devices: u32,
     #[command(flatten)]

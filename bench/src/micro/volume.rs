@@ -25,16 +25,16 @@ const SIZE: usize = 4096;
 pub struct VolumeArgs {
     #[command(flatten)]
     folder: FolderArgs,
-    /// Writers at once; a list makes several runs
+    /// Number of concurrent writers; a list gives one run per value
     #[arg(long, default_value = "1,8,32,128", value_delimiter = ',')]
     writers: Vec<usize>,
-    /// Each run takes so long
+    /// Duration of each run
     #[arg(long, default_value = "2s")]
     duration: String,
-    /// Runs of each kind, of which the middle one is shown
+    /// Runs per variant; the median is reported
     #[arg(long, default_value = "3")]
     rounds: usize,
-    /// Folders that a file for each object is spread over; Swift has one for each object
+    /// Number of directories for the file-per-object baseline; Swift uses one per object
     #[arg(long, default_value = "1")]
     folders: u64,
 }
@@ -149,7 +149,7 @@ fn table(figures: &[Figure]) -> Table {
 }
 
 fn run(args: &VolumeArgs, engine: Engine, writers: usize, duration: Duration) -> anyhow::Result<Figure> {
-    let folder = tempfile::tempdir_in(&args.folder.folder).context("cannot make a folder")?;
+    let folder = tempfile::tempdir_in(&args.folder.folder).context("cannot create a temporary directory")?;
     let task = Task { engine, writers, duration, folder: folder.path(), folders: args.folders };
     match engine {
         Engine::Files => files::run(task),

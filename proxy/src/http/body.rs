@@ -37,7 +37,7 @@ pub fn streamed(stream: impl Stream<Item = Result<Bytes, StoreError>> + Send + '
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestBodyError {
     /// Nothing came for too long.
-    #[error("the request body took too long")]
+    #[error("timed out reading the request body")]
     TimedOut,
     /// The connection broke, or the body ended before its length.
     #[error("the request body ended early")]

@@ -85,7 +85,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestEntry>, StoreError> {
 /// Reads an object that is a manifest.
 pub(super) async fn read(object: &OpenObject) -> Result<Vec<ManifestEntry>, StoreError> {
     if object.record().size > MAX_MANIFEST as u64 {
-        return Err(StoreError::Corrupt("a manifest is too long".into()));
+        return Err(StoreError::Corrupt("manifest exceeds the size limit".into()));
     }
     parse(&whole(object).await?)
 }

@@ -168,7 +168,7 @@ impl Segments {
     /// The segments of a manifest that is one of these.
     async fn nested(&self, object: &OpenObject) -> Result<Segments, StoreError> {
         if self.depth + 1 >= MAX_DEPTH {
-            return Err(StoreError::Refused("manifests are nested too deep".into()));
+            return Err(StoreError::Refused("manifests are nested too deeply".into()));
         }
         let entries = manifest::read(object).await?;
         let shared = (self.store.clone(), self.access.clone());

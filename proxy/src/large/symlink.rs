@@ -79,7 +79,7 @@ impl From<Broken> for StoreError {
     fn from(broken: Broken) -> StoreError {
         match broken.why {
             Why::TooMany => StoreError::Refused(too_many()),
-            Why::LinksDiffer => StoreError::Refused("symbolic links want different ETags".into()),
+            Why::LinksDiffer => StoreError::Refused("chained symlinks require different ETags".into()),
             Why::Changed { .. } => StoreError::Refused("the target of a symbolic link has changed".into()),
             Why::Unopened(error) => error,
         }

@@ -62,7 +62,7 @@ impl Canned {
 }
 
 fn unsupported() -> S3Error {
-    let message = "A bucket is private or public-read, and its objects have the same access list.";
+    let message = "Only private and public-read ACLs are supported. Objects use their bucket's ACL.";
     S3Error::new(http::StatusCode::BAD_REQUEST, UNSUPPORTED, message)
 }
 
@@ -147,7 +147,7 @@ impl S3Front {
             (Some(list), true) => list,
             (None, false) => parse(&text, &call.principal.user)?,
             (Some(_), false) => {
-                let message = "An ACL is given by a header or by a body, not by both.";
+                let message = "Specify the ACL in a header or in the body, not both.";
                 return Err(S3Error::new(http::StatusCode::BAD_REQUEST, "UnexpectedContent", message));
             }
             (None, true) => {

@@ -450,7 +450,7 @@ fn owned_checksum(record: &ObjectRecord) -> Option<(Algorithm, String)> {
 fn check_announced(call: &Call, begun: &Begun, assembly: &Assembly) -> Result<(), S3Error> {
     let size: u64 = assembly.extents.iter().map(|extent| extent.len).sum();
     if call.header("x-amz-mp-object-size").is_some_and(|given| given.parse() != Ok(size)) {
-        let message = "The x-amz-mp-object-size that was given is not the size of the parts together.";
+        let message = "x-amz-mp-object-size does not match the total size of the parts.";
         return Err(S3Error::invalid_request(message));
     }
     let kind = begun.checksum().map(|(_, full)| if full { "FULL_OBJECT" } else { "COMPOSITE" });

@@ -161,7 +161,7 @@ fn replaces(call: &Call, directive: &'static str) -> Result<bool, S3Error> {
     match call.header(directive) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(other) => Err(S3Error::invalid_argument("The directive is neither COPY nor REPLACE.")
+        Some(other) => Err(S3Error::invalid_argument("The directive must be COPY or REPLACE.")
             .with("ArgumentName", directive)
             .with("ArgumentValue", other)),
     }

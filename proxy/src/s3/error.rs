@@ -38,41 +38,41 @@ macro_rules! errors {
 errors! {
     account_problem FORBIDDEN "AccountProblem" "The account was deleted.";
     access_denied FORBIDDEN "AccessDenied" "Access Denied.";
-    bad_digest BAD_REQUEST "BadDigest" "The Content-MD5 or checksum that was given does not fit the content.";
-    bucket_exists CONFLICT "BucketAlreadyOwnedByYou" "The bucket exists and is yours.";
+    bad_digest BAD_REQUEST "BadDigest" "The Content-MD5 or checksum does not match the content.";
+    bucket_exists CONFLICT "BucketAlreadyOwnedByYou" "The bucket already exists and you own it.";
     bucket_not_empty CONFLICT "BucketNotEmpty" "The bucket is not empty.";
-    entity_too_large BAD_REQUEST "EntityTooLarge" "The object is larger than one request may store.";
-    entity_too_small BAD_REQUEST "EntityTooSmall" "A part but the last is smaller than 5 MiB.";
+    entity_too_large BAD_REQUEST "EntityTooLarge" "The upload exceeds the maximum size for this request.";
+    entity_too_small BAD_REQUEST "EntityTooSmall" "Every part except the last must be at least 5 MiB.";
     file_too_small BAD_REQUEST "EntityTooSmall" "The file is smaller than its policy allows.";
     incomplete_body BAD_REQUEST "IncompleteBody" "The body is shorter than its Content-Length.";
-    internal INTERNAL_SERVER_ERROR "InternalError" "An internal error happened. Try again.";
-    invalid_bucket_name BAD_REQUEST "InvalidBucketName" "The bucket's name is not valid.";
+    internal INTERNAL_SERVER_ERROR "InternalError" "An internal error occurred. Try again.";
+    invalid_bucket_name BAD_REQUEST "InvalidBucketName" "The bucket name is not valid.";
     invalid_digest BAD_REQUEST "InvalidDigest" "The Content-MD5 is not valid.";
-    invalid_part BAD_REQUEST "InvalidPart" "A part was not found, or its ETag differs.";
+    invalid_part BAD_REQUEST "InvalidPart" "A part was not found, or its ETag does not match.";
     invalid_part_order BAD_REQUEST "InvalidPartOrder" "The parts are not in ascending order.";
     invalid_range RANGE_NOT_SATISFIABLE "InvalidRange" "The range lies outside the object.";
     key_too_long BAD_REQUEST "KeyTooLongError" "The key is too long.";
-    malformed_xml BAD_REQUEST "MalformedXML" "The XML is not well-formed or not what this request takes.";
+    malformed_xml BAD_REQUEST "MalformedXML" "The XML is malformed or does not match the schema for this request.";
     metadata_too_large BAD_REQUEST "MetadataTooLarge" "The metadata is longer than 2 KiB.";
     method_not_allowed METHOD_NOT_ALLOWED "MethodNotAllowed" "This method is not allowed on this resource.";
-    missing_length LENGTH_REQUIRED "MissingContentLength" "Content-Length is needed.";
+    missing_length LENGTH_REQUIRED "MissingContentLength" "The Content-Length header is required.";
     no_such_bucket NOT_FOUND "NoSuchBucket" "The bucket does not exist.";
     no_such_key NOT_FOUND "NoSuchKey" "The key does not exist.";
-    no_such_upload NOT_FOUND "NoSuchUpload" "The multipart upload does not exist: completed, aborted, or never begun.";
+    no_such_upload NOT_FOUND "NoSuchUpload" "The multipart upload does not exist. It may have been completed or aborted.";
     no_such_access_key FORBIDDEN "InvalidAccessKeyId" "The access key does not exist.";
     not_implemented NOT_IMPLEMENTED "NotImplemented" "The requested resource is not implemented";
-    precondition_failed PRECONDITION_FAILED "PreconditionFailed" "A condition of the request does not hold.";
-    request_timeout BAD_REQUEST "RequestTimeout" "The body came too slowly.";
-    slow_down SERVICE_UNAVAILABLE "SlowDown" "Too busy. Reduce the rate of requests.";
-    unavailable SERVICE_UNAVAILABLE "ServiceUnavailable" "Not available now. Try again.";
-    bad_trailer BAD_REQUEST "MalformedTrailerError" "The trailers of the body are not well-formed, or are not those that x-amz-trailer announced.";
-    invalid_uri BAD_REQUEST "InvalidURI" "The path could not be understood: it is not valid UTF-8, or holds a NUL.";
-    malformed_acl BAD_REQUEST "MalformedACLError" "The access list is not well-formed.";
-    missing_key BAD_REQUEST "UserKeyMustBeSpecified" "A key is missing.";
-    no_room INSUFFICIENT_STORAGE "InsufficientStorage" "There is no room to store this.";
-    signature FORBIDDEN "SignatureDoesNotMatch" "The signature that was given does not fit the request.";
-    skewed FORBIDDEN "RequestTimeTooSkewed" "The request's time differs too much from the server's.";
-    sha256_mismatch BAD_REQUEST "XAmzContentSHA256Mismatch" "The x-amz-content-sha256 that was given does not fit the content.";
+    precondition_failed PRECONDITION_FAILED "PreconditionFailed" "A precondition of the request failed.";
+    request_timeout BAD_REQUEST "RequestTimeout" "Timed out reading the request body.";
+    slow_down SERVICE_UNAVAILABLE "SlowDown" "The server is overloaded. Reduce the request rate.";
+    unavailable SERVICE_UNAVAILABLE "ServiceUnavailable" "The service is unavailable. Try again later.";
+    bad_trailer BAD_REQUEST "MalformedTrailerError" "The trailers are malformed or do not match the x-amz-trailer header.";
+    invalid_uri BAD_REQUEST "InvalidURI" "The path is not valid UTF-8 or contains a NUL byte.";
+    malformed_acl BAD_REQUEST "MalformedACLError" "The ACL is malformed.";
+    missing_key BAD_REQUEST "UserKeyMustBeSpecified" "An object key is required.";
+    no_room INSUFFICIENT_STORAGE "InsufficientStorage" "Insufficient storage: not enough free space.";
+    signature FORBIDDEN "SignatureDoesNotMatch" "The signature does not match the request. Check the secret key and the signing method.";
+    skewed FORBIDDEN "RequestTimeTooSkewed" "The request time differs too much from the server time. Check the clock.";
+    sha256_mismatch BAD_REQUEST "XAmzContentSHA256Mismatch" "The x-amz-content-sha256 header does not match the content.";
 }
 
 impl S3Error {
@@ -98,7 +98,7 @@ impl S3Error {
 
     /// `BadDigest` for one of the API's checksums.
     pub(super) fn wrong_checksum(algorithm: &str) -> S3Error {
-        let message = format!("The {algorithm} that was given does not fit the content.");
+        let message = format!("The {algorithm} checksum does not match the content.");
         S3Error::new(StatusCode::BAD_REQUEST, "BadDigest", message)
     }
 
@@ -153,7 +153,7 @@ trait OrDefault {
 impl OrDefault for Result<Response<ResponseBody>, http::Error> {
     fn unwrap_or_default_response(self) -> Response<ResponseBody> {
         self.unwrap_or_else(|error| {
-            tracing::error!(%error, "an answer could not be made");
+            tracing::error!(%error, "failed to build the response");
             let mut response = Response::new(empty());
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             response
@@ -183,7 +183,7 @@ impl From<StoreError> for S3Error {
             }
             StoreError::Overloaded => S3Error::slow_down(),
             StoreError::Unavailable(_) | StoreError::OldMap => {
-                tracing::warn!(%error, "not available");
+                tracing::warn!(%error, "object store unavailable");
                 S3Error::unavailable()
             }
         }
@@ -211,7 +211,7 @@ impl From<PayloadError> for S3Error {
 /// An answer was to be made with a header that cannot be one: a bug, or a damaged record.
 impl From<http::Error> for S3Error {
     fn from(error: http::Error) -> S3Error {
-        tracing::error!(%error, "an answer could not be made");
+        tracing::error!(%error, "failed to build the response");
         S3Error::internal()
     }
 }

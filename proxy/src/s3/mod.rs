@@ -133,7 +133,7 @@ impl S3Front {
             Ok(credential) => Ok(credential),
             Err(AuthError::Invalid) => Err(S3Error::no_such_access_key().with("AWSAccessKeyId", access_key)),
             Err(AuthError::Unavailable(why)) => {
-                tracing::warn!(why, "the identity service does not answer");
+                tracing::warn!(why, "identity service unavailable");
                 Err(S3Error::unavailable())
             }
         }

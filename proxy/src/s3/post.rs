@@ -58,7 +58,7 @@ fn refused(why: impl std::fmt::Display) -> S3Error {
 /// A policy whose signature is right: the least and most bytes of the file, if it allows the form.
 fn allowed(policy: &[u8], fields: &Fields, bucket: &str, now: u64) -> Result<(u64, u64), S3Error> {
     let malformed = || {
-        let message = "Invalid Policy: it is not the JSON of a policy.";
+        let message = "Invalid Policy: not a valid JSON policy document.";
         S3Error::new(StatusCode::BAD_REQUEST, "InvalidPolicyDocument", message)
     };
     let policy: Value = serde_json::from_slice(policy).map_err(|_| malformed())?;
@@ -150,7 +150,7 @@ impl S3Front {
     /// Who signed a form's policy.
     async fn signer(&self, fields: &Fields) -> Result<Principal, S3Error> {
         let policy = fields.get("policy").ok_or_else(S3Error::access_denied)?;
-        let missing = || S3Error::invalid_argument("The form lacks a field of its signature.");
+        let missing = || S3Error::invalid_argument("A signature field is missing or malformed.");
         if let Some(access_key) = fields.get("awsaccesskeyid") {
             let credential = self.credential(access_key).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
@@ -163,7 +163,9 @@ impl S3Front {
         let scope: Vec<&str> = scope.split('/').collect();
         let [access_key, date, region, "s3", "aws4_request"] = scope[..] else { return Err(missing()) };
         if fields.get("x-amz-algorithm") != Some("AWS4-HMAC-SHA256") || region != self.settings.region {
-            return Err(S3Error::invalid_argument("The form's signature is not of this region and kind."));
+            return Err(S3Error::invalid_argument(
+                "The form must be signed with AWS4-HMAC-SHA256 for this cluster's region.",
+            ));
         }
         let credential = self.credential(access_key).await?;
         let key = self.keys.get(access_key, &credential.secret, date, region);
@@ -186,7 +188,9 @@ fn sha1_mac(secret: &Secret, text: &str) -> Vec<u8> {
 
 /// Gives a request the headers that a form's fields stand for.
 fn set_headers(parts: &mut Parts, fields: &Fields) -> Result<(), S3Error> {
-    let wrong = |name: &str| S3Error::invalid_argument("A field is no header.").with("ArgumentName", name);
+    let wrong = |name: &str| {
+        S3Error::invalid_argument("A form field is not a valid HTTP header.").with("ArgumentName", name)
+    };
     for (name, value) in &fields.fields {
         let (header, value) = match name.as_str() {
             "acl" => ("x-amz-acl", value.clone()),

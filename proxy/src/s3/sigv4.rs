@@ -100,7 +100,7 @@ impl Claim {
             return Claim::of_query(parts, find).map(Some);
         }
         if find("AWSAccessKeyId").is_some() || find("X-Amz-Credential").is_some() {
-            return Err(S3Error::invalid_request("Sign with AWS4-HMAC-SHA256."));
+            return Err(S3Error::invalid_request("Sign the request with AWS4-HMAC-SHA256."));
         }
         Ok(None)
     }
@@ -209,7 +209,7 @@ impl Claim {
     fn check_time(&self, date: &str, now: i64) -> Result<(), S3Error> {
         let then = seconds(&self.time).ok_or_else(S3Error::access_denied)?;
         if !self.time.starts_with(date) {
-            return Err(malformed("The date of the credential scope is not that of the request."));
+            return Err(malformed("The credential scope date does not match the request date."));
         }
         match self.expires {
             Some(expires) if now > then + expires => Err(S3Error::denied("Request has expired")),

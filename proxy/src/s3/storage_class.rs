@@ -45,7 +45,7 @@ impl S3Front {
             None | Some(STANDARD) => Ok(()),
             Some(asked) if find(&policies, asked).is_some_and(|(index, _)| index == policy) => Ok(()),
             Some(_) => Err(invalid(format!(
-                "The storage class is not valid: this bucket's objects are {}.",
+                "The storage class is not valid: this bucket uses {}.",
                 class_of(&policies, policy)
             ))),
         }
@@ -64,12 +64,12 @@ impl S3Front {
             (None, None) => return Ok(policies.default_index()),
             (None, Some(class)) => (
                 find(&policies, &class),
-                bad_location("The location constraint names no storage policy that takes new buckets."),
+                bad_location("The storage policy in the location constraint is unknown or deprecated."),
             ),
             (Some(class), _) => {
                 let taking = policies.iter().filter(|(_, policy)| !policy.deprecated);
                 let known: Vec<String> = taking.map(|(index, _)| class_of(&policies, index)).collect();
-                let message = format!("The storage class is not valid. Known are: {}.", known.join(", "));
+                let message = format!("The storage class is not valid. Valid classes: {}.", known.join(", "));
                 (find(&policies, class), invalid(message))
             }
         };

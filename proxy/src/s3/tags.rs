@@ -60,13 +60,13 @@ fn stored(tags: &[(String, String)], max: usize) -> Result<String, S3Error> {
     let mut text = String::new();
     for (index, (key, value)) in tags.iter().enumerate() {
         if key.is_empty() || key.chars().count() > MAX_KEY || !plain(key) {
-            return invalid("The key of a tag is not valid.");
+            return invalid("A tag key is not valid.");
         }
         if value.chars().count() > MAX_VALUE || !plain(value) {
-            return invalid("The value of a tag is not valid.");
+            return invalid("A tag value is not valid.");
         }
         if key.starts_with("aws:") {
-            return invalid("Keys of tags cannot begin with aws:");
+            return invalid("Tag keys cannot begin with aws:");
         }
         if tags[..index].iter().any(|(other, _)| other == key) {
             return invalid("Cannot provide multiple Tags with the same key");

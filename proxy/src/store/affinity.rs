@@ -19,7 +19,7 @@ impl FromStr for Area {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Area, String> {
-        let bad = || format!("{text:?} names no region: write r1 for region 1, or r1z2 for its zone 2");
+        let bad = || format!("invalid region {text:?}: use r1 for region 1, or r1z2 for its zone 2");
         let numbers = text.strip_prefix('r').ok_or_else(bad)?;
         let (region, zone) = match numbers.split_once('z') {
             Some((region, zone)) => (region, Some(zone)),
@@ -69,7 +69,7 @@ impl TryFrom<String> for ReadAffinity {
     fn try_from(text: String) -> Result<ReadAffinity, String> {
         let read = |item: &str| {
             let bad =
-                || format!("{item:?} is no read affinity: write r1=100 or r1z2=100, the lower the nearer");
+                || format!("invalid read affinity {item:?}: use r1=100 or r1z2=100 (lowest is read first)");
             let (area, distance) = item.split_once('=').ok_or_else(bad)?;
             Ok((area.trim().parse()?, distance.trim().parse().map_err(|_| bad())?))
         };

@@ -132,9 +132,9 @@ async fn read_from(
             read.inspect_err(|error| match error {
                 // That a node does not answer is said once, not with each block.
                 NodeError::Unavailable(_) | NodeError::Overloaded => {
-                    tracing::debug!(?key, %error, "a replica of a block is not available");
+                    tracing::debug!(?key, %error, "block replica unavailable");
                 }
-                _ => tracing::warn!(?key, %error, "a replica of a block could not be read"),
+                _ => tracing::warn!(?key, %error, "failed to read block replica"),
             })
         }
     };

@@ -211,7 +211,7 @@ impl Store {
             let headers = without_bounds(&info);
             let again = DirectoryChange::Create { policy: info.directory.policy, headers };
             if let Err(error) = self.change(key, path, again).await {
-                tracing::warn!(container = path, %error, "a refused deletion is not undone everywhere");
+                tracing::warn!(container = path, %error, "failed to roll back a rejected delete on some replicas");
             }
         }
         Err(super::error::worst(errors))
@@ -374,7 +374,7 @@ impl Store {
             created.somewhere |= answers.iter().any(|(_, created)| *created);
             created.everywhere |= answers.iter().all(|(_, created)| *created);
             let merged = merge(answers.into_iter().map(|(info, _)| info));
-            let info = merged.ok_or_else(|| StoreError::Unavailable("no replica answered".into()))?;
+            let info = merged.ok_or_else(|| StoreError::Unavailable("no replica responded".into()))?;
             let newest = info.directory.newest();
             self.clock.observe(newest);
             let effective = match change {
@@ -385,7 +385,7 @@ impl Store {
                 return Ok((info, created));
             }
         }
-        Err(StoreError::Unavailable("others change it all the time".into()))
+        Err(StoreError::Unavailable("too many concurrent updates".into()))
     }
 
     /// What is known of a directory. Where it depends on replicas that do not answer whether it was deleted,
@@ -414,7 +414,9 @@ impl Store {
             Deletion::None => {}
             Deletion::Refused => infos.retain(|info| info.directory.exists()),
             Deletion::Disputed => {
-                return Err(StoreError::Unavailable("of those who know of a deletion too few answer".into()));
+                return Err(StoreError::Unavailable(
+                    "too few replicas responded to confirm a deletion".into(),
+                ));
             }
         }
         match merge(infos.into_iter()) {

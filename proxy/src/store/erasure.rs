@@ -91,11 +91,11 @@ impl Fragments {
             Ok(Ok(bytes)) => return Ok(bytes),
             // That a node does not answer is said once, not with each fragment.
             Ok(Err(error @ (NodeError::Unavailable(_) | NodeError::Overloaded))) => {
-                tracing::debug!(key = ?self.key, fragment, %error, "a fragment is rebuilt to be read");
+                tracing::debug!(key = ?self.key, fragment, %error, "fragment read failed; reconstructing it");
                 false
             }
             Ok(Err(error)) => {
-                tracing::warn!(key = ?self.key, fragment, %error, "a fragment is rebuilt to be read");
+                tracing::warn!(key = ?self.key, fragment, %error, "fragment read failed; reconstructing it");
                 false
             }
             Err(_) => true,

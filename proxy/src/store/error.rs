@@ -30,7 +30,7 @@ pub enum StoreError {
     #[error("{0}")]
     Refused(String),
     /// The asker may not read what this object is made of.
-    #[error("a segment may not be read")]
+    #[error("access to a segment was denied")]
     Denied,
     /// No room.
     #[error("insufficient storage")]
@@ -39,13 +39,13 @@ pub enum StoreError {
     #[error("stored data is damaged: {0}")]
     Corrupt(String),
     /// Too much is waiting; try again.
-    #[error("too busy")]
+    #[error("the object store is overloaded")]
     Overloaded,
     /// A majority of the replicas did not answer.
-    #[error("a majority of replicas does not answer: {0}")]
+    #[error("replica quorum unavailable: {0}")]
     Unavailable(String),
     /// Other nodes have a newer map than this proxy, and it did not come in time. Nothing was done.
-    #[error("the cluster's map has changed")]
+    #[error("the cluster map has changed")]
     OldMap,
 }
 
@@ -60,7 +60,7 @@ impl From<NodeError> for StoreError {
             NodeError::Corrupt(what) => StoreError::Corrupt(what),
             NodeError::Overloaded => StoreError::Overloaded,
             NodeError::Unavailable(why) => StoreError::Unavailable(why),
-            NodeError::Moved => StoreError::Unavailable("the listing is being split".into()),
+            NodeError::Moved => StoreError::Unavailable("the listing is being sharded".into()),
             NodeError::OldMap => StoreError::OldMap,
             NodeError::NoVote | NodeError::Filling => StoreError::Unavailable(error.to_string()),
         }

@@ -165,9 +165,9 @@ impl Collector {
             tokio::time::sleep(due.max(PAUSE)).await;
             match self.collect(GRACE).await {
                 Ok(0) => {}
-                Ok(blocks) => tracing::info!(blocks, "blocks of interrupted uploads deleted"),
+                Ok(blocks) => tracing::info!(blocks, "deleted orphaned blocks of interrupted uploads"),
                 Err(error) => {
-                    tracing::warn!(%error, "a garbage collection ended early and goes on there later")
+                    tracing::warn!(%error, "garbage collection interrupted; will resume later")
                 }
             }
         }
@@ -213,7 +213,7 @@ impl Collector {
 
     async fn keep_at(&self, at: &GarbageCursor) {
         if let Err(error) = self.cursor.save(at).await {
-            tracing::warn!(%error, "the position of a garbage collection could not be kept");
+            tracing::warn!(%error, "failed to save the garbage collection position");
         }
     }
 
@@ -319,7 +319,7 @@ impl Store {
         let Ok(copies) = self.copies(key) else { return false };
         for (replica, key) in copies.into_iter().filter(|(replica, _)| !replica.is(local)) {
             if let Err(error) = replica.node.delete_blocks(replica.device, vec![key]).await {
-                tracing::debug!(?key, %error, "a copy of a block that no record names stays");
+                tracing::debug!(?key, %error, "failed to delete a replica of an orphaned block");
                 return false;
             }
         }
@@ -363,7 +363,7 @@ impl Store {
         let named = match asked.await {
             Ok(named) => named,
             Err(error) => {
-                tracing::debug!(%owner, %error, "an owner cannot be asked: its blocks stay");
+                tracing::debug!(%owner, %error, "failed to look up the owning object; keeping its blocks");
                 None
             }
         };

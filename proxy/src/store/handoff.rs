@@ -29,7 +29,7 @@ where
         tokio::spawn(async move {
             match written.await {
                 Ok(()) => metrics::counter!("kodiak_handoffs_total").increment(1),
-                Err(error) => tracing::debug!(%error, "a device cannot stand in"),
+                Err(error) => tracing::debug!(%error, "handoff write failed"),
             }
         });
     }

@@ -274,7 +274,7 @@ impl OpenObject {
     pub fn read(&self, range: Range<u64>) -> ByteStream {
         let extents = match &self.record.layout {
             Layout::Inline | Layout::Version(_) => {
-                let missing = || StoreError::Corrupt("the record lacks its bytes".into());
+                let missing = || StoreError::Corrupt("inline object data is missing".into());
                 let bytes = self.inline(range).ok_or_else(missing);
                 return stream::iter([bytes]).boxed();
             }

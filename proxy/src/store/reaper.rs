@@ -81,7 +81,7 @@ impl Store {
             Err(StoreError::NoAccount) => return Ok(()),
             marked => marked?,
         }
-        tracing::info!(account, "a deleted account is emptied");
+        tracing::info!(account, "reaping deleted account");
         // The uploads go before the account: its record is what reminds of them.
         for name in [account.to_owned(), format!("{UPLOADS}{account}"), format!("{PARTS}{account}")] {
             self.empty_account(&name, mark).await?;
@@ -91,7 +91,7 @@ impl Store {
         }
         self.remove_account(account, mark).await?;
         metrics::counter!("kodiak_reaped_accounts_total").increment(1);
-        tracing::info!(account, "a deleted account is empty");
+        tracing::info!(account, "finished reaping deleted account");
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl Store {
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             for entry in page.entries {
                 if let Err(error) = self.reap_container(account, entry.name(), mark).await {
-                    tracing::debug!(account, container = entry.name(), %error, "a container is left for later");
+                    tracing::debug!(account, container = entry.name(), %error, "failed to reap container; will retry");
                     failed = Some(error);
                 }
             }
@@ -143,7 +143,7 @@ impl Store {
         tokio::spawn(async move {
             let _turn = turn;
             if let Err(error) = store.reap_container(&account, &container, mark).await {
-                tracing::debug!(account, container, %error, "a stray container is left for later");
+                tracing::debug!(account, container, %error, "failed to reap stray container");
             }
         });
     }

@@ -57,7 +57,7 @@ impl Store {
         match Register::of(self, path, policy)?.show().await {
             // No later try can read it either, and the queue has others to come to.
             Err(StoreError::Corrupt(reason)) => {
-                tracing::error!(%path, %reason, "a listing may lack an object that cannot be read");
+                tracing::error!(%path, %reason, "object is unreadable and may be missing from its listing");
                 Ok(())
             }
             shown => shown,

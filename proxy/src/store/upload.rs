@@ -225,7 +225,7 @@ impl Upload {
         self.send_block().await?;
         let md5 = match self.md5.take() {
             Some(chain) => chain.stream().await,
-            None => Err(StoreError::Unavailable("the upload had failed".into())),
+            None => Err(StoreError::Unavailable("the upload already failed".into())),
         };
         // A block that failed explains a broken chain better than the chain does.
         self.blocks.drain(0).await?;
@@ -246,7 +246,7 @@ impl Upload {
             return Err(StoreError::Refused("an upload has too many blocks".into()));
         }
         let Some(chain) = self.md5.take() else {
-            return Err(StoreError::Unavailable("the upload had failed".into()));
+            return Err(StoreError::Unavailable("the upload already failed".into()));
         };
         let md5 = match chain.stream().await {
             Ok(md5) => md5,
@@ -311,7 +311,7 @@ impl Drop for Blocks {
             // No write may come after the deletes.
             writes.shutdown().await;
             if let Err(error) = store.delete_extents(policy, &[extent]).await {
-                tracing::warn!(%error, "blocks of an upload that was given up stay behind");
+                tracing::warn!(%error, "failed to delete the blocks of an aborted upload");
             }
         });
     }

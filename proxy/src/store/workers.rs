@@ -134,10 +134,10 @@ impl Worker {
             }
         };
         if let Some(error) = failure.as_ref().filter(|_| !self.failing) {
-            tracing::warn!(kind = ?self.kind, %error, "background work fails and is tried again until it does not");
+            tracing::warn!(kind = ?self.kind, %error, "background job failed; will retry");
         }
         if begun && self.failing && failure.is_none() {
-            tracing::info!(kind = ?self.kind, "background work goes on");
+            tracing::info!(kind = ?self.kind, "background job recovered");
         }
         if begun || failure.is_some() {
             self.failing = failure.is_some();
@@ -178,7 +178,7 @@ impl Worker {
                 Ok(false) => tally.waiting = 1,
                 Err(error) => {
                     tally.failed = 1;
-                    tracing::debug!(?kind, %error, "an item of background work failed");
+                    tracing::debug!(?kind, %error, "background job item failed");
                     round.failure = Some(error);
                 }
             }

@@ -226,6 +226,6 @@ pub(super) fn challenge(error: SwiftError, call: Option<&Call>) -> SwiftError {
 }
 
 fn unavailable(why: &str) -> SwiftError {
-    tracing::warn!(why, "the identity service does not answer");
+    tracing::warn!(why, "identity service unavailable");
     SwiftError::status(StatusCode::SERVICE_UNAVAILABLE)
 }

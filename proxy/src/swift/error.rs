@@ -107,16 +107,16 @@ fn explanation(status: StatusCode) -> &'static str {
         StatusCode::BAD_REQUEST => {
             "The server could not comply with the request since it is either malformed or otherwise incorrect."
         }
-        StatusCode::UNAUTHORIZED => "A valid token is needed to access this.",
+        StatusCode::UNAUTHORIZED => "A valid token is required to access this resource.",
         StatusCode::FORBIDDEN => "Access was denied to this resource.",
         StatusCode::GONE => "This resource is no longer available.",
         StatusCode::NOT_FOUND => "The resource could not be found.",
         StatusCode::CONFLICT => "There was a conflict when trying to complete your request.",
-        StatusCode::PRECONDITION_FAILED => "A precondition of this request does not hold.",
+        StatusCode::PRECONDITION_FAILED => "A precondition of the request failed.",
         StatusCode::UNPROCESSABLE_ENTITY => "Unable to process the contained instructions",
         StatusCode::PAYLOAD_TOO_LARGE => "The body of the request is too large.",
-        StatusCode::SERVICE_UNAVAILABLE => "The service cannot answer now. Try again later.",
-        StatusCode::INSUFFICIENT_STORAGE => "There is no room to store this.",
+        StatusCode::SERVICE_UNAVAILABLE => "The service is unavailable. Try again later.",
+        StatusCode::INSUFFICIENT_STORAGE => "Insufficient storage: not enough free space.",
         _ => "",
     }
 }
@@ -138,7 +138,7 @@ impl From<StoreError> for SwiftError {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
             StoreError::Overloaded | StoreError::Unavailable(_) | StoreError::OldMap => {
-                tracing::warn!(%error, "not available");
+                tracing::warn!(%error, "object store unavailable");
                 StatusCode::SERVICE_UNAVAILABLE
             }
         };
@@ -173,7 +173,7 @@ impl From<PayloadError> for SwiftError {
 /// An answer was to be made with a header that cannot be one: a bug, or a damaged record.
 impl From<http::Error> for SwiftError {
     fn from(error: http::Error) -> SwiftError {
-        tracing::error!(%error, "an answer could not be made");
+        tracing::error!(%error, "failed to build the response");
         SwiftError::status(StatusCode::INTERNAL_SERVER_ERROR)
     }
 }

@@ -66,7 +66,7 @@ impl SwiftFront {
         let run = move || unpack::unpack(compression, packed, &out);
         // A thread, not a task: the pool for blocking work is what the files are stored with.
         std::thread::Builder::new().name("unpack".into()).spawn(run).map_err(|error| {
-            tracing::error!(%error, "cannot start a thread");
+            tracing::error!(%error, "failed to start the archive extraction thread");
             SwiftError::status(StatusCode::SERVICE_UNAVAILABLE)
         })?;
         let (fed, extracted) = tokio::join!(feed(body, pieces), self.store_files(call, files));
@@ -84,7 +84,7 @@ impl SwiftFront {
                 Some(Unpacked::Data(_)) => {}
                 Some(Unpacked::End) => break,
                 Some(Unpacked::Failed(why)) => done.invalid(&why),
-                None => done.invalid("it could not be read"),
+                None => done.invalid("cannot read the archive"),
             }
         }
         done
@@ -194,7 +194,7 @@ async fn forward(
                 let _ = pieces.send(Ok(data)).await;
             }
             Some(Unpacked::Failed(why)) => return Err(why),
-            _ => return Err("it could not be read".into()),
+            _ => return Err("cannot read the archive".into()),
         }
     }
     Ok(())

@@ -153,7 +153,7 @@ impl<'a> Form<'a> {
     /// Reads until so many bytes are there.
     async fn fill(&mut self, length: usize) -> Result<(), FormError> {
         while self.buffer.len() < length {
-            let data = self.body.data().await.ok_or(FormError::Malformed("the form ends early"))??;
+            let data = self.body.data().await.ok_or(FormError::Malformed("the form is truncated"))??;
             self.buffer.extend_from_slice(&data);
         }
         Ok(())

@@ -138,7 +138,7 @@ impl SwiftFront {
         }
         self.require_reseller_admin(call)?;
         if changes.iter().any(|(_, quota)| !quota.bytes().all(|byte| byte.is_ascii_digit())) {
-            return Err(SwiftError::bad_request("A quota is a number."));
+            return Err(SwiftError::bad_request("A quota must be a non-negative integer."));
         }
         Ok(changes)
     }

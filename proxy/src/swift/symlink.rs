@@ -42,7 +42,7 @@ pub(super) fn refuse_on_post(call: &Call) -> Result<(), SwiftError> {
 
 /// The answer to a POST to a link: it was done to the link, and the client may have meant the target.
 pub(super) fn redirect(link: &Link) -> Answer {
-    let text = "The metadata was set on the symlink itself. POST to its target to set the target's.";
+    let text = "The metadata was set on the symlink itself. To update the target, POST to the target.";
     let mut builder = Response::builder()
         .status(StatusCode::TEMPORARY_REDIRECT)
         .header("location", location(&link.target))

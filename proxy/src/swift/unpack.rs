@@ -89,7 +89,7 @@ fn invalid(what: &str) -> io::Error {
 }
 
 fn gone<T>(_: T) -> io::Error {
-    io::Error::other("nobody wants the files any more")
+    io::Error::other("the extraction was cancelled")
 }
 
 /// Headers are read raw, so that none can be longer than we allow.
@@ -112,7 +112,7 @@ fn read_files(source: impl Read, files: &mpsc::Sender<Unpacked>) -> io::Result<(
                 let extended = std::mem::take(&mut extended);
                 let size = entry.header().entry_size()?;
                 if extended.size.is_some_and(|said| said != size) {
-                    return Err(invalid("a file is too long"));
+                    return Err(invalid("a file's PAX size does not match its tar header"));
                 }
                 let path = extended.path.unwrap_or_else(|| entry.path_bytes().into_owned());
                 // Before there were types, a slash at the end marked a folder.

@@ -92,10 +92,10 @@ impl Breaker {
     fn set(&self, state: &mut State, next: State) {
         match (&*state, &next) {
             (State::Closed { .. }, State::Open { .. }) => {
-                tracing::warn!(peer = self.peer, why = *self.why.lock(), "a node does not answer");
+                tracing::warn!(peer = self.peer, why = *self.why.lock(), "node is unreachable");
             }
             (State::Open { .. } | State::Probing { .. }, State::Closed { .. }) => {
-                tracing::info!(peer = self.peer, "a node answers again");
+                tracing::info!(peer = self.peer, "node is reachable again");
             }
             _ => {}
         }

@@ -33,17 +33,17 @@ const USUAL: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Shorter than it says.
-    #[error("the message ends early")]
+    #[error("the message is truncated")]
     Short,
     /// Longer than may be.
     #[error("the message is longer than {0} bytes")]
     Long(usize),
     /// There are as many blocks on their way as may be.
-    #[error("too many blocks at once")]
+    #[error("too many concurrent block transfers")]
     Overloaded,
     /// Of another version.
     #[error(
-        "it is of version {theirs} of the nodes' protocol and this side speaks {ours}: upgrade {}",
+        "the message uses node protocol version {theirs}, but this node supports {ours}: upgrade {}",
         if *.theirs < .ours.oldest { "the sender" } else { "the receiver" }
     )]
     Version {
@@ -53,7 +53,7 @@ pub enum FrameError {
         ours: Versions,
     },
     /// Of this version, but it means nothing.
-    #[error("the message cannot be read: {0}")]
+    #[error("malformed message: {0}")]
     Unreadable(String),
 }
 

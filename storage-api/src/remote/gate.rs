@@ -64,7 +64,9 @@ impl Gate {
             Ordering::Equal => Ok(here),
             Ordering::Greater => Err(NodeError::OldMap),
             Ordering::Less => {
-                let why = format!("the call goes by map {epoch}, this node still by map {here}: try again");
+                let why = format!(
+                    "the request uses cluster map {epoch}, but this node still has map {here}: try again"
+                );
                 Err(NodeError::Unavailable(why))
             }
         }

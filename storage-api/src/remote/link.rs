@@ -133,8 +133,8 @@ impl Link {
             let stream = TlsConnector::from(config.clone()).connect(host, stream).await;
             let mut stream = stream.map_err(|error| match explained(&error) {
                 error if error.contains("NoApplicationProtocol") => format!(
-                    "it speaks no {versions} of the nodes' protocol, as this side does: machines work together if \
-                     their versions are the same or next to each other, so upgrade version by version ({error})"
+                    "the peer does not support node protocol {versions}: nodes must run the same or adjacent \
+                 versions, so upgrade one version at a time ({error})"
                 ),
                 error => error,
             })?;
@@ -146,7 +146,7 @@ impl Link {
             let (_, session) = stream.get_ref();
             let agreed = session.alpn_protocol().and_then(|protocol| versions.agreed(protocol));
             let Some((_, version)) = agreed.filter(|(carried, _)| *carried == carries) else {
-                return Err("what answers there is no storage node".into());
+                return Err("the peer is not a storage node".into());
             };
             let certificate = session.peer_certificates().and_then(|chain| chain.first());
             let identity = identify(certificate.ok_or("no certificate")?, self.party.cluster())?;
@@ -155,9 +155,9 @@ impl Link {
         };
         let deadline = self.connect_deadline;
         let connected = timeout(deadline, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {deadline:?}")));
+        let connected = connected.unwrap_or_else(|_| Err(format!("connection timed out after {deadline:?}")));
         connected.map_err(|error| {
-            let error = format!("{address} cannot be used as node {}: {error}", self.peer);
+            let error = format!("cannot connect to node {} at {address}: {error}", self.peer);
             self.breaker.failed(Instant::now(), error.clone());
             error
         })
@@ -211,7 +211,7 @@ impl Link {
         let peer = self.peer.clone();
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(peer, error = explained(&error), "connection for blocks lost");
+                tracing::debug!(peer, error = explained(&error), "block connection lost");
             }
         });
         Ok(Blocks { sender, version })
@@ -283,11 +283,11 @@ pub(super) fn explained(error: &(dyn Error + 'static)) -> String {
         cause = error.source();
     }
     let hint = if ["UnknownIssuer", "UnknownCA", "BadSignature"].iter().any(|what| text.contains(what)) {
-        " (one of the two certificates is of another cluster's authority: is this the right address?)"
+        " (one of the certificates was issued by another cluster's CA: check the address)"
     } else if text.contains("Expired") || text.contains("expired") {
-        " (a certificate has expired: is a clock wrong?)"
+        " (a certificate has expired: check the clocks)"
     } else if text.contains("not valid for name") || text.contains("NotValidForName") {
-        " (another node answers there: the address in the map is wrong)"
+        " (a different node is listening there: the address in the cluster map is wrong)"
     } else {
         ""
     };

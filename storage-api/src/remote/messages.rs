@@ -64,7 +64,7 @@ impl Messages {
                 Ok(()) => "the peer has closed the connection".to_owned(),
                 Err(error) => explained(&error),
             };
-            tracing::debug!(peer, why, "connection for messages ended");
+            tracing::debug!(peer, why, "message connection closed");
             kept.end(&why);
         });
         Messages { outbox, waiting, version }
@@ -81,7 +81,7 @@ impl Messages {
         let Some((number, answer)) = self.waiting.enter() else { return Err(frame) };
         let _call = Call { connection: self, number };
         room.send(Packet::message(Kind::Call, number, frame.in_version(self.version)));
-        Ok(answer.await.unwrap_or_else(|_| Err(Failure::Broken("the connection is lost".into()))))
+        Ok(answer.await.unwrap_or_else(|_| Err(Failure::Broken("connection lost".into()))))
     }
 }
 
@@ -173,7 +173,7 @@ async fn read<R: AsyncRead + Unpin>(
                 None => return Ok(()),
             },
             Err(_) if asked == Some(reader.received()) => {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is silent"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "keepalive timed out"));
             }
             Err(_) if !waiting.is_empty() => {
                 say(Kind::Ping);

@@ -136,7 +136,7 @@ impl RemoteNode {
     fn name(&self, device: DeviceIndex) -> Result<String, NodeError> {
         let devices = self.devices.read();
         let name = devices.get(usize::from(device.0)).map(|name| name.to_string());
-        name.ok_or_else(|| self.unavailable(format!("no device {} is known", device.0)))
+        name.ok_or_else(|| self.unavailable(format!("unknown device {}", device.0)))
     }
 
     fn frame(
@@ -178,7 +178,7 @@ impl RemoteNode {
         let breaker = &self.link.breaker;
         let _leave = breaker.admit(begun).map_err(|why| {
             ended(Outcome::Down);
-            self.unavailable(format_args!("it is left alone for a while: {why}"))
+            self.unavailable(format_args!("circuit breaker open: {why}"))
         })?;
         let send = async { if bulk { self.link.block(frame).await } else { self.link.message(frame).await } };
         let failed = |error: String| {
@@ -200,11 +200,11 @@ impl RemoteNode {
             }
             Ok(Err(Failure::Refused(why))) => {
                 breaker.succeeded();
-                (Outcome::Failed, Err(self.unavailable(format_args!("it refuses: {why}"))))
+                (Outcome::Failed, Err(self.unavailable(format_args!("request refused: {why}"))))
             }
             Ok(Err(Failure::Connect(why))) => (Outcome::Failed, Err(self.unavailable(why))),
             Ok(Err(Failure::Broken(why))) => (Outcome::Failed, Err(failed(why))),
-            Err(_) => (Outcome::Late, Err(failed(format!("no answer within {:?}", lane.deadline)))),
+            Err(_) => (Outcome::Late, Err(failed(format!("timed out after {:?}", lane.deadline)))),
         };
         ended(outcome);
         result
@@ -225,7 +225,7 @@ impl RemoteNode {
     }
 
     fn odd<T>(&self) -> Result<T, NodeError> {
-        Err(self.unavailable("it answers something else than it was asked"))
+        Err(self.unavailable("unexpected response type"))
     }
 
     async fn done(&self, device: DeviceIndex, call: Call, payload: Vec<Bytes>) -> Result<(), NodeError> {

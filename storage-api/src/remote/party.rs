@@ -102,7 +102,7 @@ impl Party {
     pub fn hear(&self, peer: &str, head: &Head) -> Result<(), String> {
         if head.cluster != self.cluster {
             return Err(format!(
-                "{peer} is a node of cluster {} and this one, {}, of cluster {}: one of the two addresses is wrong",
+                "{peer} belongs to cluster {}, but this node ({}) belongs to cluster {}: check the node addresses",
                 head.cluster, self.name, self.cluster
             ));
         }
@@ -124,7 +124,11 @@ impl Party {
         let due = last == 0 || wall.saturating_sub(last) > LOG_EVERY_MICROS;
         if due && self.logged.compare_exchange(last, wall, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             let seconds = ahead / 1_000_000;
-            tracing::error!(peer, seconds, "a peer's clock is ahead and not followed: set the clocks by NTP");
+            tracing::error!(
+                peer,
+                seconds,
+                "ignoring a peer clock that is too far ahead: synchronize clocks with NTP"
+            );
         }
     }
 }

@@ -46,7 +46,7 @@ pub fn identify(certificate: &CertificateDer<'_>, cluster: &str) -> Result<Ident
     match node {
         Some(node) => Ok(Identity { node: node.to_owned(), certificate: certificate.clone().into_owned() }),
         None => Err(format!(
-            "its certificate is of no node of cluster {cluster} but of {:?}",
+            "the certificate is for {:?}, not for a node of cluster {cluster}",
             parsed.valid_dns_names().collect::<Vec<_>>()
         )),
     }

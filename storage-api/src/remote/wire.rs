@@ -181,7 +181,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if let Some(&[a, b, c, d]) = self.came.get(..LEN) {
             wanted = LEN + u32::from_be_bytes([a, b, c, d]) as usize;
             if !(HEAD..=self.limit).contains(&wanted) {
-                return Err(invalid(format!("a packet of {wanted} bytes, of at most {}", self.limit)));
+                return Err(invalid(format!("invalid packet length {wanted} (limit: {} bytes)", self.limit)));
             }
         }
         if self.came.len() < wanted {
@@ -192,7 +192,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         let mut body = self.came.split_to(wanted).freeze();
         body.advance(LEN);
         let kind = body.get_u8();
-        let kind = Kind::read(kind).ok_or_else(|| invalid(format!("a packet of no known kind: {kind}")))?;
+        let kind = Kind::read(kind).ok_or_else(|| invalid(format!("unknown packet type {kind}")))?;
         Ok(Some(Arrived { kind, call: body.get_u32(), body }))
     }
 }
@@ -267,9 +267,9 @@ mod tests {
     fn a_packet_that_is_too_long_or_of_no_kind_ends_the_connection() {
         let long = Packet::words(Kind::Refused, 1, "too long").head.to_vec();
         let error = run(read_all(long, 7)).expect_err("refused");
-        assert_eq!(error.to_string(), "a packet of 17 bytes, of at most 16");
+        assert_eq!(error.to_string(), "invalid packet length 17 (limit: 16 bytes)");
         let odd = vec![0, 0, 0, 5, 99, 0, 0, 0, 0];
-        assert_eq!(run(read_all(odd, 7)).expect_err("refused").to_string(), "a packet of no known kind: 99");
+        assert_eq!(run(read_all(odd, 7)).expect_err("refused").to_string(), "unknown packet type 99");
         let short = vec![0, 0, 0, 1, 1];
         assert!(run(read_all(short, 7)).is_err());
         let cut = vec![0, 0, 0];

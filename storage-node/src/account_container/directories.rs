@@ -80,7 +80,7 @@ struct StoredRow<'a> {
 /// Reads a live row from its value.
 pub fn decode_row(name: String, value: &[u8]) -> Result<Row, NodeError> {
     let stored: StoredRow<'_> =
-        postcard::from_bytes(value).map_err(|error| NodeError::Corrupt(format!("row: {error}")))?;
+        postcard::from_bytes(value).map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
     Ok(Row {
         name,
         timestamp: stored.timestamp,
@@ -478,7 +478,7 @@ fn stored_row(index: &Index, key: &[u8]) -> Result<Option<Counted>, NodeError> {
     if let Some(value) = index.get(Family::Rows, key)? {
         let (timestamp, objects, bytes): (Timestamp, u64, u64) = postcard::take_from_bytes(&value)
             .map(|(counts, _)| counts)
-            .map_err(|error| NodeError::Corrupt(format!("row: {error}")))?;
+            .map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
         return Ok(Some(Counted { timestamp, live: Some((objects, bytes)) }));
     }
     let tombstone = index.get_decoded(Family::Tombstones, key)?;

@@ -75,7 +75,7 @@ impl<'a> Scan<'a> {
                 Err(error) => Err(self.index.failed(error)),
             };
         };
-        let name = row_name(key).ok_or_else(|| NodeError::Corrupt("row name".into()))?;
+        let name = row_name(key).ok_or_else(|| NodeError::Corrupt("invalid listing entry name".into()))?;
         Ok(Some(name))
     }
 

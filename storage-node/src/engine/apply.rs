@@ -280,7 +280,7 @@ impl Applier {
         match volume.file.punch(start, end - start) {
             Ok(()) => end - start,
             Err(error) => {
-                tracing::warn!(%error, "room of a deleted block could not be given back; compaction will");
+                tracing::warn!(%error, "failed to free the space of a deleted block; compaction will reclaim it");
                 0
             }
         }
@@ -321,7 +321,7 @@ impl Applier {
         let head =
             needle::decode_head(&bytes, (location.volume, location.offset), volume.salt).map_err(damaged)?;
         if head.header.kind != kind {
-            return Err(NodeError::Corrupt("a needle of another kind".into()));
+            return Err(NodeError::Corrupt("unexpected log record type".into()));
         }
         head.decode().map_err(damaged)
     }

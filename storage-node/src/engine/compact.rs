@@ -229,7 +229,7 @@ pub fn evacuate(device: &Device, number: u32, rate: u64) -> Result<bool, NodeErr
                 failure = moves.send(moved).err();
             }
             Err(NodeError::Corrupt(what)) => {
-                tracing::error!(device = device.shared.name, at = ?header.location, what, "damaged needle stays");
+                tracing::error!(device = device.shared.name, at = ?header.location, what, "compaction cannot move a damaged log record");
                 complete = false;
             }
             Err(error) => failure = Some(error),

@@ -109,7 +109,7 @@ impl Found {
             set_aside(&index_folder).map_err(failed)
         };
         if crate::engine::index::is_damaged(&index_folder) {
-            tracing::error!(device = name, "index is damaged: it is set aside and made anew");
+            tracing::error!(device = name, "index is damaged: moving it aside and rebuilding it");
             anew()?;
             checkpoint = Checkpoint::START;
         }
@@ -119,7 +119,7 @@ impl Found {
             Ok(index) => index,
             Err(error) if is_kept_closed(&error) => return Err(closed(error)),
             Err(error) => {
-                tracing::error!(device = name, %error, "index cannot be opened: it is set aside and made anew");
+                tracing::error!(device = name, %error, "cannot open the index: moving it aside and rebuilding it");
                 anew()?;
                 checkpoint = Checkpoint::START;
                 Index::open(&index_folder, memory).map_err(closed)?
@@ -275,7 +275,7 @@ impl Device {
             let removed = self.shared.applier.volumes.remove(*number);
             removed.map_err(|error| NodeError::Unavailable(error.to_string()))?;
             self.shared.applier.forget_volume(*number)?;
-            tracing::info!(device = self.shared.name, volume = number, "volume compacted away");
+            tracing::info!(device = self.shared.name, volume = number, "removed compacted log segment");
         }
         Ok(())
     }

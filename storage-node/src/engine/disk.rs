@@ -128,7 +128,7 @@ struct SystemFile {
 fn direct(path: &Path) -> Option<File> {
     let flag = rustix::fs::OFlags::DIRECT.bits();
     let opened = OpenOptions::new().write(true).custom_flags(i32::try_from(flag).ok()?).open(path);
-    opened.inspect_err(|error| tracing::debug!(%error, "no direct writes")).ok()
+    opened.inspect_err(|error| tracing::debug!(%error, "direct I/O unavailable")).ok()
 }
 
 /// Writes all of `slices` at `offset`.

@@ -192,14 +192,16 @@ impl Group {
         data: &[Bytes],
         urgent: bool,
     ) -> Result<Location, NodeError> {
-        let Some(volume) = tail.volume() else { return Err(NodeError::Unavailable("no open volume".into())) };
+        let Some(volume) = tail.volume() else {
+            return Err(NodeError::Unavailable("no open log segment".into()));
+        };
         let (number, salt, begin) = (volume.number, volume.salt, self.arena.len());
         let at = Position { volume: number, offset: self.end, group: self.start };
         let encoded = needle::encode_head(kind, at, salt, meta, data, &mut self.arena);
         let location = encoded.map_err(|error| NodeError::Corrupt(format!("cannot encode: {error}")))?;
         if location.meta_len as usize > needle::MAX_META {
             self.arena.truncate(begin);
-            return Err(NodeError::Corrupt("metadata is larger than any reader accepts".into()));
+            return Err(NodeError::Corrupt("metadata exceeds the size limit".into()));
         }
         if let Err(error) = tail.ensure(location.end(), urgent) {
             self.arena.truncate(begin);

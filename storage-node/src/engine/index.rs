@@ -340,9 +340,9 @@ impl Index {
             return NodeError::Unavailable(format!("index: {error}"));
         }
         if !is_damaged(&self.folder) {
-            tracing::error!(index = %self.folder.display(), %error, "index is damaged: the next start makes it anew");
+            tracing::error!(index = %self.folder.display(), %error, "index is damaged: it will be rebuilt at the next start");
             if let Err(error) = std::fs::write(self.folder.join(DAMAGED), error.as_ref()) {
-                tracing::error!(%error, "the damage could not be noted");
+                tracing::error!(%error, "failed to mark the index as damaged");
             }
         }
         NodeError::Corrupt(format!("index: {error}"))
@@ -478,7 +478,7 @@ impl ObjectEntry {
 
     /// The inverse of [`ObjectEntry::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<ObjectEntry, NodeError> {
-        let bad = || NodeError::Corrupt("index: object entry".into());
+        let bad = || NodeError::Corrupt("index: invalid object entry".into());
         let bytes: &[u8; ENTRY_LEN] = bytes.try_into().map_err(|_| bad())?;
         let (ballot, origin) = bytes[LOCATION_LEN..ENTRY_LEN - 1].split_at(Timestamp::ENCODED_LEN);
         let timestamp = |bytes: &[u8]| bytes.try_into().map(Timestamp::from_bytes).map_err(|_| bad());
@@ -534,7 +534,7 @@ pub fn is_quarantined(value: &[u8]) -> bool {
 
 /// The inverse of [`location_bytes`], of the first bytes of `bytes`.
 pub fn parse_location(bytes: &[u8]) -> Result<Location, NodeError> {
-    let bad = || NodeError::Corrupt("index: location".into());
+    let bad = || NodeError::Corrupt("index: invalid location".into());
     let bytes: &[u8; LOCATION_LEN] =
         bytes.get(..LOCATION_LEN).and_then(|b| b.try_into().ok()).ok_or_else(bad)?;
     let number =

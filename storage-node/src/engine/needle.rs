@@ -213,7 +213,7 @@ pub struct Position {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NeedleError {
     /// No needle begins here.
-    #[error("no needle header")]
+    #[error("no log record header")]
     NoHeader,
     /// Metadata or table do not match their checksums or lengths.
     #[error("damaged metadata")]

@@ -54,7 +54,7 @@ impl Checkpoint {
         match serde_json::from_slice::<Checkpoint>(&bytes) {
             Ok(checkpoint) if checkpoint.format == FORMAT => checkpoint,
             _ => {
-                tracing::error!(folder = %folder.display(), "checkpoint is damaged: everything is replayed");
+                tracing::error!(folder = %folder.display(), "checkpoint is damaged: replaying the whole log");
                 Checkpoint::START
             }
         }
@@ -102,7 +102,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
                 Err(error) => {
                     replayed.damaged += 1;
                     torn.push(header.location.offset);
-                    tracing::warn!(device = shared.name, at = ?header.location, %error, "needle passed over");
+                    tracing::warn!(device = shared.name, at = ?header.location, %error, "skipped an unreadable log record");
                     ControlFlow::Continue(())
                 }
             }
@@ -116,13 +116,13 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
             tracing::error!(
                 device = shared.name,
                 volume = volume.number,
-                "something is lost: it is filled anew"
+                "log records were lost: the device needs backfill from other replicas"
             );
             replayed.lost += walked.lost();
         }
         // Room that was reserved and never written goes back.
         if let Err(error) = volume.file.truncate(walked.end) {
-            tracing::warn!(device = shared.name, volume = volume.number, %error, "volume not cut");
+            tracing::warn!(device = shared.name, volume = volume.number, %error, "failed to truncate log segment");
         }
     }
     Ok(replayed)

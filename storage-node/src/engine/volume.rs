@@ -66,7 +66,7 @@ impl VolumeSet {
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     lost += u64::from(disk.open(&folder.join(&name))?.size()? > FIRST_NEEDLE);
-                    tracing::error!(volume = name, %error, "volume passed over: its header is damaged");
+                    tracing::error!(volume = name, %error, "skipped a log segment with a damaged header");
                 }
                 Err(error) => return Err(error),
             }
@@ -87,7 +87,7 @@ impl VolumeSet {
 
     /// The volume of a location.
     pub fn of(&self, location: &Location) -> Result<Arc<Volume>, NodeError> {
-        let missing = || NodeError::Corrupt(format!("volume {:08x} is missing", location.volume));
+        let missing = || NodeError::Corrupt(format!("log segment {:08x} is missing", location.volume));
         self.get(location.volume).ok_or_else(missing)
     }
 
@@ -139,7 +139,7 @@ fn open_volume(disk: &dyn Disk, path: &Path, number: u32) -> io::Result<Volume> 
     let file = disk.open(path)?;
     let mut bytes = [0; FIRST_NEEDLE as usize];
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
-    file.read_at(&mut bytes, 0).map_err(|_| damaged("header is cut short"))?;
+    file.read_at(&mut bytes, 0).map_err(|_| damaged("header is truncated"))?;
     let salt = Salt(u32::from_le_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]));
     if bytes != header(number, salt) {
         let crc = crc32fast::hash(&bytes[..60]).to_le_bytes();
@@ -156,8 +156,8 @@ fn other_version(path: &Path, magic: &[u8]) -> io::Error {
     io::Error::new(
         io::ErrorKind::Unsupported,
         format!(
-            "{} is in format {found} and this program reads {known} only: run the version of kodiak that wrote it, \
-             and copy the objects to a new store",
+            "{} is in format {found}, but this version reads only {known}: run the version of kodiak that \
+             wrote it, and copy the objects to a new store",
             path.display()
         ),
     )
@@ -209,7 +209,7 @@ impl Tail {
         if let Some(volume) = self.current.take() {
             // Only room is at stake: a volume that keeps its reserved end is as good.
             if let Err(error) = volume.file.truncate(self.position) {
-                tracing::warn!(%error, volume = volume.number, "could not cut a sealed volume");
+                tracing::warn!(%error, volume = volume.number, "failed to truncate a closed log segment");
             }
         }
     }
@@ -242,7 +242,7 @@ impl Tail {
         }
         let step = step.next_multiple_of(4096);
         let Some(volume) = &self.current else {
-            return Err(NodeError::Unavailable("no open volume".into()));
+            return Err(NodeError::Unavailable("no open log segment".into()));
         };
         volume.file.allocate(self.allocated, step).map_err(failed)?;
         self.allocated += step;

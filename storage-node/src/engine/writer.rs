@@ -340,7 +340,7 @@ impl Writer {
 
     /// Nothing of the group is acknowledged. What part of it reached the disk is cut off.
     fn fail(&mut self, error: &io::Error) {
-        tracing::error!(device = self.shared.name, %error, "group could not be written");
+        tracing::error!(device = self.shared.name, %error, "group commit failed");
         let answer = io_error(error);
         if answer != NodeError::Full {
             // After a failed sync the kernel may drop the pages and report success the next time.
@@ -505,7 +505,7 @@ fn forget_directories(directories: &Directories, item: &Item, guards: &mut Guard
         let ItemKey::Directory(key) = &item.key else { continue };
         let Some(guard) = guards.get_mut(&directories.shard_of(key)) else { continue };
         if let Err(error) = directories.forget(guard, key) {
-            tracing::error!(%error, "a directory that has moved away stays");
+            tracing::error!(%error, "failed to remove a relocated account or container replica");
         }
     }
 }

@@ -55,7 +55,7 @@ impl Ceiling {
             Some(stored) => stored.ceiling,
             None if is_new => clock.now(),
             None => {
-                tracing::warn!(folder = %folder.display(), "no ceiling: only writes from now on are taken");
+                tracing::warn!(folder = %folder.display(), "ceiling.json is missing or unreadable: rejecting writes with past timestamps");
                 clock.now()
             }
         };
@@ -116,7 +116,7 @@ impl Ceiling {
             && half > durable
             && let Err(error) = self.save(ahead(highest))
         {
-            tracing::warn!(file = %self.file.display(), %error, "ceiling not raised ahead of time");
+            tracing::warn!(file = %self.file.display(), %error, "failed to raise the timestamp ceiling in advance");
         }
     }
 
@@ -125,7 +125,7 @@ impl Ceiling {
         let _saving = self.saving.lock();
         let highest = self.state.lock().highest;
         if let Err(error) = self.save(highest) {
-            tracing::warn!(file = %self.file.display(), %error, "ceiling not lowered");
+            tracing::warn!(file = %self.file.display(), %error, "failed to lower the timestamp ceiling");
         }
     }
 
@@ -139,7 +139,7 @@ impl Ceiling {
     fn save(&self, ceiling: Timestamp) -> Result<(), NodeError> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => NodeError::Full,
-            _ => NodeError::Unavailable(format!("ceiling: {error}")),
+            _ => NodeError::Unavailable(format!("cannot save the timestamp ceiling: {error}")),
         };
         let bytes = serde_json::to_vec(&Stored { format: FORMAT, ceiling });
         self.disk.replace(&self.file, &bytes.map_err(|error| failed(error.into()))?).map_err(failed)?;

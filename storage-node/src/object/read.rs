@@ -27,7 +27,7 @@ enum Patience {
 /// A failed read of a volume as an answer.
 pub fn io_failed(error: &std::io::Error) -> NodeError {
     match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => NodeError::Corrupt("needle is cut off".into()),
+        std::io::ErrorKind::UnexpectedEof => NodeError::Corrupt("log record is truncated".into()),
         _ => NodeError::Unavailable(error.to_string()),
     }
 }
@@ -59,7 +59,7 @@ pub async fn blocking<T: Send + 'static>(
 ) -> Result<T, NodeError> {
     let waited = tokio::task::spawn_blocking(step).await;
     let found = waited.map_err(|error| NodeError::Unavailable(error.to_string()))??;
-    found.ok_or_else(|| NodeError::Unavailable("a blocking read did not read".into()))
+    found.ok_or_else(|| NodeError::Unavailable("a blocking read returned no result".into()))
 }
 
 fn object_attempt(
@@ -101,7 +101,7 @@ fn stored(
     patience: Patience,
 ) -> Attempt<StoredVersion> {
     if entry.quarantined {
-        return Err(NodeError::Corrupt("it is quarantined".into()));
+        return Err(NodeError::Corrupt("the replica is quarantined".into()));
     }
     let location = &entry.location;
     let volume = device.shared.applier.volumes.of(location)?;
@@ -115,7 +115,7 @@ fn stored(
         needle::decode_head(&bytes, (location.volume, location.offset), volume.salt).map_err(damaged)?;
     let meta: ObjectMeta = head.decode().map_err(damaged)?;
     if head.header.kind != Kind::Object || meta.key != *key {
-        return Err(NodeError::Corrupt("the index names another needle".into()));
+        return Err(NodeError::Corrupt("the index points to the wrong log record".into()));
     }
     let inline = if data {
         let inline = bytes.slice(location.head_len()..);
@@ -147,7 +147,9 @@ fn block_location(device: &Device, key: &BlockKey, patience: Patience) -> Attemp
         None => Ok(None),
         Some(None) => Err(NodeError::NoBlock),
         Some(Some(bytes)) => match BlockEntry::from_bytes(&bytes)? {
-            BlockEntry { quarantined: true, .. } => Err(NodeError::Corrupt("it is quarantined".into())),
+            BlockEntry { quarantined: true, .. } => {
+                Err(NodeError::Corrupt("the replica is quarantined".into()))
+            }
             entry => Ok(Some(entry.location)),
         },
     }
@@ -175,7 +177,7 @@ fn block_bytes(
     let (start, end) = (range.start as usize, range.end as usize);
     if start > end || end > location.data_len as usize {
         return Err(NodeError::Corrupt(format!(
-            "range {start}..{end} is outside a block of {}",
+            "range {start}..{end} is outside a block of {} bytes",
             location.data_len
         )));
     }

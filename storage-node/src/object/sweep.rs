@@ -115,7 +115,8 @@ fn blocks(
     }
     let (mut found, mut last) = (Vec::new(), None);
     while let Some(key) = iterator.key().filter(|_| found.len() < UPLOADS_AT_ONCE) {
-        found.push(parse_block_key(key).ok_or_else(|| NodeError::Corrupt("index: block key".into()))?);
+        found
+            .push(parse_block_key(key).ok_or_else(|| NodeError::Corrupt("index: invalid block key".into()))?);
         last = Some(key.to_vec());
         iterator.next();
     }
@@ -130,7 +131,8 @@ fn named_by(device: &Device, key: &[u8], entry: &ObjectEntry) -> Result<Vec<Data
         Ok(meta) => meta,
         // Compaction may have taken it elsewhere; whatever else happened to it is a reason to stop.
         Err(error) => {
-            let key = parse_object_key(key).ok_or_else(|| NodeError::Corrupt("index: object key".into()))?;
+            let key = parse_object_key(key)
+                .ok_or_else(|| NodeError::Corrupt("index: invalid object key".into()))?;
             match applier.object(&key)?.filter(|now| now.stamp == entry.stamp) {
                 Some(now) if now.location != entry.location => {
                     applier.read_meta(Kind::Object, &now.location)?
@@ -140,7 +142,7 @@ fn named_by(device: &Device, key: &[u8], entry: &ObjectEntry) -> Result<Vec<Data
         }
     };
     if object_key(&meta.key) != key {
-        return Err(NodeError::Corrupt("the index names another needle".into()));
+        return Err(NodeError::Corrupt("the index points to the wrong log record".into()));
     }
     Ok(match meta.version {
         Version::Live(record) => match record.layout {

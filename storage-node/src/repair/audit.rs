@@ -67,7 +67,7 @@ impl Auditor {
         loop {
             if let Err(error) = self.round(&mut position).await {
                 if said.is_news((), &error) {
-                    tracing::warn!(device = self.device.name, %error, "the audit rests, and goes on there later");
+                    tracing::warn!(device = self.device.name, %error, "audit interrupted; will resume later");
                 }
                 self.job.end(Some(error.to_string()));
             } else {
@@ -98,7 +98,7 @@ impl Auditor {
             if (ended || steps.is_multiple_of(KEEP_EVERY))
                 && let Err(error) = self.cursor.save(position).await
             {
-                tracing::warn!(device = self.device.name, %error, "the audit's position could not be kept");
+                tracing::warn!(device = self.device.name, %error, "failed to save the audit position");
             }
             if ended {
                 return self.node.drop_strays(self.device.index).await.map(drop);

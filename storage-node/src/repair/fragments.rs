@@ -49,7 +49,7 @@ impl Survey {
                 ControlFlow::Continue(())
             });
             if let Err(error) = scanned.await {
-                tracing::debug!(?slice, index, %error, "a replica does not say what it has");
+                tracing::debug!(?slice, index, %error, "failed to query a replica's contents");
                 survey.away.push(index);
             }
         }
@@ -101,7 +101,7 @@ impl Healer {
                         healed.bytes += bytes;
                     }
                     Err(error) => {
-                        tracing::debug!(?block, target, %error, "a fragment is left for the next pass");
+                        tracing::debug!(?block, target, %error, "fragment repair failed; will retry in the next pass");
                         healed.failed += 1;
                     }
                 }
@@ -169,7 +169,7 @@ impl Healer {
         };
         self.pace.take(data.len()).await;
         if *blake3::hash(&data).as_bytes() != info.digest {
-            return Err(NodeError::Corrupt("a fragment is not what its digest says".into()));
+            return Err(NodeError::Corrupt("fragment does not match its digest".into()));
         }
         Ok((info, data))
     }

@@ -235,7 +235,7 @@ impl Healer {
                     all.push(buckets);
                 }
                 Err(error) if index < of => {
-                    tracing::debug!(?slice, %error, "a replica does not say what it has");
+                    tracing::debug!(?slice, %error, "failed to query a replica's contents");
                     healed.away += 1;
                 }
                 Err(error) => return Err(error),
@@ -399,7 +399,7 @@ impl Healer {
         while !left.is_empty() {
             let copies = read_items(from, &left).await?;
             if copies.is_empty() {
-                return Err(NodeError::Unavailable("a replica answers no items".into()));
+                return Err(NodeError::Unavailable("a replica returned no items".into()));
             }
             left.drain(..copies.len().min(left.len()));
             for copy in copies {
@@ -431,7 +431,7 @@ impl Healer {
             let some: Vec<ItemKey> = keys.iter().take(COPIES_AT_ONCE).cloned().collect();
             let copies = read_items(from, &some).await?;
             if copies.is_empty() {
-                return Err(NodeError::Unavailable("a replica answers no items".into()));
+                return Err(NodeError::Unavailable("a replica returned no items".into()));
             }
             let asked: Vec<ItemKey> = keys.drain(..copies.len().min(keys.len())).collect();
             let writes = asked.into_iter().zip(copies).map(|(key, copy)| self.put(to, key, copy));
@@ -460,12 +460,12 @@ impl Healer {
             }
             (ItemKey::Block(key), ItemCopy::Block { info, data }) => {
                 if *blake3::hash(&data).as_bytes() != info.digest {
-                    return Err(NodeError::Corrupt("a block is not what its digest says".into()));
+                    return Err(NodeError::Corrupt("block does not match its digest".into()));
                 }
                 let write = BlockWrite { key, owner: info.owner, digest: info.digest, data: vec![data] };
                 yielding(|| to.node.write_block(to.device, write.clone())).await?;
             }
-            _ => return Err(NodeError::Corrupt("a replica answers another item".into())),
+            _ => return Err(NodeError::Corrupt("a replica returned the wrong item".into())),
         }
         Ok(bytes as u64)
     }
@@ -498,7 +498,7 @@ fn count(done: Result<(u64, u64), NodeError>, healed: &mut Healed) {
             healed.bytes += bytes;
         }
         Err(error) => {
-            tracing::debug!(%error, "an item is left for the next pass");
+            tracing::debug!(%error, "item repair failed; will retry in the next pass");
             healed.failed += 1;
         }
     }

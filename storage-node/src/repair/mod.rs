@@ -166,7 +166,7 @@ impl Repairer {
                 reclaimed = now();
                 self.reclaim(&device, &healer, &local).await;
                 if let Err(error) = device.reclaimed.save(&reclaimed).await {
-                    tracing::warn!(%error, "the time of the last search for tombstones could not be kept");
+                    tracing::warn!(%error, "failed to save the time of the last tombstone scan");
                 }
             }
             rest = next_rest(pass.as_ref(), rest, interval);
@@ -201,14 +201,14 @@ impl Repairer {
         match pass {
             Ok(pass) => {
                 if device.said.is_over(&"pass") {
-                    tracing::info!(device = name, "the repair goes on");
+                    tracing::info!(device = name, "repair resumed");
                 }
                 note(name, &pass);
                 Some(pass)
             }
             Err(error) => {
                 if device.said.is_news("pass", &error) {
-                    tracing::warn!(device = name, %error, "a pass of the repair ended early, and is begun again");
+                    tracing::warn!(device = name, %error, "repair pass interrupted; will retry");
                 }
                 None
             }
@@ -226,7 +226,7 @@ impl Repairer {
                 job.end(None);
             }
             Err(error) => {
-                tracing::debug!(device = device.device.name, %error, "tombstones stay for now");
+                tracing::debug!(device = device.device.name, %error, "failed to reclaim tombstones");
                 job.end(Some(error.to_string()));
             }
         }
@@ -245,7 +245,7 @@ fn next_rest(pass: Option<&Pass>, last: Duration, interval: Duration) -> Duratio
 
 /// What is to be done with a device that was away for too long.
 const LOST: &str =
-    "was away for longer than tombstones are kept: what it holds for others stays here; wipe the device";
+    "offline for longer than tombstones are kept, so handoff revert is disabled; wipe the device";
 
 fn note(device: &str, pass: &Pass) {
     let label = || device.to_owned();
@@ -306,7 +306,7 @@ impl Contact {
         };
         match tokio::task::spawn_blocking(save).await {
             Ok(Ok(())) => {}
-            failed => tracing::warn!(?failed, "the time of the last pass could not be kept"),
+            failed => tracing::warn!(?failed, "failed to save the time of the last repair pass"),
         }
     }
 }

@@ -199,7 +199,7 @@ pub(super) async fn heal(
 }
 
 fn failed(pass: &mut Pass, job: &Job, error: &NodeError) {
-    tracing::debug!(%error, "a partition is left for the next pass");
+    tracing::debug!(%error, "partition repair failed; will retry in the next pass");
     pass.healed.failed += 1;
     job.count(Tally { failed: 1, ..Tally::default() });
 }

@@ -57,11 +57,11 @@ impl Healer {
                     refused = true;
                     self.clock.observe(refusal.barrier);
                 }
-                Err(error) => tracing::debug!(?key, %error, "no promise"),
+                Err(error) => tracing::debug!(?key, %error, "prepare request failed"),
             }
         }
         if promised.len() < members.majority() || sure <= members.of - members.majority() {
-            let away = NodeError::Unavailable("no majority promises".into());
+            let away = NodeError::Unavailable("no quorum in the prepare phase".into());
             return Err(if refused { NodeError::Overloaded } else { away });
         }
         let given = self.version(&members.replicas[source], key).await?;
@@ -78,11 +78,11 @@ impl Healer {
             match yielding(|| replica.node.write_object(replica.device, write.clone())).await {
                 Ok(()) | Err(NodeError::Filling) => accepted += 1,
                 Err(NodeError::Stale(refusal)) => self.clock.observe(refusal.barrier),
-                Err(error) => tracing::debug!(?key, %error, "not accepted"),
+                Err(error) => tracing::debug!(?key, %error, "accept request failed"),
             }
         }
         if accepted < members.majority() as u64 {
-            return Err(NodeError::Unavailable("no majority accepts".into()));
+            return Err(NodeError::Unavailable("no quorum in the accept phase".into()));
         }
         self.show((&path, key.policy), &version, ballot).await?;
         Ok((accepted, 0))
@@ -103,7 +103,7 @@ impl Healer {
             match replica.node.write_rows(replica.device, directory, rows, RowDurability::Copied).await {
                 Ok(()) | Err(NodeError::NoDirectory) => {}
                 // The replicas of the container bring it to each other.
-                Err(error) => tracing::debug!(%path, %error, "a row waits for its replica"),
+                Err(error) => tracing::debug!(%path, %error, "failed to update a listing replica"),
             }
         }
         Ok(())

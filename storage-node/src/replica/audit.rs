@@ -105,7 +105,7 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
 }
 
 fn entry(family: Family, key: &[u8], value: &[u8]) -> Result<Option<(ItemKey, Location)>, NodeError> {
-    let bad = || NodeError::Corrupt("index: key".into());
+    let bad = || NodeError::Corrupt("index: invalid key".into());
     Ok(match family {
         Family::Objects => {
             let entry = ObjectEntry::from_bytes(value)?;
@@ -133,7 +133,7 @@ fn verify(device: &Device, key: ItemKey, location: Location) -> Result<Option<Da
     };
     let reason = match read {
         Ok(true) => return Ok(None),
-        Ok(false) => "it is another item, or not what its digest says".to_owned(),
+        Ok(false) => "key or digest mismatch".to_owned(),
         Err(NodeError::Corrupt(reason)) => reason,
         Err(error) => return Err(error),
     };

@@ -199,7 +199,8 @@ impl Grids {
         iterator.seek_to_first();
         let mut left = Vec::new();
         while let Some((key, value)) = iterator.item().filter(|(key, _)| key.first() != Some(&COMPLETE)) {
-            let name = *key.first_chunk().ok_or_else(|| NodeError::Corrupt("index: digest".into()))?;
+            let name =
+                *key.first_chunk().ok_or_else(|| NodeError::Corrupt("index: invalid digest key".into()))?;
             match found.get_mut(&name) {
                 Some(roots) => {
                     if let (Some(number), Ok(sum)) = (number_of(key), value.try_into()) {
@@ -304,7 +305,7 @@ pub fn buckets(index: &Index, tree: Tree, partition: Partition) -> Result<Vec<Di
 }
 
 fn being_made() -> NodeError {
-    NodeError::Unavailable("the digests of this power are being made".into())
+    NodeError::Unavailable("digests for this partition power are still being built".into())
 }
 
 /// Makes a grid, unless it is there. Blocks for one scan of the tree's items.
@@ -427,7 +428,7 @@ fn count(
                 counter.add(directory_place(container, &key), Digest::of_directory(&key.hash, &directory))?;
                 for (family, deleted) in [(Family::Rows, false), (Family::Tombstones, true)] {
                     each(index, snapshot, family, bytes, |row, value| {
-                        let name = row_name(row).ok_or_else(|| bad("row name"))?;
+                        let name = row_name(row).ok_or_else(|| bad("invalid listing entry name"))?;
                         let digest = Digest::of_row(&key.hash, name, row_timestamp(value)?, deleted);
                         counter.add(row_place(container, &key, name), digest)
                     })?;
@@ -442,7 +443,7 @@ fn count(
 /// The timestamp that a row's or a tombstone's value begins with.
 pub fn row_timestamp(value: &[u8]) -> Result<Timestamp, NodeError> {
     let taken = postcard::take_from_bytes(value).map(|(at, _)| at);
-    taken.map_err(|error| NodeError::Corrupt(format!("row: {error}")))
+    taken.map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))
 }
 
 /// Visits what a snapshot has under keys that begin with `prefix`.

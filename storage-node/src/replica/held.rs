@@ -40,7 +40,7 @@ impl Held {
         let read = match disk.read(&file) {
             Ok(bytes) => match serde_json::from_slice::<Stored>(&bytes) {
                 Ok(Stored { format: FORMAT, held, doubt }) => Ok(Some((held.into_iter().collect(), doubt))),
-                Ok(stored) => Err(format!("format {} is not known", stored.format)),
+                Ok(stored) => Err(format!("unknown format {}", stored.format)),
                 Err(error) => Err(error.to_string()),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -48,7 +48,7 @@ impl Held {
         };
         let share = read.map_or_else(
             |error| {
-                tracing::error!(file = %file.display(), error, "every partition is filled anew");
+                tracing::error!(file = %file.display(), error, "cannot read the partition state: backfilling every partition");
                 Share::damaged()
             },
             |stored| {

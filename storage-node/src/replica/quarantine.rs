@@ -71,7 +71,7 @@ impl Damage {
             }
             ItemKey::Directory(_) | ItemKey::Row(..) => return Ok(()),
         };
-        tracing::error!(device = shared.name, item = ?self.key, reason = self.reason, "damage: quarantined");
+        tracing::error!(device = shared.name, item = ?self.key, reason = self.reason, "quarantined a damaged item");
         let value =
             Quarantined { key: self.key.clone(), reason: self.reason.clone(), found: shared.clock.now() };
         batch.put_cf(applier.index.family(Family::Quarantine), key, encode(&value));

@@ -70,7 +70,7 @@ pub fn scan(index: &Index, query: &ScanQuery, keys: usize) -> Result<ScanPage, N
         None => (0, None),
         Some(ScanCursor(bytes)) => match bytes.split_first() {
             Some((phase, key)) => (usize::from(*phase), Some(key.to_vec())),
-            None => return Err(NodeError::Corrupt("a scan's cursor is empty".into())),
+            None => return Err(NodeError::Corrupt("the scan cursor is empty".into())),
         },
     };
     let mut page = ScanPage::default();
@@ -132,7 +132,7 @@ fn item(
     key: &[u8],
     value: &[u8],
 ) -> Result<Option<Item>, NodeError> {
-    let bad = || NodeError::Corrupt(format!("index: a key of {family:?}"));
+    let bad = || NodeError::Corrupt(format!("index: invalid key in {family:?}"));
     let wanted = |key: &ItemKey| query.buckets.contains(key.bucket());
     Ok(match family {
         Family::Objects => {
@@ -230,7 +230,7 @@ fn needle<M: serde::de::DeserializeOwned>(
 ) -> Result<Option<(M, Bytes)>, NodeError> {
     let Some((first, quarantined)) = find()? else { return Ok(None) };
     if quarantined {
-        return Err(NodeError::Corrupt("it is quarantined".into()));
+        return Err(NodeError::Corrupt("the replica is quarantined".into()));
     }
     match whole(device, kind, &first) {
         Err(NodeError::Corrupt(what)) => match find()? {
@@ -258,7 +258,7 @@ pub fn whole<M: serde::de::DeserializeOwned>(
     let head =
         needle::decode_head(&bytes, (location.volume, location.offset), volume.salt).map_err(damaged)?;
     if head.header.kind != kind {
-        return Err(NodeError::Corrupt("the index names a needle of another kind".into()));
+        return Err(NodeError::Corrupt("the index points to a log record of the wrong type".into()));
     }
     let data = bytes.slice(location.head_len()..);
     head.verify(0, &data).map_err(damaged)?;

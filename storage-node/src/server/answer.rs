@@ -53,7 +53,7 @@ impl Server {
     pub(super) fn admit(&self, caller: &Caller) -> Result<OwnedSemaphorePermit, Refusal> {
         caller.member(&self.party, &self.said).map_err(|why| {
             metrics::counter!("kodiak_node_calls_refused_total", "reason" => "caller").increment(1);
-            tracing::debug!(why, "a call is refused");
+            tracing::debug!(why, "node request refused");
             Refusal::Refused(why)
         })?;
         self.calls.clone().try_acquire_owned().map_err(|_| {
@@ -74,7 +74,7 @@ impl Server {
                 tokio::spawn(timeout(self.settings.receive, discard(request.into_body())));
                 return match refusal {
                     Refusal::Refused(why) => text(StatusCode::FORBIDDEN, why),
-                    Refusal::Overloaded => text(StatusCode::SERVICE_UNAVAILABLE, "too many calls".into()),
+                    Refusal::Overloaded => text(StatusCode::SERVICE_UNAVAILABLE, "too many requests".into()),
                 };
             }
         };
@@ -85,7 +85,7 @@ impl Server {
                     return text(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
                 }
                 Ok(Err(error)) => return text(StatusCode::BAD_REQUEST, error.to_string()),
-                Err(_) => return text(StatusCode::REQUEST_TIMEOUT, "the block did not come in time".into()),
+                Err(_) => return text(StatusCode::REQUEST_TIMEOUT, "timed out reading the block".into()),
             };
         match self.call(&caller, received).await {
             Ok(frame) => http::Response::new(Body::new(Chunks::from(frame))),
@@ -97,7 +97,7 @@ impl Server {
     pub(super) async fn call(&self, caller: &Caller, received: Received) -> Result<Frame, String> {
         let name = caller.member(&self.party, &self.said)?;
         let request = received.read(self.party.versions());
-        let request: Request = request.map_err(|error| format!("a call of {name}: {error}"))?;
+        let request: Request = request.map_err(|error| format!("request from {name}: {error}"))?;
         self.party.hear(name, &request.head)?;
         // It is answered in the words in which it was asked.
         let version = received.version();
@@ -109,7 +109,7 @@ impl Server {
             perform::perform(self, request, received.payload).await
         };
         let performed = timeout(patience, perform).await;
-        let late = || Err(NodeError::Unavailable("not done in the time that the caller gave".into()));
+        let late = || Err(NodeError::Unavailable("the caller's deadline was exceeded".into()));
         let (result, payload) = match performed.unwrap_or_else(|_| late()) {
             Ok((reply, payload)) => (in_words_of(version, reply), payload),
             Err(NodeError::Filling | NodeError::NoVote) if version < 3 => (Err(Share::no_vote()), Vec::new()),

@@ -40,7 +40,7 @@ pub(super) struct Caller {
 
 impl Caller {
     fn new(certificate: Option<CertificateDer<'static>>, party: &Party) -> Caller {
-        let missing = || "it shows no certificate".to_owned();
+        let missing = || "no client certificate".to_owned();
         let identity =
             certificate.as_ref().ok_or_else(missing).and_then(|der| identify(der, party.cluster()));
         Caller { certificate, identity, admitted: Mutex::default() }
@@ -48,7 +48,7 @@ impl Caller {
 
     /// The caller's name, if it is a member by the newest map that this node has.
     pub fn member(&self, party: &Party, said: &Said<String>) -> Result<&str, String> {
-        let identity = self.identity.as_ref().map_err(|why| format!("the caller is no node: {why}"))?;
+        let identity = self.identity.as_ref().map_err(|why| format!("the caller is not a node: {why}"))?;
         let epoch = party.view().epoch();
         let mut admitted = self.admitted.lock();
         if admitted.as_ref().is_none_or(|(at, _)| *at != epoch) {
@@ -56,7 +56,7 @@ impl Caller {
             if let Err(why) = &asked
                 && said.is_news(identity.node.clone(), why)
             {
-                tracing::warn!(node = identity.node, why, "a node that is no member calls");
+                tracing::warn!(node = identity.node, why, "refused a node that is not a cluster member");
             }
             *admitted = Some((epoch, asked));
         }
@@ -81,11 +81,11 @@ impl Server {
             Ok(Err(error)) => {
                 // Whoever is refused comes again and again, each time from another port.
                 if self.said.is_news(address.ip().to_string(), &error) {
-                    tracing::warn!(%address, %error, "connections are refused");
+                    tracing::warn!(%address, %error, "TLS handshake failed");
                 }
                 return;
             }
-            Err(_) => return tracing::debug!(%address, "no TLS handshake in time"),
+            Err(_) => return tracing::debug!(%address, "TLS handshake timed out"),
         };
         let (_, session) = stream.get_ref();
         let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
@@ -96,14 +96,14 @@ impl Server {
             // Members must get through whatever those do that anybody can be.
             None => match self.strangers.clone().try_acquire_owned() {
                 Ok(room) => (Some(room), self.settings.longest),
-                Err(_) => return tracing::warn!(%address, "too many callers without a certificate"),
+                Err(_) => return tracing::warn!(%address, "too many connections without a certificate"),
             },
         };
         let caller = Arc::new(Caller::new(certificate.map(|der| der.clone().into_owned()), &self.party));
         let served = timeout(longest, async {
             match agreed {
                 Some((Carries::Messages, _)) if caller.certificate.is_none() => {
-                    Err("it shows no certificate".to_owned())
+                    Err("no client certificate".to_owned())
                 }
                 Some((Carries::Messages, _)) => {
                     self.messages(caller, stream, stop).await.map_err(|error| error.to_string())
@@ -117,7 +117,7 @@ impl Server {
             }
         });
         if let Ok(Err(error)) = served.await {
-            tracing::debug!(%address, error, "connection of a node ended");
+            tracing::debug!(%address, error, "node connection ended");
         }
     }
 

@@ -131,13 +131,13 @@ impl Server {
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "no connection can be accepted");
+                    tracing::warn!(%error, "cannot accept node connections");
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
             };
             let Ok(permit) = room.clone().try_acquire_owned() else {
-                tracing::warn!(%address, limit = self.settings.connections, "too many connections of nodes");
+                tracing::warn!(%address, limit = self.settings.connections, "too many node connections");
                 continue;
             };
             let (server, watcher, stop) = (self.clone(), graceful.watcher(), stop.clone());
@@ -152,7 +152,7 @@ impl Server {
             let _ = room.acquire_many(self.settings.connections as u32).await;
         };
         if tokio::time::timeout(GRACE, ended).await.is_err() {
-            tracing::warn!("calls of other nodes were still under way at the end");
+            tracing::warn!("shutdown timed out with node requests still in progress");
         }
     }
 }

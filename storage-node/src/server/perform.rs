@@ -98,7 +98,7 @@ async fn write_block(
     payload: Vec<Bytes>,
 ) -> Answer {
     if payload.iter().map(Bytes::len).sum::<usize>() > BLOCK_SIZE {
-        return Err(NodeError::Unavailable(format!("a block has at most {BLOCK_SIZE} bytes")));
+        return Err(NodeError::Unavailable(format!("block exceeds {BLOCK_SIZE} bytes")));
     }
     block.data = payload;
     done(node.write_block(device, block).await)

@@ -28,11 +28,11 @@ async fn another_authority_is_refused_by_both_sides() {
     let machines = Machines::start().await;
     let (stranger, ours) = (Authority::new().node("n1", CLUSTER), machines.authority.node("n1", CLUSTER));
     let why = refusal(&machines.call_as(&stranger, machines.client.clone(), "n2")).await;
-    assert!(why.contains("UnknownIssuer") && why.contains("is this the right address?"), "{why}");
+    assert!(why.contains("UnknownIssuer") && why.contains("check the address"), "{why}");
     // One that trusts us is not trusted for that.
     let stranger = stranger.trusting(&ours);
     let why = refusal(&machines.call_as(&stranger, machines.client.clone(), "n2")).await;
-    assert!(why.contains("UnknownCA") && why.contains("is this the right address?"), "{why}");
+    assert!(why.contains("UnknownCA") && why.contains("check the address"), "{why}");
     ask(&machines.remote).await.expect("members are served");
 }
 
@@ -49,7 +49,7 @@ async fn a_node_that_answers_under_another_name_is_refused() {
     let machines = Machines::start().await;
     let credentials = machines.authority.node("n1", CLUSTER);
     let why = refusal(&machines.call_as(&credentials, machines.client.clone(), "n3")).await;
-    assert!(why.contains("n3.") && why.contains("another node answers there"), "{why}");
+    assert!(why.contains("n3.") && why.contains("a different node is listening there"), "{why}");
 }
 
 #[tokio::test]
@@ -57,7 +57,7 @@ async fn a_certificate_of_another_cluster_is_refused_even_if_the_authority_is_ou
     let machines = Machines::start().await;
     let credentials = machines.authority.node("n1", "ffff");
     let why = refusal(&machines.call_as(&credentials, machines.client.clone(), "n2")).await;
-    assert!(why.contains("of no node of cluster 0123456789abcdef"), "{why}");
+    assert!(why.contains("not for a node of cluster 0123456789abcdef"), "{why}");
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn callers_without_a_certificate_reach_the_extension_only() {
     let machines = Machines::with(server, settings, Some(Arc::new(Hello)), |node| node).await;
     let credentials = machines.authority.node("n1", CLUSTER);
     let refused = post(&machines, &credentials.anonymous(), wire(&machines.client.head(0))).await;
-    assert!(refused.contains("shows no certificate"), "{refused}");
+    assert!(refused.contains("no client certificate"), "{refused}");
     for (config, certificate) in [(credentials.anonymous(), false), (credentials.client(), true)] {
         let stream = connect_by(&machines, &config, vec![ALPN_GRPC.to_vec()]).await;
         let connected = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
@@ -203,7 +203,7 @@ async fn another_version_of_the_protocol_is_told_whom_to_upgrade() {
     assert!(!post(&machines, &config, call.clone()).await.contains("upgrade"));
     call[0] = PROTOCOL + 1;
     let answer = post(&machines, &config, call).await;
-    assert!(answer.contains("a call of n1") && answer.contains("upgrade the receiver"), "{answer}");
+    assert!(answer.contains("request from n1") && answer.contains("upgrade the receiver"), "{answer}");
 }
 
 #[tokio::test]
@@ -223,7 +223,7 @@ async fn versions_that_are_the_same_or_next_to_each_other_work_together_and_othe
     let why = refusal(&ahead).await;
     assert!(
         why.contains(&format!("versions {} to {}", PROTOCOL + 1, PROTOCOL + 2))
-            && why.contains("version by version"),
+            && why.contains("one version at a time"),
         "{why}"
     );
     // And a server that is ahead answers callers that are not, in their version, blocks included.

@@ -167,7 +167,7 @@ fn short() -> Settings {
 async fn a_call_ends_at_its_deadline_here_and_there() {
     let gated = Gated::start(ServerSettings::default(), short()).await;
     let (why, ()) = tokio::join!(refusal(&gated.machines.remote), gated.waiting(1));
-    assert!(why.contains("no answer within 3s"), "{why}");
+    assert!(why.contains(": timed out after 3s"), "{why}");
     gated.waiting(0).await;
     gated.open.add_permits(1);
     ask(&gated.machines.remote).await.expect("answered");
@@ -255,7 +255,7 @@ async fn calls_do_not_wait_for_each_other_and_are_answered_when_the_server_stops
 async fn left_alone(remote: &RemoteNode) -> String {
     for _ in 0..20 {
         let why = refusal(remote).await;
-        if why.contains("left alone") {
+        if why.contains("circuit breaker open") {
             return why;
         }
     }
@@ -300,7 +300,7 @@ async fn a_peer_that_accepts_and_says_nothing_opens_the_breaker() {
     let begun = Instant::now();
     while machines.remote.health() != Health::Down {
         let why = refusal(&machines.remote).await;
-        assert!(why.contains("no connection within 1s"), "{why}");
+        assert!(why.contains("connection timed out after 1s"), "{why}");
         assert!(begun.elapsed() < Duration::from_secs(10), "the breaker does not open");
     }
     left_alone(&machines.remote).await;

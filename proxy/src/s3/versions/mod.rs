@@ -265,7 +265,7 @@ impl S3Front {
         };
         if Location::of(bucket).is_some() {
             return Err(S3Error::invalid_request(
-                "The bucket keeps versions in another container (X-Versions-Location).",
+                "Cannot configure versioning: the bucket uses Swift's legacy versioning (X-Versions-Location).",
             ));
         }
         let (account, name) = (call.account(), call.bucket());

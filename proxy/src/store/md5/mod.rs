@@ -101,7 +101,7 @@ impl Md5Chain {
         match self {
             Md5Chain::Ready(stream) => Ok(stream),
             Md5Chain::Pending(receiver) => {
-                receiver.await.map_err(|_| StoreError::Unavailable("the upload was given up".into()))
+                receiver.await.map_err(|_| StoreError::Unavailable("the upload was aborted".into()))
             }
         }
     }
@@ -130,7 +130,7 @@ impl Hashers {
             let waiting = waiting.clone();
             let thread = std::thread::Builder::new().name(format!("md5-{number}"));
             if let Err(error) = thread.spawn(move || run(&waiting)) {
-                tracing::error!(%error, "a hashing thread could not be started");
+                tracing::error!(%error, "failed to start a hashing thread");
             }
         }
         Hashers { jobs }
@@ -142,7 +142,7 @@ impl Hashers {
         let whole = data.len() / 64 * 64;
         let (length, tail) = (stream.length + data.len() as u64, data.slice(whole..));
         let (done, state) = oneshot::channel();
-        let gone = || StoreError::Unavailable("no thread hashes".into());
+        let gone = || StoreError::Unavailable("no hashing thread is running".into());
         let job = Job { state: stream.state, data: data.slice(..whole), done };
         self.jobs.send(job).map_err(|_| gone())?;
         let state = state.await.map_err(|_| gone())?;

@@ -142,7 +142,7 @@ impl Register<'_> {
                 _ => {}
             }
         }
-        Err(StoreError::Corrupt("no intact copy of the newest version answers".into()))
+        Err(StoreError::Corrupt("no intact replica of the newest version is reachable".into()))
     }
 
     /// A version with its inline bytes, from one of those that hold it. None if it has been replaced meanwhile.

@@ -152,7 +152,7 @@ impl Register<'_> {
             match deleted.await {
                 Ok(_) | Err(StoreError::NoObject | StoreError::NoContainer) => {}
                 Err(error) => {
-                    tracing::warn!(path = %self.path, %error, "object of a deleted container stays")
+                    tracing::warn!(path = %self.path, %error, "failed to remove an object of a deleted container")
                 }
             }
         }

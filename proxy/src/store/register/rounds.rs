@@ -244,7 +244,7 @@ impl Register<'_> {
             }
             self.pause(attempt).await;
         }
-        Err(NodeError::Unavailable("the listing is being split, or deleted".into()))
+        Err(NodeError::Unavailable("the listing is being sharded or deleted".into()))
     }
 
     /// Writes a version's row to the replicas of a directory that do not `have` it. It is there when it is on stable

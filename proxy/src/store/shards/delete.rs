@@ -45,7 +45,7 @@ impl Store {
             }
             // What is on its way counts where it was.
             if !self.finish_moves(path).await? {
-                return Err(StoreError::Unavailable("a part of the listing is moving: try again".into()));
+                return Err(StoreError::Unavailable("a shard range is being moved: try again".into()));
             }
             let Newest { map, stored, .. } = self.newest_map(path).await?;
             if map.closing || map.moving().next().is_some() {
@@ -91,7 +91,7 @@ impl Store {
                 }
                 if closed.moving().next().is_some() {
                     if !self.finish_moves(path).await? {
-                        return Err(StoreError::Unavailable("a part of the listing is moving".into()));
+                        return Err(StoreError::Unavailable("a shard range is being moved".into()));
                     }
                     continue;
                 }
@@ -161,7 +161,7 @@ impl Store {
             Ok(()) | Err(StoreError::NoContainer) => {}
             Err(error) => {
                 let shard = home_path(path, home);
-                tracing::warn!(shard, %error, "an empty shard stays");
+                tracing::warn!(shard, %error, "failed to delete an empty shard");
             }
         }
     }

@@ -47,14 +47,14 @@ impl Store {
                 Ok(next) => next,
                 Err(ShardError::Busy) => return Ok(false),
                 Err(full @ ShardError::Full) => {
-                    tracing::warn!(path, %full, "a listing is not split any more");
+                    tracing::warn!(path, %full, "cannot shard the listing further");
                     return Ok(false);
                 }
             };
             let Some(account) = shards_account(path) else { return Ok(false) };
             self.create_container(&account, &shard.to_string(), info.directory.policy, Vec::new()).await?;
             if self.swap_map(path, stored, &next).await? {
-                tracing::info!(path, %shard, ranges = next.ranges.len(), "a listing has grown a shard");
+                tracing::info!(path, %shard, ranges = next.ranges.len(), "added a listing shard");
                 metrics::counter!("kodiak_listing_splits_total").increment(1);
                 self.learn_map(path).await?;
                 return Ok(true);
@@ -75,7 +75,7 @@ impl Store {
             }
             let next = map.arrived(map.ranges[index].home, self.clock.now());
             if self.swap_map(path, map.version, &next).await? {
-                tracing::info!(path, "a part of a listing has all its rows");
+                tracing::info!(path, "finished moving a shard range");
             }
         }
         Ok(false)
@@ -140,7 +140,7 @@ impl Store {
             match self.empty(replica, &from, &to, &names, &fenced).await {
                 Ok(true) => empty += 1,
                 Ok(false) => {}
-                Err(error) => tracing::debug!(path, %error, "rows stay where they are for now"),
+                Err(error) => tracing::debug!(path, %error, "failed to move listing entries"),
             }
         }
         Ok(empty >= quorum::majority(from.replicas.len()))
@@ -208,7 +208,7 @@ pub(super) async fn forget(replicas: &[Replica], key: DirectoryKey, rows: &[Row]
     let items: Vec<Item> = rows.iter().map(item).collect();
     for replica in replicas {
         if let Err(error) = replica.node.forget(replica.device, items.clone()).await {
-            tracing::debug!(%error, "rows that are elsewhere stay for now");
+            tracing::debug!(%error, "failed to remove moved listing entries from their source");
         }
     }
 }

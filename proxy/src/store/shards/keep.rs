@@ -55,7 +55,7 @@ impl Store {
         let store = self.clone();
         tokio::spawn(async move {
             if let Err(error) = store.grow(&path, home).await {
-                tracing::warn!(path, %error, "a listing is not split yet");
+                tracing::warn!(path, %error, "failed to shard the listing");
             }
             store.shards.busy.lock().remove(&path);
         });
@@ -95,7 +95,7 @@ impl Store {
             }
             match self.keep_all().await {
                 Ok(()) | Err(StoreError::NoContainer) => {}
-                Err(error) => tracing::debug!(%error, "listings that are split will be looked at again"),
+                Err(error) => tracing::debug!(%error, "shard maintenance pass failed; will retry"),
             }
         }
     }
@@ -108,7 +108,7 @@ impl Store {
             let paths: Vec<String> = page.entries.iter().map(|entry| entry.name().to_owned()).collect();
             for path in paths {
                 if let Err(error) = self.keep_listing(&path, Whose::Own).await {
-                    tracing::debug!(path, %error, "a listing that is split will be looked at again");
+                    tracing::debug!(path, %error, "shard maintenance failed; will retry");
                 }
             }
             if !page.truncated {

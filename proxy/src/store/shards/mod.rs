@@ -268,7 +268,7 @@ impl Store {
                 async move {
                     let (info, _) = replica.node.write_directory(replica.device, write).await?;
                     let held = info.directory.bounds().is_some_and(|held| held.version >= timestamp);
-                    if held { Ok(()) } else { Err(NodeError::Unavailable("bounds were not taken".into())) }
+                    if held { Ok(()) } else { Err(NodeError::Unavailable("shard bounds rejected".into())) }
                 }
             };
             async move {

@@ -55,7 +55,7 @@ impl Store {
             }
             self.install(path, &map).await?;
             if self.swap_map(path, stored, &next).await? {
-                tracing::info!(path, ranges = next.ranges.len(), "two parts of a listing are merged");
+                tracing::info!(path, ranges = next.ranges.len(), "merged two shard ranges");
                 metrics::counter!("kodiak_listing_merges_total").increment(1);
                 self.learn_map(path).await?;
                 return Ok(true);

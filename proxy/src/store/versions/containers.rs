@@ -20,8 +20,7 @@ impl Store {
         policy: PolicyIndex,
     ) -> Result<(), StoreError> {
         if self.map().mode(policy)? == Mode::Available {
-            let why = "containers of this storage policy keep no versions: it is `available`, and versions need \
-                       the promises of a `strict` one";
+            let why = "versioning requires a `strict` storage policy; this container's is `available`";
             return Err(StoreError::Refused(why.into()));
         }
         self.create_account(account, vec![(ACCOUNT.into(), "True".into())]).await?;

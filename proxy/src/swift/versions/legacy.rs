@@ -43,7 +43,9 @@ pub(super) fn changes(
         return Err(SwiftError::precondition("Container name cannot be empty or contain slashes"));
     }
     if info.is_some_and(|info| Versioning::of(&info.directory) != Versioning::Never) {
-        return Err(SwiftError::bad_request("The container keeps versions by X-Versions-Enabled."));
+        return Err(SwiftError::bad_request(
+            "Cannot use legacy versioning on a container that has used X-Versions-Enabled.",
+        ));
     }
     changes.push((LOCATION.into(), location.into()));
     changes.push((LOCATION_MODE.into(), mode.into()));
