@@ -48,10 +48,10 @@ pub struct Request<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// The user, key, token or access key is not valid.
-    #[error("not a valid user, key or token")]
+    #[error("invalid user, key or token")]
     Invalid,
     /// The authority could not be asked.
-    #[error("the identity service does not answer: {0}")]
+    #[error("the identity service is unavailable: {0}")]
     Unavailable(String),
 }
 

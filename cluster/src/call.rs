@@ -248,7 +248,7 @@ pub async fn answer(
     request: http::Request<Incoming>,
 ) -> http::Response<Body> {
     if request.uri().path() != PATH {
-        return Status::unimplemented(format!("members call {PATH}")).into_http();
+        return Status::unimplemented(format!("unknown RPC path: expected {PATH}")).into_http();
     }
     let caller = membership.identify(certificate.map(|der| der.as_ref()));
     let limit = if matches!(caller, Ok(Caller::Member(_))) { MAX_MESSAGE } else { MAX_JOIN };
@@ -278,7 +278,7 @@ impl tonic::server::UnaryService<Request> for Asked {
                 Ok(caller) => membership.handle(caller, request.into_inner()).await,
                 Err(refusal) => {
                     if membership.refuses(&refusal) {
-                        tracing::warn!(%refusal, "cluster calls are refused");
+                        tracing::warn!(%refusal, "rejecting cluster requests from a caller");
                     }
                     Response::Refused(refusal)
                 }

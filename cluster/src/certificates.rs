@@ -33,10 +33,10 @@ pub enum CertificateError {
     #[error("the {0} cannot be read: {1}")]
     Unreadable(&'static str, String),
     /// It could not be made.
-    #[error("no certificate could be made: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Signing(#[from] rcgen::Error),
     /// It is not one of a node.
-    #[error("the certificate names no node of a cluster")]
+    #[error("the certificate does not identify a cluster node")]
     NoNode,
 }
 
@@ -88,9 +88,8 @@ impl Authority {
     /// # Errors
     /// When one of the two cannot be read.
     pub fn load(pem: &str, key_pem: &str) -> Result<Authority, CertificateError> {
-        let unreadable = |error: rcgen::Error| {
-            CertificateError::Unreadable("authority's certificate or key", error.to_string())
-        };
+        let unreadable =
+            |error: rcgen::Error| CertificateError::Unreadable("CA certificate or key", error.to_string());
         let key = KeyPair::from_pem(key_pem).map_err(unreadable)?;
         let der = parse(pem)?;
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(unreadable)?;

@@ -59,8 +59,8 @@ pub enum DiskError {
     },
     /// The folder has no identity.
     #[error(
-        "device {device}: {path} holds no disk of this cluster. Is it mounted? If the disk is new or was wiped: \
-         `kodiak device reset {device}`, and the other replicas fill it again"
+        "device {device}: {path} has no disk identity file. Is it mounted? If the disk is new or was \
+         wiped, run `kodiak device reset {device}` to backfill it from the other replicas"
     )]
     Missing {
         /// The slot.
@@ -70,7 +70,8 @@ pub enum DiskError {
     },
     /// The identity cannot be read.
     #[error(
-        "device {device}: {path} cannot be understood ({problem}): `kodiak device reset {device}` empties the disk"
+        "device {device}: cannot parse {path} ({problem}). To erase and reuse the disk, run `kodiak device \
+         reset {device}`"
     )]
     Damaged {
         /// The slot.
@@ -82,8 +83,8 @@ pub enum DiskError {
     },
     /// The disk is of another cluster.
     #[error(
-        "device {device}: the disk at {path} belongs to cluster {found}, this machine to {own}. Put the right disk there, \
-         or empty this one with `kodiak device reset {device}`"
+        "device {device}: the disk at {path} belongs to cluster {found}, but this node belongs to {own}. \
+         Mount the correct disk, or erase this one with `kodiak device reset {device}`"
     )]
     OtherCluster {
         /// The slot.
@@ -97,8 +98,8 @@ pub enum DiskError {
     },
     /// The disk is of another machine or slot.
     #[error(
-        "device {device}: the disk at {path} is {found_device} of node {found_node}. Put each disk back into its own \
-         slot, or empty this one with `kodiak device reset {device}`"
+        "device {device}: the disk at {path} is {found_device} of node {found_node}. Mount each disk at \
+         its original path, or erase this one with `kodiak device reset {device}`"
     )]
     OtherSlot {
         /// The slot.
@@ -112,8 +113,8 @@ pub enum DiskError {
     },
     /// Another disk was in the slot.
     #[error(
-        "device {device}: the disk at {path} is not the one that was in this slot ({found} instead of {known}). Put that \
-         one back, or empty this one with `kodiak device reset {device}`"
+        "device {device}: the disk at {path} has been swapped (found {found}, expected {known}). Mount the \
+         original disk, or erase this one with `kodiak device reset {device}`"
     )]
     OtherDisk {
         /// The slot.
@@ -127,9 +128,10 @@ pub enum DiskError {
     },
     /// The disk has forgotten what it had acknowledged.
     #[error(
-        "device {device}: the disk at {path} is from the past, or was used elsewhere: it knows {found} starts, this \
-         machine {known}, and the last ones differ. Was it put back from a backup? What it acknowledged since then is \
-         lost on it: `kodiak device reset {device}` empties it, and the other replicas fill it again"
+        "device {device}: the disk at {path} was rolled back or used on another node: its start history \
+         ({found} starts) does not match this node's ({known}). A disk restored from a backup is missing \
+         acknowledged writes. Run `kodiak device reset {device}` to erase it and backfill it from the \
+         other replicas"
     )]
     Past {
         /// The slot.
@@ -142,7 +144,7 @@ pub enum DiskError {
         known: u64,
     },
     /// Something else is there.
-    #[error("device {device}: {path} is not empty: give an empty folder, or empty it first")]
+    #[error("device {device}: {path} is not empty: use an empty directory")]
     NotEmpty {
         /// The slot.
         device: String,
@@ -151,7 +153,8 @@ pub enum DiskError {
     },
     /// The slot was never set up.
     #[error(
-        "device {device} is in the configuration, but was not set up: take it out and `kodiak device add` it"
+        "device {device} is configured but not initialized: remove it from the configuration and run \
+         `kodiak device add`"
     )]
     Unknown {
         /// The slot.
@@ -274,7 +277,7 @@ impl Disks {
             Err(error) => return Err(DiskError::Damaged { device, path: file, problem: error.to_string() }),
         };
         if identity.format != FORMAT {
-            let problem = format!("format {}, this program knows {FORMAT}", identity.format);
+            let problem = format!("unsupported format {}, expected {FORMAT}", identity.format);
             return Err(DiskError::Damaged { device, path: file, problem });
         }
         if identity.cluster != self.cluster {
@@ -376,7 +379,7 @@ mod tests {
             std::fs::rename(from, to).unwrap();
         }
         let text = machine.refused();
-        assert!(text.contains("is d2 of node n1") && text.contains("its own slot"), "{text}");
+        assert!(text.contains("is d2 of node n1") && text.contains("its original path"), "{text}");
     }
 
     #[test]
@@ -387,7 +390,7 @@ mod tests {
         disks.open(&machine.slots).unwrap();
         std::fs::write(machine.slots[0].path.join(IDENTITY), &before).unwrap();
         let text = machine.refused();
-        assert!(text.contains("from the past") && text.contains("kodiak device reset d1"), "{text}");
+        assert!(text.contains("was rolled back") && text.contains("kodiak device reset d1"), "{text}");
 
         disks.reset(&machine.slots[0]).unwrap();
         machine.disks().open(&machine.slots).unwrap();
@@ -402,7 +405,7 @@ mod tests {
         let text = with(Identity { node: "n9".into(), ..whole.clone() });
         assert!(text.contains("of node n9"), "{text}");
         let text = with(Identity { disk: DiskId([9; 16]), ..whole.clone() });
-        assert!(text.contains("not the one that was in this slot"), "{text}");
+        assert!(text.contains("has been swapped"), "{text}");
         std::fs::remove_file(&identity).unwrap();
         let text = machine.refused();
         assert!(text.contains("Is it mounted?"), "{text}");
@@ -421,7 +424,7 @@ mod tests {
         machine.disks().open(&machine.slots[..1]).unwrap();
         std::fs::write(&identity, elsewhere).unwrap();
         let text = machine.refused();
-        assert!(text.contains("knows 1 starts, this machine 1, and the last ones differ"), "{text}");
+        assert!(text.contains("(1 starts) does not match this node's (1)"), "{text}");
     }
 
     #[test]

@@ -60,7 +60,8 @@ pub enum HomeError {
     Change(#[from] ChangeError),
     /// The certificate names another node than the configuration.
     #[error(
-        "{path} is of node {found}, but the configuration of {expected}: put the files of one machine together"
+        "{path} belongs to node {found}, but the configuration is for {expected}: use the certificate and \
+         configuration of the same node"
     )]
     OtherNode {
         /// The certificate.

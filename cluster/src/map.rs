@@ -198,18 +198,19 @@ impl std::fmt::Debug for RingFile {
 #[derive(Debug, thiserror::Error)]
 pub enum MapError {
     /// Something else.
-    #[error("these bytes are no cluster map")]
+    #[error("the data is not a cluster map")]
     NotAMap,
     /// A newer program's.
     #[error(
-        "the cluster map has format {found}, this program knows {VERSION}: run the version of kodiak that the other members run"
+        "the cluster map has format {found}, but this build supports {VERSION}: run the same kodiak \
+         version as the other nodes"
     )]
     Version {
         /// Of the map.
         found: u32,
     },
     /// Changed since they were written.
-    #[error("the cluster map is damaged: its checksum is wrong")]
+    #[error("the cluster map is damaged: checksum mismatch")]
     Checksum,
     /// A ring in it cannot be used.
     #[error("the {ring} ring of the cluster map cannot be used: {error}")]
@@ -220,7 +221,7 @@ pub enum MapError {
         error: RingError,
     },
     /// Its parts do not fit together.
-    #[error("the cluster map contradicts itself: {0}")]
+    #[error("the cluster map is inconsistent: {0}")]
     Contradiction(String),
 }
 
@@ -259,7 +260,7 @@ impl ClusterMap {
         let contradicts = |error: postcard::Error| MapError::Contradiction(error.to_string());
         let (map, rest) = postcard::take_from_bytes::<ClusterMap>(&body[HEADER..]).map_err(contradicts)?;
         if !rest.is_empty() {
-            return Err(MapError::Contradiction("it is longer than its parts".into()));
+            return Err(MapError::Contradiction("unexpected trailing data".into()));
         }
         map.check()?;
         Ok(map)
@@ -356,7 +357,7 @@ impl ClusterMap {
             return wrong("it has no storage policy".into());
         }
         if self.policies.get(usize::from(self.default_policy)).is_none_or(|policy| policy.deprecated) {
-            return wrong("its default storage policy takes no containers".into());
+            return wrong("its default storage policy is missing or deprecated".into());
         }
         if self.members.is_empty() || self.members.len() > MAX_MEMBERS {
             return wrong(format!("it has {} members", self.members.len()));
@@ -369,10 +370,10 @@ impl ClusterMap {
         if clocks.windows(2).any(|pair| pair[0] == pair[1])
             || clocks.last().is_some_and(|&last| last >= self.next_clock)
         {
-            return wrong("two members have one clock".into());
+            return wrong("a member's clock ID is duplicated or out of range".into());
         }
         if self.voters().next().is_none() {
-            return wrong("nobody has a vote".into());
+            return wrong("it has no voting member".into());
         }
         for member in &self.members {
             check_name(&member.name).map_err(MapError::Contradiction)?;
@@ -383,9 +384,7 @@ impl ClusterMap {
                 let member = self.member(&device.node);
                 if !member.is_some_and(|m| m.devices.iter().any(|own| own.name == device.name)) {
                     let (device, node) = (&device.name, &device.node);
-                    return wrong(format!(
-                        "the {name} ring names device {device} of {node}, which is not there"
-                    ));
+                    return wrong(format!("the {name} ring refers to unknown device {device} of {node}"));
                 }
             }
         }
@@ -402,7 +401,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
     let ends = name.starts_with('-') || name.ends_with('-');
     if name.is_empty() || name.len() > MAX_NAME || !letters || ends {
         return Err(format!(
-            "{name:?} is no node name: up to {MAX_NAME} of a-z, 0-9 and -, which is neither first nor last"
+            "invalid node name {name:?}: use 1 to {MAX_NAME} characters from a-z, 0-9 and '-', with no \
+             leading or trailing '-'"
         ));
     }
     Ok(())
@@ -466,9 +466,9 @@ mod tests {
             ClusterMap::decode(&map.encode().unwrap()).unwrap_err().to_string()
         };
         let text = contradiction(|map| drop(map.members.pop()));
-        assert!(text.contains("of n2, which is not there"), "{text}");
+        assert!(text.contains("of n2") && text.contains("unknown device"), "{text}");
         let text = contradiction(|map| map.members[1].clock = 1);
-        assert!(text.contains("one clock"), "{text}");
+        assert!(text.contains("clock ID is duplicated"), "{text}");
         let text = contradiction(|map| map.members.swap(0, 1));
         assert!(text.contains("out of order"), "{text}");
     }

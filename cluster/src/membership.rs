@@ -284,7 +284,7 @@ impl Membership {
             }
             Ok(false) => Ok(()),
             Err(error) => {
-                tracing::warn!(%error, "a cluster map is refused");
+                tracing::warn!(%error, "rejected a cluster map");
                 Err(Refusal::Map(error.to_string()))
             }
         }
@@ -330,7 +330,7 @@ impl Membership {
             if let Ok(Response::Status(status)) = self.peers.call(&peer, Request::Status).await
                 && status.boot == other.boot
             {
-                tracing::error!(node, first = %other.address, second = %hello.address, "two processes of one name");
+                tracing::error!(node, first = %other.address, second = %hello.address, "two processes use the same node name");
                 return Err(Refusal::Duplicate { node, address: other.address });
             }
         }
@@ -339,7 +339,7 @@ impl Membership {
         if let Some(before) = presences.get(&node).filter(|_| reached != Timestamp::ZERO) {
             let behind = before.reached.micros().saturating_sub(reached.micros()) / 1_000_000;
             if behind > SKEW {
-                tracing::error!(node, behind, "the disks of a member are from the past");
+                tracing::error!(node, behind, "a node's disks were rolled back");
                 return Err(Refusal::Past { node, behind });
             }
             reached = reached.max(before.reached);
@@ -396,7 +396,7 @@ impl Membership {
             match ClusterMap::decode(&map.0) {
                 // It has been logged.
                 Ok(map) => drop(self.learn(Arc::new(map)).await),
-                Err(error) => tracing::warn!(peer = peer.name, %error, "a cluster map is refused"),
+                Err(error) => tracing::warn!(peer = peer.name, %error, "rejected a cluster map"),
             }
         }
     }
@@ -446,7 +446,7 @@ impl Membership {
                 }
                 Ok((peer, Err(refusal))) => {
                     if self.said.is_news(peer, &refusal) {
-                        tracing::warn!(%refusal, "a member refuses this one");
+                        tracing::warn!(%refusal, "a peer rejected this node");
                     }
                 }
                 Ok((peer, Ok(_))) => _ = self.said.is_over(&peer),
@@ -478,7 +478,7 @@ impl Membership {
                 match self.change(&present).await {
                     Ok(_) => known = true,
                     Err(refusal) if self.said.is_news(self.name.clone(), &refusal) => {
-                        tracing::warn!(%refusal, "the cluster does not know this start yet");
+                        tracing::warn!(%refusal, "node startup not yet registered with the cluster");
                     }
                     Err(_) => {}
                 }
@@ -518,9 +518,9 @@ fn denial(denied: Denied) -> Result<Response, Refusal> {
         Denied::Decided(map) => MapBytes::of(&map).map(|map| Response::Map(Some(map))).map_err(map_failed),
         Denied::Behind(epoch) => Ok(Response::Behind(epoch)),
         Denied::Outbid(ballot) => Ok(Response::Outbid(ballot)),
-        Denied::Differs => {
-            Err(Refusal::Map("there are two maps of one epoch: compare `kodiak cluster status`".into()))
-        }
+        Denied::Differs => Err(Refusal::Map(
+            "conflicting maps for one epoch: compare `kodiak cluster status` on all nodes".into(),
+        )),
     }
 }
 

@@ -195,7 +195,7 @@ pub enum Response {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// It needs a certificate.
-    #[error("this call needs the certificate of a member: join the cluster first")]
+    #[error("this request requires a node certificate: join the cluster first")]
     Anonymous,
     /// Its certificate is another cluster's.
     #[error("the caller belongs to cluster {theirs}, this machine to {own}")]
@@ -226,8 +226,8 @@ pub enum Refusal {
     },
     /// Another process has its name.
     #[error(
-        "another process runs as {node} at {address}: one of the two is a copy. Stop the copy and delete its folder; \
-         a machine that is to take over joins with a token and `kodiak node replace`"
+        "another process runs as {node} at {address}: one of the two is a copy. Stop the copy and delete \
+         its data directory. To replace a node, join a new one with a token and run `kodiak node replace`"
     )]
     Duplicate {
         /// The name.
@@ -237,8 +237,9 @@ pub enum Refusal {
     },
     /// What it holds is older than what it has acknowledged.
     #[error(
-        "the disks of {node} are from the past, as after the restoration of a snapshot or a backup: they end {behind} s before \
-         what it has acknowledged. Empty each with `kodiak device reset`, and the others fill them"
+        "the disks of {node} were rolled back, for example to a snapshot or backup: they are {behind} s \
+         behind its acknowledged writes. Erase each with `kodiak device reset` to backfill it from the \
+         other replicas"
     )]
     Past {
         /// The name.
@@ -247,7 +248,7 @@ pub enum Refusal {
         behind: u64,
     },
     /// The process has not said hello.
-    #[error("the process must say hello before it proposes")]
+    #[error("a node must complete the Hello handshake before proposing a change")]
     Stranger,
     /// The change is not possible.
     #[error(transparent)]
@@ -257,8 +258,9 @@ pub enum Refusal {
     Map(String),
     /// Too few voters have answered.
     #[error(
-        "only {reached} of {voters} members with a vote have answered, and {majority} are needed ({missing}). What was \
-         asked for may still happen when they are back: look with `kodiak cluster status`, then try again"
+        "no quorum: only {reached} of {voters} voting members responded, and {majority} are needed \
+         ({missing}). The change may still take effect when they return: check `kodiak cluster status` \
+         before retrying"
     )]
     NoMajority {
         /// How many have answered.
@@ -272,12 +274,12 @@ pub enum Refusal {
     },
     /// Replicas lack what others have.
     #[error(
-        "not now, since replicas are still being filled ({0}): wait until `kodiak cluster status` shows that none is. A \
-         machine that is lost is given up with `kodiak node remove --force`"
+        "backfill is still in progress ({0}): wait until `kodiak cluster status` shows that it has \
+         finished. Remove a permanently lost node with `kodiak node remove --force`"
     )]
     Filling(String),
     /// Others change the map all the time.
-    #[error("other changes of the cluster were faster: try again")]
+    #[error("conflict with concurrent cluster changes: try again")]
     Contention,
     /// It could not be stored or signed.
     #[error("{0}")]

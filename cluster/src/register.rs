@@ -51,7 +51,7 @@ pub enum Denied {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LearnError {
     /// Another cluster's.
-    #[error("the map is of another cluster: this machine belongs to {own}, the map to {theirs}")]
+    #[error("the map is from another cluster: this node belongs to {own}, the map to {theirs}")]
     OtherCluster {
         /// This one.
         own: crate::ClusterId,
@@ -59,9 +59,7 @@ pub enum LearnError {
         theirs: crate::ClusterId,
     },
     /// An older one.
-    #[error(
-        "the map has epoch {offered}, which is older than {own} here: its sender has to fetch the newer one"
-    )]
+    #[error("map epoch {offered} is older than the local epoch {own}: the sender must fetch the newer map")]
     Older {
         /// The newest one here.
         own: Epoch,
@@ -70,7 +68,7 @@ pub enum LearnError {
     },
     /// Same epoch, other content.
     #[error(
-        "there are two maps of epoch {0}: stop this machine, and compare `kodiak cluster status` of all members"
+        "conflicting maps for epoch {0}: stop this node and compare `kodiak cluster status` on all nodes"
     )]
     Differs(Epoch),
 }

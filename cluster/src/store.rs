@@ -34,12 +34,12 @@ pub enum StoreError {
     },
     /// Changed since it was written.
     #[error(
-        "{0} is damaged: its checksum is wrong. This machine cannot know any more how it has voted: let it join \
-         anew under another name, and run `kodiak node replace` on another machine"
+        "{0} is damaged: checksum mismatch. This node has lost its consensus state: join it again under \
+         another name, then run `kodiak node replace` on another node"
     )]
     Damaged(PathBuf),
     /// A newer program's.
-    #[error("{path} has format {found}, this program knows {VERSION}: update this machine's kodiak")]
+    #[error("{path} has format {found}, but this build supports {VERSION}: upgrade kodiak on this node")]
     Version {
         /// The file.
         path: PathBuf,
@@ -56,8 +56,8 @@ pub enum StoreError {
     },
     /// It was made for another cluster than the certificate.
     #[error(
-        "{path} is of cluster {found}, but this machine's certificate of {expected}: put the files of one cluster \
-         back together"
+        "{path} belongs to cluster {found}, but this node's certificate belongs to {expected}: restore \
+         both files from the same cluster"
     )]
     OtherCluster {
         /// The file.

@@ -27,10 +27,10 @@ pub enum TlsError {
     #[error("a certificate or key of the cluster cannot be used: {0}")]
     Rustls(#[from] rustls::Error),
     /// The authority cannot be used.
-    #[error("the authority's certificate cannot be used: {0}")]
+    #[error("invalid cluster CA certificate: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     /// No PEM.
-    #[error("a certificate or key of the cluster is no PEM: {0}")]
+    #[error("a cluster certificate or key is not valid PEM: {0}")]
     Pem(#[from] rustls_pki_types::pem::Error),
 }
 

@@ -30,7 +30,7 @@ pub struct JoinToken {
 
 /// Why a text is no token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is no join token: give what `kodiak cluster token` printed, all of it")]
+#[error("invalid join token: pass the complete token printed by `kodiak cluster token`")]
 pub struct TokenError;
 
 impl JoinToken {

@@ -52,7 +52,7 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         return Ok(None);
     }
     let (devices, replicas) = (shape.devices, shape.replicas);
-    ensure!(devices > 0 && replicas > 0, "at least one device and one replica are needed");
+    ensure!(devices > 0 && replicas > 0, "--devices and --replicas must be at least 1");
     ensure!(replicas <= devices, "{replicas} replicas need {replicas} devices, but there are {devices}");
     make_folder(data)?;
     make_folder(&data.join("rings"))?;
@@ -91,7 +91,7 @@ pub fn identity_port(listen: SocketAddr) -> u16 {
 /// Makes a folder that only its owner may enter.
 pub fn make_folder(path: &Path) -> Result<()> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("cannot make the folder {}", path.display()))
+    made.with_context(|| format!("cannot create directory {}", path.display()))
 }
 
 /// Names of the first devices.
@@ -114,14 +114,13 @@ pub fn new_key() -> String {
 /// Writes the configuration: afterwards the folder is one that is used.
 pub fn write_settings(data: &Path, settings: &Settings) -> Result<()> {
     let text = toml::to_string_pretty(settings).context("cannot write the configuration")?;
-    let text = format!(
-        "# The configuration of this store: `kodiak run --config kodiak.toml` serves it too.\n{text}"
-    );
+    let text =
+        format!("# Kodiak configuration, used by `kodiak up` and `kodiak run --config kodiak.toml`.\n{text}");
     write_secret(&data.join(CONFIG), text.as_bytes())?;
     // The folder's own name must outlast a power loss as what is in it does.
     let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let synced = File::open(parent).and_then(|parent| parent.sync_all());
-    synced.with_context(|| format!("cannot sync the folder {}", parent.display()))
+    synced.with_context(|| format!("cannot sync directory {}", parent.display()))
 }
 
 fn make_ring(path: &Path, devices: &[String], replicas: u16, seed: u64) -> Result<()> {

@@ -30,14 +30,14 @@ fn version() -> &'static str {
 }
 
 const EXAMPLES: &str = "Examples:
-  kodiak up                          start a store on this machine, in the foreground
-  kodiak up --data /srv/kodiak -d    the same elsewhere, in the background
+  kodiak up                          start a local node in the foreground
+  kodiak up --data /srv/kodiak -d    start in the background, with another data directory
   kodiak down --data /srv/kodiak     stop it
-  kodiak ring show object.ring       look at a ring";
+  kodiak ring show object.ring       inspect a ring";
 
-/// A durable object store that speaks Swift and S3.
+/// Object storage (Swift, S3) with identity (Keystone), image (Glance) and volume (Cinder) services.
 #[derive(Parser, Debug)]
-#[command(name = "kodiak", version = version(), about, after_help = EXAMPLES)]
+#[command(name = "kodiak", version = version(), after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -45,31 +45,31 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Start a store on this machine; the first time, make its folders, rings and credentials.
+    /// Start Kodiak. The first start creates the data directory, rings and credentials.
     Up(commands::up::Up),
-    /// Stop the store that `up` has started in a folder.
+    /// Stop a server started with `kodiak up`.
     Down(commands::down::Down),
-    /// Serve what a configuration file says.
+    /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
-    /// Make, change and look at rings.
+    /// Create, change and inspect ring files.
     #[command(subcommand)]
     Ring(commands::ring::RingCommand),
-    /// Make machines a cluster, and look at it.
+    /// Create, join, manage and inspect a cluster.
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
-    /// Drain, remove and replace machines of a cluster.
+    /// Drain, remove and replace cluster nodes.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
-    /// Add, weigh, remove and reset devices of a cluster.
+    /// Add, reweight, remove and reset cluster devices.
     #[command(subcommand)]
     Device(commands::device::DeviceCommand),
-    /// Set up identity, and get its state back.
+    /// Bootstrap the identity service, rotate token keys or restore a database backup.
     #[command(subcommand)]
     Identity(commands::identity::IdentityCommand),
-    /// Look at jobs of the control plane that failed for good; try them again, or forget them.
+    /// Inspect, retry and drop failed control plane jobs.
     #[command(subcommand)]
     Queue(commands::queue::QueueCommand),
-    /// Check configurations.
+    /// Validate configuration files.
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
     /// Print the version.

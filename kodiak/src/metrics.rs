@@ -31,7 +31,7 @@ pub fn install() -> Result<PrometheusHandle> {
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &LATENCIES)?
         .set_buckets_for_metric(Matcher::Suffix("_group_size".into()), &GROUPS)?
         .install_recorder()
-        .context("cannot install the metrics")
+        .context("cannot install the metrics recorder")
 }
 
 /// Serves `/metrics` and `/healthz` until the process ends.
@@ -79,7 +79,7 @@ fn answer(
         }
         "/healthz" => match node.status().iter().find(|device| device.failed) {
             None => (200, "ok\n".to_owned()),
-            Some(failed) => (503, format!("device {} takes no more writes\n", failed.name)),
+            Some(failed) => (503, format!("device {} has failed and is not accepting writes\n", failed.name)),
         },
         _ => (404, "see /metrics and /healthz\n".to_owned()),
     };

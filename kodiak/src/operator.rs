@@ -37,7 +37,8 @@ impl Operator {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
         let Some(home) = &settings.cluster.folder else {
             bail!(
-                "the store in {} is one machine, not a cluster: `kodiak cluster init` begins one in another folder",
+                "the store in {} is a single node, not a cluster: create a cluster in another directory \
+                 with `kodiak cluster init`",
                 folder.display()
             );
         };
@@ -91,18 +92,19 @@ impl Operator {
                 Err(CallError(error)) => failures.push(format!("{}: {error}", peer.name)),
             }
         }
-        bail!("no member answers ({}). Start this machine's with `kodiak up`", failures.join("; "))
+        bail!("no cluster node responded ({}). Start this node with `kodiak up`", failures.join("; "))
     }
 
     /// Changes the map.
     pub fn change(&mut self, change: Change) -> Result<()> {
         let Response::Done(epoch) = self.ask(&Request::Change(change))? else {
-            bail!("the member gives no sense")
+            bail!("unexpected response from a cluster node")
         };
         self.refresh()?;
         if self.map.epoch < epoch {
             bail!(
-                "the change is made (map {epoch}), but no member shows it: look with `kodiak cluster status`"
+                "the change was committed (map {epoch}) but is not visible yet: check `kodiak cluster \
+                 status`"
             );
         }
         Ok(())
@@ -112,7 +114,7 @@ impl Operator {
     pub fn refresh(&mut self) -> Result<()> {
         match self.ask(&Request::GetMap { have: Epoch(0) })? {
             Response::Map(Some(map)) => self.map = Arc::new(ClusterMap::decode(&map.0)?),
-            _ => bail!("the member gives no sense"),
+            _ => bail!("unexpected response from a cluster node"),
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ pub fn line(text: Arguments<'_>) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => exit(0),
         Err(error) => {
-            complain(format_args!("Error: cannot print: {error}"));
+            complain(format_args!("Error: cannot write to standard output: {error}"));
             exit(1)
         }
     }

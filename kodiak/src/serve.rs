@@ -88,7 +88,7 @@ pub fn serve(
         let ended = until_told(signals, member.as_ref()).await;
         tracing::info!("stopping");
         stop.send_replace(true);
-        serving.await.context("the server broke")?;
+        serving.await.context("the proxy server task failed")?;
         services.end().await;
         if let Some(control) = control {
             control.end().await;
@@ -116,7 +116,8 @@ impl Local {
     fn open(settings: &Settings) -> Result<Local> {
         let machine = Machine::open(settings)?;
         let clock = Arc::new(Clock::system(machine.as_ref().map_or(Ok(CLOCK), Machine::clock)?));
-        let node = Node::open(settings.storage.clone(), clock.clone()).context("cannot open the storage")?;
+        let node =
+            Node::open(settings.storage.clone(), clock.clone()).context("cannot open the storage node")?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
@@ -207,7 +208,7 @@ async fn open(
         assignments::adopt(&node, &name, &placement)?;
     } else {
         // Every record is on this node, and no block is anywhere else.
-        node.sweep_orphans().context("cannot start the sweeper")?;
+        node.sweep_orphans().context("cannot start the orphan block sweeper")?;
     }
     let nodes: Nodes = [(name, node.clone() as Arc<dyn StorageNode>)].into_iter().collect();
     Ok((Store::new(placement, &nodes, clock)?, None))
@@ -243,7 +244,7 @@ async fn bind(section: &str, address: std::net::SocketAddr) -> Result<TcpListene
 }
 
 fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpoints> {
-    let Some(user) = settings.users.first() else { bail!("the configuration has no user") };
+    let Some(user) = settings.users.first() else { bail!("the configuration has no [[user]] entry") };
     let url = format!("{}://{address}", settings.proxy.swift.scheme);
     let name = format!("{}:{}", user.account, user.name);
     let key = user.key.expose().to_owned();
@@ -286,7 +287,7 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
                 let protection = cluster.protection.get(index).copied().unwrap_or_default();
                 let mode = cluster.mode.get(index).copied().unwrap_or_default();
                 let policy = Policy { name: name.clone(), mode, ..Policy::new(ring(path)?, protection) };
-                policy.check().with_context(|| format!("the ring {}", path.display()))?;
+                policy.check().with_context(|| format!("invalid policy for ring {}", path.display()))?;
                 Ok(policy)
             })
             .collect::<Result<_>>()?,
@@ -304,7 +305,7 @@ fn key_bytes(settings: &Settings) -> Result<[u8; 32]> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut key = [0; 32];
     hex::decode_to_slice(text.trim(), &mut key)
-        .with_context(|| format!("{} does not hold 64 hex digits", path.display()))?;
+        .with_context(|| format!("{} must contain exactly 64 hex digits", path.display()))?;
     Ok(key)
 }
 
@@ -328,6 +329,6 @@ fn raise_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, "the limit of open files stays low");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }

@@ -160,7 +160,7 @@ impl Settings {
     pub fn load(path: &Path) -> Result<Settings> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let settings = toml::from_str(&text).with_context(|| format!("{} is not right", path.display()));
+        let settings = toml::from_str(&text).with_context(|| format!("cannot parse {}", path.display()));
         let mut settings: Settings = settings?;
         let folder = path.parent().unwrap_or(Path::new("."));
         let cluster = &mut settings.cluster;
@@ -195,13 +195,13 @@ impl Settings {
         let (rings, policies) = (self.cluster.object_rings.len(), self.proxy.swift.policies.len());
         match (&self.cluster.folder, self.cluster.listen) {
             (Some(_), Some(_)) => {
-                ensure!(rings == 0, "cluster.folder has the rings: take cluster.object_rings out")
+                ensure!(rings == 0, "remove cluster.object_rings: it conflicts with cluster.folder")
             }
             (None, None) => ensure!(
                 rings == policies,
                 "there are {rings} object rings, but {policies} names in proxy.swift.policies"
             ),
-            _ => bail!("cluster.folder and cluster.listen go together"),
+            _ => bail!("cluster.folder and cluster.listen must be set together"),
         }
         let protections = self.cluster.protection.len();
         ensure!(
@@ -212,33 +212,37 @@ impl Settings {
         ensure!(modes <= rings, "cluster.mode has {modes} entries, but there are {rings} object rings");
         ensure!(
             self.image.is_none() || self.identity.is_some() || self.proxy.keystone.is_some(),
-            "[image] needs to know users: [identity] or [proxy.keystone]"
+            "[image] requires [identity] or [proxy.keystone]. Add one to the configuration"
         );
         ensure!(
             self.volume.is_none() || self.identity.is_some() || self.proxy.keystone.is_some(),
-            "[volume] needs to know users: [identity] or [proxy.keystone]"
+            "[volume] requires [identity] or [proxy.keystone]. Add one to the configuration"
         );
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,
-            "proxy.listing_rows is {rows}: a part of a listing has at least {MIN_LISTING_ROWS}, and 0 is never"
+            "proxy.listing_rows is {rows}: use at least {MIN_LISTING_ROWS}, or 0 to disable sharding"
         );
         let mut seen: Vec<String> = Vec::new();
         for policy in &self.proxy.swift.policies {
             check_policy_name(policy).map_err(anyhow::Error::msg)?;
             let name = policy.to_lowercase();
-            ensure!(!seen.contains(&name), "two policies are called {policy}");
+            ensure!(!seen.contains(&name), "duplicate name {policy} in proxy.swift.policies");
             seen.push(name);
         }
         for user in &self.users {
             let whole = |name: &str| !name.is_empty() && !name.contains([':', '/', ',']);
             if !whole(&user.account) || !whole(&user.name) {
-                bail!("user {}:{}: names are not empty and hold no : / ,", user.account, user.name);
+                bail!(
+                    "user {}:{}: account and name must not be empty or contain ':', '/' or ','",
+                    user.account,
+                    user.name
+                );
             }
             ensure!(!user.key.expose().is_empty(), "user {}:{} has no key", user.account, user.name);
             ensure!(
                 user.account.len() + 1 + user.name.len() <= MAX_USER,
-                "user {}:{}: that is longer than {MAX_USER} bytes",
+                "user {}:{}: the combined name is longer than {MAX_USER} bytes",
                 user.account,
                 user.name
             );

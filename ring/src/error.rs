@@ -12,7 +12,7 @@ pub enum RingError {
     #[error("partition power {0} is out of range: choose 0 to {MAX_PART_POWER}")]
     PartPower(u8),
     /// A partition power never shrinks.
-    #[error("the partition power is {now} and cannot shrink to {wanted}: make a new ring")]
+    #[error("the partition power is {now} and cannot shrink to {wanted}: create a new ring")]
     Shrinks {
         /// What it is.
         now: u8,
@@ -23,15 +23,13 @@ pub enum RingError {
     #[error("replica count {0} is out of range: choose 1 to {MAX_REPLICAS}")]
     Replicas(f64),
     /// The overload is negative or no number.
-    #[error("overload {0} is not valid: give a factor of 0 or more, for example 0.1 for 10%")]
+    #[error("overload {0} is not valid: use a factor of 0 or more, for example 0.1 for 10%")]
     Overload(f64),
     /// The weight is negative, too large or no number.
-    #[error(
-        "weight {0} is not valid: give 0 (drain the device) to {MAX_WEIGHT}, for example its size in GiB"
-    )]
+    #[error("weight {0} is not valid: use 0 (drain the device) to {MAX_WEIGHT}, for example its size in GiB")]
     Weight(f64),
     /// A node's or device's name is empty or too long.
-    #[error("{what} {name:?} is not valid: give 1 to 255 bytes without control characters or '/'")]
+    #[error("{what} {name:?} is not valid: use 1 to 255 bytes without control characters or '/'")]
     Name {
         /// Which of the two names.
         what: &'static str,
@@ -79,7 +77,8 @@ pub enum RingError {
     },
     /// The bytes are not a ring file.
     #[error(
-        "this is not a Kodiak ring file (it does not begin with its magic): check the path, or use `kodiak ring import` for a Swift ring"
+        "not a Kodiak ring file (wrong magic number): check the path, or use `kodiak ring import` for a \
+         Swift ring"
     )]
     NotARing,
     /// The file is of a version that this program does not know.
@@ -94,7 +93,7 @@ pub enum RingError {
     },
     /// The file ends early.
     #[error(
-        "the ring file is cut short ({len} bytes): copy it again from another node or restore the backup"
+        "the ring file is truncated ({len} bytes): copy it again from another node or restore the backup"
     )]
     Truncated {
         /// Length found.
@@ -102,7 +101,7 @@ pub enum RingError {
     },
     /// The checksum does not fit the content.
     #[error(
-        "the ring file is damaged (its checksum does not fit): copy it again from another node or restore the backup"
+        "the ring file is damaged (checksum mismatch): copy it again from another node or restore the backup"
     )]
     Checksum,
     /// The checksum fits but the content makes no sense.

@@ -141,7 +141,7 @@ impl RingBuilder {
         }
         let (builder, rest) = parse(bytes)?;
         if rest.len() != CHECKSUM {
-            return Err(RingError::Corrupt("it is longer than its parts".to_owned()));
+            return Err(RingError::Corrupt("unexpected trailing data".to_owned()));
         }
         Ok(builder)
     }
@@ -215,16 +215,16 @@ fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
     let (min_part_hours, next_id) = (cursor.u32()?, cursor.u32()?);
     let (count, stride) = (cursor.u32()? as usize, cursor.u32()? as usize);
     if part_power > u32::from(MAX_PART_POWER) {
-        return Err(corrupt(format!("its partition power is {part_power}")));
+        return Err(corrupt(format!("partition power {part_power} is out of range")));
     }
     if count > MAX_DEVICES || stride > MAX_REPLICAS as usize {
-        return Err(corrupt(format!("it states {count} devices and {stride} replicas")));
+        return Err(corrupt(format!("too many devices ({count}) or replicas ({stride})")));
     }
     let mut builder = RingBuilder::new(part_power as u8, replicas, min_part_hours, seed)
         .map_err(|error| corrupt(error.to_string()))?;
     builder.set_overload(overload).map_err(|error| corrupt(error.to_string()))?;
     if epoch > MAX_EPOCH {
-        return Err(corrupt(format!("its epoch is {epoch}")));
+        return Err(corrupt(format!("epoch {epoch} is out of range")));
     }
     (builder.epoch, builder.next_id) = (epoch, next_id);
     for _ in 0..count {
@@ -242,7 +242,7 @@ fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
         let slots: Vec<u16> =
             slots.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
         if slots.iter().any(|&slot| slot != NO_DEVICE && usize::from(slot) >= count) {
-            return Err(corrupt("a slot names a device that it does not have"));
+            return Err(corrupt("a partition is assigned to an unknown device"));
         }
         let hours = cursor.take(partitions * 4)?.chunks_exact(4);
         builder.moved_at =
@@ -260,7 +260,7 @@ fn parse_device(cursor: &mut Cursor) -> Result<(Device, bool), RingError> {
     let leaves = match cursor.array::<1>()? {
         [0] => false,
         [1] => true,
-        [other] => return Err(corrupt(format!("a device's flag is {other}"))),
+        [other] => return Err(corrupt(format!("invalid device flag {other}"))),
     };
     let weight = cursor.f64()?;
     check_weight(weight).map_err(|error| corrupt(error.to_string()))?;

@@ -74,7 +74,7 @@ impl TryFrom<(u8, u32)> for Partition {
     fn try_from((power, number): (u8, u32)) -> Result<Partition, &'static str> {
         let partition = Partition::new(power, number);
         let is_one = (partition.power, partition.number) == (power, number);
-        if is_one { Ok(partition) } else { Err("there is no such partition") }
+        if is_one { Ok(partition) } else { Err("partition out of range") }
     }
 }
 
@@ -143,7 +143,7 @@ impl TryFrom<(u8, Range<u32>)> for Partitions {
 
     fn try_from((power, numbers): (u8, Range<u32>)) -> Result<Partitions, &'static str> {
         if power > MAX_PART_POWER || numbers.end > count(power) {
-            return Err("there are no such partitions");
+            return Err("partitions out of range");
         }
         Ok(Partitions { power, numbers })
     }

@@ -130,7 +130,7 @@ impl RingBuilder {
         let ring = match u16::from_be_bytes([head[4], head[5]]) {
             1 => read_v1(rest)?,
             2 => read_v2(&raw)?,
-            other => return Err(refuse(format!("its format is {other}, known are 1 and 2"))),
+            other => return Err(refuse(format!("unsupported format {other}, expected 1 or 2"))),
         };
         assemble(ring, min_part_hours, seed)
     }
@@ -145,7 +145,7 @@ fn unpack(bytes: &[u8]) -> Result<Vec<u8>, RingError> {
     flate2::read::MultiGzDecoder::new(bytes)
         .take(MAX_UNPACKED + 1)
         .read_to_end(&mut raw)
-        .map_err(|error| refuse(format!("it is not a whole gzip file ({error}): copy it again")))?;
+        .map_err(|error| refuse(format!("invalid or truncated gzip file ({error}): copy it again")))?;
     if raw.len() as u64 > MAX_UNPACKED {
         return Err(refuse(format!("it unpacks to more than {MAX_UNPACKED} bytes")));
     }
@@ -153,7 +153,7 @@ fn unpack(bytes: &[u8]) -> Result<Vec<u8>, RingError> {
 }
 
 fn split(bytes: &[u8], at: usize) -> Result<(&[u8], &[u8]), RingError> {
-    bytes.split_at_checked(at).ok_or_else(|| refuse("it ends early"))
+    bytes.split_at_checked(at).ok_or_else(|| refuse("the file is truncated"))
 }
 
 fn be_u64(bytes: &[u8]) -> Result<(u64, &[u8]), RingError> {
@@ -169,7 +169,7 @@ fn part_power(shift: u32) -> Result<u8, RingError> {
     match 32u32.checked_sub(shift).and_then(|power| u8::try_from(power).ok()) {
         Some(power) if power <= MAX_PART_POWER => Ok(power),
         _ => Err(refuse(format!(
-            "its part_shift is {shift}; partition powers 0 to {MAX_PART_POWER} are possible"
+            "unsupported part_shift {shift}: the partition power must be 0 to {MAX_PART_POWER}"
         ))),
     }
 }
@@ -182,7 +182,7 @@ fn read_v1(rest: &[u8]) -> Result<SwiftRing<'_>, RingError> {
     let big = match metadata.byteorder.as_deref() {
         Some("big") => true,
         Some("little") | None => false,
-        Some(other) => return Err(refuse(format!("its byte order is {other:?}"))),
+        Some(other) => return Err(refuse(format!("unknown byte order {other:?}"))),
     };
     let ids = device_ids(rows, 2, big)?;
     let part_power = part_power(metadata.part_shift)?;
@@ -203,10 +203,10 @@ struct Index {
 }
 
 fn read_v2(raw: &[u8]) -> Result<SwiftRing<'_>, RingError> {
-    let tail = raw.len().checked_sub(16).ok_or_else(|| refuse("it ends early"))?;
+    let tail = raw.len().checked_sub(16).ok_or_else(|| refuse("the file is truncated"))?;
     let (start, _) = be_u64(&raw[tail..])?;
     let index = usize::try_from(start).ok().and_then(|start| raw.get(start..tail));
-    let (_, text) = be_u64(index.ok_or_else(|| refuse("its index lies outside of it"))?)?;
+    let (_, text) = be_u64(index.ok_or_else(|| refuse("the index offset is out of bounds"))?)?;
     let index: Index = json("index", text)?;
     let metadata: Metadata = json("metadata", section(raw, "metadata", &index.metadata)?)?;
     let devices = json("devices", section(raw, "devices", &index.devices)?)?;
@@ -219,16 +219,14 @@ fn read_v2(raw: &[u8]) -> Result<SwiftRing<'_>, RingError> {
 /// A section's content, its checksum verified.
 fn section<'a>(raw: &'a [u8], name: &str, entry: &Entry) -> Result<&'a [u8], RingError> {
     let (_, start, _, end, method, checksum) = entry;
-    let whole = raw.get(*start..*end).ok_or_else(|| refuse(format!("section {name} lies outside of it")))?;
+    let whole = raw.get(*start..*end).ok_or_else(|| refuse(format!("section {name} is out of bounds")))?;
     let found = match method.as_str() {
         "sha256" => hex(&Sha256::digest(whole)),
         "sha512" => hex(&Sha512::digest(whole)),
-        other => return Err(refuse(format!("section {name} has a checksum of the unknown kind {other}"))),
+        other => return Err(refuse(format!("section {name} uses unknown checksum type {other}"))),
     };
     if found != *checksum {
-        return Err(refuse(format!(
-            "section {name} is damaged (its checksum does not fit): copy the file again"
-        )));
+        return Err(refuse(format!("section {name} is damaged (checksum mismatch): copy the file again")));
     }
     let (length, content) = be_u64(whole)?;
     if length != content.len() as u64 {
@@ -243,7 +241,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn device_ids(bytes: &[u8], width: usize, big: bool) -> Result<Ids<'_>, RingError> {
     if !matches!(width, 1 | 2 | 4) || !bytes.len().is_multiple_of(width) {
-        return Err(refuse(format!("its assignment of {} bytes has ids of {width} bytes", bytes.len())));
+        return Err(refuse(format!("invalid assignment table: {} bytes with {width}-byte ids", bytes.len())));
     }
     let id = move |chunk: &[u8]| {
         let join = |id: u32, &byte: &u8| id << 8 | u32::from(byte);
@@ -258,7 +256,7 @@ fn assemble(ring: SwiftRing, min_part_hours: u32, seed: u64) -> Result<RingBuild
     let invalid = |error: RingError| refuse(error.to_string());
     let mut builder = RingBuilder::new(ring.part_power, replicas, min_part_hours, seed).map_err(invalid)?;
     if ring.version > MAX_EPOCH {
-        return Err(refuse(format!("its version is {}", ring.version)));
+        return Err(refuse(format!("ring version {} is out of range", ring.version)));
     }
     builder.epoch = ring.version.max(1);
     for device in ring.devices.0 {
@@ -279,7 +277,7 @@ fn assemble(ring: SwiftRing, min_part_hours: u32, seed: u64) -> Result<RingBuild
     let mut slots = vec![NO_DEVICE; partitions * stride];
     for (i, id) in ring.ids.enumerate() {
         let found = builder.devices.binary_search_by_key(&id, |device| device.id);
-        let position = found.map_err(|_| refuse(format!("a partition is on device {id}, which it lacks")))?;
+        let position = found.map_err(|_| refuse(format!("a partition is on unknown device {id}")))?;
         slots[i % partitions * stride + i / partitions] = position as u16;
     }
     builder.assignment = Some(Assignment { stride, slots });

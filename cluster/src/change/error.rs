@@ -9,17 +9,21 @@ use crate::map::MapError;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum ChangeError {
     /// Fragments have no stand-ins that readers would find.
-    #[error("a policy with an erasure code cannot be available: leave --mode out, or give it --replicas")]
+    #[error(
+        "erasure-coded policies do not support --mode available: omit --mode, or use --replicas instead of \
+     --erasure"
+    )]
     AvailableErasure,
     /// Nobody has that name.
-    #[error("{name:?} is no member; `kodiak cluster status` lists them")]
+    #[error("{name:?} is not a cluster member; list the members with `kodiak cluster status`")]
     NoMember {
         /// The name.
         name: String,
     },
     /// Somebody else has it.
     #[error(
-        "a member is called {name} already: choose another name with --node, or `kodiak node remove {name}`"
+        "a node named {name} already exists: choose another name with --node, or run `kodiak node remove \
+         {name}`"
     )]
     NameTaken {
         /// The name.
@@ -29,18 +33,16 @@ pub enum ChangeError {
     #[error("{0}")]
     Name(String),
     /// The cluster never made it, or it expired long ago.
-    #[error("the join token is not known here: make a new one with `kodiak cluster token`")]
+    #[error("unknown join token: create a new one with `kodiak cluster token`")]
     TokenUnknown,
     /// Too late.
-    #[error("the join token has expired: make a new one with `kodiak cluster token`")]
+    #[error("the join token has expired: create a new one with `kodiak cluster token`")]
     TokenExpired,
     /// Another machine has used it.
-    #[error(
-        "the join token was used already, and each admits one machine: make a new one with `kodiak cluster token`"
-    )]
+    #[error("the join token has already been used: create one for each node with `kodiak cluster token`")]
     TokenUsed,
     /// Too many of something.
-    #[error("there are {max} {what} already, and no more are possible")]
+    #[error("the limit of {max} {what} has been reached")]
     TooMany {
         /// What.
         what: String,
@@ -48,7 +50,9 @@ pub enum ChangeError {
         max: usize,
     },
     /// Not enough devices would be left.
-    #[error("only {left} devices with weight would be left for {replicas} replicas: add devices first")]
+    #[error(
+        "only {left} devices with nonzero weight would remain for {replicas} replicas: add devices first"
+    )]
     TooFewDevices {
         /// How many.
         left: usize,
@@ -57,7 +61,8 @@ pub enum ChangeError {
     },
     /// Its data would lack a replica.
     #[error(
-        "{name} still holds {partitions} partitions: `kodiak node drain {name}` first, or --force if the machine is lost"
+        "{name} still holds {partitions} partitions: run `kodiak node drain {name}` first, or use --force \
+         if the node is permanently lost"
     )]
     StillHolds {
         /// The member.
@@ -66,7 +71,7 @@ pub enum ChangeError {
         partitions: u64,
     },
     /// A cluster has one at least.
-    #[error("{name} is the last member with a vote: a cluster needs one")]
+    #[error("{name} is the last voting member: a cluster needs at least one")]
     LastMember {
         /// The member.
         name: String,
@@ -86,28 +91,28 @@ pub enum ChangeError {
         name: String,
     },
     /// Another policy has it.
-    #[error("a policy is called {name} already: choose another name")]
+    #[error("a policy named {name} already exists: choose another name")]
     PolicyTaken {
         /// The name.
         name: String,
     },
     /// New containers need a policy.
-    #[error("{name} cannot be both the default and deprecated: first make another one the default")]
+    #[error("{name} cannot be both the default and deprecated: make another policy the default first")]
     DeprecatedDefault {
         /// The policy.
         name: String,
     },
     /// Too few or too many copies.
-    #[error("a policy keeps 1 to {max} copies")]
+    #[error("a policy must have 1 to {max} replicas")]
     Replicas {
         /// The most.
         max: u16,
     },
     /// The code's promise cannot be kept.
     #[error(
-        "{code} keeps each fragment of a block on a machine of its own, so that blocks outlive any {parity} of the \
-         {fragments}; {machines} machines have devices with weight: let more join (`kodiak cluster token`), in zones of about \
-         equal size, or choose a code of fewer fragments"
+        "erasure code {code} needs {fragments} nodes, one per fragment, to tolerate the loss of {parity}, \
+         but only {machines} nodes have devices with nonzero weight: add nodes (`kodiak cluster token`) in \
+         zones of similar size, or choose a code with fewer fragments"
     )]
     TooFewMachines {
         /// The code.
@@ -121,9 +126,9 @@ pub enum ChangeError {
     },
     /// A code would lack machines.
     #[error(
-        "{machines} machines would be left, and the policy {policy} ({code}) keeps {fragments} fragments on as many: let \
-         another one join first. A lost machine is replaced with `kodiak node replace`; until then its objects are read \
-         from the fragments that are left"
+        "only {machines} nodes would remain, but policy {policy} ({code}) needs {fragments}, one per \
+         fragment: add a node first. Replace a lost node with `kodiak node replace`; until then, reads use \
+         the remaining fragments"
     )]
     FragmentsStay {
         /// The policy.
@@ -136,16 +141,16 @@ pub enum ChangeError {
         machines: usize,
     },
     /// It has not been up yet.
-    #[error("{name} has not been up yet: start it with `kodiak up` there first")]
+    #[error("{name} has never been started: run `kodiak up` on it first")]
     NotUp {
         /// The member.
         name: String,
     },
     /// Both must be different.
-    #[error("a member cannot take its own place: name two")]
+    #[error("a node cannot replace itself: specify two different nodes")]
     Itself,
     /// A ring does not let it.
-    #[error("the {ring} ring refuses: {error}")]
+    #[error("cannot change the {ring} ring: {error}")]
     Ring {
         /// Which one.
         ring: String,
@@ -157,8 +162,8 @@ pub enum ChangeError {
     Map(String),
     /// Devices would hold more partitions than helps anybody.
     #[error(
-        "with 2^{power} partitions a device would hold {each} of the {ring} ring, at most {MAX_PARTITIONS_EACH} are \
-         possible and about 100 are enough: choose a smaller number"
+        "with 2^{power} partitions, the {ring} ring would have {each} per device; the limit is \
+         {MAX_PARTITIONS_EACH} and about 100 are enough: choose a smaller partition power"
     )]
     TooManyPartitions {
         /// Of which ring.
@@ -170,9 +175,9 @@ pub enum ChangeError {
     },
     /// What it holds could be the last whole replica.
     #[error(
-        "device {device} of {node} is needed until other replicas of its partitions have all of them ({why}): wait until \
-         `kodiak cluster status` shows that none is missing. A machine that is lost is given up with \
-         `kodiak node remove --force`"
+        "device {device} of {node} is needed until the other replicas of its partitions are complete \
+         ({why}): wait until `kodiak cluster status` shows no pending backfill. Remove a permanently lost \
+         node with `kodiak node remove --force`"
     )]
     Needed {
         /// The member.
@@ -184,8 +189,8 @@ pub enum ChangeError {
     },
     /// Others may not have yet what it has given away.
     #[error(
-        "what {name} held may not have been copied yet ({why}): wait until `kodiak cluster status` shows nothing to be \
-         filled, or --force if the machine is lost"
+        "the data on {name} may not have been copied yet ({why}): wait until `kodiak cluster status` shows \
+         no pending backfill, or use --force if the node is permanently lost"
     )]
     StillCopied {
         /// The member.
@@ -195,8 +200,9 @@ pub enum ChangeError {
     },
     /// Nobody else has what it holds.
     #[error(
-        "device {device} of {node} has the only replica of partitions of the {ring} ring: `kodiak device set-weight {device} 0` \
-         first, and wait until `kodiak cluster status` shows nothing to be moved or filled"
+        "device {device} of {node} has the only replica of some partitions of the {ring} ring: run `kodiak \
+         device set-weight {device} 0` first, and wait until `kodiak cluster status` shows no pending \
+         moves or backfill"
     )]
     OnlyReplica {
         /// The member.

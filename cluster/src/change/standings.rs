@@ -36,7 +36,7 @@ impl Standings {
         self.answered.insert(node.to_owned(), failed.map(|device| device.name.clone()).collect());
         if status.placed < map.epoch {
             // What it lacks by the newest map it does not know yet.
-            return self.is_away(map, node, format!("{node} still goes by map {}", status.placed));
+            return self.is_away(map, node, format!("{node} still uses map {}", status.placed));
         }
         let mut lacking = 0;
         for device in &status.devices {

@@ -286,7 +286,7 @@ fn more_partitions_than_help_are_refused_with_how_many_would() {
     let map = testing::map(3, 0, 2, 4);
     let error = apply(&map, &Change::IncreasePartPower { power: 16 }, NOW).unwrap_err();
     assert!(matches!(&error, ChangeError::TooManyPartitions { each: 32_768, power: 16, .. }), "{error}");
-    assert!(error.to_string().contains("at most 16384"), "{error}");
+    assert!(error.to_string().contains("the limit is 16384"), "{error}");
     assert!(apply(&map, &Change::IncreasePartPower { power: 255 }, NOW).is_err());
     make(&map, &Change::IncreasePartPower { power: 15 });
 }

@@ -123,7 +123,7 @@ impl Membership {
                     return Ok(self.map());
                 }
                 Ok(Response::Refused(refusal)) => return Err(refusal),
-                Ok(_) => missing.push(format!("{}: it gives no sense", voter.name)),
+                Ok(_) => missing.push(format!("{}: unexpected response", voter.name)),
                 Err(CallError(error)) => missing.push(format!("{}: {error}", voter.name)),
             }
         }
@@ -218,18 +218,20 @@ impl Membership {
     async fn ask(self: &Arc<Self>, voter: &Member, request: Request) -> Vote {
         let peer = peer(voter);
         if peer.address.port() == 0 {
-            return Vote::Missing("it has not been up yet".into());
+            return Vote::Missing("node has never been started".into());
         }
         if let Request::Prepare { .. } = request {
             let own = self.map();
             match self.peers.call(&peer, Request::Hello(self.own_hello(&own))).await {
                 Ok(Response::Done(theirs)) if theirs < own.epoch => {
-                    let Ok(map) = MapBytes::of(&own) else { return Vote::Missing("its map".into()) };
+                    let Ok(map) = MapBytes::of(&own) else {
+                        return Vote::Missing("cannot encode the cluster map".into());
+                    };
                     drop(self.peers.call(&peer, Request::Announce(map)).await);
                 }
                 Ok(Response::Done(_)) => {}
                 Ok(Response::Refused(refusal)) => return Vote::Missing(refusal.to_string()),
-                Ok(_) => return Vote::Missing("it gives no sense".into()),
+                Ok(_) => return Vote::Missing("unexpected response".into()),
                 Err(CallError(error)) => return Vote::Missing(error),
             }
         }
@@ -244,7 +246,7 @@ impl Membership {
                 Ok(map) => Vote::Given(Some(Accepted { ballot, map: Arc::new(map) })),
                 Err(error) => Vote::Missing(error.to_string()),
             },
-            Ok(Response::Behind(epoch)) => Vote::Missing(format!("it has only map {epoch} yet")),
+            Ok(Response::Behind(epoch)) => Vote::Missing(format!("node is still on map {epoch}")),
             Ok(Response::Outbid(ballot)) => Vote::Outbid(ballot),
             Ok(Response::Map(Some(map))) => match ClusterMap::decode(&map.0) {
                 Ok(map) => match self.learn(Arc::new(map)).await {
@@ -254,7 +256,7 @@ impl Membership {
                 Err(error) => Vote::Missing(error.to_string()),
             },
             Ok(Response::Refused(refusal)) => Vote::Missing(refusal.to_string()),
-            Ok(_) => Vote::Missing(format!("{} gives no sense", peer.name)),
+            Ok(_) => Vote::Missing(format!("unexpected response from {}", peer.name)),
             Err(CallError(error)) => Vote::Missing(error),
         }
     }

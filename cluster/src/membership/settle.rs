@@ -44,9 +44,9 @@ impl Membership {
         for (answer, name) in answers {
             match answer {
                 Ok(Response::Status(status)) => standings.is_up(map, &name, &status),
-                Ok(_) => standings.is_away(map, &name, format!("{name} gives no sense")),
+                Ok(_) => standings.is_away(map, &name, format!("unexpected response from {name}")),
                 Err(CallError(error)) => {
-                    standings.is_away(map, &name, format!("{name} does not answer: {error}"));
+                    standings.is_away(map, &name, format!("{name} is unreachable: {error}"));
                 }
             }
         }
@@ -81,7 +81,7 @@ impl Membership {
             }
             match self.change(&Change::Settle).await {
                 Ok(next) if next.epoch > map.epoch => {
-                    tracing::info!(epoch = %next.epoch, "more partitions move to where they belong");
+                    tracing::info!(epoch = %next.epoch, "moving the next batch of partitions");
                 }
                 Ok(_) | Err(_) => tried = Some(InVain { epoch: map.epoch, standings, at: Instant::now() }),
             }

@@ -366,7 +366,7 @@ async fn what_lacks_something_holds_up_its_own_partitions_until_it_has_everythin
     assert_eq!(who, "n3 lacks 7 partitions");
     let remove = Change::RemoveDevice { node: "n4".into(), device: "d1".into() };
     let Response::Refused(refusal) = ask(remove).await else { panic!("it was done") };
-    assert!(refusal.to_string().contains("needed until other replicas"), "{refusal}");
+    assert!(refusal.to_string().contains("needed until the other replicas"), "{refusal}");
     let before = held(&member.map());
     let drain = Change::Drain { name: "n4".into() };
     assert!(matches!(ask(drain).await, Response::Done(_)));
@@ -378,7 +378,7 @@ async fn what_lacks_something_holds_up_its_own_partitions_until_it_has_everythin
     let Response::Refused(Refusal::Filling(who)) = ask(Change::Rebalance).await else {
         panic!("it was done")
     };
-    assert_eq!(who, "n2 still goes by map 0");
+    assert_eq!(who, "n2 still uses map 0");
     cluster.lags.write().clear();
     let mut maps = member.watch();
     tokio::select! {

@@ -241,7 +241,7 @@ fn a_map_of_another_cluster_an_older_one_and_a_twin_are_refused() {
     };
     let mut register = Register::new(weigh(5000)).unwrap();
     let older = register.learn(Arc::new(map.clone())).unwrap_err().to_string();
-    assert!(older.contains("older than 3 here"), "{older}");
+    assert!(older.contains("older than the local epoch 3"), "{older}");
     assert_eq!(register.learn(weigh(6000)), Err(LearnError::Differs(Epoch(3))));
     assert_eq!(register.learn(weigh(5000)), Ok(false));
     let mut foreign = (*weigh(5000)).clone();

@@ -12,10 +12,10 @@ use crate::settings::Settings;
 /// See `kodiak config --help`.
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
-    /// Read a configuration and the files it names, and say what is wrong with them.
+    /// Validate a configuration file, its rings and its placement key.
     #[command(after_help = "Example: kodiak config check /etc/kodiak/kodiak.toml")]
     Check {
-        /// The configuration.
+        /// Path to the configuration file.
         file: PathBuf,
     },
 }
@@ -25,6 +25,6 @@ pub fn run(command: ConfigCommand) -> Result<()> {
     let ConfigCommand::Check { file } = command;
     let settings = Settings::load(&file)?;
     serve::placement(&settings)?;
-    say!("{} is right.", file.display());
+    say!("{} is valid.", file.display());
     Ok(())
 }

@@ -14,27 +14,27 @@ use crate::output::say;
 use crate::settings::Settings;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
-Run it on the machine that has the device. It is put into use at the next start: kodiak down, kodiak up.";
+Run this on the node that has the device, then restart the node: kodiak down, kodiak up.";
 const REMOVE: &str = "Example: kodiak device remove d5 --data /srv/kodiak
-Run it on the machine that has the device. It is let go of at the next start, when its data have been copied.";
+Run this on the node that has the device. Once its data has been copied, restart the node to release it.";
 const WEIGHT: &str = "Example: kodiak device set-weight d5 930 --node n2 --data /srv/kodiak
-By default a device weighs its size in GiB.";
+The default weight is the file system's size in GiB, divided among the devices that share it.";
 const RESET: &str = "Example: kodiak device reset d5 --data /srv/kodiak
-Everything on it is deleted; the other replicas fill it again. The store must be down.";
+Deletes all data on the device, which is then backfilled from the other replicas. Stop the node first.";
 
 /// See `kodiak device --help`.
 #[derive(Subcommand, Debug)]
 pub enum DeviceCommand {
-    /// Add a device to this machine.
+    /// Add a device to this node.
     #[command(after_help = ADD)]
     Add(Add),
-    /// Move everything away from a device of this machine, and take it out of the rings.
+    /// Drain a device on this node and remove it from the rings.
     #[command(after_help = REMOVE)]
     Remove(Named),
-    /// Change how much a device is to hold.
+    /// Set a device's weight, which determines its share of the data.
     #[command(after_help = WEIGHT)]
     SetWeight(SetWeight),
-    /// Empty a disk of this machine and take it into use as a new one.
+    /// Erase a device on this node and initialize it as a new disk.
     #[command(after_help = RESET)]
     Reset(Named),
 }
@@ -42,11 +42,11 @@ pub enum DeviceCommand {
 /// See [`DeviceCommand::Add`].
 #[derive(Args, Debug)]
 pub struct Add {
-    /// Its name.
+    /// Device name.
     name: String,
-    /// An empty folder.
+    /// Path to an empty directory.
     path: PathBuf,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -54,9 +54,9 @@ pub struct Add {
 /// A device of this machine.
 #[derive(Args, Debug)]
 pub struct Named {
-    /// Its name.
+    /// Device name.
     name: String,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -64,14 +64,14 @@ pub struct Named {
 /// See [`DeviceCommand::SetWeight`].
 #[derive(Args, Debug)]
 pub struct SetWeight {
-    /// The device.
+    /// Device name.
     name: String,
-    /// Its new weight.
+    /// New weight, 0 to 1000000000. A weight of 0 drains the device.
     weight: f64,
-    /// The machine that has it. Default: this one.
+    /// Node that has the device. Default: this node.
     #[arg(long)]
     node: Option<String>,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -94,7 +94,9 @@ fn folder(data: Option<PathBuf>) -> PathBuf {
 fn disks(folder: &Path) -> Result<(Settings, Disks)> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let home = settings.cluster.folder.as_ref();
-    let home = Home::new(home.with_context(|| format!("the store in {} is no cluster's", folder.display()))?);
+    let home = Home::new(
+        home.with_context(|| format!("the store in {} is not part of a cluster", folder.display()))?,
+    );
     let cluster = home.open(&settings.cluster.node)?.stored.register().map().cluster;
     let disks = home.disks(cluster, &settings.cluster.node)?;
     Ok((settings, disks))
@@ -105,7 +107,7 @@ fn add(arguments: Add) -> Result<()> {
     let folder = folder(data);
     let (settings, mut disks) = disks(&folder)?;
     let taken = settings.storage.devices.iter().any(|device| device.name == name);
-    ensure!(!taken, "this machine has a device {name} already: choose another name");
+    ensure!(!taken, "this node already has a device {name}: choose another name");
     let slot = Slot { device: name, path: std::path::absolute(path)? };
     disks.set_up(&slot)?;
     edit(&folder, |devices| {
@@ -114,7 +116,7 @@ fn add(arguments: Add) -> Result<()> {
         table.insert("path", toml_edit::value(slot.path.display().to_string()));
         devices.push(table);
     })?;
-    say!("{} is put into use at the next start: kodiak down, kodiak up.", slot.device);
+    say!("Added {}. Restart the node to use it: kodiak down, kodiak up.", slot.device);
     Ok(())
 }
 
@@ -127,7 +129,7 @@ fn remove(arguments: Named) -> Result<()> {
         devices.retain(|table| table.get("name").and_then(toml_edit::Item::as_str) != Some(&device));
     })?;
     say!(
-        "Map {}: {device} leaves. Restart this machine's store once its data have been copied.",
+        "Map {}: removing {device}. Restart this node once the device's data has been copied.",
         operator.map().epoch
     );
     Ok(())
@@ -135,7 +137,7 @@ fn remove(arguments: Named) -> Result<()> {
 
 fn set_weight(arguments: SetWeight) -> Result<()> {
     let weight = arguments.weight;
-    ensure!((0.0..=1e9).contains(&weight), "a weight is 0 to 1000000000, not {weight}");
+    ensure!((0.0..=1e9).contains(&weight), "weight must be 0 to 1000000000, got {weight}");
     let mut operator = Operator::open(&folder(arguments.data))?;
     let node = arguments.node.unwrap_or_else(|| operator.node.clone());
     let device = arguments.name;
@@ -144,19 +146,19 @@ fn set_weight(arguments: SetWeight) -> Result<()> {
         device: device.clone(),
         weight: (weight * 1000.0).round() as u64,
     })?;
-    say!("Map {}: {device} weighs {weight}.", operator.map().epoch);
+    say!("Map {}: {device} now has weight {weight}.", operator.map().epoch);
     Ok(())
 }
 
 fn reset(arguments: Named) -> Result<()> {
     let folder = folder(arguments.data);
-    let lock = data::lock(&folder)?.context("the store is up: `kodiak down` first")?;
+    let lock = data::lock(&folder)?.context("the node is running: run `kodiak down` first")?;
     let (settings, mut disks) = disks(&folder)?;
     let slot = member::slots(&settings).into_iter().find(|slot| slot.device == arguments.name);
-    let slot = slot.with_context(|| format!("this machine has no device {}", arguments.name))?;
+    let slot = slot.with_context(|| format!("this node has no device {}", arguments.name))?;
     disks.reset(&slot)?;
     drop(lock);
-    say!("{} is empty. It is filled again once the store is up.", slot.device);
+    say!("Erased {}. It will be backfilled when the node starts.", slot.device);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Args, Debug)]
 #[command(after_help = "Example: kodiak down --data /srv/kodiak")]
 pub struct Down {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -26,14 +26,14 @@ pub struct Down {
 pub fn run(arguments: Down) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     if !folder.exists() || data::lock(&folder)?.is_some() {
-        say!("No store is up in {}.", folder.display());
+        say!("Kodiak is not running in {}.", folder.display());
         return Ok(());
     }
     let Some(endpoints) = Endpoints::load(&folder) else {
         bail!("the store in {} is starting; try again", folder.display());
     };
     let pid = i32::try_from(endpoints.pid).ok().and_then(rustix::process::Pid::from_raw);
-    let pid = pid.context("endpoints.json has no process")?;
+    let pid = pid.context("endpoints.json has no valid process ID")?;
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).context("cannot stop the store")?;
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
@@ -43,5 +43,5 @@ pub fn run(arguments: Down) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    bail!("process {} is still there after {} s", endpoints.pid, PATIENCE.as_secs())
+    bail!("process {} is still running after {} s", endpoints.pid, PATIENCE.as_secs())
 }

@@ -15,38 +15,40 @@ use crate::{data, operator, serve};
 /// See `kodiak identity --help`.
 #[derive(Subcommand, Debug)]
 pub enum IdentityCommand {
-    /// Make the first domain, project, roles, region and catalog, and the user `admin`, where they are missing.
+    /// Create the initial domain, project, roles, region, catalog and `admin` user if they are missing.
     #[command(after_help = "Example: kodiak identity bootstrap --config /etc/kodiak/kodiak.toml
-KODIAK_ADMIN_PASSWORD is the password of a new administrator; without it a random one is made and printed.")]
+KODIAK_ADMIN_PASSWORD sets the password of a new admin user. If unset, a random password is printed.")]
     Bootstrap {
-        /// The configuration.
+        /// Path to the configuration file.
         #[arg(long, env = "KODIAK_CONFIG")]
         config: PathBuf,
     },
-    /// End all tokens at once, everywhere, and seal new ones with a new key: whoever knew the old ones can make none.
+    /// Replace the token encryption keys, which immediately revokes all identity tokens on all nodes.
     #[command(after_help = "Example: kodiak identity rotate --config /srv/kodiak/kodiak.toml
-Everybody logs in again; passwords and access keys stay good. A machine that has left a cluster knows the password of the database
-too: change it first, and database.url in each kodiak.toml.")]
+Users must log in again; passwords and access keys remain valid. A removed node also has the database
+password: change it first, and update database.url in each kodiak.toml.")]
     Rotate {
-        /// The configuration.
+        /// Path to the configuration file.
         #[arg(long, env = "KODIAK_CONFIG")]
         config: PathBuf,
     },
-    /// Put the control plane's state back from a copy that a store has of it. The cloud must be down. All tokens end.
+    /// Restore the control plane's SQLite database from a backup and revoke all identity tokens. Stop Kodiak
+    /// first.
     #[command(after_help = "Examples:
   kodiak identity restore --data /srv/kodiak
   kodiak identity restore --data /srv/kodiak --copy 2026-12-17T06:00:00.000000Z
   kodiak identity restore --data /srv/kodiak --from offsite
-Without --copy it is the newest one. What was there stays beside it, as control.db.replaced.
-With --from, a new cloud gets the state of a lost one whose identity.key it has; the lost one must not run again.")]
+The previous database is kept as control.db.replaced.
+Use --from to recover a lost deployment into a new one that has the same identity.key. The lost
+deployment must never run again.")]
     Restore {
-        /// Folder of the store.
+        /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
         #[arg(long, env = "KODIAK_DATA")]
         data: Option<PathBuf>,
-        /// When the copy was made.
+        /// Timestamp of the backup to restore. Default: the latest backup.
         #[arg(long, value_name = "TIME")]
         copy: Option<String>,
-        /// Store elsewhere that has the copy, as in [chunks.store.NAME]. Default: the cloud's own store.
+        /// External store that holds the backup, as in [chunks.store.NAME]. Default: the local object store.
         #[arg(long, value_name = "NAME")]
         from: Option<String>,
     },
@@ -65,13 +67,17 @@ pub fn run(command: IdentityCommand) -> Result<()> {
 
 fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
-    ensure!(settings.database.url.is_none(), "the state is in PostgreSQL, whose own tools restore it");
+    ensure!(
+        settings.database.url.is_none(),
+        "database.url is set: restore the database with PostgreSQL's own tools"
+    );
     ensure!(
         settings.cluster.folder.is_none(),
-        "this machine is in a cluster, which keeps identity's state in PostgreSQL (database.url): there are no copies"
+        "this node is in a cluster, where Kodiak takes no database backups: clusters keep identity data in \
+         PostgreSQL (database.url)"
     );
     let lock = data::lock(folder)?;
-    ensure!(lock.is_some(), "the store in {} is up: kodiak down", folder.display());
+    ensure!(lock.is_some(), "the store in {} is running: run `kodiak down` first", folder.display());
     let place = (&settings, folder);
     let restored = match from {
         Some(name) => operator::runtime()?
@@ -81,7 +87,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
         }),
     }?;
     say!(
-        "The state of {restored} is back. What was there is in {}.replaced.",
+        "Restored backup {restored}. The previous database is in {}.replaced.",
         settings.database.file.display()
     );
     Ok(())
@@ -91,9 +97,9 @@ fn rotate(config: &Path) -> Result<()> {
     let settings = Settings::load(config)?;
     operator::runtime()?.block_on(async {
         let database = identity::open_database(&settings).await?;
-        identity::open(&settings, database).await?.end_all_tokens().await.context("cannot change the keys")
+        identity::open(&settings, database).await?.end_all_tokens().await.context("cannot rotate the keys")
     })?;
-    say!("All tokens have ended.");
+    say!("Revoked all tokens.");
     Ok(())
 }
 
@@ -107,9 +113,9 @@ fn bootstrap(config: &Path) -> Result<()> {
         identity::bootstrap(&identity, &identity::Urls::of(&settings)?, given).await
     })?;
     match made {
-        Some(password) if printed => say!("The user admin has the password {}", password.expose()),
-        Some(_) => say!("The user admin is made."),
-        None => say!("Identity is set up; the user admin was there already."),
+        Some(password) if printed => say!("Created user admin with password {}", password.expose()),
+        Some(_) => say!("Created user admin."),
+        None => say!("Identity is set up; user admin already exists."),
     }
     Ok(())
 }

@@ -12,25 +12,26 @@ use crate::output::say;
 use crate::settings::Settings;
 
 const DRAIN: &str = "Example: kodiak node drain n2 --data /srv/kodiak
-Its devices get weight 0. When `kodiak cluster status` shows no partitions on it and its data have been copied,
-`kodiak node remove n2`.";
+Sets the weight of the node's devices to 0. When `kodiak cluster status` shows no partitions on the node
+and no pending backfill, run `kodiak node remove n2`.";
 const REMOVE: &str = "Examples:
-  kodiak node remove n2 --data /srv/kodiak            after it was drained
-  kodiak node remove n2 --data /srv/kodiak --force    after it was lost; the other replicas fill its place";
+  kodiak node remove n2 --data /srv/kodiak            a drained node
+  kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
-n4 has joined before. If it has not been up yet, it takes the place of n2 when it is; else at once.
-If n2 is down then, it is given up with all that it holds. If it is up, it is drained: `kodiak node remove n2` afterwards.";
+n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
+If n2 is down at that time, it is removed and its replicas are abandoned. If n2 is up, it is drained:
+run `kodiak node remove n2` afterwards.";
 
 /// See `kodiak node --help`.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
-    /// Move everything away from a machine.
+    /// Move all data off a node.
     #[command(after_help = DRAIN)]
     Drain(Named),
-    /// Take a machine out of the cluster: its certificate is refused from then on.
+    /// Remove a node from the cluster and revoke its certificate.
     #[command(after_help = REMOVE)]
     Remove(Remove),
-    /// Let one machine take the place of another.
+    /// Replace a node with another node.
     #[command(after_help = REPLACE)]
     Replace(Replace),
 }
@@ -38,9 +39,9 @@ pub enum NodeCommand {
 /// A machine.
 #[derive(Args, Debug)]
 pub struct Named {
-    /// Its name.
+    /// Node name.
     name: String,
-    /// Folder of a member's store on this machine.
+    /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -50,7 +51,7 @@ pub struct Named {
 pub struct Remove {
     #[command(flatten)]
     node: Named,
-    /// Even if it still holds partitions: they are lost there.
+    /// Remove the node even if it still holds partitions. Its replicas are lost.
     #[arg(long)]
     force: bool,
 }
@@ -58,11 +59,11 @@ pub struct Remove {
 /// See [`NodeCommand::Replace`].
 #[derive(Args, Debug)]
 pub struct Replace {
-    /// Who goes.
+    /// Name of the node to replace.
     old: String,
-    /// Who takes its place.
+    /// Name of the replacement node.
     new: String,
-    /// Folder of a member's store on this machine.
+    /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -88,15 +89,18 @@ pub fn run(command: NodeCommand) -> Result<()> {
     let map = operator.map();
     let held = change::partitions_of(map, &name)?;
     match map.member(&name) {
-        Some(_) => say!("Map {}: {name} is to hold {held} partitions.", map.epoch),
-        None => say!("Map {}: {name} is no member any more.{}", map.epoch, knew(&folder)),
+        Some(_) => say!("Map {}: {name} is assigned {held} partitions.", map.epoch),
+        None => say!("Map {}: {name} was removed from the cluster.{}", map.epoch, knew(&folder)),
     }
     match leaving.and_then(|old| map.member(&old)) {
         Some(Member { name: old, state: MemberState::Draining, .. }) => {
-            say!("Leave {old} up until `kodiak node remove {old}` succeeds: then its data have been copied.");
+            say!(
+                "Keep {old} running until `kodiak node remove {old}` succeeds, which confirms that its data \
+             has been copied."
+            );
         }
         Some(Member { name: old, .. }) => {
-            say!("Now start {name}. {old} is drained if it is up then, and given up if not.")
+            say!("Now start {name}. {old} will then be drained if it is up, or removed if it is down.")
         }
         None => {}
     }
@@ -108,8 +112,8 @@ fn knew(folder: &Path) -> String {
     let config = folder.join(data::CONFIG);
     match Settings::load(&config) {
         Ok(Settings { identity: Some(_), .. }) => format!(
-            "\nIt knew the keys that seal tokens, and the password of identity's database. If it is not in your hands, change that\n\
-             password, and then: kodiak identity rotate --config {}",
+            "\nThe node had the token encryption keys and the identity database password. If you no longer \
+             control it,\nchange that password, then run: kodiak identity rotate --config {}",
             config.display()
         ),
         _ => String::new(),

@@ -16,42 +16,42 @@ use crate::{data, operator};
 const LIST: &str = "Examples:
   kodiak queue list --data /srv/kodiak
   kodiak queue list --data /srv/kodiak --json
-Jobs that are stuck could not be undone either. The others left nothing, and are forgotten after 14 days.";
+A stuck job could not be rolled back. Rolled-back jobs are deleted after queue.keep days (default 14).";
 const RETRY: &str = "Example: kodiak queue retry --data /srv/kodiak 1b9d6bcd4f0e4b7c8a4f5e2d3c1b0a99
-What was undone begins again, and what is stuck goes on from there.";
+A rolled-back job restarts from the beginning. A stuck job resumes where it stopped.";
 const DROP: &str = "Example: kodiak queue drop --data /srv/kodiak 1b9d6bcd4f0e4b7c8a4f5e2d3c1b0a99
-What a stuck job has left in the world stays there.";
+Resources left behind by a stuck job are not cleaned up.";
 
 /// See `kodiak queue --help`.
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {
-    /// List jobs that failed for good, the newest first.
+    /// List permanently failed jobs, newest first.
     #[command(after_help = LIST)]
     List {
         #[command(flatten)]
         place: Place,
-        /// Jobs at most.
+        /// Maximum number of jobs to list.
         #[arg(long, default_value_t = 1_000)]
         limit: u32,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show all that is known of such a job, with what its task knows.
+    /// Show a failed job, including its task data.
     #[command(after_help = "Example: kodiak queue show --data /srv/kodiak 1b9d6bcd4f0e4b7c8a4f5e2d3c1b0a99")]
     Show {
         #[command(flatten)]
         place: Place,
-        /// The job.
+        /// Job ID.
         id: String,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Try such jobs again, once what was in their way is mended.
+    /// Retry failed jobs after the cause has been fixed.
     #[command(after_help = RETRY)]
     Retry(Jobs),
-    /// Forget such jobs.
+    /// Delete failed jobs from the queue.
     #[command(after_help = DROP)]
     Drop(Jobs),
 }
@@ -59,10 +59,10 @@ pub enum QueueCommand {
 /// Where the control plane's state is.
 #[derive(Args, Debug)]
 pub struct Place {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// The configuration, if it is not in such a folder.
+    /// Path to the configuration file. Default: kodiak.toml in the data directory.
     #[arg(long)]
     config: Option<PathBuf>,
 }
@@ -72,7 +72,7 @@ pub struct Place {
 pub struct Jobs {
     #[command(flatten)]
     place: Place,
-    /// The jobs.
+    /// Job IDs.
     #[arg(required = true)]
     ids: Vec<String>,
 }
@@ -115,7 +115,7 @@ async fn list(place: Place, limit: u32, json: bool) -> Result<()> {
         say!("{}", describe(letter));
     }
     if letters.is_empty() {
-        say!("No job has failed for good.");
+        say!("No failed jobs.");
     }
     Ok(())
 }
@@ -127,7 +127,7 @@ async fn show(place: Place, id: &str, json: bool) -> Result<()> {
         say!("{:#}", in_json(&letter));
         return Ok(());
     }
-    let request = letter.request.as_deref().unwrap_or("none of a client's");
+    let request = letter.request.as_deref().unwrap_or("none");
     say!("{}\n    request  {request}\n    data     {}", describe(&letter), letter.data);
     Ok(())
 }
@@ -139,7 +139,7 @@ async fn retry(jobs: Jobs) -> Result<()> {
         queue.revive(&mut db, id).await?;
     }
     db.commit().await?;
-    jobs.ids.iter().for_each(|id| say!("{id} is tried again."));
+    jobs.ids.iter().for_each(|id| say!("Queued {id} for retry."));
     Ok(())
 }
 
@@ -150,7 +150,7 @@ async fn forget(jobs: Jobs) -> Result<()> {
         queue.discard(&mut db, id).await?;
     }
     db.commit().await?;
-    jobs.ids.iter().for_each(|id| say!("{id} is forgotten."));
+    jobs.ids.iter().for_each(|id| say!("Dropped {id}."));
     Ok(())
 }
 
@@ -158,7 +158,7 @@ fn describe(letter: &DeadLetter) -> String {
     let DeadLetter { id, topic, task, error, made, .. } = letter;
     let left = match &letter.stuck {
         Some(step) => format!("stuck at {step}"),
-        None => "undone".into(),
+        None => "rolled back".into(),
     };
     format!("{id}  {made}  {task} for {topic}, {left}\n    {error}")
 }

@@ -14,22 +14,22 @@ const CREATE: &str = "Example: kodiak ring create object.ring --part-power 14 --
 const ADD: &str =
     "Example: kodiak ring add object.ring --region 1 --zone 2 --node storage7 --device nvme0 --weight 3800";
 const INCREASE: &str = "Example: kodiak ring increase-part-power object.ring 15
-For a store of one machine, while it is down; `kodiak cluster increase-part-power` is for running clusters.";
+Use this on a stopped single-node store. For a running cluster, use `kodiak cluster increase-part-power`.";
 const REBALANCE: &str = "Example: kodiak ring rebalance object.ring
-A partition of which a replica moved rests for min-part-hours: run it again later until nothing moves.";
+A partition moves at most once every min-part-hours. Repeat after that interval until nothing moves.";
 const IMPORT: &str = "Example: kodiak ring import /etc/swift/object.ring.gz object.ring
-Takes over devices and assignment. Swift hashes names otherwise, so data must be copied through the API.";
+Imports devices and partition assignments. Swift hashes names differently, so copy the data through the API.";
 
 /// What to do with a ring file.
 #[derive(Subcommand, Debug)]
 pub enum RingCommand {
-    /// Make an empty ring.
+    /// Create an empty ring.
     #[command(after_help = CREATE)]
     Create(Create),
     /// Add a device; it gets partitions at the next rebalance.
     #[command(after_help = ADD)]
     Add(Add),
-    /// Take a device out; its partitions move at the next rebalance.
+    /// Remove a device; its partitions move at the next rebalance.
     #[command(after_help = "Example: kodiak ring remove object.ring 12")]
     Remove(Remove),
     /// Change a device's weight; 0 drains it.
@@ -38,7 +38,7 @@ pub enum RingCommand {
     /// Change the replica count, overload or min-part-hours.
     #[command(after_help = "Example: kodiak ring set object.ring --replicas 3 --overload 10")]
     Set(Set),
-    /// Give the ring more partitions: each becomes two or more on the devices it was on, and nothing moves.
+    /// Increase the partition power. Partitions are split in place, so no data moves.
     #[command(after_help = INCREASE)]
     IncreasePartPower(IncreasePartPower),
     /// Assign partitions, moving as few as possible.
@@ -49,13 +49,13 @@ pub enum RingCommand {
         after_help = "Example: kodiak ring show object.ring --json\n         kodiak ring show object.ring --partition 77"
     )]
     Show(Show),
-    /// Check that every partition has its replicas, each on a device of its own.
+    /// Check that every partition has all its replicas, each on a different device.
     #[command(after_help = "Example: kodiak ring validate object.ring")]
     Validate(Look),
-    /// Print how well replicas are kept apart, tier by tier.
+    /// Show how replicas are spread across failure domains.
     #[command(after_help = "Example: kodiak ring dispersion object.ring")]
     Dispersion(Look),
-    /// Make a ring from a Swift .ring.gz of format 1 or 2.
+    /// Import a Swift .ring.gz file (format 1 or 2).
     #[command(after_help = IMPORT)]
     Import(Import),
 }
@@ -63,18 +63,19 @@ pub enum RingCommand {
 /// See [`RingCommand::Create`].
 #[derive(Args, Debug)]
 pub struct Create {
-    /// The ring file to make.
+    /// The ring file to create.
     file: PathBuf,
-    /// Bits: the ring gets 2^N partitions, about 100 for each device; they can become more later.
+    /// Partition power, 0 to 24: the ring has 2^N partitions. Aim for about 100 per device. Can be increased
+    /// later.
     #[arg(long, default_value_t = 14)]
     part_power: u8,
-    /// Replicas of each partition; a fraction is possible.
+    /// Replica count; may be fractional.
     #[arg(long, default_value_t = 3.0)]
     replicas: f64,
-    /// Hours that a partition rests after a replica moved.
+    /// Minimum time between moves of a partition, in hours.
     #[arg(long, default_value_t = 1)]
     min_part_hours: u32,
-    /// Percent that a device may hold above its weight's share, to keep replicas apart.
+    /// Extra load that a device may take to improve dispersion, in percent of its weighted share.
     #[arg(long, default_value_t = 10.0)]
     overload: f64,
     /// Seed of the assignment: the same seed and changes give the same ring.
@@ -90,7 +91,7 @@ pub struct Create {
 pub struct IncreasePartPower {
     /// The ring file.
     file: PathBuf,
-    /// Bits: the ring gets 2^N partitions, about 100 for each device.
+    /// New partition power, at most 24: the ring grows to 2^N partitions. Aim for about 100 per device.
     part_power: u8,
     /// Print JSON.
     #[arg(long)]
@@ -105,7 +106,7 @@ pub struct Add {
     /// Region, the widest failure domain.
     #[arg(long, default_value_t = 1)]
     region: u32,
-    /// Zone within the region: a room, a rack.
+    /// Zone: a failure domain within a region, such as a rack or a room.
     #[arg(long, default_value_t = 1)]
     zone: u32,
     /// Name of the node that holds the device.
@@ -153,13 +154,13 @@ pub struct SetWeight {
 pub struct Set {
     /// The ring file.
     file: PathBuf,
-    /// Replicas of each partition.
+    /// Replica count; may be fractional.
     #[arg(long)]
     replicas: Option<f64>,
-    /// Percent above the weight's share.
+    /// Extra load that a device may take to improve dispersion, in percent of its weighted share.
     #[arg(long)]
     overload: Option<f64>,
-    /// Hours that a partition rests after a move.
+    /// Minimum time between moves of a partition, in hours.
     #[arg(long)]
     min_part_hours: Option<u32>,
     /// Print JSON.
@@ -172,7 +173,7 @@ pub struct Set {
 pub struct Rebalance {
     /// The ring file.
     file: PathBuf,
-    /// Move partitions even if they moved within min-part-hours. Only when all replicas are in place.
+    /// Move partitions even if they moved within min-part-hours. Use only when all replicas are in place.
     #[arg(long)]
     ignore_min_part_hours: bool,
     /// Print JSON.
@@ -206,14 +207,14 @@ pub struct Look {
 /// See [`RingCommand::Import`].
 #[derive(Args, Debug)]
 pub struct Import {
-    /// Swift's file, for example object.ring.gz.
+    /// The Swift ring file, for example object.ring.gz.
     swift: PathBuf,
-    /// The ring file to make.
+    /// The ring file to create.
     file: PathBuf,
-    /// Hours that a partition rests after a replica moved (Swift keeps that in its builder file).
+    /// Minimum time between moves of a partition, in hours. Swift ring files do not include this setting.
     #[arg(long, default_value_t = 1)]
     min_part_hours: u32,
-    /// Percent that a device may hold above its weight's share, to keep replicas apart.
+    /// Extra load that a device may take to improve dispersion, in percent of its weighted share.
     #[arg(long, default_value_t = 10.0)]
     overload: f64,
     /// Print JSON.
@@ -256,7 +257,7 @@ fn changed(json: bool, file: &Path, builder: &RingBuilder) {
     let value = json!({ "file": file, "epoch": builder.epoch() });
     print(json, &value, || {
         let file = file.display();
-        format!("{file} is at epoch {}; `kodiak ring rebalance {file}` makes it effective", builder.epoch())
+        format!("{file} is at epoch {}; run `kodiak ring rebalance {file}` to apply", builder.epoch())
     });
 }
 
@@ -275,7 +276,7 @@ fn increase_part_power(args: &IncreasePartPower) -> Result<()> {
     let value = json!({ "file": args.file, "epoch": builder.epoch(), "partitions": builder.partitions() });
     print(args.json, &value, || {
         format!(
-            "{} is at epoch {}, with {} partitions where they were; rebalances spread them",
+            "{} is at epoch {}, with {} partitions split in place; rebalance to redistribute them",
             args.file.display(),
             builder.epoch(),
             builder.partitions()
@@ -286,7 +287,7 @@ fn increase_part_power(args: &IncreasePartPower) -> Result<()> {
 
 fn refuse_existing(file: &Path) -> Result<()> {
     if file.exists() {
-        bail!("{} exists already: choose another name, or move it away first", file.display());
+        bail!("{} already exists: choose another name, or move it first", file.display());
     }
     Ok(())
 }
@@ -298,7 +299,7 @@ fn create(args: &Create) -> Result<()> {
     builder.save(&args.file)?;
     let value = json!({ "file": args.file, "epoch": builder.epoch(), "partitions": builder.partitions() });
     print(args.json, &value, || {
-        format!("made {} with {} partitions; add devices next", args.file.display(), builder.partitions())
+        format!("created {} with {} partitions; add devices next", args.file.display(), builder.partitions())
     });
     Ok(())
 }
@@ -316,7 +317,7 @@ fn add(args: Add) -> Result<()> {
 fn set(args: &Set) -> Result<()> {
     change(&args.file, args.json, |ring| {
         if args.replicas.is_none() && args.overload.is_none() && args.min_part_hours.is_none() {
-            bail!("nothing to set: give --replicas, --overload or --min-part-hours");
+            bail!("nothing to set: specify --replicas, --overload or --min-part-hours");
         }
         if let Some(replicas) = args.replicas {
             ring.set_replicas(replicas)?;
@@ -418,7 +419,7 @@ fn table(builder: &RingBuilder, file: &Path) -> String {
             device.weight,
             load.partitions,
             balance,
-            if leaves { " leaves" } else { "" }
+            if leaves { " removing" } else { "" }
         ));
     }
     text
@@ -466,7 +467,7 @@ fn validate(args: &Look) -> Result<()> {
     }
     if !problems.is_empty() {
         bail!(
-            "{} partitions are not as they should be, the first: {}; run `kodiak ring rebalance`",
+            "{} partitions are invalid (first: {}); run `kodiak ring rebalance`",
             problems.len(),
             problems[0]
         );

@@ -10,9 +10,11 @@ use crate::settings::Settings;
 /// See `kodiak run --help`.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: kodiak run --config /etc/kodiak/kodiak.toml
-Each section of the file is a role that runs. Logs go to standard error; KODIAK_LOG filters them.")]
+The proxy and the storage node always run. The identity, image and volume services run if the file has
+an [identity], [image] or [volume] section. SIGTERM or SIGINT stops the server.
+Logs go to standard error. Set KODIAK_LOG to filter them, for example KODIAK_LOG=debug.")]
 pub struct Run {
-    /// The configuration.
+    /// Path to the configuration file.
     #[arg(long, env = "KODIAK_CONFIG")]
     config: PathBuf,
 }

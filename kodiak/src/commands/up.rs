@@ -29,32 +29,34 @@ const PATIENCE: Duration = Duration::from_secs(120);
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Up {
-    /// Folder of the store; made the first time.
+    /// Data directory, created on first start. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Where Swift and S3 are served; port 0 picks a free one. Default the first time: 127.0.0.1:8080.
+    /// Listen address (IP:PORT) for Swift and S3. Port 0 picks a free port, and makes the other addresses
+    /// default to free ports. Default: 127.0.0.1:8080 on first start, then the value in kodiak.toml.
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Where metrics are served. Default the first time: the next port, or a free one with port 0.
+    /// Listen address for metrics. Default: the --listen address with its port plus 1. After the first start,
+    /// this applies only together with --listen.
     #[arg(long)]
     metrics: Option<SocketAddr>,
-    /// Where identity is served. Default the first time: port 5000 of the same address, or a free one with port 0.
+    /// Listen address for the identity service. Default on first start: the --listen IP, port 5000.
     #[arg(long)]
     identity: Option<SocketAddr>,
-    /// Where images are served. Default the first time: port 9292 of the same address, or a free one with port 0.
+    /// Listen address for the image service. Default on first start: the --listen IP, port 9292.
     #[arg(long)]
     image: Option<SocketAddr>,
-    /// Where volumes are served. Default the first time: port 8776 of the same address, or a free one with port 0, and then they
-    /// are files, whatever volume group there is.
+    /// Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0
+    /// on first start, volumes are stored as files even if an LVM volume group is available.
     #[arg(long)]
     volume: Option<SocketAddr>,
-    /// Devices (folders) to make the first time.
+    /// Number of devices to create as subdirectories of the data directory. First start only.
     #[arg(long, default_value_t = 3)]
     devices: u16,
-    /// Copies of everything, decided the first time.
+    /// Replica count, at most --devices. First start only.
     #[arg(long, default_value_t = 1)]
     replicas: u16,
-    /// Return once the store is healthy, and leave it running.
+    /// Run in the background. Waits up to 120 seconds for the server to become healthy.
     #[arg(short = 'd', long)]
     detach: bool,
 }
@@ -76,7 +78,7 @@ pub fn run(arguments: Up) -> Result<()> {
     let Some(lock) = data::lock(&folder)? else { return already(&folder) };
     if let Some(volumes) = made {
         tell!(
-            "Made a store in {}: {} devices, {} replicas. {volumes}",
+            "Created a store in {}: {} devices, {} replicas. {volumes}",
             folder.display(),
             shape.devices,
             shape.replicas
@@ -155,7 +157,7 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
             let last: Vec<&str> = text.lines().rev().take(5).collect();
             let last: Vec<&str> = last.into_iter().rev().collect();
-            bail!("the store ended ({status}):\n{}", last.join("\n"));
+            bail!("the server exited ({status}):\n{}", last.join("\n"));
         }
         std::thread::sleep(Duration::from_millis(10));
     }

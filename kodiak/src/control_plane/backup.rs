@@ -112,8 +112,8 @@ impl Backups {
             // A new cloud whose state was not restored yet must not push out what is to be restored.
             ensure!(
                 self.folder.is_empty() || head.space == space,
-                "another cloud with this identity.key has its copies there: `kodiak identity restore --from` brings \
-                 its state back; if nobody needs that any more, delete {}",
+                "the store holds backups of another deployment with this identity.key: restore them with \
+                 `kodiak identity restore --from`, or delete {} if they are no longer needed",
                 self.folder
             );
             if head.digest == digest {
@@ -155,7 +155,7 @@ impl Backups {
 
     /// Writes a copy to a new file. One that was not sealed here, or not whole and under this name, is refused.
     async fn write(&self, time: &str, file: &Path) -> Result<Option<Head>> {
-        let refused = || anyhow!("the copy {time} was not sealed with this identity.key, or was changed");
+        let refused = || anyhow!("backup {time} is damaged or was not encrypted with this identity.key");
         let head = self.head(time).await?;
         // Older versions have put the pieces, one after the other, where the head is now. They knew no store elsewhere.
         let whole = match head {
@@ -201,7 +201,7 @@ fn master_key(settings: &Settings) -> Result<&Path> {
 fn vault(settings: &Settings) -> Result<Vault> {
     let path = master_key(settings)?;
     Vault::open(path, false)
-        .with_context(|| format!("cannot use the key that seals copies, {}", path.display()))
+        .with_context(|| format!("cannot load the backup encryption key {}", path.display()))
 }
 
 /// The next bytes of a file that are sealed at once; none at its end.
@@ -272,7 +272,7 @@ impl State {
         if settings.cluster.folder.is_some() {
             // It could not be read while this machine is down.
             tracing::warn!(
-                "identity's state is a file of this machine alone, without copies: set database.url"
+                "the identity database is local to this node and is not backed up: set database.url"
             );
             return;
         }
@@ -298,7 +298,7 @@ impl State {
                 tracing::warn!(
                     store = name,
                     error = format!("{error:#}"),
-                    "the control plane's state was not copied into the store"
+                    "failed to back up the control plane database"
                 );
             }
         }
@@ -345,13 +345,13 @@ pub async fn restore(
     time: Option<String>,
 ) -> Result<String> {
     let known = backups.list().await?;
-    ensure!(!known.is_empty(), "the store has no copies of the state of a cloud with this identity.key");
+    ensure!(!known.is_empty(), "the store has no backups for this identity.key");
     let chosen = match &time {
         Some(time) => known.iter().find(|known| *known == time),
         None => known.last(),
     };
     let chosen =
-        chosen.with_context(|| format!("there is no such copy; there are\n  {}", known.join("\n  ")))?;
+        chosen.with_context(|| format!("no such backup; available backups:\n  {}", known.join("\n  ")))?;
     let mut restored = settings.clone();
     restored.database.file = beside(&settings.database.file, "restored");
     // Of an attempt that was interrupted.
@@ -445,7 +445,7 @@ mod tests {
                 _ => rig.objects.delete(second).await.unwrap(),
             }
             let refused = rig.newest().await.unwrap_err().to_string();
-            assert!(refused.contains("was not sealed with this identity.key"), "{refused}");
+            assert!(refused.contains("was not encrypted with this identity.key"), "{refused}");
         }
     }
 

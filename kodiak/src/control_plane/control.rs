@@ -50,7 +50,7 @@ impl Control {
             Queue::open(settings.queue.clone(), database.clone()).await.context("cannot open the queue")?;
         let objects = Arc::new(Inside::new(store.clone(), CHUNKS));
         let chunks = Chunks::open(settings.chunks.clone(), database.clone(), objects).await;
-        let chunks = chunks.context("cannot open the chunks")?;
+        let chunks = chunks.context("cannot open the chunk store")?;
         let mut tasks = JoinSet::new();
         tasks.spawn(queue.clone().background(stopped.clone()));
         tasks.spawn(chunks.clone().background(stopped.clone()));

@@ -78,7 +78,7 @@ impl Serving {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serve::run(listener, router, &server, stop).await });
         tasks.spawn(identity.background(stopped.clone()));
-        tracing::info!(url, "identity is served");
+        tracing::info!(url, "identity service started");
         Ok(Some(Serving { tasks, own_url, verifier, login }))
     }
 
@@ -161,7 +161,7 @@ fn url(public: &Option<String>, listen: SocketAddr, (scheme, section): (&str, &s
         return Ok(url.clone());
     }
     let is_known = listen.port() != 0;
-    ensure!(is_known, "{section}.listen picks a free port: set {section}.public_url or a port");
+    ensure!(is_known, "{section}.listen uses port 0: set a fixed port or {section}.public_url");
     Ok(format!("{scheme}://{listen}"))
 }
 
@@ -173,7 +173,7 @@ pub async fn open_database(settings: &Settings) -> Result<Database> {
 /// Opens it over the control plane's database.
 pub async fn open(settings: &Settings, database: Database) -> Result<Identity> {
     let own = settings.identity.clone().context("the configuration has no section [identity]")?;
-    kodiak_identity::open(own, database).await.map_err(explained).context("cannot open identity")
+    kodiak_identity::open(own, database).await.map_err(explained).context("cannot open the identity service")
 }
 
 /// Makes what a new cloud needs; the administrator's password if they are new.
@@ -192,7 +192,7 @@ pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret
     let entry = |(kind, name, url): (_, _, Option<String>)| url.map(|url| CatalogEntry { kind, name, url });
     let catalog = entries.into_iter().filter_map(entry).collect();
     let wanted = Bootstrap { password, region: REGION.into(), catalog };
-    identity.bootstrap(&wanted).await.map_err(explained).context("cannot set identity up")
+    identity.bootstrap(&wanted).await.map_err(explained).context("cannot bootstrap the identity service")
 }
 
 /// What clients are not told of an error, whoever runs the program has to know.
@@ -228,7 +228,7 @@ async fn administrator(
     let made = bootstrap(identity, urls, Some(Secret::new(login.password.clone()))).await?;
     if made.is_none() && known.is_none() {
         // Somebody took the files away, or another machine of the cluster has them: the password that is in them now was made up.
-        tracing::info!("there is an administrator of identity, whose password is not known here");
+        tracing::info!("the admin user already exists; its password is not stored on this node");
         std::fs::remove_file(openrc)?;
         std::fs::remove_file(clouds)?;
         return Ok(None);
@@ -240,7 +240,7 @@ impl Login {
     fn openrc(&self) -> String {
         let Login { auth_url, user, password, project, .. } = self;
         format!(
-            "# The administrator of this cloud: . openrc && openstack user list
+            "# Administrator credentials. Usage: . openrc && openstack user list
 export OS_AUTH_URL={auth_url}
 export OS_IDENTITY_API_VERSION=3
 export OS_REGION_NAME={REGION}
@@ -256,7 +256,7 @@ export OS_PROJECT_DOMAIN_ID=default
     fn clouds_yaml(&self) -> String {
         let Login { auth_url, user, password, project, .. } = self;
         format!(
-            "# The administrator of this cloud: openstack --os-cloud kodiak user list
+            "# Administrator credentials. Usage: openstack --os-cloud kodiak user list
 clouds:
   kodiak:
     auth:

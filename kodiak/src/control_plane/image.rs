@@ -29,7 +29,7 @@ pub fn regions(settings: &Settings, identity: Option<&str>) -> Result<Regions> {
         (Some(elsewhere), _) => Regions::new(&elsewhere.url, elsewhere.ca_file.as_deref()),
         (None, identity) => Regions::new(&format!("{}/v3", identity.unwrap_or_default()), None),
     };
-    regions.context("cannot ask other regions for images")
+    regions.context("cannot create the client for cross-region image import")
 }
 
 /// Serves images to those whom `verifier` knows.
@@ -45,7 +45,7 @@ pub async fn serve(
     let vault = match &settings.identity {
         // Identity has been started, and made its key if there was none.
         Some(identity) => {
-            Vault::open(&identity.master_key, false).context("cannot read identity's master key")?
+            Vault::open(&identity.master_key, false).context("cannot read identity.master_key")?
         }
         // What is sealed opens until this process ends.
         None => Vault::new(&rand::random()),
@@ -56,16 +56,16 @@ pub async fn serve(
     let (router, stop) = (images.router(verifier.clone())?, stopped.clone());
     let mut tasks = JoinSet::new();
     if let Some(listener) = nbd {
-        tracing::info!(address = %listener.local_addr()?, "images are served by NBD");
+        tracing::info!(address = %listener.local_addr()?, "image NBD server started");
         let (images, stop) = (images.clone(), stopped.clone());
         tasks.spawn(async move {
             if let Err(error) = images.serve_nbd(listener, verifier, stop).await {
-                tracing::error!(%error, "images are not served by NBD");
+                tracing::error!(%error, "image NBD server failed");
             }
         });
     }
     tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
     tasks.spawn(images.background(stopped.clone()));
-    tracing::info!(url = bound.url, "images are served");
+    tracing::info!(url = bound.url, "image service started");
     Ok(tasks)
 }

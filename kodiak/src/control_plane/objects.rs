@@ -48,8 +48,8 @@ pub fn failed(error: StoreError) -> Error {
     match error {
         StoreError::Full => Error::Full("in the object store"),
         StoreError::Overloaded | StoreError::Unavailable(_) => {
-            tracing::warn!(%error, "the object store does not do what a service asks of it");
-            Error::Unavailable(format!("The object store does not take part: {error}."))
+            tracing::warn!(%error, "object store request from a control plane service failed");
+            Error::Unavailable(format!("The object store is unavailable: {error}."))
         }
         error => Error::internal(error),
     }

@@ -82,14 +82,15 @@ pub async fn start(
     let verifier = elsewhere.or(own);
     let (mut others, mut images) = (Vec::new(), None);
     if let Some(bound) = image {
-        let insiders = Insiders::new(verifier.clone().context("nobody knows the users of [image]")?);
+        let insiders =
+            Insiders::new(verifier.clone().context("[image] requires [identity] or [proxy.keystone]")?);
         images = Some(Glance::new(&format!("http://{}", bound.listener.local_addr()?), insiders.token())?);
         let regions = image::regions(settings, identity.as_ref().map(|identity| &*identity.own_url))?;
         let known = (Arc::new(insiders) as Arc<dyn Verifier>, regions);
         others.push(image::serve((bound, nbd), settings, (control, known), stopped).await?);
     }
     if let Some(bound) = volume {
-        let verifier = verifier.clone().context("nobody knows the users of [volume]")?;
+        let verifier = verifier.clone().context("[volume] requires [identity] or [proxy.keystone]")?;
         others.push(volume::serve(bound, settings, (control, verifier, images), stopped).await?);
     }
     Ok(Services { verifier, identity, others })

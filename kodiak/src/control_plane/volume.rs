@@ -27,16 +27,16 @@ pub fn begin(data: &Path, listen: SocketAddr) -> Result<(kodiak_volume::Settings
     let is_to_stay = listen.port() != 0;
     let take = async { if is_to_stay { kodiak_volume::take_usual_group(&data).await } else { Ok(None) } };
     let told = match operator::runtime()?.block_on(take) {
-        Ok(None) => "Volumes are files in it.".into(),
+        Ok(None) => "Volumes are stored as files in the data directory.".into(),
         Ok(Some((group, pool))) => {
-            let thin = pool.as_ref().map_or("no thin pool".into(), |pool| format!("its thin pool {pool}"));
-            let told = format!("Volumes are kept by LVM in the volume group {group}, with {thin}.");
+            let thin = pool.as_ref().map_or("no thin pool".into(), |pool| format!("thin pool {pool}"));
+            let told = format!("Volumes are stored in LVM volume group {group}, with {thin}.");
             settings.backends = [("lvm".into(), BackendSettings::Lvm { group, pool })].into();
             told
         }
         Err(error) => {
             let why = error.source().map_or_else(|| error.to_string(), ToString::to_string);
-            format!("Volumes are files in it: there is a volume group for them that cannot be used ({why}).")
+            format!("Volumes are stored as files because the LVM volume group cannot be used ({why}).")
         }
     };
     Ok((settings, told))
@@ -54,7 +54,7 @@ pub async fn serve(
     let Control { database, queue, chunks, log, store, .. } = control;
     // Identity has been started, and made its key if there was none.
     let vault = settings.identity.as_ref().map(|identity| Vault::open(&identity.master_key, false));
-    let vault = vault.transpose().context("cannot read identity's master key")?;
+    let vault = vault.transpose().context("cannot read identity.master_key")?;
     let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
     let containers = Arc::new(Accounts(store.clone()));
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault, log };
@@ -63,6 +63,6 @@ pub async fn serve(
     let mut tasks = JoinSet::new();
     tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
     tasks.spawn(volumes.background(stopped.clone()));
-    tracing::info!(url = bound.url, "volumes are served");
+    tracing::info!(url = bound.url, "volume service started");
     Ok(tasks)
 }

@@ -12,7 +12,7 @@ pub fn adopt(node: &Node, name: &str, placement: &Placement) -> Result<()> {
     for ring in rings.into_iter().chain(placement.objects.iter().map(|policy| &policy.ring)) {
         for device in ring.devices().filter(|device| device.node == name) {
             let found = devices.iter().any(|own| own.name == device.name);
-            ensure!(found, "this machine has no device {}", device.name);
+            ensure!(found, "this node has no device {}", device.name);
         }
     }
     // Those too that no ring names: when one does again, they lack what they had. And all of it before any is told:

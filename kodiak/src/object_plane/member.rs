@@ -52,7 +52,7 @@ impl Machine {
         let cluster = settings.cluster.clone();
         let (Some(folder), Some(listen)) = (&cluster.folder, cluster.listen) else { return Ok(None) };
         let home = Home::new(folder);
-        let opened = home.open(&cluster.node).context("this machine cannot take part in its cluster")?;
+        let opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
         let slots = slots(settings);
         let disks = home.disks(map.cluster, &cluster.node)?.open(&slots)?;
@@ -69,9 +69,8 @@ impl Machine {
     pub fn clock(&self) -> Result<u32> {
         let map = self.opened.stored.register().map();
         let member = map.member(&self.cluster.node);
-        let gone = || {
-            format!("{} is no member of the cluster any more: see `kodiak cluster status`", self.cluster.node)
-        };
+        let gone =
+            || format!("{} is no longer a cluster member: see `kodiak cluster status`", self.cluster.node);
         Ok(member.with_context(gone)?.clock)
     }
 
@@ -143,7 +142,7 @@ async fn bind(listen: SocketAddr, known: Option<SocketAddr>) -> Result<TcpListen
     {
         return Ok(listener);
     }
-    TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} for the cluster"))
+    TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (cluster.listen)"))
 }
 
 /// What this machine tells operators.
@@ -241,8 +240,8 @@ impl Enlisted {
         part.membership.announce_start(address).await?;
         match tokio::time::timeout(FIRST_PRESENT, part.membership.change(&part.present)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster does not know this start yet"),
-            Err(_) => tracing::warn!("the cluster does not know this start yet: it does not answer in time"),
+            Ok(Err(refusal)) => tracing::warn!(%refusal, "node startup not yet registered with the cluster"),
+            Err(_) => tracing::warn!("node startup not yet registered with the cluster: timed out"),
         }
         let serving = Serving { part, store, server };
         serving.place().await;
@@ -263,8 +262,8 @@ impl Serving {
         let keeping = self.part.membership.clone().keep_up(self.part.present.clone());
         tokio::select! {
             refusal = keeping => refusal,
-            () = self.follow() => Refusal::Failed("the membership ended".into()),
-            () = self.renew() => Refusal::Failed("the renewal of certificates ended".into()),
+            () = self.follow() => Refusal::Failed("the cluster map watcher stopped".into()),
+            () = self.renew() => Refusal::Failed("the certificate renewal task stopped".into()),
         }
     }
 
@@ -278,8 +277,10 @@ impl Serving {
     async fn place(&self) {
         let map = self.part.membership.map();
         match self.use_rings(&map).await {
-            Ok(()) => tracing::info!(epoch = map.epoch.0, "rings of the newest map are used"),
-            Err(error) => tracing::error!(epoch = map.epoch.0, %error, "the rings of the map cannot be used"),
+            Ok(()) => tracing::info!(epoch = map.epoch.0, "applied the cluster map's rings"),
+            Err(error) => {
+                tracing::error!(epoch = map.epoch.0, %error, "failed to apply the cluster map's rings")
+            }
         }
     }
 
@@ -325,8 +326,8 @@ impl Serving {
                     Ok(self.part.credentials.renew(&pem, &self.part.own.pem())?)
                 });
             match renewed {
-                Ok(()) => tracing::info!("this node's certificate is renewed"),
-                Err(error) => tracing::error!(%error, "this node's certificate cannot be renewed"),
+                Ok(()) => tracing::info!("renewed the node certificate"),
+                Err(error) => tracing::error!(%error, "failed to renew the node certificate"),
             }
         }
     }

@@ -28,7 +28,7 @@ impl ClusterView for View {
     fn admit(&self, node: &str, certificate: &[u8]) -> Result<(), String> {
         match self.0.identify(Some(certificate)) {
             Ok(Caller::Member(name)) if name == node => Ok(()),
-            Ok(_) => Err(format!("the certificate is not that of {node}")),
+            Ok(_) => Err(format!("the certificate does not belong to {node}")),
             Err(refusal) => Err(refusal.to_string()),
         }
     }

@@ -84,11 +84,11 @@ impl Shared {
 
     /// For sending.
     pub fn text(&self) -> Result<String> {
-        toml::to_string(self).context("cannot write the users")
+        toml::to_string(self).context("cannot serialize the shared cluster settings")
     }
 
     /// As it was sent.
     pub fn parse(text: &str) -> Result<Shared> {
-        toml::from_str(text).context("what the cluster sent about users makes no sense here")
+        toml::from_str(text).context("cannot parse the shared settings sent by the cluster")
     }
 }

@@ -23,27 +23,27 @@ pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 \\
       --device /disks/a --device /disks/b --replicas 3 --zone 1
   KODIAK_DATABASE='postgres://kodiak:PASSWORD@db.example.net/kodiak?sslmode=verify-full' kodiak cluster init …
-Then: kodiak up --data /srv/kodiak, and kodiak cluster token --data /srv/kodiak for each further machine.";
+Next, run `kodiak up --data /srv/kodiak`, then `kodiak cluster token --data /srv/kodiak` for each new node.";
 
 /// See [`super::ClusterCommand::Init`].
 #[derive(Args, Debug)]
 pub struct Init {
     #[command(flatten)]
     machine: MachineArguments,
-    /// Name of this machine in the cluster.
+    /// Node name: a-z, 0-9 and '-'.
     #[arg(long, default_value = "n1")]
     node: String,
-    /// Copies of everything. With fewer devices there are as many copies as devices, until more join.
+    /// Replica count, 1 to 16. Limited to the number of devices until more are added.
     #[arg(long, default_value_t = 3)]
     replicas: u16,
-    /// Bits: each ring gets 2^N partitions, about 100 for each device; they can become more later.
+    /// Partition power: each ring has 2^N partitions. Aim for about 100 per device. Can be increased later.
     #[arg(long, default_value_t = data::PART_POWER)]
     part_power: u8,
-    /// Hours that a partition rests after a replica moved.
+    /// Minimum time between moves of a partition, in hours.
     #[arg(long, default_value_t = 0)]
     min_part_hours: u32,
-    /// An empty PostgreSQL database that all machines reach, postgres://USER:PASSWORD@HOST/NAME: with it each machine serves
-    /// identity (Keystone) too.
+    /// URL of an empty PostgreSQL database that all nodes can reach: postgres://USER:PASSWORD@HOST/NAME.
+    /// Enables the identity service (Keystone) on every node.
     #[arg(long, env = "KODIAK_DATABASE", hide_env_values = true)]
     database: Option<String>,
 }
@@ -53,10 +53,10 @@ pub fn run(arguments: Init) -> Result<()> {
     let Init { machine, node, replicas, part_power, min_part_hours, database } = arguments;
     machine.check()?;
     check_name(&node).map_err(|problem| anyhow!(problem))?;
-    ensure!((1..=16).contains(&replicas), "--replicas {replicas}: it is 1 to 16");
+    ensure!((1..=16).contains(&replicas), "--replicas must be 1 to 16, got {replicas}");
     let folder = machine.folder();
     data::make_folder(&folder)?;
-    let lock = data::lock(&folder)?.context("another process uses the folder")?;
+    let lock = data::lock(&folder)?.context("another process is using the data directory")?;
     let home = Home::new(&folder.join(FOLDER));
     home.make()?;
     data::make_placement_key(&folder)?;
@@ -108,8 +108,8 @@ pub fn run(arguments: Init) -> Result<()> {
     data::write_settings(&folder, &settings)?;
     drop(lock);
     let shown = folder.display();
-    say!("Cluster {cluster} begins with {node} and {} devices in {shown}.", slots.len());
-    say!("Serve it:          kodiak up --data {shown}");
-    say!("Let others join:   kodiak cluster token --data {shown}");
+    say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
+    say!("Start this node:   kodiak up --data {shown}");
+    say!("Add another node:  kodiak cluster token --data {shown}");
     Ok(())
 }

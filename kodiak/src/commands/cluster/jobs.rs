@@ -12,12 +12,12 @@ pub fn describe(jobs: &[JobStatus]) -> String {
 fn line(job: &JobStatus) -> String {
     let now = job.running.as_ref().map_or_else(|| "idle".to_owned(), |running| progress(job.kind, running));
     let last = match &job.last {
-        None => "no pass has ended yet".to_owned(),
+        None => "no completed pass yet".to_owned(),
         Some(last) => ended(job.kind, last),
     };
     let failure = job.last.as_ref().and_then(|last| last.error.as_ref());
     let failure = failure.map(|error| format!(": {error}")).unwrap_or_default();
-    format!("{now}; {last}{failure}; at most {}/s", amount(job.rate, job.kind.rate_unit()))
+    format!("{now}; {last}{failure}; rate limit {}/s", amount(job.rate, job.kind.rate_unit()))
 }
 
 fn progress(kind: JobKind, running: &Running) -> String {

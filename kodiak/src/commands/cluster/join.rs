@@ -14,17 +14,17 @@ use crate::{data, operator};
 pub const EXAMPLES: &str = "Example:
   kodiak cluster join --data /srv/kodiak --node n2 --listen 10.0.0.2:8080 --cluster-listen 10.0.0.2:8081 \\
       --devices 4 --zone 2 --token kodiak1-…
-Then: kodiak up --data /srv/kodiak. If the answer was lost on the way, run the same command again.";
+Next, run `kodiak up --data /srv/kodiak`. If the join is interrupted, run the same command again.";
 
 /// See [`super::ClusterCommand::Join`].
 #[derive(Args, Debug)]
 pub struct Join {
     #[command(flatten)]
     machine: MachineArguments,
-    /// Name of this machine in the cluster: a to z, digits and -.
+    /// Node name: a-z, 0-9 and '-'.
     #[arg(long)]
     node: String,
-    /// What `kodiak cluster token` printed on a member.
+    /// Join token, from `kodiak cluster token` on an existing node.
     #[arg(long, env = "KODIAK_TOKEN", hide_env_values = true)]
     token: JoinToken,
 }
@@ -36,7 +36,7 @@ pub fn run(arguments: Join) -> Result<()> {
     check_name(&node).map_err(|problem| anyhow!(problem))?;
     let folder = machine.folder();
     data::make_folder(&folder)?;
-    let lock = data::lock(&folder)?.context("another process uses the folder")?;
+    let lock = data::lock(&folder)?.context("another process is using the data directory")?;
     let home = Home::new(&folder.join(FOLDER));
     home.make()?;
     // The key is on the disk before the cluster hears of it.
@@ -53,8 +53,8 @@ pub fn run(arguments: Join) -> Result<()> {
     let welcome = match operator::runtime()?.block_on(call::join(config, &token, request)) {
         Ok(Response::Welcome(welcome)) => welcome,
         Ok(Response::Refused(refusal)) => return Err(refusal.into()),
-        Ok(_) => bail!("the member gives no sense"),
-        Err(CallError(error)) => bail!("no member of the token could be asked: {error}"),
+        Ok(_) => bail!("unexpected response from a cluster node"),
+        Err(CallError(error)) => bail!("cannot reach any node listed in the join token: {error}"),
     };
     let shared = Shared::parse(&welcome.settings)?;
     data::write_secret(&folder.join(data::PLACEMENT_KEY), shared.placement_key.as_bytes())?;
@@ -74,6 +74,6 @@ pub fn run(arguments: Join) -> Result<()> {
     data::write_settings(&folder, &settings)?;
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
-    say!("Put its devices into use:   kodiak up --data {}", folder.display());
+    say!("Start this node:   kodiak up --data {}", folder.display());
     Ok(())
 }

@@ -27,28 +27,28 @@ const FOLDER: &str = "cluster";
 /// See `kodiak cluster --help`.
 #[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
-    /// Begin a cluster on this machine; `kodiak up` then serves it.
+    /// Create a cluster with this node as its first member; start it with `kodiak up`.
     #[command(after_help = init::EXAMPLES)]
     Init(init::Init),
-    /// Print a token with which one more machine may join.
+    /// Create a single-use join token for a new node.
     #[command(after_help = token::EXAMPLES)]
     Token(token::MakeToken),
-    /// Make this machine a member; `kodiak up` then puts its devices into use.
+    /// Join this node to a cluster; `kodiak up` then adds its devices to the rings.
     #[command(after_help = join::EXAMPLES)]
     Join(join::Join),
-    /// The storage policies: what there are, new ones, and changes of them.
+    /// List, add and change storage policies.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
-    /// Give the rings more partitions, when there are many more devices: nothing moves by that.
+    /// Increase the partition power of the rings. No data moves.
     #[command(after_help = power::EXAMPLES)]
     IncreasePartPower(power::IncreasePartPower),
-    /// Even the devices out: moves at most one replica of each partition a time.
+    /// Rebalance the rings. Each run moves at most one replica of each partition.
     #[command(after_help = rebalance::EXAMPLES)]
     Rebalance(rebalance::Rebalance),
-    /// Which replicas are where the rings want them, as the devices say.
+    /// Check that every replica is on its assigned device.
     #[command(after_help = dispersion::EXAMPLES)]
     Dispersion(dispersion::DispersionReport),
-    /// Who is up, with which map, devices and certificates; how well replicas are kept apart.
+    /// Show node health, map epochs, devices, certificate expiry, ring balance and dispersion.
     #[command(after_help = status::EXAMPLES)]
     Status(status::Status),
 }
@@ -70,28 +70,30 @@ pub fn run(command: ClusterCommand) -> Result<()> {
 /// What a machine says about itself, to begin a cluster or to join one.
 #[derive(Args, Debug)]
 struct MachineArguments {
-    /// Folder of the store; made by this.
+    /// Data directory to create. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Where Swift and S3 are served; port 0 picks a free one.
+    /// Listen address (IP:PORT) for Swift and S3. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
-    /// Where metrics are served. Default: the port after that of --cluster-listen on the loopback, or a free one.
+    /// Listen address for metrics. Default: 127.0.0.1 with the --cluster-listen port plus 1, or a free port
+    /// if that port is 0.
     #[arg(long)]
     metrics: Option<SocketAddr>,
-    /// Where the other machines reach this one; port 0 picks a free one.
+    /// Listen address (IP:PORT) for cluster traffic, reachable from the other nodes. Port 0 picks a free
+    /// port.
     #[arg(long)]
     cluster_listen: SocketAddr,
-    /// Zone: what fails together, such as a rack or a room.
+    /// Zone: a failure domain within a region, such as a rack or a room.
     #[arg(long, default_value_t = 1)]
     zone: u32,
     /// Region: the widest failure domain.
     #[arg(long, default_value_t = 1)]
     region: u32,
-    /// Devices (folders in the data folder) to make.
+    /// Number of devices to create as subdirectories of the data directory. Default: 3.
     #[arg(long, conflicts_with = "device")]
     devices: Option<u16>,
-    /// An empty folder, the root of a file system of its own, that becomes a device. Repeat it for more.
+    /// Empty directory to use as a device, normally the mount point of a dedicated file system. Repeatable.
     #[arg(long)]
     device: Vec<PathBuf>,
 }
@@ -104,15 +106,16 @@ impl MachineArguments {
     fn check(&self) -> Result<()> {
         ensure!(
             !self.cluster_listen.ip().is_unspecified(),
-            "--cluster-listen {} names no address that the other machines can reach: give one of this machine's own",
+            "--cluster-listen {} is a wildcard address: use an address of this node that the other nodes \
+             can reach",
             self.cluster_listen
         );
-        ensure!(self.devices != Some(0), "at least one device is needed");
+        ensure!(self.devices != Some(0), "--devices must be at least 1");
         let folder = self.folder();
         let used = folder.join(data::CONFIG);
         ensure!(
             !used.exists(),
-            "{} holds a store already: choose another folder with --data, or move it away first",
+            "{} already contains a store: choose another directory with --data, or move it first",
             folder.display()
         );
         Ok(())

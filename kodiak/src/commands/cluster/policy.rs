@@ -17,22 +17,23 @@ const LIST: &str = "Examples:
   kodiak cluster policy list --data /srv/kodiak --json";
 const ADD: &str = "Examples:
   kodiak cluster policy add two --replicas 2 --data /srv/kodiak
-  kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six machines
+  kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six nodes
   kodiak cluster policy add gold --replicas 3 --default --data /srv/kodiak
-A container gets its policy when it is made, by X-Storage-Policy or as S3's storage class, and keeps it.";
+A container's policy is set at creation, by X-Storage-Policy or the S3 storage class, and cannot change.";
 const SET: &str = "Examples:
   kodiak cluster policy set gold --default --data /srv/kodiak
-  kodiak cluster policy set Policy-0 --deprecated true --data /srv/kodiak    it takes no new containers
+  kodiak cluster policy set Policy-0 --deprecated true --data /srv/kodiak    allow no new containers
   kodiak cluster policy set gold --name fast --data /srv/kodiak
-What a policy promises never changes: copy objects into a container of another one.";
+A policy's replica count, erasure code and mode cannot change. Copy the objects to a container with
+another policy instead.";
 
 /// See `kodiak cluster policy --help`.
 #[derive(Subcommand, Debug)]
 pub enum PolicyCommand {
-    /// The policies, and what each promises.
+    /// List the storage policies.
     #[command(after_help = LIST)]
     List(List),
-    /// Begin a policy, with a ring of its own.
+    /// Add a storage policy with its own ring.
     #[command(after_help = ADD)]
     Add(Add),
     /// Rename a policy, deprecate it, or make it the default.
@@ -43,7 +44,7 @@ pub enum PolicyCommand {
 /// See [`PolicyCommand::List`].
 #[derive(Args, Debug)]
 pub struct List {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
     /// Print JSON.
@@ -54,25 +55,26 @@ pub struct List {
 /// See [`PolicyCommand::Add`].
 #[derive(Args, Debug)]
 pub struct Add {
-    /// Its name: letters, digits and -.
+    /// Policy name: letters, digits and '-'.
     name: String,
-    /// Copies of everything.
+    /// Replica count.
     #[arg(long, required_unless_present = "erasure", conflicts_with = "erasure")]
     replicas: Option<u16>,
-    /// Fragments of each block of more than 256 KiB: data+parity, such as 4+2. Smaller objects have three copies.
+    /// Erasure code as DATA+PARITY fragments, such as 4+2. Applies to blocks over 256 KiB; smaller objects
+    /// have three replicas.
     #[arg(long)]
     erasure: Option<ErasureCode>,
-    /// What it does when a majority of an object's devices is gone: strict refuses, available lets others stand in
-    /// and promises less. It never changes.
+    /// Behavior when an object's devices have no quorum: `strict` fails the request; `available` uses handoff
+    /// devices, with weaker consistency. Cannot be changed later.
     #[arg(long, default_value = "strict", value_parser = mode)]
     mode: Mode,
-    /// Containers that name no policy get this one from now on.
+    /// Make this the default policy for new containers.
     #[arg(long)]
     default: bool,
-    /// Bits: its ring gets 2^N partitions. Default: as many as the first policy's.
+    /// Partition power: the ring has 2^N partitions. Default: that of the first policy.
     #[arg(long)]
     part_power: Option<u8>,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -80,18 +82,18 @@ pub struct Add {
 /// See [`PolicyCommand::Set`].
 #[derive(Args, Debug)]
 pub struct Set {
-    /// The policy.
+    /// Policy name.
     name: String,
-    /// Another name for it.
+    /// New name for the policy.
     #[arg(long = "name")]
     rename: Option<String>,
-    /// Whether it takes no new containers: true or false.
+    /// Whether the policy is deprecated. New containers cannot use a deprecated policy.
     #[arg(long)]
     deprecated: Option<bool>,
-    /// Containers that name no policy get this one from now on.
+    /// Make this the default policy for new containers.
     #[arg(long)]
     default: bool,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -100,7 +102,7 @@ fn mode(text: &str) -> Result<Mode, String> {
     match text {
         "strict" => Ok(Mode::Strict),
         "available" => Ok(Mode::Available),
-        _ => Err("a mode is strict or available".into()),
+        _ => Err("expected strict or available".into()),
     }
 }
 
@@ -147,9 +149,9 @@ fn describe(map: &ClusterMap, index: usize) -> Result<String> {
     let policy = &map.policies[index];
     let kept = match policy.protection {
         Protection::Replicated if replicas(policy)? < usize::from(policy.replicas) => {
-            format!("{} copies, {} once there are as many devices", replicas(policy)?, policy.replicas)
+            format!("{} replicas ({} once there are enough devices)", replicas(policy)?, policy.replicas)
         }
-        Protection::Replicated => format!("{} copies", policy.replicas),
+        Protection::Replicated => format!("{} replicas", policy.replicas),
         Protection::Erasure(code) => format!("erasure code {code}"),
     };
     let mark = match marks(map, index) {
@@ -185,7 +187,8 @@ fn add(arguments: Add) -> Result<()> {
     show(&operator, &name)?;
     if erasure.map_or(replicas < 3 && mode == Mode::Strict, |code| code.write_quorum() == code.fragments()) {
         say!(
-            "Writes need all devices of their partition: to go on without a machine, take 3 replicas or 2 parity fragments."
+            "Writes need all devices of their partition. To keep writing while a node is down, use at \
+             least 3 replicas or 2 parity fragments."
         );
     }
     Ok(())
@@ -195,7 +198,7 @@ fn set(arguments: Set) -> Result<()> {
     let Set { name, rename, deprecated, default, data } = arguments;
     ensure!(
         rename.is_some() || deprecated.is_some() || default,
-        "nothing is to change: give --name, --deprecated or --default"
+        "nothing to change: specify --name, --deprecated or --default"
     );
     let mut operator = open(data)?;
     let update = PolicyUpdate { name: rename.clone(), deprecated, default };

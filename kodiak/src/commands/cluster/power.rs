@@ -11,14 +11,14 @@ use crate::operator::Operator;
 use crate::output::say;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster increase-part-power 12 --data /srv/kodiak
-At any time, under load. Rebalances even the devices out in smaller steps afterwards.";
+Safe to run under load. More partitions let later rebalances distribute data more evenly.";
 
 /// See [`super::ClusterCommand::IncreasePartPower`].
 #[derive(Args, Debug)]
 pub struct IncreasePartPower {
-    /// Bits: each ring that has fewer gets 2^N partitions, about 100 for each device.
+    /// New partition power: smaller rings grow to 2^N partitions. Aim for about 100 per device.
     part_power: u8,
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -31,7 +31,7 @@ pub fn run(arguments: IncreasePartPower) -> Result<()> {
     operator.change(Change::IncreasePartPower { power: arguments.part_power })?;
     let map = operator.map();
     if map.epoch == before {
-        say!("Map {before}: all rings have as many partitions already.");
+        say!("Map {before}: all rings already have at least that many partitions.");
         return Ok(());
     }
     for (name, file, _) in map.rings() {

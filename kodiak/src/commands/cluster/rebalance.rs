@@ -11,12 +11,12 @@ use crate::operator::Operator;
 use crate::output::say;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster rebalance --data /srv/kodiak
-What a change could not move at once follows by itself; this evens out the last few percent.";
+Partitions move automatically after a topology change. This corrects the last few percent of imbalance.";
 
 /// See [`super::ClusterCommand::Rebalance`].
 #[derive(Args, Debug)]
 pub struct Rebalance {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
 }
@@ -29,7 +29,7 @@ pub fn run(arguments: Rebalance) -> Result<()> {
     operator.change(Change::Rebalance)?;
     let map = operator.map();
     if map.epoch == before {
-        say!("Map {before}: nothing moves.");
+        say!("Map {before}: no partitions moved.");
         return Ok(());
     }
     for (name, file, _) in map.rings() {

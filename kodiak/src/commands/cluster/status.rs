@@ -17,19 +17,19 @@ use crate::{data, serve};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster status --data /srv/kodiak
-  kodiak cluster status --data /srv/kodiak --jobs      what runs in the background
+  kodiak cluster status --data /srv/kodiak --jobs      include background jobs
   kodiak cluster status --data /srv/kodiak --json";
 
 /// See [`super::ClusterCommand::Status`].
 #[derive(Args, Debug)]
 pub struct Status {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Say what each device does in the background: how far it is, and what came of the last pass.
+    /// Show each device's background jobs, with their progress and the result of the last pass.
     #[arg(long)]
     jobs: bool,
-    /// Print JSON, which always has the jobs.
+    /// Print JSON. For a cluster, this always includes the jobs.
     #[arg(long)]
     json: bool,
 }
@@ -83,8 +83,8 @@ fn machine(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
     });
     if with_jobs {
         let metrics = running.and_then(|endpoints| endpoints.metrics);
-        text += "\nbackground work of a store of one machine is in its metrics: kodiak_job_* at ";
-        text += metrics.as_deref().unwrap_or("metrics.listen of the configuration, once it is up");
+        text += "\na single-node store reports background jobs as metrics: kodiak_job_* at ";
+        text += metrics.as_deref().unwrap_or("the metrics.listen address, while it is running");
     }
     Ok((status, text))
 }
@@ -96,7 +96,7 @@ fn cluster(folder: &Path, with_jobs: bool) -> Result<(Value, String)> {
     let map = operator.map().clone();
     let mut text = format!("cluster {}, map {}", map.cluster, map.epoch);
     if !reached {
-        text += " (as this machine saw it last: no member answers)";
+        text += " (cached on this node: cannot fetch the current map)";
     }
     let mut members = Vec::new();
     let jobs = if with_jobs { operator.jobs() } else { Vec::new() };
@@ -106,8 +106,8 @@ fn cluster(folder: &Path, with_jobs: bool) -> Result<(Value, String)> {
         text += &describe(member, &status, partitions);
         members.push(member_json(member, &status, partitions));
         if strangers.contains(&member.name) {
-            text += "\n    OTHER USERS than the rest: make [[user]], database.url and identity.key of its kodiak.toml the \
-                     same as theirs and start it again, since it refuses their log-ins";
+            text += "\n    USER CONFIGURATION DIFFERS: this node rejects logins from other nodes. Make [[user]] \
+             and database.url in its kodiak.toml, and its identity.key, match theirs, then restart it";
         }
         if let Some(shown) = members.last_mut() {
             shown["other_users"] = json!(strangers.contains(&member.name));
@@ -140,7 +140,8 @@ fn cluster(folder: &Path, with_jobs: bool) -> Result<(Value, String)> {
     let to_move = change::unsettled(&map)?;
     if to_move > 0 {
         text += &format!(
-            "\nabout {to_move} replicas are still to be moved: each waits until all others of its partition are filled and answer"
+            "\nabout {to_move} replicas are still to be moved: each waits until the other replicas of its \
+             partition are backfilled and reachable"
         );
     }
     let status = json!({
@@ -196,9 +197,9 @@ fn describe(member: &Member, status: &Result<NodeStatus, String>, partitions: u6
             own.map_or_else(|| "not in the rings".to_owned(), |own| format!("weight {}", own.ring_weight()));
         let filling = match room.missing {
             0 => String::new(),
-            missing => format!(", {missing} partitions to be filled"),
+            missing => format!(", {missing} partitions to backfill"),
         };
-        let failed = if room.failed { ", FAILED: takes no writes" } else { "" };
+        let failed = if room.failed { ", FAILED: not accepting writes" } else { "" };
         text += &format!(
             "\n    {:8} {:8.1} GiB free of {:.1}, {weight}{filling}{failed}",
             room.name,

@@ -15,15 +15,15 @@ use crate::output::say;
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster token --data /srv/kodiak
   kodiak cluster token --data /srv/kodiak --minutes 10 --json
-The token admits one machine, once. It is a secret until then.";
+A token lets one node join. Keep it secret until it has been used.";
 
 /// See [`super::ClusterCommand::Token`].
 #[derive(Args, Debug)]
 pub struct MakeToken {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Minutes for which it is good.
+    /// Token lifetime in minutes, at most 10080 (one week).
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// Print JSON.
@@ -33,7 +33,11 @@ pub struct MakeToken {
 
 /// Makes a token; the cluster keeps its hash.
 pub fn run(arguments: MakeToken) -> Result<()> {
-    ensure!(arguments.minutes <= 7 * 24 * 60, "--minutes {}: at most a week", arguments.minutes);
+    ensure!(
+        arguments.minutes <= 7 * 24 * 60,
+        "--minutes must be at most 10080 (one week), got {}",
+        arguments.minutes
+    );
     let mut operator = Operator::open(&arguments.data.unwrap_or_else(data::default_folder))?;
     let expires = seconds() + arguments.minutes * 60;
     let up = operator.map().members.iter().filter(|member| member.address.port() != 0);
@@ -45,7 +49,7 @@ pub fn run(arguments: MakeToken) -> Result<()> {
         return Ok(());
     }
     say!(
-        "This token is good for {} minutes and admits one machine. There:
+        "This token is valid for {} minutes and can be used once. On the new node, run:
 kodiak cluster join --node NAME --listen ADDRESS:8080 --cluster-listen ADDRESS:8081 --token {}",
         arguments.minutes,
         token.text()

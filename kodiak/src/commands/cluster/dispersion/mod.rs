@@ -20,8 +20,11 @@ use assess::{Assessment, Found, Wanted, assess};
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster dispersion --data /srv/kodiak
   kodiak cluster dispersion --data /srv/kodiak --json
-All devices are asked what they have. Exit code: 0 if every replica is in place, 2 if some are missing and every
-partition answers all the same, 3 if partitions do not answer, 1 if nobody could be asked.";
+Queries every device. Exit codes:
+  0  every replica is in place
+  1  the command failed, for example because no node responded
+  2  some replicas are missing, but every partition is available
+  3  some partitions are unavailable";
 
 /// Partitions that are named, of each ring.
 const NAMED: usize = 10;
@@ -29,7 +32,7 @@ const NAMED: usize = 10;
 /// See [`super::ClusterCommand::Dispersion`].
 #[derive(Args, Debug)]
 pub struct DispersionReport {
-    /// Folder of the store.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
     /// Print JSON.
@@ -69,9 +72,9 @@ pub fn run(arguments: DispersionReport) -> Result<()> {
                 "missing": verdict.missing, "unavailable": verdict.unavailable })
         );
     } else {
-        say!("map {}: {} of {} members answer", map.epoch, answers.len() - silent.len(), answers.len());
-        silent.iter().for_each(|(node, problem)| say!("  {node} does not: {problem}"));
-        behind.iter().for_each(|who| say!("  {who}: look again in a moment"));
+        say!("map {}: {} of {} nodes responded", map.epoch, answers.len() - silent.len(), answers.len());
+        silent.iter().for_each(|(node, problem)| say!("  {node} is unavailable: {problem}"));
+        behind.iter().for_each(|who| say!("  {who}: retry shortly"));
         rings.iter().for_each(|ring| say!("{}", describe(ring)));
         say!("{}", verdict.text());
     }
@@ -137,11 +140,11 @@ impl Verdict {
         match self {
             Verdict { unavailable: 0, missing: 0 } => "Every replica is in place.".into(),
             Verdict { unavailable: 0, missing } => {
-                format!("{missing} replicas are not in place; every partition answers without them.")
+                format!("{missing} replicas are missing; every partition is still available.")
             }
             Verdict { unavailable, missing } => format!(
-                "{unavailable} partitions do not answer, {missing} replicas are not in place: bring the machines back \
-                 that are down, and wait for those that are being filled (`kodiak cluster status --jobs`)."
+                "{unavailable} partitions are unavailable and {missing} replicas are missing: restart the \
+                 nodes that are down and wait for backfill (`kodiak cluster status --jobs`)."
             ),
         }
     }
@@ -150,16 +153,16 @@ impl Verdict {
 fn describe(ring: &Assessment) -> String {
     let counts = ring.missing.iter().enumerate().skip(1).filter(|(_, partitions)| **partitions > 0);
     let missing: String =
-        counts.map(|(missing, partitions)| format!(", {partitions} lack {missing}")).collect();
+        counts.map(|(missing, partitions)| format!(", {partitions} missing {missing} replica(s)")).collect();
     let mut text = format!(
-        "{:24} {} partitions of {}: {} have all{missing}",
+        "{:24} {} partitions, {} replicas each: {} complete{missing}",
         ring.ring, ring.partitions, ring.replicas, ring.missing[0]
     );
     for (count, what) in [
-        (u64::from(ring.differing), "differ at the moment"),
-        (u64::from(ring.same_machine), "have two on one machine"),
-        (u64::from(ring.same_zone), "have two in one zone"),
-        (ring.held_for_others, "are held for others"),
+        (u64::from(ring.differing), "currently out of sync"),
+        (u64::from(ring.same_machine), "with two replicas on one node"),
+        (u64::from(ring.same_zone), "with two replicas in one zone"),
+        (ring.held_for_others, "handoff replicas"),
     ] {
         if count > 0 {
             text += &format!("; {count} {what}");
