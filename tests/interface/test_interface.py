@@ -1,0 +1,169 @@
+"""No released command, flag or route disappears.
+
+The text files in this folder list the interface of commit 54fd64a. The program may offer more than they list.
+Add lines for a new release; never remove one. kodiak/src/settings/reference/ checks configuration.txt.
+"""
+
+import contextlib
+import http.client
+import json
+import os
+import re
+import subprocess
+from pathlib import Path
+from string import Template
+from urllib.parse import urljoin, urlsplit
+
+import pytest
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+HERE = Path(__file__).parent
+TIMEOUT = 180
+
+
+def snapshot(name):
+    lines = [line for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
+    assert lines, f"{name} is empty"
+    return lines
+
+
+def kodiak(*arguments, **variables):
+    """Runs the binary without the caller's Kodiak variables and returns its output."""
+    command = [os.environ["KODIAK"], *map(str, arguments)]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("KODIAK_")}
+    environment |= {"NO_COLOR": "1", **variables}
+    done = subprocess.run(command, env=environment, text=True, capture_output=True, timeout=TIMEOUT, check=False)
+    assert done.returncode == 0, f"{arguments}: {done.stderr}"
+    return done.stdout
+
+
+def command_line(*path):
+    """Yields the lines of commands.txt for a command and its subcommands, from the parts of -h that clap generates."""
+    command = " ".join(["kodiak", *path])
+    yield command
+    sections = dict(re.findall(r"^(\w[\w ]*):\n((?: .*\n)+)", kodiak(*path, "-h"), re.MULTILINE))
+    positionals = re.findall(r"^  [<\[]\S+", sections.get("Arguments", ""), re.MULTILINE)
+    for position, name in enumerate(positionals, 1):
+        yield f"{command} argument {position} {name.strip(' <>[].')}"
+        if name.endswith("..."):
+            yield f"{command} argument {position} repeats"
+    option = r"^  (?:(-\w), | {4})(--[\w-]+)( <)?(.*(?:\n {8}.*)*)"
+    for short, flag, value, text in re.findall(option, sections["Options"], re.MULTILINE):
+        if flag == "--help":
+            continue
+        yield f"{command} {flag}" + (" VALUE" if value else "")
+        if short:
+            yield f"{command} {flag} short {short}"
+        for variable in re.findall(r"\[env:\s+(\w+)", text):
+            yield f"{command} {flag} env {variable}"
+    for name in re.findall(r"^  (\S+)", sections.get("Commands", ""), re.MULTILINE):
+        if name != "help":
+            yield from command_line(*path, name)
+
+
+def request(method, url, headers=None, body=""):
+    parts = urlsplit(url)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=TIMEOUT)) as connection:
+        connection.request(method, url.removeprefix(f"http://{parts.netloc}"), body, headers or {})
+        response = connection.getresponse()
+        return response.status, response.headers, response.read().decode()
+
+
+def get_json(base, path):
+    status, _, text = request("GET", urljoin(base, path))
+    assert status == 200, f"{path}: {text}"
+    return json.loads(text)
+
+
+def routes(endpoints, service):
+    """Lists a service's routes. Its OpenAPI document is generated from its router's table."""
+    base = endpoints["identity"]["auth_url"] if service == "identity" else endpoints[service]
+    paths = get_json(base, "/openapi.json")["paths"]
+    return [f"{method.upper()} {path}" for path, methods in paths.items() for method in methods]
+
+
+def without_parameter_names(route):
+    return re.sub(r"\{(\*?)\w+\}", r"{\1}", route)
+
+
+def replay(name, base, authorize, **variables):
+    """Sends the requests of a snapshot in order, for APIs that have no route table."""
+    for line in snapshot(name):
+        call, expected = Template(line).substitute(variables).split(" -> ")
+        call, _, body = call.partition(" body ")
+        method, path, *pairs = call.split()
+        url = urljoin(base, path)
+        headers = authorize(method, url, dict(pair.split(":", 1) for pair in pairs), body)
+        status, _, text = request(method, url, headers, body)
+        expected_status, _, marker = expected.partition(" ")
+        assert status == int(expected_status) and marker in text, f"{line}: got {status} {text}"
+        if upload := re.search(r"<UploadId>(.+?)</UploadId>", text):
+            variables["upload"] = upload[1]
+
+
+@pytest.fixture(scope="module")
+def commands():
+    return set(command_line())
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory):
+    return tmp_path_factory.mktemp("data")
+
+
+@pytest.fixture(scope="module")
+def endpoints(data):
+    kodiak("up", "--data", data, "--listen", "127.0.0.1:0", "--devices", 1, "-d", KODIAK_LOG="info,kodiak::access=info")
+    try:
+        yield json.loads((data / "endpoints.json").read_text())
+    finally:
+        kodiak("down", "--data", data)
+
+
+def test_commands_and_flags(commands):
+    assert [line for line in snapshot("commands.txt") if line not in commands] == []
+
+
+def test_variables_of_flags_are_documented(commands):
+    reference = (HERE.parents[1] / "docs/configuration.md").read_text()
+    documented = set(re.findall(r"^\| `([A-Z_]+)` .*\(`(--[\w-]+)`\)", reference, re.MULTILINE))
+    assert documented == {(line.split()[-1], line.split()[-3]) for line in commands if " env " in line}
+
+
+def test_log_variable(endpoints, data):
+    get_json(endpoints["image"], "/openapi.json")
+    assert "kodiak::access" in (data / "kodiak.log").read_text()
+
+
+@pytest.mark.parametrize("service", ["identity", "image", "volume"])
+def test_service_routes(endpoints, service):
+    current = set(map(without_parameter_names, routes(endpoints, service)))
+    assert [line for line in snapshot(f"routes-{service}.txt") if without_parameter_names(line) not in current] == []
+
+
+def test_swift_routes(endpoints):
+    swift = endpoints["swift"]
+    _, login, _ = request("GET", swift["auth_url"], {"X-Auth-User": swift["user"], "X-Auth-Key": swift["key"]})
+
+    def authorize(method, url, headers, body):
+        return headers | {"X-Auth-Token": login["X-Auth-Token"]}
+
+    replay("routes-swift.txt", swift["auth_url"], authorize, user=swift["user"], key=swift["key"])
+
+
+def test_s3_routes(endpoints):
+    s3 = endpoints["s3"]
+    signer = S3SigV4Auth(Credentials(s3["access_key"], s3["secret_key"]), "s3", s3["region"])
+
+    def authorize(method, url, headers, body):
+        signed = AWSRequest(method, url, headers, body.encode())
+        signer.add_auth(signed)
+        return dict(signed.headers)
+
+    replay("routes-s3.txt", s3["url"], authorize)
+
+
+def test_metrics_routes(endpoints):
+    replay("routes-metrics.txt", endpoints["metrics"], lambda method, url, headers, body: headers)
