@@ -1,0 +1,142 @@
+"""Runs each test against every fixture, in every scenario that the test's markers allow."""
+
+import shutil
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from harness.client import Client, signing_clock
+from harness.fixture import Fixture
+from harness.system import MissingFacility, enter_private_network
+
+
+@dataclass(frozen=True)
+class Scenario:
+    fixture: Fixture
+    #: The node that receives the requests.
+    via: str = "n1"
+    down: str | None = None
+    #: Deletes the indexes first, so the node has to decode every record in its log segments.
+    reindexed: bool = False
+
+    def __str__(self):
+        variant = "reindexed" if self.reindexed else f"{self.down}-down" if self.down else self.via
+        return f"{self.fixture.name}-{variant}"
+
+
+def scenarios_of(fixture):
+    nodes = fixture.manifest["nodes"]
+    degraded = Scenario(fixture, down=nodes[-1]) if fixture.is_cluster else Scenario(fixture, reindexed=True)
+    return [*(Scenario(fixture, via=node) for node in nodes), degraded]
+
+
+SCENARIOS = [scenario for fixture in Fixture.discover() for scenario in scenarios_of(fixture)]
+MARKERS = {
+    "once": ("run in one scenario per fixture", lambda scenario: scenario == Scenario(scenario.fixture)),
+    "first_node": ("send requests only to the first node", lambda scenario: scenario.via == "n1"),
+    "cluster": ("run only on cluster fixtures", lambda scenario: scenario.fixture.is_cluster),
+}
+
+
+def pytest_configure(config):
+    for name, (description, _) in MARKERS.items():
+        config.addinivalue_line("markers", f"{name}: {description}")
+
+
+def pytest_generate_tests(metafunc):
+    filters = [allows for name, (_, allows) in MARKERS.items() if metafunc.definition.get_closest_marker(name)]
+    scenarios = [scenario for scenario in SCENARIOS if all(allows(scenario) for allows in filters)]
+    assert scenarios, "no fixture matches this test"
+    metafunc.parametrize("scenario", scenarios, ids=str)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    # Any order works, but this one restarts the fewest nodes.
+    # Tests from other folders go first, before this process leaves the host's network.
+    def position(item):
+        is_upgrade_test = item.path.parent == Path(__file__).parent
+        return SCENARIOS.index(item.callspec.params["scenario"]) if is_upgrade_test else -1
+
+    items.sort(key=position)
+
+
+class Runner:
+    """Keeps one copy running at a time, because all cluster fixtures use the same addresses."""
+
+    def __init__(self, stack):
+        self.deployment = self.client = None
+        self._stack = stack
+        self._scenario = self._copy = None
+        # A scenario that cannot start fails its remaining tests immediately, without another timeout.
+        self._errors = {}
+        try:
+            enter_private_network()
+        except MissingFacility as error:
+            self._errors = {scenario: error for scenario in SCENARIOS if scenario.fixture.is_cluster}
+
+    def enter(self, scenario):
+        if scenario in self._errors:
+            raise self._errors[scenario].with_traceback(None)
+        if scenario == self._scenario:
+            return
+        try:
+            if self._copy != (scenario.fixture, scenario.reindexed):
+                self._restore(scenario)
+            self.deployment.start()
+            if scenario.down:
+                self.deployment.nodes[scenario.down].stop()
+            self.client = Client(self.deployment.nodes[scenario.via], scenario.fixture.manifest["credentials"])
+            self._scenario = scenario
+        except Exception as error:
+            self._errors[scenario] = error
+            self._scenario = self._copy = None
+            self._stack.close()
+            raise
+
+    def restart(self):
+        """Restarts all nodes and returns a client for the new ports."""
+        scenario, self._scenario = self._scenario, None
+        self.deployment.close()
+        self.enter(scenario)
+        return self.client
+
+    def _restore(self, scenario):
+        self._stack.close()
+        self.deployment = self._stack.enter_context(scenario.fixture.restore())
+        self._stack.enter_context(signing_clock(self.deployment.first.clock))
+        self._copy = (scenario.fixture, scenario.reindexed)
+        if scenario.reindexed:
+            indexes = list(self.deployment.first.folder.glob("*/index"))
+            assert indexes, "the fixture has no index folder"
+            for index in indexes:
+                shutil.rmtree(index)
+
+
+@pytest.fixture(scope="session")
+def runner():
+    with ExitStack() as stack:
+        yield Runner(stack)
+
+
+@pytest.fixture
+def deployment(runner, scenario):
+    try:
+        runner.enter(scenario)
+    except MissingFacility as error:
+        pytest.skip(f"missing: {error}")
+    yield runner.deployment
+    # pytest shows this output only for failed tests.
+    for name, node in runner.deployment.nodes.items():
+        print(f"--- log of {name}\n{node.log_tail()}")
+
+
+@pytest.fixture
+def client(runner, deployment):
+    return runner.client
+
+
+@pytest.fixture
+def manifest(scenario):
+    return scenario.fixture.manifest

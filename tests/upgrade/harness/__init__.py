@@ -1,0 +1,1 @@
+"""Runs Kodiak on a fixture. Shared by the capture script and the tests."""

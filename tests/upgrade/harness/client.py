@@ -1,0 +1,131 @@
+"""Clients for the public APIs of one node."""
+
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cached_property
+from typing import Any
+from unittest import mock
+
+import botocore.config  # type: ignore[import-untyped]
+import botocore.session  # type: ignore[import-untyped]
+import requests
+
+from .nodes import Node
+from .system import TIMEOUT, Clock
+
+#: The project and the password of every user in the data set.
+PROJECT = "research"
+PASSWORD = "Throw-away-test-password-1"
+#: Shared because a session loads the S3 model only once. It ignores the user's AWS profile.
+BOTOCORE = botocore.session.Session(
+    {"profile": (None, None, None, None), "config_file": (None, None, "/dev/null", None)}
+)
+
+
+@dataclass(frozen=True)
+class Api:
+    """An HTTP API at a base URL."""
+
+    url: str
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+    def __call__(self, method: str, path: str = "", **options: Any) -> requests.Response:
+        """Sends a request that must succeed."""
+        response = self._send(method, path, **options)
+        if not response.ok:
+            raise RuntimeError(f"{method} {response.url} returned {response.status_code}: {response.text[:500]}")
+        return response
+
+    def status(self, method: str, path: str = "", **options: Any) -> int:
+        return self._send(method, path, **options).status_code
+
+    def create(self, path: str, **body: Mapping[str, Any]) -> Any:
+        """Posts an OpenStack envelope such as `user={...}` and unwraps the response."""
+        [kind] = body
+        return self("POST", path, json=body).json()[kind]
+
+    def with_token(self, token: str) -> "Api":
+        return Api(self.url, {**self.headers, "X-Auth-Token": token})
+
+    def _send(self, method: str, path: str, **options: Any) -> requests.Response:
+        with requests.Session() as session:
+            session.trust_env = False
+            session.headers.update(self.headers)
+            return session.request(method, self.url + path, timeout=TIMEOUT, **options)
+
+
+class Client:
+    """`s3` and `swift` act as the user in kodiak.toml. The OpenStack services act as Keystone users."""
+
+    def __init__(self, node: Node, credentials: Mapping[str, str]) -> None:
+        self._credentials = credentials
+        self._endpoints = node.endpoints()
+        self._tokens: dict[str, str] = {}
+        if "identity" in self._endpoints:
+            self.identity = Api(self._endpoints["identity"]["auth_url"])
+        else:
+            # Only the node that has the administrator's password lists identity in endpoints.json.
+            self.identity = Api(f"http://{tomllib.loads(node.config.read_text())['identity']['listen']}/v3")
+
+    @cached_property
+    def s3(self) -> Any:
+        return self.s3_as(self._credentials["access_key"], self._credentials["key"])
+
+    def s3_as(self, access: str, secret: str) -> Any:
+        config = botocore.config.Config(proxies={}, read_timeout=TIMEOUT, retries={"max_attempts": 0})
+        return BOTOCORE.create_client(
+            "s3",
+            endpoint_url=self._endpoints["s3"]["url"],
+            region_name=self._endpoints["s3"]["region"],
+            aws_access_key_id=access,
+            aws_secret_access_key=secret,
+            config=config,
+        )
+
+    @cached_property
+    def swift(self) -> Api:
+        login = {"X-Auth-User": self._credentials["user"], "X-Auth-Key": self._credentials["key"]}
+        headers = Api(self._endpoints["swift"]["auth_url"], login)("GET").headers
+        return Api(headers["X-Storage-Url"]).with_token(headers["X-Auth-Token"])
+
+    def project_account(self, project_id: str, user: str) -> Api:
+        return Api(f"{self._endpoints['s3']['url']}/v1/AUTH_{project_id}").with_token(self.token(user))
+
+    def token(self, user: str) -> str:
+        if user not in self._tokens:
+            response = self.identity("POST", "/auth/tokens", json=self.login_request(user))
+            self._tokens[user] = response.headers["X-Subject-Token"]
+        return self._tokens[user]
+
+    def login_request(self, user: str) -> dict[str, Any]:
+        password, project = (self._credentials["admin_password"], "admin") if user == "admin" else (PASSWORD, PROJECT)
+        account = {"name": user, "domain": {"id": "default"}, "password": password}
+        scope = {"project": {"name": project, "domain": {"id": "default"}}}
+        return {"auth": {"identity": {"methods": ["password"], "password": {"user": account}}, "scope": scope}}
+
+    def keystone(self, user: str = "admin") -> Api:
+        return self.identity.with_token(self.token(user))
+
+    def glance(self) -> Api:
+        return Api(f"{self._endpoints['image']}/v2").with_token(self.token("writer"))
+
+    def cinder(self, user: str = "writer") -> Api:
+        version = {"OpenStack-API-Version": "volume 3.71"}
+        return Api(f"{self._endpoints['volume']}/v3", version).with_token(self.token(user))
+
+
+@contextmanager
+def signing_clock(clock: Clock) -> Iterator[None]:
+    """Dates S3 signatures by the nodes' clock, because S3 rejects a skew above 15 minutes."""
+
+    def now(remove_tzinfo: bool = True) -> datetime:
+        return clock.now().replace(tzinfo=None) if remove_tzinfo else clock.now()
+
+    with (
+        mock.patch("botocore.auth.get_current_datetime", now),
+        mock.patch("botocore.crt.auth.get_current_datetime", now),
+    ):
+        yield

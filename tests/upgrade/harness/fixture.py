@@ -1,0 +1,90 @@
+"""A fixture on disk: `manifest.json`, `data.tar.xz` and, for a cluster, `database.sql.xz`."""
+
+import json
+import lzma
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from . import postgres
+from .nodes import Deployment
+from .system import Clock, require, run, scratch_folder
+
+FIXTURES = Path(__file__).parent.parent / "fixtures"
+#: Replaces the database URL in the archived configuration.
+DATABASE_PLACEHOLDER = "@DATABASE_URL@"
+#: Seconds that the nodes appear to have been down. Tokens issued during the capture must outlast it.
+DOWNTIME = 300
+
+
+@dataclass(frozen=True)
+class Fixture:
+    folder: Path
+
+    @staticmethod
+    def discover() -> list["Fixture"]:
+        return [Fixture(folder) for folder in sorted(FIXTURES.glob("*/*/"))]
+
+    @property
+    def name(self) -> str:
+        return f"{self.folder.parent.name}-{self.folder.name}"
+
+    @cached_property
+    def manifest(self) -> Any:
+        return json.loads((self.folder / "manifest.json").read_bytes())
+
+    @property
+    def is_cluster(self) -> bool:
+        return len(self.manifest["nodes"]) > 1
+
+    def save(self, deployment: Deployment, records: dict[str, Any], database: str | None = None) -> None:
+        """Archives a stopped deployment, together with the values that the tests compare against."""
+        files = {}
+        if database:
+            files["database.sql.xz"] = postgres.dump(database)
+            _replace_in_configs(deployment, database, DATABASE_PLACEHOLDER)
+        else:
+            # SQLite's free pages still hold the socket paths of deleted attachments.
+            with closing(sqlite3.connect(deployment.first.folder / "control.db")) as connection:
+                connection.execute("VACUUM")
+        options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+        rocksdb_logs = ["--exclude=LOG", "--exclude=LOG.old.*"]
+        files["data.tar.xz"] = run("tar", "-cf-", *options, *rocksdb_logs, "-C", deployment.root, *deployment.nodes)
+        for name, content in files.items():
+            if bytes(deployment.root) in content:
+                raise RuntimeError(f"{name} would contain the absolute path {deployment.root}")
+
+        self.folder.mkdir(parents=True)
+        for name, content in files.items():
+            # The largest dictionary spans several nodes, so replicas take almost no extra space.
+            (self.folder / name).write_bytes(lzma.compress(content, preset=9))
+        stopped_at = int(deployment.first.clock.now().timestamp())
+        manifest = {"stopped_at": stopped_at, "nodes": list(deployment.nodes), **records}
+        (self.folder / "manifest.json").write_text(json.dumps(manifest, indent=2) + "\n")
+
+    @contextmanager
+    def restore(self) -> Iterator[Deployment]:
+        """Yields a stopped copy whose clock resumes shortly after the capture."""
+        require("tar")
+        clock = Clock(self.manifest["stopped_at"] + DOWNTIME)
+        with ExitStack() as stack:
+            root = stack.enter_context(scratch_folder())
+            run("tar", "-xf-", "--no-same-owner", "--touch", "-C", root, stdin=self._read("data.tar.xz"))
+            deployment = Deployment(root, self.manifest["nodes"], clock)
+            if self.is_cluster:
+                database = stack.enter_context(postgres.scratch_database())
+                postgres.execute(database, b"BEGIN;\n" + self._read("database.sql.xz") + b"COMMIT;\n")
+                _replace_in_configs(deployment, DATABASE_PLACEHOLDER, database)
+            yield stack.enter_context(closing(deployment))
+
+    def _read(self, name: str) -> bytes:
+        return lzma.decompress((self.folder / name).read_bytes())
+
+
+def _replace_in_configs(deployment: Deployment, old: str, new: str) -> None:
+    for node in deployment.nodes.values():
+        node.config.write_text(node.config.read_text().replace(old, new))

@@ -1,0 +1,99 @@
+"""The Kodiak processes of a single-node store or a cluster."""
+
+import json
+import os
+import subprocess
+from collections.abc import Collection
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from .system import TIMEOUT, Clock, run, wait_until
+
+
+class Node:
+    """A data folder and the process that serves it, using the binary named by KODIAK."""
+
+    def __init__(self, folder: Path, clock: Clock) -> None:
+        self.folder = folder
+        self.clock = clock
+        self.config = folder / "kodiak.toml"
+        self._log = folder.with_suffix(".log")
+        self._binary = os.environ["KODIAK"]
+        self._environment = {"PATH": os.environ["PATH"], **clock.environment}
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def cli(self, *arguments: str) -> str:
+        return run(self._binary, *arguments, "--data", self.folder, env=self._environment).decode()
+
+    @property
+    def started(self) -> bool:
+        return self._process is not None
+
+    def start(self, *options: str) -> None:
+        with self._log.open("ab") as log:
+            command = [self._binary, "up", "--data", str(self.folder), *options]
+            self._process = subprocess.Popen(command, env=self._environment, stdout=log, stderr=log)
+
+    def wait_until_ready(self) -> None:
+        def ready() -> bool:
+            if self._process is None or self._process.poll() is not None:
+                raise RuntimeError(f"{self.folder.name} is not running:\n{self.log_tail()}")
+            return (self.folder / "endpoints.json").exists()
+
+        wait_until(f"{self.folder.name} is ready", ready)
+
+    def stop(self) -> None:
+        """Shuts the node down and checks that it exits cleanly."""
+        process, self._process = self._process, None
+        if process is None:
+            return
+        process.terminate()
+        try:
+            status = process.wait(TIMEOUT)
+        finally:
+            process.kill()
+        if status != 0:
+            raise RuntimeError(f"{self.folder.name} exited with status {status}:\n{self.log_tail()}")
+
+    def endpoints(self) -> Any:
+        return json.loads((self.folder / "endpoints.json").read_bytes())
+
+    def log_tail(self) -> str:
+        return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
+
+
+class Deployment:
+    """Nodes whose data folders are side by side in `root`."""
+
+    def __init__(self, root: Path, names: Collection[str], clock: Clock) -> None:
+        self.root = root
+        self.nodes = {name: Node(root / name, clock) for name in names}
+        self.first = next(iter(self.nodes.values()))
+
+    def start(self) -> None:
+        """Starts the nodes that are stopped and waits until the deployment is healthy."""
+        stopped = [node for node in self.nodes.values() if not node.started]
+        for node in stopped:
+            node.start()
+            node.wait_until_ready()
+        if stopped and len(self.nodes) > 1:
+            self.wait_until_settled()
+
+    def wait_until_settled(self) -> None:
+        def settled() -> bool:
+            status = json.loads(self.first.cli("cluster", "status", "--json"))
+            members = status["members"]
+            return (
+                status["to_move"] == 0
+                and all(node["up"] and node["partitions"] and node["epoch"] == status["epoch"] for node in members)
+                and not any(device["missing"] for node in members for device in node["devices"])
+            )
+
+        wait_until("all nodes are up and backfill is complete", settled)
+
+    def close(self) -> None:
+        """Stops every node, even if one of them fails to stop."""
+        with ExitStack() as stack:
+            for node in self.nodes.values():
+                stack.callback(node.stop)
