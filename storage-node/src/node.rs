@@ -141,6 +141,14 @@ pub struct DeviceStatus {
     pub missing: usize,
 }
 
+impl Drop for Node {
+    /// A thread that outlived the node could close RocksDB while the process exits, after RocksDB's globals are
+    /// destroyed, and crash. Unlike [`Node::shutdown`], this writes no checkpoint.
+    fn drop(&mut self) {
+        self.join_threads();
+    }
+}
+
 impl Node {
     /// Opens the devices, replays what a crash left, and starts their writers. Blocks.
     pub fn open(settings: NodeSettings, clock: Arc<Clock>) -> Result<Arc<Node>, OpenError> {
@@ -194,6 +202,15 @@ impl Node {
 
     /// Answers what waits, makes a checkpoint and closes. Blocks. Afterwards every call is refused.
     pub fn shutdown(&self) {
+        self.join_threads();
+        self.devices.iter().for_each(|device| device.ceiling.close());
+        if let Err(error) = checkpoint(&self.devices) {
+            tracing::error!(%error, "final checkpoint failed: the next start will replay the log");
+        }
+        self.devices.iter().for_each(|device| device.shared.applier.index.stop());
+    }
+
+    fn join_threads(&self) {
         self.stop.lock().take();
         self.devices.iter().for_each(|device| device.stop());
         for thread in [&self.maintenance, &self.sweeper] {
@@ -202,11 +219,6 @@ impl Node {
             }
         }
         self.devices.iter().for_each(|device| device.join());
-        self.devices.iter().for_each(|device| device.ceiling.close());
-        if let Err(error) = checkpoint(&self.devices) {
-            tracing::error!(%error, "final checkpoint failed: the next start will replay the log");
-        }
-        self.devices.iter().for_each(|device| device.shared.applier.index.stop());
     }
 
     /// Deletes, in the background, the blocks of uploads that a crash interrupted. To be called before

@@ -204,5 +204,17 @@ async fn volumes_of_another_format_are_refused_with_what_to_do() {
     std::fs::write(&volume, &bytes).unwrap();
     let clock = std::sync::Arc::new(kodiak_storage_api::Clock::system(0));
     let error = kodiak_storage_node::Node::open(settings(folder.path(), 1), clock).err().unwrap().to_string();
-    assert!(error.contains("format KODIAKV1") && error.contains("KODIAKV2 only"), "{error}");
+    assert!(error.contains("format KODIAKV1") && error.contains("only KODIAKV2"), "{error}");
+}
+
+#[tokio::test]
+async fn dropping_a_node_closes_its_indexes() {
+    let folder = tempfile::tempdir().unwrap();
+    for _ in 0..5 {
+        let rig = Rig::open(settings(folder.path(), 3));
+        drop(rig);
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let mut open = descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok());
+        assert_eq!(open.find(|path| path.starts_with(folder.path())), None);
+    }
 }
