@@ -44,7 +44,7 @@ pub struct Policy {
 }
 
 /// What a storage policy does when a majority of an object's devices does not answer. What each promises is
-/// said in `docs/consistency.md`.
+/// said in `docs/design/consistency.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {

@@ -5,7 +5,7 @@
 //! has which names. It changes by compare-and-set, one version after the other; replicas never see a version
 //! that was not decided. A directory's part in it are its [`Bounds`], a header of its record. A replica that
 //! knows newer bounds refuses who goes by older ones ([`NodeError::Moved`]): that is the fence on which
-//! everything rests (`docs/consistency.md`).
+//! everything rests (`docs/design/sharding.md`).
 
 use std::fmt;
 

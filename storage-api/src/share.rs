@@ -2,7 +2,7 @@
 //!
 //! A device that was wiped, or that a new ring gives a partition to, lacks writes that others have
 //! acknowledged. Until it has been filled from them it takes writes like any replica, but has no vote in
-//! reads and promises: a majority that counted it could miss what it never had. `docs/consistency.md` has
+//! reads and promises: a majority that counted it could miss what it never had. `docs/design/rings.md` has
 //! the argument.
 
 use std::collections::{BTreeMap, BTreeSet};

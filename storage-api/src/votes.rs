@@ -2,7 +2,7 @@
 //!
 //! A name's versions are ordered by their *ballots*. A replica takes a version if its ballot is newer than
 //! that of what it holds and no older than what it has promised; it gives a promise on the same terms. It
-//! never takes back either. See `docs/consistency.md` for what coordinators make of that.
+//! never takes back either. See `docs/design/replication.md` for what coordinators make of that.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 

@@ -62,7 +62,8 @@ class Signer:
     def headers(self, method, path, payload, headers=()):
         """All headers of a request whose `path` (with its query) is encoded as it is signed."""
         path, _, query = path.partition("?")
-        pairs = sorted(pair if "=" in pair else pair + "=" for pair in query.split("&") if pair)
+        pairs = [pair if "=" in pair else pair + "=" for pair in query.split("&") if pair]
+        pairs.sort(key=lambda pair: pair.split("="))
         headers = {name.lower(): str(value) for name, value in dict(headers).items()}
         headers |= {"host": self.host, "x-amz-date": self.time, "x-amz-content-sha256": payload}
         names = sorted(headers)

@@ -175,7 +175,7 @@ def test_a_lost_cloud_comes_back(offsite, tmp_path):
     shutil.rmtree(lost.data)
 
     with configured(data, settings) as new:
-        until(lambda: "another cloud with this identity.key" in (data / "kodiak.log").read_text())
+        until(lambda: "another deployment with this identity.key" in (data / "kodiak.log").read_text())
         down(data)
         kodiak("identity", "restore", "--from", "offsite", "--data", data)
         login = up(data)["identity"]

@@ -141,7 +141,7 @@ def test_a_code_that_does_not_fit_its_ring_is_refused(erasure):
     data, _, _ = erasure
     config = data / "wrong.toml"
     text = (data / "kodiak.toml").read_text()
-    for wrong, message in (("4+3", "needs a ring of 7 replicas, but its ring has 6"), ("4", "not an erasure code")):
+    for wrong, message in (("4+3", "needs a ring of 7 replicas, but its ring has 6"), ("4", "invalid erasure code")):
         config.write_text(text.replace('"4+2"', f'"{wrong}"'))
         checked = subprocess.run([KODIAK, "config", "check", config], capture_output=True, text=True)
         assert checked.returncode != 0 and message in checked.stderr, checked.stderr

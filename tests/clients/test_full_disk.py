@@ -489,6 +489,12 @@ def courses(tmp_path_factory):
     All threads have ended before a test begins: pytest changes the environment then, which clients read.
     """
     folder = tmp_path_factory.mktemp("full")
+    try:
+        Disk(folder / "probe").close()
+    except subprocess.CalledProcessError:
+        if os.environ.get("CI") == "true":
+            raise
+        pytest.skip("cannot mount a tmpfs")
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Elsewhere)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     address = f"http://127.0.0.1:{server.server_port}/"

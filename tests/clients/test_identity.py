@@ -129,10 +129,10 @@ def test_its_state_comes_back_from_the_store(tmp_path):
     (data / "control.db").write_bytes(b"lost")
     key = (data / "identity.key").read_text()
     (data / "identity.key").write_text(key[::-1])
-    with pytest.raises(AssertionError, match="was not sealed with this identity.key"):
+    with pytest.raises(AssertionError, match="was not encrypted with this identity.key"):
         kodiak("identity", "restore", "--data", data)
     (data / "identity.key").write_text(key)
-    assert "is back" in kodiak("identity", "restore", "--data", data)
+    assert "Restored backup" in kodiak("identity", "restore", "--data", data)
     keystone, users, _ = started()
     assert names(keystone, users) == {"admin", "ada"}
     assert names(session.Session(), users, headers={"X-Auth-Token": old}) == 401

@@ -104,10 +104,10 @@ def test_a_volume_goes_to_another_back_end_and_returns(openstack, become, store,
     assert read(store, volume, "second") == TEXT[0]
     # Its type keeps it there.
     home = "volume", "migrate", "--host", "local@file#file", volume
-    assert "No valid back end" in openstack(*home, prints=False, check=False)
+    assert "No valid backend" in openstack(*home, prints=False, check=False)
     openstack("volume", "set", "--type", anywhere, volume, prints=False)
     # Until what it left is gone it cannot return.
-    while "Try again soon" in openstack(*home, prints=False, check=False):
+    while "just migrated off" in openstack(*home, prints=False, check=False):
         pass
     shown = become("volume", "show", volume)
     assert (shown["os-vol-host-attr:host"], shown["os-vol-mig-status-attr:migstat"]) == ("local@file#file", "success")

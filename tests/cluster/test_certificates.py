@@ -37,7 +37,7 @@ def test_certificates_are_renewed_while_machines_run(cluster):
     clock.write_text("+21d")
     for machine in cluster.machines:
         wait_for(f"{machine.name} renews its certificate", lambda machine=machine: (
-            "certificate is renewed" in machine.log.read_text()
+            "renewed the node certificate" in machine.log.read_text()
         ))
     # The first ones have expired. Who starts has no connections to anybody.
     clock.write_text("+32d")

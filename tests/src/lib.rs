@@ -4,10 +4,12 @@ mod client;
 mod ledger;
 mod linearizable;
 mod load;
+mod setup;
 mod store;
 
 pub use client::{Answer, Client};
 pub use ledger::{Depth, Ledger, content};
 pub use linearizable::{Event, Operation, Value, linearizable};
 pub use load::{load, write};
-pub use store::{Endpoints, Store, loopback, program};
+pub use setup::{program, scaled};
+pub use store::{Endpoints, Store, loopback};

@@ -10,6 +10,8 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 use tempfile::TempDir;
 
+use crate::program;
+
 /// How long a store may take to become healthy.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Of a store's log, for whoever has to find out why a test has failed.
@@ -219,14 +221,4 @@ pub fn loopback(folder: &Path) -> String {
     folder.hash(&mut hasher);
     let [a, b, c, ..] = hasher.finish().to_le_bytes();
     format!("127.{}.{b}.{c}:0", a.clamp(1, 254))
-}
-
-/// The program: `$KODIAK`, or the one that was built with this test.
-pub fn program() -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os("KODIAK") {
-        return Ok(path.into());
-    }
-    let test = std::env::current_exe()?;
-    let built = test.parent().and_then(Path::parent).context("no build folder")?.join("kodiak");
-    if built.exists() { Ok(built) } else { bail!("{} is not built", built.display()) }
 }

@@ -94,6 +94,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_missing_password_is_checked_against_a_hash_of_the_same_cost() {
+        let mut passwords = Passwords::new(&PasswordSettings { memory: 128, passes: 2, at_once: 0 }).unwrap();
+        assert!(passwords.nobody.starts_with("$argon2id$v=19$m=128,t=2,p=1$"));
+        passwords.nobody = "not a hash".into();
+        assert!(passwords.is_right(&Secret::new("any"), None).await.is_err());
+    }
+
+    #[tokio::test]
     async fn only_the_right_password_of_somebody_who_has_one_is_right() {
         let passwords = Passwords::new(&PasswordSettings { memory: 64, passes: 1, at_once: 0 }).unwrap();
         let stored = passwords.hash(&Secret::new("right")).await.unwrap();

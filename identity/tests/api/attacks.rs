@@ -1,14 +1,14 @@
 //! Tokens that are not good, attempts to learn who there is, and keys that change while everybody works.
 
-use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::{Method, StatusCode};
-use kodiak_identity::{PasswordSettings, Settings};
+use kodiak_identity::Settings;
 use kodiak_service::testing::on_each_database;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -17,8 +17,8 @@ use crate::cloud::{Cloud, PASSWORD, on_each_cloud};
 
 /// How long a test waits for what takes some time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often each kind of refusal is timed.
-const ROUNDS: RangeInclusive<u32> = 25..=5_000;
+/// How many logins may wait for a password hash.
+const HASH_QUEUE: usize = 256;
 
 #[tokio::test]
 async fn a_token_of_another_cluster_or_a_piece_of_one_is_worth_nothing() {
@@ -69,32 +69,39 @@ async fn a_token_ends_and_only_services_that_ask_for_it_see_it_then() {
     .await;
 }
 
-#[tokio::test]
-async fn the_time_of_a_refusal_does_not_say_whether_there_is_such_a_user() {
-    on_each_database(async |db| {
-        let passwords = PasswordSettings { memory: 8192, passes: 2, at_once: 1 };
-        let cloud = Cloud::with_passwords(db, Settings { passwords, ..Default::default() }).await;
+fn with_one_hashing_thread(test: impl AsyncFn(Cloud)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(on_each_cloud(test));
+}
+
+/// Occupies the one hashing thread until the result is dropped.
+fn pause_hashing() -> std::sync::mpsc::Sender<()> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    tokio::task::spawn_blocking(move || receiver.recv());
+    sender
+}
+
+/// A refusal that skipped the hash would be faster, and reveal which users exist. `bench/identity/timing` compares
+/// the response times.
+#[test]
+fn every_refused_login_waits_for_a_password_hash() {
+    with_one_hashing_thread(async |cloud| {
         let admin = cloud.admin().await;
         cloud.make(&admin, "users", "user", json!({ "name": "known", "password": "right" })).await;
         cloud.make(&admin, "users", "user", json!({ "name": "without" })).await;
-        // The quickest of many in turn: what else the machine does makes some slower, and none faster. So more rounds bring
-        // equal times together, however busy it is, and leave unequal ones apart.
-        let mut quickest = [("known", PATIENCE), ("without", PATIENCE), ("unknown", PATIENCE)];
-        for round in 1..=*ROUNDS.end() {
-            for (name, quickest) in &mut quickest {
-                let begun = Instant::now();
-                assert_eq!(cloud.login(name, "wrong", Value::Null).await.status, StatusCode::UNAUTHORIZED);
-                *quickest = begun.elapsed().min(*quickest);
-            }
-            let times = quickest.map(|(_, time)| time);
-            let (least, most) = (times.iter().min().unwrap(), times.iter().max().unwrap());
-            if ROUNDS.contains(&round) && *most < *least * 2 {
-                return;
+        let refusal = cloud.login("known", "wrong", Value::Null).await.body;
+        for name in ["known", "without", "unknown"] {
+            // The first response is for the login that overflows the queue.
+            let paused = pause_hashing();
+            let mut logins: FuturesUnordered<_> =
+                (0..=HASH_QUEUE).map(|_| cloud.login(name, "wrong", Value::Null)).collect();
+            assert_eq!(logins.next().await.unwrap().status, StatusCode::SERVICE_UNAVAILABLE, "{name}");
+            drop(paused);
+            while let Some(response) = logins.next().await {
+                assert_eq!((response.status, &response.body), (StatusCode::UNAUTHORIZED, &refusal), "{name}");
             }
         }
-        panic!("{quickest:?}");
-    })
-    .await;
+    });
 }
 
 /// The number of the key that sealed a token: see `tokens/claims.rs`.
@@ -210,7 +217,7 @@ async fn with_new_keys_everybody_logs_in_again_everywhere() {
         assert!(cloud.identity.verify(&old).await.is_err());
         let begun = Instant::now();
         while elsewhere.identity.verify(&old).await.is_ok() {
-            assert!(begun.elapsed() < Duration::from_secs(5), "it is good elsewhere");
+            assert!(begun.elapsed() < PATIENCE, "it is good elsewhere");
             tokio::task::yield_now().await;
         }
         let new = elsewhere.admin().await;
@@ -220,12 +227,11 @@ async fn with_new_keys_everybody_logs_in_again_everywhere() {
 }
 
 /// One thread serves here: if it checked a password, nobody else would get a turn before it has checked all of them.
-#[tokio::test]
-async fn a_burst_of_log_ins_keeps_no_token_check_waiting() {
-    on_each_database(async |db| {
-        let passwords = PasswordSettings { memory: 8192, passes: 4, at_once: 1 };
-        let cloud = Cloud::with_passwords(db, Settings { passwords, ..Default::default() }).await;
+#[test]
+fn a_burst_of_log_ins_keeps_no_token_check_waiting() {
+    with_one_hashing_thread(async |cloud| {
         let (token, over) = (cloud.admin().await, AtomicBool::new(false));
+        let paused = pause_hashing();
         let burst = async {
             let logins = (0..64).map(|_| cloud.login("admin", PASSWORD, Value::Null));
             let statuses: Vec<_> = join_all(logins).await.into_iter().map(|login| login.status).collect();
@@ -238,8 +244,8 @@ async fn a_burst_of_log_ins_keeps_no_token_check_waiting() {
                 tokio::task::yield_now().await;
             }
             assert!(!over.load(Ordering::Relaxed), "the log-ins were done first");
+            drop(paused);
         };
         tokio::join!(burst, checks);
-    })
-    .await;
+    });
 }

@@ -1,15 +1,14 @@
 //! An identity service in this process, and somebody who asks it.
 
-use std::time::Duration;
-
 use axum::Router;
 use axum::body::Body;
+use futures_util::FutureExt;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use kodiak_auth::Secret;
 use kodiak_identity::{Bootstrap, CatalogEntry, Identity, PasswordSettings, Settings};
 use kodiak_service::db::Database;
-use kodiak_service::testing::on_each_database;
+use kodiak_service::testing::{on_each_database, until};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -160,17 +159,14 @@ async fn instance(folder: &tempfile::TempDir, db: Database, settings: Settings) 
     kodiak_identity::open(settings, db).await.unwrap()
 }
 
-/// What doing something so often costs this thread each time. Others may keep the processors busy meanwhile.
-pub async fn cost(rounds: u32, mut done: impl AsyncFnMut()) -> Duration {
-    let spent = || {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-        Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
+/// Asserts that a repeated lookup completes without waiting for the database. It retries, because a lookup also
+/// polls for revocations from time to time.
+pub async fn assert_cached(lookup: impl AsyncFn()) {
+    let is_cached = async || {
+        lookup().await;
+        lookup().now_or_never().is_some()
     };
-    let before = spent();
-    for _ in 0..rounds {
-        done().await;
-    }
-    (spent() - before) / rounds
+    until(is_cached, |cached| *cached).await;
 }
 
 /// Runs a test on a new cloud over each database.

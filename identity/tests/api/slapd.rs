@@ -31,6 +31,15 @@ pub struct Slapd {
 }
 
 impl Slapd {
+    /// Reports the test as skipped and returns `None` if OpenLDAP is not installed.
+    pub fn start_or_skip(entries: &str) -> Option<Slapd> {
+        if !std::path::Path::new("/usr/sbin/slapd").exists() {
+            kodiak_service::testing::skip("slapd is not installed");
+            return None;
+        }
+        Some(Slapd::start(entries))
+    }
+
     /// With these entries below `dc=example,dc=org`. Nobody gets more than 20 entries but by pages.
     pub fn start(entries: &str) -> Slapd {
         let folder = tempfile::tempdir().unwrap();

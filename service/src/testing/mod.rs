@@ -3,10 +3,12 @@
 
 mod objects;
 mod rights;
+mod skip;
 mod torment;
 mod until;
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Once;
 
 use futures_util::FutureExt;
 use kodiak_auth::Secret;
@@ -21,6 +23,7 @@ pub const SERVER: &str = "KODIAK_TEST_POSTGRES";
 
 pub use objects::MemoryObjects;
 pub use rights::{check_document, rights, somebody};
+pub use skip::skip;
 #[cfg(test)]
 pub(crate) use torment::end_leases;
 pub use torment::torment;
@@ -48,7 +51,10 @@ pub async fn on_each_database(test: impl AsyncFn(Database)) {
 pub async fn on_each_kind(test: impl AsyncFn(DatabaseSettings)) {
     let folder = tempfile::tempdir().expect("a folder");
     test(DatabaseSettings { file: folder.path().join("test.db"), ..Default::default() }).await;
-    let Ok(server) = std::env::var(SERVER) else { return };
+    let Ok(server) = std::env::var(SERVER) else {
+        static REPORTED: Once = Once::new();
+        return REPORTED.call_once(|| skip::report("ran on SQLite only; scripts/postgres adds PostgreSQL"));
+    };
     let name = format!("test_{}", Uuid::new_v4().simple());
     let of = |database: &str| match server.split_once('?') {
         Some((server, options)) => format!("{}/{database}?{options}", server.trim_end_matches('/')),

@@ -53,13 +53,12 @@ pub async fn yielding<T, A: Future<Output = Result<T, NodeError>>>(
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn bytes_go_at_their_rate() {
         let (pace, begun) = (Pace::new(1000), Instant::now());
         for _ in 0..10 {
             pace.take(100).await;
         }
-        // Nothing makes it quicker; a busy machine only makes it slower.
-        assert!(begun.elapsed() >= Duration::from_millis(850));
+        assert_eq!(begun.elapsed(), Duration::from_secs(1), "on the simulated clock");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Without that, a coordinator that has not heard of a new map could write to a majority of old replicas
 //! after the new ones have been filled, and no reader by the new map would ever see it. See
-//! `docs/consistency.md`.
+//! `docs/design/rings.md`.
 
 use std::cmp::Ordering;
 use std::sync::atomic::AtomicU64;

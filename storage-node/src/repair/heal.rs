@@ -1,7 +1,7 @@
 //! Bringing the replicas of one partition together.
 //!
 //! What differs is found by buckets and then item by item. Blocks never change: who lacks one gets it. Of
-//! rows the newer wins, directories merge. An object is a register (`docs/consistency.md`): a version that
+//! rows the newer wins, directories merge. An object is a register (`docs/design/replication.md`): a version that
 //! a majority holds at one ballot has taken effect, and who lags learns it. One that fewer hold may be a
 //! write under way, or one that was given up; it is not passed on as it is, but completed as any
 //! coordinator would: at a new ballot that a majority promises first. In a policy that is `available` the

@@ -160,7 +160,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
                 }
             }
             // Whatever was acknowledged before this device was a replica, one of the others had when it was
-            // compared: see `docs/consistency.md`.
+            // compared: see `docs/design/rings.md`.
             whole.retain(|partition| missing.contains(&(tree, *partition)));
             let slices: Vec<_> = whole.iter().map(|partition| (tree, *partition)).collect();
             unvouched.extend(fill::unvouched(&healer.map, local, &slices).await?);

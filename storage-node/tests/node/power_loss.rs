@@ -95,8 +95,7 @@ async fn live(seed: u64, round: u64, folder: &std::path::Path, known: Known) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_survives_power_loss() {
-    let seed: u64 =
-        std::env::var("KODIAK_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
+    let seed: u64 = std::env::var("KODIAK_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
     let rounds: u64 = std::env::var("KODIAK_ROUNDS").ok().and_then(|s| s.parse().ok()).unwrap_or(12);
     println!("KODIAK_SEED={seed} KODIAK_ROUNDS={rounds}");
     let mut folder = tempfile::tempdir().unwrap();

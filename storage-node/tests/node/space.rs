@@ -122,7 +122,7 @@ async fn check_last_round(rig: &Rig) {
 
 #[tokio::test]
 async fn a_flipped_bit_is_an_error_and_never_a_wrong_answer() {
-    let seed: u64 = rand::random();
+    let seed: u64 = std::env::var("KODIAK_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let folder = tempfile::tempdir().unwrap();

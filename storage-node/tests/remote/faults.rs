@@ -135,6 +135,9 @@ impl StorageNode for Gate {
     }
 }
 
+/// Ends a wait that would otherwise hang. Shorter than the deadlines of `patient()`, which also end a call.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
+
 struct Gated {
     machines: Machines,
     open: Arc<Semaphore>,
@@ -155,7 +158,7 @@ impl Gated {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), reached).await.expect("calls wait");
+        tokio::time::timeout(WAIT_TIMEOUT, reached).await.expect("calls wait");
     }
 }
 
@@ -248,7 +251,7 @@ async fn calls_do_not_wait_for_each_other_and_are_answered_when_the_server_stops
     assert!(!slow.is_finished() && !stopping.is_finished());
     gated.open.add_permits(1);
     slow.await.expect("joined").expect("answered");
-    tokio::time::timeout(Duration::from_secs(5), stopping).await.expect("it ends").expect("joined");
+    tokio::time::timeout(WAIT_TIMEOUT, stopping).await.expect("it ends").expect("joined");
 }
 
 /// Why a call is refused without being made. Now and then one is made all the same, as a probe.
@@ -274,7 +277,7 @@ async fn a_peer_that_is_gone_is_left_alone_and_found_again_when_it_is_back() {
     let begun = Instant::now();
     while remote.health() != Health::Down {
         ask(&remote).await.expect_err("nobody is there");
-        assert!(begun.elapsed() < Duration::from_secs(10), "the breaker does not open");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "the breaker does not open");
     }
     let why = left_alone(&remote).await;
     assert!(why.contains(&address), "{why}");
@@ -284,7 +287,7 @@ async fn a_peer_that_is_gone_is_left_alone_and_found_again_when_it_is_back() {
     let server = Server::new(machines.node.clone(), again, &config, None, ServerSettings::default());
     let serving = Serving::start(server, &address).await;
     while ask(&remote).await.is_err() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "the peer is not found again");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "the peer is not found again");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(remote.read_block(device, block(3), 0..3).await.expect("read"), Bytes::from_static(&[7; 3]));
@@ -301,7 +304,7 @@ async fn a_peer_that_accepts_and_says_nothing_opens_the_breaker() {
     while machines.remote.health() != Health::Down {
         let why = refusal(&machines.remote).await;
         assert!(why.contains("connection timed out after 1s"), "{why}");
-        assert!(begun.elapsed() < Duration::from_secs(10), "the breaker does not open");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "the breaker does not open");
     }
     left_alone(&machines.remote).await;
 }

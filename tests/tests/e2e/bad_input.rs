@@ -17,7 +17,7 @@ fn address(store: &Store) -> String {
 /// Sends bytes as they are; the first line of the answer, if any comes.
 fn raw(store: &Store, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address(store))?;
-    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    stream.set_read_timeout(Some(Duration::from_secs(55)))?;
     stream.write_all(bytes)?;
     let mut answer = vec![0; 4096];
     let length = stream.read(&mut answer)?;

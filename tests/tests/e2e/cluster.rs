@@ -245,7 +245,7 @@ async fn three_machines_go_on_without_one_of_them_and_have_it_back() -> Result<(
     // The map changes while it is away, but no device leaves that its partitions need.
     cluster.token(1)?;
     let text = complaint(&["device", "remove", "d1", "--data", &cluster.path("n2")])?;
-    ensure!(text.contains("n3 does not answer"), "{text}");
+    ensure!(text.contains("n3 is unreachable"), "{text}");
 
     // Nodes have called it many times since, and said hello to it every three seconds.
     let log = fs::read_to_string(cluster.data("n1").join("log"))?;
@@ -296,18 +296,18 @@ async fn who_may_not_join_is_told_why() -> Result<()> {
     let token = cluster.token(60)?;
     cluster.join("n2", 2, &token)?;
     let text = joining("n3", &token)?;
-    ensure!(text.contains("used already") && text.contains("kodiak cluster token"), "{text}");
+    ensure!(text.contains("already been used") && text.contains("kodiak cluster token"), "{text}");
     let text = joining("n3", &cluster.token(0)?)?;
     ensure!(text.contains("has expired"), "{text}");
     let mut taken = cluster.joining("n3", 2, &cluster.token(60)?);
     taken.iter_mut().filter(|argument| *argument == "n3").for_each(|name| *name = "n1".into());
     let text = complaint(&taken.iter().map(String::as_str).collect::<Vec<_>>())?;
-    ensure!(text.contains("called n1 already"), "{text}");
+    ensure!(text.contains("named n1 already exists"), "{text}");
     let text = joining("n3", "kodiak1-AAAA")?;
-    ensure!(text.contains("no join token"), "{text}");
+    ensure!(text.contains("invalid join token"), "{text}");
     // Another authority's fingerprint, and another secret.
     let token = cluster.token(60)?;
-    for (at_end, complaint) in [(false, "another cluster's authority"), (true, "not known here")] {
+    for (at_end, complaint) in [(false, "another cluster's authority"), (true, "unknown join token")] {
         let mut bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix("kodiak1-").context("a token")?)?;
         let at = if at_end { bytes.len() - 1 } else { 20 };
         bytes[at] ^= 1;
@@ -342,7 +342,7 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
 
     swap(&d1, &d2)?;
     let text = cluster.refused("n2")?;
-    ensure!(text.contains("is d2 of node n2") && text.contains("its own slot"), "{text}");
+    ensure!(text.contains("is d2 of node n2") && text.contains("its original path"), "{text}");
     swap(&d1, &d2)?;
 
     let register = data.join("cluster/register");
@@ -351,7 +351,7 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
     damaged[whole.len() / 2] ^= 1;
     fs::write(&register, damaged)?;
     let text = cluster.refused("n2")?;
-    ensure!(text.contains("its checksum is wrong") && text.contains("kodiak node replace"), "{text}");
+    ensure!(text.contains("checksum mismatch") && text.contains("kodiak node replace"), "{text}");
     fs::write(&register, whole)?;
 
     let (other, _store) = Cluster::begin()?;
@@ -360,7 +360,7 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
     fs::rename(&own, &kept)?;
     fs::copy(theirs, &own)?;
     let text = cluster.refused("n2")?;
-    ensure!(text.contains("is of node n1"), "{text}");
+    ensure!(text.contains("belongs to node n1"), "{text}");
     fs::rename(&kept, &own)?;
 
     second.restart()?;
@@ -373,7 +373,7 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
     fs::remove_dir_all(&d1)?;
     copy(&aside.join("d1"), &d1)?;
     let text = cluster.refused("n2")?;
-    ensure!(text.contains("is from the past") && text.contains("kodiak device reset d1"), "{text}");
+    ensure!(text.contains("was rolled back") && text.contains("kodiak device reset d1"), "{text}");
     kodiak(&["device", "reset", "d1", "--data", &cluster.path("n2")])?;
     second.restart()?;
     cluster.wait("n2", |status| settled(status, 3))?;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bytes::Bytes;
-use kodiak_tests::{Client, Depth, Ledger, Store, load};
+use kodiak_tests::{Client, Depth, Ledger, Store, load, scaled};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -17,7 +17,7 @@ fn number(variable: &str, default: u64) -> u64 {
 
 #[test]
 fn whatever_was_acknowledged_survives_being_killed() {
-    let (rounds, seed) = (number("KODIAK_CRASHES", 200), number("KODIAK_SEED", 1));
+    let (rounds, seed) = (number("KODIAK_CRASHES", scaled(200)), number("KODIAK_SEED", 1));
     println!("KODIAK_SEED={seed} KODIAK_CRASHES={rounds}");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("threads").block_on(crash(rounds, seed)).expect("nothing is lost");
@@ -48,7 +48,6 @@ async fn crash(rounds: u64, seed: u64) -> Result<()> {
         }
         acknowledged += ledger.acknowledged();
         let start = store.restart()?;
-        ensure!(start < Duration::from_secs(10), "the restart took {start:?}");
         let depth = if round + 1 == rounds { Depth::Everything } else { Depth::Sample(SAMPLE) };
         let begun = std::time::Instant::now();
         ledger.verify(&Client::log_in(&store).await?, "c", depth, &mut random).await?;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
+use kodiak_service::testing::skip;
 use kodiak_tests::{Client, Store, content};
 use tempfile::TempDir;
 
@@ -25,7 +26,7 @@ impl Small {
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder).output()?;
         if !mounted.status.success() {
-            println!("SKIPPED: cannot mount: {}", String::from_utf8_lossy(&mounted.stderr));
+            skip(&format!("cannot mount a tmpfs: {}", String::from_utf8_lossy(&mounted.stderr).trim()));
             return Ok(None);
         }
         Ok(Some(Small { folder, _kept: kept }))

@@ -167,7 +167,7 @@ async fn one_machine_has_more_partitions_too() -> Result<()> {
     ensure!(has_partitions(&cluster.status("n1")?, 128));
     check(&client).await?;
     let text = complaint(&["cluster", "increase-part-power", "20", "--data", &cluster.path("n1")])?;
-    ensure!(text.contains("choose a smaller number"), "{text}");
+    ensure!(text.contains("choose a smaller partition power"), "{text}");
     // … and a store whose rings are files, over a restart.
     let mut store = Store::start()?;
     fill(&Client::log_in(&store).await?).await?;

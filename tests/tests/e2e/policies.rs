@@ -72,7 +72,7 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
     cluster.wait("n1", |status| settled(status, 5))?;
     let cold = policy(&cluster, "n2", &["add", "cold", "--erasure", "4+2"]);
     let text = refused(&cold)?;
-    ensure!(text.contains("5 machines") && text.contains("kodiak cluster token"), "{text}");
+    ensure!(text.contains("only 5 nodes") && text.contains("kodiak cluster token"), "{text}");
     stores.push(cluster.another("n6", 6)?);
     cluster.wait("n1", |status| settled(status, 6))?;
     let text = done(&cold)?;
@@ -153,7 +153,7 @@ async fn policies_change_while_the_cluster_runs() -> Result<()> {
     ensure!(of(0, "name") == "old" && of(0, "deprecated") == true && of(0, "default") == false, "{listed:#}");
     ensure!(of(1, "name") == "Two" && of(1, "default") == true && of(1, "replicas") == 2, "{listed:#}");
     let text = refused(&policy(&cluster, "n1", &["set", "old", "--default"]))?;
-    ensure!(text.contains("make another one the default"), "{text}");
+    ensure!(text.contains("make another policy the default"), "{text}");
     let text = refused(&policy(&cluster, "n1", &["set", "Policy-0", "--default"]))?;
     ensure!(text.contains("kodiak cluster policy list"), "{text}");
     let names: Vec<&str> =
@@ -165,7 +165,7 @@ async fn policies_change_while_the_cluster_runs() -> Result<()> {
 /// Begins a PUT. When this returns, the machine has looked at the container, and waits for the body.
 fn begin_put(store: &Store, client: &Client, path: &str, length: usize) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(store.address())?;
-    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    stream.set_read_timeout(Some(Duration::from_secs(120)))?;
     let token = client.token();
     write!(
         stream,

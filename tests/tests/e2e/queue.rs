@@ -69,7 +69,7 @@ async fn failed_jobs_are_listed_shown_tried_again_and_dropped() -> Result<()> {
     let (stop, stopped) = watch::channel(false);
     let mended = Arc::new(AtomicBool::new(false));
     let working = tokio::spawn(Worker::new(&queue, "doors", mended.clone(), stopped).does::<Door>().run());
-    ensure!(kodiak(&store, &["list"])? == "No job has failed for good.\n");
+    ensure!(kodiak(&store, &["list"])? == "No failed jobs.\n");
     let mut ids = Vec::new();
     for name in ["front", "back"] {
         ids.push(queue.send("doors", &Door { name: name.into() }).await?);
@@ -79,7 +79,10 @@ async fn failed_jobs_are_listed_shown_tried_again_and_dropped() -> Result<()> {
     ensure!(letters.iter().map(|letter| &letter["id"]).eq([&ids[1], &ids[0]]), "{letters:?}");
     ensure!(letters[1]["data"] == json!({ "name": "front" }) && letters[1]["stuck"].is_null(), "{letters:?}");
     let shown = kodiak(&store, &["show", &ids[0]])?;
-    ensure!(shown.contains("test.door for doors, undone") && shown.contains("The door is stuck."), "{shown}");
+    ensure!(
+        shown.contains("test.door for doors, rolled back") && shown.contains("The door is stuck."),
+        "{shown}"
+    );
     kodiak(&store, &["drop", &ids[1]])?;
     mended.store(true, Ordering::Release);
     kodiak(&store, &["retry", &ids[0]])?;

@@ -294,7 +294,7 @@ fn logged(stores: &[&Store], words: &str) -> Result<usize> {
 }
 
 fn splits(stores: &[&Store]) -> Result<usize> {
-    logged(stores, "a listing has grown a shard")
+    logged(stores, "added a listing shard")
 }
 
 fn count(answer: &Answer, name: &str) -> Result<usize> {
@@ -362,7 +362,7 @@ async fn ends_right(machines: &Machines, stores: &[&Store], told: &Told) -> Resu
     let (few, others) = live.split_at(40);
     delete(machines, others).await?;
     let begun = Instant::now();
-    while logged(stores, "two parts of a listing are merged")? == 0 {
+    while logged(stores, "merged two shard ranges")? == 0 {
         ensure!(begun.elapsed() < PATIENCE, "no parts are merged");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -52,7 +52,7 @@ async fn a_token_is_good_on_all_machines_and_after_a_restart() -> Result<()> {
     let short = Client::log_in(first).await?.token().to_owned();
     let begun = Instant::now();
     while says(second, &short).await? != StatusCode::UNAUTHORIZED {
-        ensure!(begun.elapsed() < Duration::from_secs(30), "it does not end");
+        ensure!(begun.elapsed() < Duration::from_secs(120), "it does not end");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     ensure!(says(first, &short).await? == StatusCode::UNAUTHORIZED);

@@ -269,7 +269,7 @@ async fn totals_do_not_wait_for_strays_of_a_deleted_account() {
                 DirectoryWrite { key: key(name), name: full.clone(), timestamp, change: change.clone() };
             replica.node.write_directory(replica.device, write).await.unwrap();
         }
-        for object in 0..6 {
+        for object in 0..60 {
             let path = ObjectPath::new("gone", name, &object.to_string());
             let staged = store.upload(path, POLICY, false).finish().await.unwrap();
             store.commit(staged, NewObject::default(), Precondition::None).await.unwrap();

@@ -25,6 +25,7 @@ use history::History;
 use kodiak_proxy::store::Weakness;
 use kodiak_storage_api::PolicyIndex;
 use kodiak_storage_api::memory::Faults;
+use kodiak_tests::scaled;
 use plane::{Mistake, Moved};
 use tokio::time::timeout;
 use world::{Mutation, Shape, World};
@@ -65,7 +66,7 @@ fn run(seed: u64, mutation: Mutation) -> (u64, Result<(), String>) {
 }
 
 fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("SIM_SEEDS") else { return default };
+    let Ok(text) = std::env::var("SIM_SEEDS") else { return default.start..scaled(default.end) };
     let (from, to) = text.split_once("..").expect("SIM_SEEDS=a..b");
     from.parse().expect("a number")..to.parse().expect("a number")
 }
@@ -314,7 +315,7 @@ fn nothing_of_the_plane_is_lost_with_fewer_replicas() {
 #[test]
 fn whoever_has_an_old_map_is_corrected_in_the_same_call() {
     // Of some hundred thousand calls one is told that nobody knows whether it was done: not of these.
-    for seed in 0..200 {
+    for seed in 0..scaled(200) {
         let shape = Shape { nodes: 5, regions: 1, machines: true, max_upload: None };
         let corrected = run_in(seed, Mutation::default(), shape, maps::correct);
         assert_eq!(corrected, Ok(()), "seed {seed}");

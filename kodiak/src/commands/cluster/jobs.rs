@@ -82,7 +82,7 @@ mod tests {
             passes: 0,
             total: Tally::default(),
         };
-        assert_eq!(line(&job), "idle; no pass has ended yet; at most 16 MiB/s");
+        assert_eq!(line(&job), "idle; no completed pass yet; rate limit 16 MiB/s");
         let tally = Tally { changed: 2, failed: 0, waiting: 1 };
         job.running = Some(Running { begun: 1_800_000_000, done: 7, of: Some(9), tally });
         let error = Some("no room".to_owned());
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(
             line(&job),
             "7 of 9 bytes since 2027-01-15 08:00:00 UTC, 2 changed, 1 waiting; the last pass ended early \
-             2027-01-15 08:01:00 UTC after 1.5 s, 20 MiB, 2 changed, 1 waiting: no room; at most 16 MiB/s"
+             2027-01-15 08:01:00 UTC after 1.5 s, 20 MiB, 2 changed, 1 waiting: no room; rate limit 16 MiB/s"
         );
     }
 }

@@ -60,8 +60,7 @@ pub struct Add {
     /// Replica count.
     #[arg(long, required_unless_present = "erasure", conflicts_with = "erasure")]
     replicas: Option<u16>,
-    /// Erasure code as DATA+PARITY fragments, such as 4+2. Applies to blocks over 256 KiB; smaller objects
-    /// have three replicas.
+    /// Erasure code as DATA+PARITY fragments, such as 4+2. Small objects are replicated instead.
     #[arg(long)]
     erasure: Option<ErasureCode>,
     /// Behavior when an object's devices have no quorum: `strict` fails the request; `available` uses handoff

@@ -4,7 +4,7 @@
 //! for each that fails the next one that stands in. A read asks the name's own devices, and for each that fails
 //! the next stand-in, and answers the newest version that any of them has. There are no promises and no
 //! second ballots of a version: so replicas that are brought together (the repair) agree by comparing ballots.
-//! A condition is looked at before the write, and not again. See `docs/consistency.md`, "Modes".
+//! A condition is looked at before the write, and not again. See `docs/design/consistency.md`, "Modes".
 
 use bytes::Bytes;
 use futures_util::StreamExt;

@@ -1,6 +1,6 @@
 //! The register of one name: its replicas, and what a coordinator asks of them.
 //!
-//! The argument why this is linearizable is `docs/consistency.md`. In short: versions are ordered by their
+//! The argument why this is linearizable is `docs/design/replication.md`. In short: versions are ordered by their
 //! ballots; what a majority has accepted at one ballot has taken effect there; a ballot that depends on what
 //! came before it is promised by a majority first; and a write gets a second ballot only when it is certain
 //! that the first neither has taken effect nor will.

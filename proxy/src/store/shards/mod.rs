@@ -1,5 +1,5 @@
 //! Listings that have outgrown one directory (`kodiak_storage_api::ShardMap`; the argument is in
-//! `docs/consistency.md`).
+//! `docs/design/sharding.md`).
 //!
 //! The map of a container's listing is an object of Kodiak's own, so that it changes by compare-and-set as
 //! objects do. Its shards are containers of a hidden account, whose totals are those of all of them. Whoever

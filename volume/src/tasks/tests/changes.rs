@@ -155,7 +155,7 @@ fn change(file: &fs::File, random: &mut StdRng) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a folder on XFS, $KODIAK_TEST_XFS: make guest"]
 async fn backups_read_only_what_has_changed() {
-    let seed = rand::random();
+    let seed = std::env::var("KODIAK_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("seed {seed}");
     on_each_database(async |db| {
         let mut random = StdRng::seed_from_u64(seed);
