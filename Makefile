@@ -1,17 +1,21 @@
-# `make up` starts a store; `make test` does all that CI does; `make help` lists the rest.
+# `make up` starts Kodiak, `make test` runs the gate, `make help` lists the rest.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help packages build up down test lint unit soak docs clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
+.PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
+	clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
 
-# What `make up` passes on: make up ARGS="--data /srv/kodiak --devices 4"
+# Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
-BUILD_PACKAGES := git python3 build-essential pkg-config libclang-dev
-TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils \
-	qemu-system-x86 busybox-static cpio e2fsprogs grub-pc-bin faketime
+BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev
+TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
+BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
-GUEST_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs lvm2 thin-provisioning-tools nfs-common xfsprogs \
+GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
+# The client tests in the gate, by file in tests/clients.
+SMOKE := boto3 bad_s3 minio swiftclient swift_features symlinks versioning identity_sdk keystone_users images volumes metrics
 ENV := . scripts/env.sh;
+TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1	/p' $(MAKEFILE_LIST) | expand -t 20
@@ -19,67 +23,83 @@ help: ## List the targets
 packages:
 	@scripts/packages $(BUILD_PACKAGES)
 
-build: packages ## Build everything in release
+build: packages ## Build kodiak and kodiak-bench in the release profile
 	@scripts/build
 
-up: build ## Start a store on this machine and print how to reach it
+server:
+	@echo "Building kodiak. The first build takes about 20 minutes on two cores; later builds reuse it."
+	@scripts/packages $(BUILD_PACKAGES)
+	@scripts/build --bin kodiak
+
+dev: ## Build the binaries and all tests in the dev profile
+	@scripts/packages $(TEST_PACKAGES)
+	@scripts/cargo-build --workspace --lib --bins --tests
+
+up: server ## Build and start Kodiak on this machine, and print its credentials
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" up -d $(ARGS)
 
 down: ## Stop it
+	@$(ENV) [ -x "$$CARGO_TARGET_DIR/release/kodiak" ] || $(MAKE) --no-print-directory server
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
 
-test: ## Everything that CI runs, set-up included
-	@scripts/packages $(TEST_PACKAGES) $(CLUSTER_PACKAGES) $(GUEST_PACKAGES)
-	@date "+%T  build"
-	@scripts/build --lib --bins --tests
-	@date "+%T  unit"
-	@$(MAKE) --no-print-directory unit
-	@# Clients wait more than they compute.
-	@date "+%T  clients, Swift, Tempest; lint, fuzz"
-	@scripts/beside clients "swift-functional tempest" "lint fuzz"
-	@date "+%T  cluster, guest"
-	@$(MAKE) --no-print-directory cluster guest
-	@date "+%T  done"
+test: dev ## Run the gate, as CI does
+	@scripts/suites lint unit compatibility smoke
 
-lint:
+test-all: dev ## Run the gate's tests and the long suites
+	@scripts/suites lint licenses unit-all compatibility clients swift-functional tempest cluster guest fuzz
+
+lint: dev ## Run rustfmt, clippy, rustdoc, ruff and mypy
 	@$(ENV) cargo fmt --all --check
-	@$(ENV) cargo clippy --release --workspace --all-targets --locked -- -D warnings
-	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --release --workspace --no-deps --locked --quiet
+	@$(ENV) cargo clippy --workspace --all-targets --locked -- -D warnings
+	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
+	@scripts/lint-python
 
-unit: build ## Unit, property and fault tests, those of services on SQLite and on PostgreSQL
-	@# No test cuts the power of this server, and its syncs would keep those of the store waiting.
-	@$(ENV) POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/unit
+licenses: ## Check the licences and sources of all dependencies
+	@scripts/cargo-tool cargo-deny 0.19.0
+	@$(ENV) cargo deny --locked check licenses sources
 
-soak: ## Simulate other seeds than CI does until it is stopped (SOAK_FROM=100000)
+unit: dev ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
+	@scripts/nextest default $(ARGS)
+
+unit-all: dev ## Run all Rust tests, with every simulation seed and crash round
+	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
+
+compatibility: dev ## Check that released data, commands and routes still work
+	@POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface
+
+smoke: dev ## Test each service briefly with real clients
+	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
+
+soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
-clients: build ## Tests with the clients that people use
-	@$(ENV) venv=$$(scripts/clients) && KODIAK="$$CARGO_TARGET_DIR/release/kodiak" \
-		"$$venv/bin/python" -m pytest -q -n 3 --dist loadfile -p no:cacheprovider tests/clients
+clients: dev ## Run all tests with real clients
+	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin
+	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
-swift-functional: build ## OpenStack Swift's own functional tests, compared with the list of known results
-	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" tests/swift/run
+swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results
+	@$(TEST_ENV) tests/swift/run
 
-tempest: build ## Tempest's API tests of identity, images, volumes and the object store, compared with the list of known results
-	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" tests/tempest/run
+tempest: dev ## Run Tempest's API tests and compare with the known results
+	@$(TEST_ENV) tests/tempest/run
 
-cluster: build ## Machines that are network namespaces: killed, paused, cut off, slow, wiped, replaced under load
+cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
 
-guest: build ## Cut the power of virtual machines with the store and with LVM; mount shares
+guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
 	@scripts/packages $(GUEST_PACKAGES)
-	@$(ENV) cargo test --release --workspace --locked --quiet --test guest -- --ignored --nocapture
+	@$(TEST_ENV) cargo test --workspace --locked --quiet --test guest -- --ignored --nocapture
 	@$(ENV) tests/guest/lvm "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) tests/guest/nfs "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) tests/volume/reflink "$$(scripts/test-binary kodiak_volume)"
 
-backends: build ## Keep volumes on a real Ceph, by our own driver and by one of OpenStack Cinder; reach them by iSCSI
-	@scripts/packages $(TEST_PACKAGES) tgt qemu-system-common qemu-block-extra
+backends: dev ## Test volumes on Ceph, through Cinder drivers and over iSCSI (needs root)
+	@scripts/packages tgt qemu-system-common qemu-block-extra
 	@$(ENV) tests/volume/backends "$$(scripts/test-binary kodiak_volume)"
-	@$(ENV) scripts/postgres cargo test --release --workspace --locked --quiet --test api -- --ignored by_iscsi
+	@$(ENV) scripts/postgres cargo test --workspace --locked --quiet --test api -- --ignored by_iscsi
 
-fuzz: build ## Fuzz everything that reads untrusted bytes, with the same inputs each time or for FUZZ_SECONDS
+fuzz: dev ## Fuzz the object plane's parsers with a fixed seed, or for FUZZ_SECONDS
 	@$(ENV) scripts/fuzz
 
 bench: build ## Measure this machine's figures
@@ -95,6 +115,7 @@ bench-scale: build ## Measure listings, starts and memory with a million objects
 
 bench-services: build ## Identity beside Keystone; images and volumes beside Glance, qemu-nbd and restic
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"
+	@$(ENV) bench/identity/timing "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
 
 bench-cluster: build ## Three nodes on this machine beside one

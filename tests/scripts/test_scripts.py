@@ -1,0 +1,38 @@
+"""The gate reports failures and skips truthfully, and set-up continues without apt."""
+
+import os
+import pathlib
+import subprocess
+
+import pytest
+
+SCRIPTS = pathlib.Path(__file__).resolve().parents[2] / "scripts"
+PASSED = "<testcase/>"
+SKIPS = '<testcase><skipped message="why"/></testcase><testcase><system-err>SKIPPED: why</system-err></testcase>'
+
+
+def report(cases):
+    return f"echo '<testsuite>{cases}</testsuite>' >$$KODIAK_JUNIT"
+
+
+@pytest.mark.parametrize(("recipe", "ci", "totals"), [
+    (report(PASSED * 2), "true", "3 passed, 0 failed, 0 skipped"),
+    (report(SKIPS), "", "1 passed, 0 failed, 2 skipped"),
+    (report(SKIPS), "true", "1 passed, 2 failed, 0 skipped"),
+    (report("<testcase><failure/></testcase><testcase><error/></testcase>"), "", "1 passed, 2 failed, 0 skipped"),
+    (report(PASSED) + "; false", "", "2 passed, 1 failed, 0 skipped"),
+    (report(""), "", "1 passed, 1 failed, 0 skipped"),
+    ("false", "", "1 passed, 1 failed, 0 skipped"),
+])
+def test_totals_and_exit_status(tmp_path, recipe, ci, totals):
+    (tmp_path / "Makefile").write_text(f"first:\n\t{recipe}\nsecond:\n\ttrue\n")
+    result = subprocess.run([SCRIPTS / "suites", "first", "second"], cwd=tmp_path, env={**os.environ, "CI": ci},
+                            capture_output=True, text=True)
+    assert result.stdout.splitlines()[-1] == totals
+    assert (result.returncode == 0) == (" 0 failed" in totals)
+
+
+def test_packages_are_named_where_there_is_no_apt(tmp_path):
+    result = subprocess.run([SCRIPTS / "packages", "clang", "git"], env={"PATH": str(tmp_path)}, capture_output=True)
+    assert result.returncode == 0
+    assert b"clang git" in result.stderr
