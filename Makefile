@@ -6,7 +6,7 @@ SHELL := /bin/sh
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
-BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev
+BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev libvirt-dev
 TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime

@@ -129,7 +129,7 @@ impl Gate {
         headers: &HeaderMap,
     ) -> Result<Context> {
         let token = token(headers).filter(|token| token.len() <= MAX_TOKEN).ok_or(Error::Unauthenticated)?;
-        let token = self.verifier.verify(token).await?;
+        let token = crate::peer::assume(self.verifier.verify(token).await?, headers)?;
         let leave = token.asker.delegation.as_ref();
         if leave.is_some_and(|leave| !leave.permits(self.service, method.as_str(), path)) {
             return Err(Error::Unauthenticated);

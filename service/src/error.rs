@@ -77,6 +77,16 @@ pub enum Error {
     /// There is no room for it, in the place that is named. Trying again helps once somebody has made some.
     #[error("{full} {0}.", full = FULL)]
     Full(&'static str),
+    /// An error that the API names and gives a status of its own, such as Neutron's `IpAddressInUse`.
+    #[error("{message}")]
+    Named {
+        /// The response status.
+        status: StatusCode,
+        /// The name that clients match on.
+        name: &'static str,
+        /// What failed.
+        message: String,
+    },
     /// Our fault. The source is logged and not shown.
     #[error("An unexpected error prevented the server from fulfilling your request.")]
     Internal(#[source] Box<dyn std::error::Error + Send + Sync>),
@@ -121,7 +131,7 @@ impl Error {
             Error::NotImplemented(_) => StatusCode::NOT_IMPLEMENTED,
             Error::Conflict(_) => StatusCode::CONFLICT,
             Error::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
-            Error::OverQuota { status, .. } => *status,
+            Error::OverQuota { status, .. } | Error::Named { status, .. } => *status,
             Error::Unsupported(_) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Error::Gone(_) => StatusCode::GONE,
             Error::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -153,6 +163,7 @@ impl From<sqlx::Error> for Error {
 pub(crate) struct Failure {
     pub status: StatusCode,
     pub message: String,
+    pub name: Option<&'static str>,
 }
 
 impl IntoResponse for Error {
@@ -162,7 +173,12 @@ impl IntoResponse for Error {
         }
         let status = self.status();
         let mut response = status.into_response();
-        response.extensions_mut().insert(Failure { status, message: self.to_string() });
+        let name = match self {
+            Error::Named { name, .. } => Some(name),
+            Error::OverQuota { .. } => Some("OverQuota"),
+            _ => None,
+        };
+        response.extensions_mut().insert(Failure { status, message: self.to_string(), name });
         response
     }
 }
@@ -202,4 +218,10 @@ pub fn cinder(status: StatusCode, message: &str) -> Value {
         _ => "computeFault",
     };
     json!({ name: { "code": status.as_u16(), "message": message } })
+}
+
+/// Neutron's format. The frame replaces `type` with the name of an [`Error::Named`].
+pub fn neutron(status: StatusCode, message: &str) -> Value {
+    let name = format!("HTTP{}", status.canonical_reason().unwrap_or("Error").replace(' ', ""));
+    json!({ "NeutronError": { "type": name, "message": message, "detail": "" } })
 }

@@ -157,8 +157,11 @@ impl Frame {
     /// Gives a failure its body.
     fn render(&self, mut response: Response) -> Response {
         let Some(failure) = response.extensions_mut().remove::<Failure>() else { return response };
-        let body = (self.errors)(failure.status, &failure.message).to_string();
-        *response.body_mut() = Body::from(body);
+        let mut body = (self.errors)(failure.status, &failure.message);
+        if let (Some(name), Some(field)) = (failure.name, body.pointer_mut("/NeutronError/type")) {
+            *field = name.into();
+        }
+        *response.body_mut() = Body::from(body.to_string());
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.remove(http::header::CONTENT_LENGTH);

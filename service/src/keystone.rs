@@ -120,7 +120,24 @@ impl Keystone {
         }
     }
 
-    async fn own_token(&self, refused: Option<&str>) -> Result<String> {
+    /// The public URL of the first service of this type in the service user's catalog.
+    pub(crate) async fn endpoint(&self, kind: &str) -> Result<String> {
+        let url = self.url("auth/catalog");
+        let body: Value = self.ask(|| self.http.get(&url)).await?;
+        let services = body["catalog"].as_array().into_iter().flatten();
+        let mut endpoints = services
+            .filter(|service| service["type"] == kind)
+            .flat_map(|service| service["endpoints"].as_array().into_iter().flatten());
+        let url = endpoints.find(|endpoint| endpoint["interface"] == "public");
+        let url = url.and_then(|endpoint| endpoint["url"].as_str()).map(ToOwned::to_owned);
+        url.ok_or_else(|| Error::Unavailable(format!("The service catalog has no {kind} endpoint.")))
+    }
+
+    pub(crate) fn http(&self) -> &reqwest::Client {
+        &self.http
+    }
+
+    pub(crate) async fn own_token(&self, refused: Option<&str>) -> Result<String> {
         let mut own = self.own.lock().await;
         if let Some(token) = own.as_ref().filter(|token| Some(token.as_str()) != refused) {
             return Ok(token.clone());

@@ -7,6 +7,8 @@
 //! - [`routes`] is the table of a service: method, path, rule, handler. [`context`] says who asks, by a token that a
 //!   [`context::Verifier`] has checked, which is identity in this process or a [`keystone`] elsewhere; [`delegation`] by whose leave, [`policy`] whether they may.
 //! - [`body`] and [`page`] read what was sent: JSON with precise complaints, filters, sort keys, limit and marker.
+//! - [`call`] and [`fields`] parse what the project-based APIs have in common. [`peer`] calls other services, and
+//!   [`heartbeat`] runs periodic work.
 //! - [`db`] is SQLite or PostgreSQL behind queries that are written once.
 //! - [`log`] is what the process logs, and changes while it runs.
 //! - [`vault`] seals what nobody may read in the database.
@@ -19,6 +21,7 @@
 //!   an API that changes in small steps.
 
 pub mod body;
+pub mod call;
 pub mod chunks;
 pub mod client;
 pub mod clock;
@@ -27,7 +30,9 @@ pub mod db;
 pub mod delegation;
 pub mod elsewhere;
 pub mod error;
+pub mod fields;
 pub mod frame;
+pub mod heartbeat;
 pub mod keystone;
 pub mod log;
 pub mod microversion;
@@ -36,6 +41,7 @@ pub mod objects;
 pub mod once;
 pub mod openapi;
 pub mod page;
+pub mod peer;
 pub mod policy;
 pub mod queue;
 pub mod quota;

@@ -79,8 +79,11 @@ impl Filter {
     }
 
     /// What is compared when sorting: null is the least in both databases.
-    fn sorted(&self) -> String {
+    fn sorted<R: Record>(&self) -> String {
+        let position = R::COLUMNS.iter().position(|column| *column == self.column);
         match self.kind {
+            // No index serves an expression.
+            _ if position.and_then(|at| R::NULLABLE.get(at)) == Some(&false) => self.column.to_owned(),
             Kind::Text => format!("COALESCE({}, '')", self.column),
             Kind::Flag => self.column.to_owned(),
             Kind::Number | Kind::Integer => format!("COALESCE({}, -1)", self.column),
@@ -126,6 +129,11 @@ impl Query {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
+    /// Every value of a repeated parameter.
+    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.pairs().filter(move |(known, _)| *known == name).map(|(_, value)| value)
+    }
+
     /// Whether it is there and not `0` or `false`: `?effective` says yes.
     pub fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(yes)
@@ -159,7 +167,24 @@ impl Query {
                 return Err(Error::invalid(text));
             }
         };
-        let keys = self.keys(manner, filters)?;
+        let select = self.ordered(manner, select, filters, db).await?;
+        let mut items = select.limit(i64::try_from(limit + 1).unwrap_or(i64::MAX)).all(db).await?;
+        let cut_off = items.len() > limit || (manner.full_goes_on && items.len() == limit);
+        items.truncate(limit);
+        let last = items.last().filter(|_| cut_off);
+        let next = last.map(|last| self.continued(last.id(), limit));
+        Ok(Page { items, next })
+    }
+
+    /// The query of a page without its limit: filtered, sorted and starting after the marker.
+    pub async fn ordered<R: Record>(
+        &self,
+        manner: Manner,
+        select: Select<R>,
+        filters: &[Filter],
+        db: &mut Connection,
+    ) -> Result<Select<R>> {
+        let keys = self.keys::<R>(manner, filters)?;
         let mut select = self.filtered(select, filters);
         if let Some(marker) = self.get("marker") {
             let found = R::get(db, marker).await?;
@@ -170,13 +195,7 @@ impl Query {
             select = after(select, &keys, &found);
         }
         let order: Vec<String> = keys.iter().map(Key::order).collect();
-        let more = i64::try_from(limit + 1).unwrap_or(i64::MAX);
-        let mut items = select.order(order.join(", ")).limit(more).all(db).await?;
-        let cut_off = items.len() > limit || (manner.full_goes_on && items.len() == limit);
-        items.truncate(limit);
-        let last = items.last().filter(|_| cut_off);
-        let next = last.map(|last| self.continued(last.id(), limit));
-        Ok(Page { items, next })
+        Ok(select.order(order.join(", ")))
     }
 
     /// How many the filters let through.
@@ -235,7 +254,7 @@ impl Query {
     }
 
     /// By `sort_key` and `sort_dir`, which may come several times, or `sort=KEY:DIR,KEY`; at last by the id.
-    fn keys(&self, manner: Manner, filters: &[Filter]) -> Result<Vec<Key>> {
+    fn keys<R: Record>(&self, manner: Manner, filters: &[Filter]) -> Result<Vec<Key>> {
         let usual = if manner.down { "desc" } else { "asc" };
         let all = |name: &'static str| self.0.iter().filter(move |(known, _)| known == name);
         let mut directions = all("sort_dir").map(|(_, direction)| direction.as_str());
@@ -261,7 +280,7 @@ impl Query {
             let filter = filters.iter().find(|filter| filter.name == name);
             let filter =
                 filter.ok_or_else(|| Error::invalid(format!("Sort key supplied is invalid: {name}.")))?;
-            keys.push(Key { expression: filter.sorted(), column: filter.column, down });
+            keys.push(Key { expression: filter.sorted::<R>(), column: filter.column, down });
         }
         if !keys.iter().any(|key: &Key| key.column == "id") {
             keys.push(Key { expression: "id".into(), column: "id", down: manner.down });
@@ -269,7 +288,8 @@ impl Query {
         Ok(keys)
     }
 
-    fn continued(&self, marker: &str, limit: usize) -> String {
+    /// The query string of the page after `marker`.
+    pub fn continued(&self, marker: &str, limit: usize) -> String {
         let kept = self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "marker" | "limit"));
         let (marker, limit) =
             (("marker".to_owned(), marker.to_owned()), ("limit".to_owned(), limit.to_string()));
@@ -308,6 +328,11 @@ fn after<R: Record>(mut select: Select<R>, keys: &[Key], marker: &R) -> Select<R
             Some(value) => value.clone(),
         }
     };
+    // Implied by the condition below, but only this form lets the database seek in an index.
+    if let Some(first) = keys.first() {
+        let from = if first.down { "<=" } else { ">=" };
+        select = select.and(&format!("{} {from} ?", first.expression), vec![value(first)]);
+    }
     let (mut ways, mut arguments) = (Vec::new(), Vec::new());
     for (at, key) in keys.iter().enumerate() {
         let (equal, later) = (&keys[..at], if key.down { "<" } else { ">" });

@@ -11,6 +11,7 @@ mod group;
 mod migrate;
 mod record;
 mod select;
+mod typed;
 mod value;
 mod words;
 
@@ -38,6 +39,7 @@ pub use select::Select;
 pub use sqlx::AssertSqlSafe;
 /// What [`Column`] reads.
 pub use sqlx::any::AnyRow;
+pub use typed::{Optional, Stored, new_uuid};
 pub use value::{Asked, Bind, Column, Row, Value, execute, row, rows, unknown_word};
 
 /// What queries run on: a connection, or a transaction.
@@ -111,6 +113,8 @@ struct Writers {
     pool: AnyPool,
     kind: Kind,
     turn: Arc<Semaphore>,
+    /// The key of PostgreSQL's advisory lock.
+    lock: i64,
 }
 
 impl Database {
@@ -146,12 +150,26 @@ impl Database {
                 })
             });
         let pool = pool.connect_with(options.disable_statement_logging()).await?;
-        let writers = Writers { pool, kind, turn: Arc::new(Semaphore::new(1)) };
+        let writers = Writers { pool, kind, turn: Arc::new(Semaphore::new(1)), lock: WRITERS };
         let groups = group::Groups::start(writers.clone());
         let file = Some(settings.file.clone()).filter(|_| kind == Kind::Sqlite);
         let database = Database { groups, writers, url: settings.url.clone(), file };
         database.migrate("service", SHARED).await?;
         Ok(database)
+    }
+
+    /// The same database with a write lock named after `service`, so that its writers do not wait for those of other
+    /// services. Call it once per process. SQLite has a single writer, so there this changes nothing.
+    ///
+    /// Every writer of a table must take the same lock. Migrations and changes to chunks need the original handle.
+    pub fn with_own_lock(&self, service: &str) -> Database {
+        if self.writers.kind == Kind::Sqlite {
+            return self.clone();
+        }
+        let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(service.as_bytes()).as_bytes();
+        let lock = i64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let writers = Writers { turn: Arc::new(Semaphore::new(1)), lock, ..self.writers.clone() };
+        Database { groups: group::Groups::start(writers.clone()), writers, ..self.clone() }
     }
 
     /// A connection for reading.
@@ -229,7 +247,7 @@ impl Writers {
             Kind::Postgres => {
                 let mut transaction = self.pool.begin().await?;
                 let lock = "SELECT pg_advisory_xact_lock($1)";
-                sqlx::query(lock).bind(WRITERS).execute(&mut *transaction).await?;
+                sqlx::query(lock).bind(self.lock).execute(&mut *transaction).await?;
                 transaction
             }
         };

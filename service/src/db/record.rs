@@ -15,6 +15,8 @@ pub trait Record: Sized + Send + Sync + 'static {
     const ONLY: &'static str;
     /// Its columns.
     const COLUMNS: &'static [&'static str];
+    /// For each column, whether it can be null. Columns beyond the end can.
+    const NULLABLE: &'static [bool] = &[];
 
     /// The id.
     fn id(&self) -> &str;
@@ -93,6 +95,7 @@ macro_rules! record {
             const TABLE: &'static str = $table;
             const ONLY: &'static str = concat!("1 = 1" $(, " AND ", $only)?);
             const COLUMNS: &'static [&'static str] = &[$(stringify!($field)),*];
+            const NULLABLE: &'static [bool] = &[$(<$kind as $crate::db::Column>::NULLABLE),*];
 
             fn id(&self) -> &str {
                 &self.id

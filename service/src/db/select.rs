@@ -34,6 +34,15 @@ impl<R: Record> Select<R> {
         self.and(&format!("{column} = ?"), vec![value.bind()])
     }
 
+    /// Only rows whose column has one of these values. No values match no rows.
+    pub fn one_of(self, column: &'static str, values: impl IntoIterator<Item = impl Bind>) -> Select<R> {
+        let values: Vec<Value> = values.into_iter().map(|value| value.bind()).collect();
+        if values.is_empty() {
+            return self.and("1 = 0", values);
+        }
+        self.and(&format!("{column} IN ({})", vec!["?"; values.len()].join(", ")), values)
+    }
+
     /// Only those that a condition holds for; each `?` in it is one of the values. It is never made of what was sent.
     pub fn and(mut self, condition: &str, values: Vec<Value>) -> Select<R> {
         self.conditions.push_str(" AND (");
@@ -67,11 +76,30 @@ impl<R: Record> Select<R> {
 
     /// Them.
     pub async fn all(self, db: &mut Connection) -> Result<Vec<R>, sqlx::Error> {
+        rows(db, AssertSqlSafe(self.sql()), self.values).await?.iter().map(R::read).collect()
+    }
+
+    fn sql(&self) -> String {
         let columns = R::COLUMNS.join(", ");
         let limit = self.limit.map(|limit| format!(" LIMIT {limit}")).unwrap_or_default();
-        let (conditions, order) = (self.conditions, self.order);
-        let sql = format!("SELECT {columns} FROM {} WHERE {conditions} ORDER BY {order}{limit}", R::TABLE);
-        rows(db, AssertSqlSafe(sql), self.values).await?.iter().map(R::read).collect()
+        let Select { conditions, order, .. } = self;
+        format!("SELECT {columns} FROM {} WHERE {conditions} ORDER BY {order}{limit}", R::TABLE)
+    }
+
+    /// The query plan as text. PostgreSQL is told to avoid scans and sorts, as it would for a large table.
+    #[cfg(any(test, feature = "testing"))]
+    pub async fn plan(self, database: &super::Database) -> Result<String, sqlx::Error> {
+        let mut db = database.write().await?;
+        let (explain, column) = match database.postgres() {
+            Some(_) => ("EXPLAIN", "QUERY PLAN"),
+            None => ("EXPLAIN QUERY PLAN", "detail"),
+        };
+        for step in ["seqscan", "bitmapscan", "sort"].into_iter().filter(|_| database.postgres().is_some()) {
+            super::execute(&mut db, AssertSqlSafe(format!("SET LOCAL enable_{step} = off")), Vec::new())
+                .await?;
+        }
+        let plan = rows(&mut db, AssertSqlSafe(format!("{explain} {}", self.sql())), self.values).await?;
+        Ok(plan.iter().map(|row| row.get(column)).collect::<Result<Vec<String>, _>>()?.join("\n"))
     }
 
     /// How many there are.

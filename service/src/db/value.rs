@@ -30,6 +30,9 @@ pub trait Bind {
 
 /// What can be read from a column.
 pub trait Column: Bind + Sized {
+    /// Whether the column can be null. Only a column that cannot is sorted through its index.
+    const NULLABLE: bool = true;
+
     /// Reads it.
     fn column(row: &AnyRow, name: &str) -> Result<Self, sqlx::Error>;
 }
@@ -84,7 +87,10 @@ fn read<'r, T: Decode<'r, Any> + Type<Any>>(row: &'r AnyRow, name: &str) -> Resu
     row.try_get(name)
 }
 
-fn undecodable(name: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> sqlx::Error {
+pub(super) fn undecodable(
+    name: &str,
+    source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> sqlx::Error {
     sqlx::Error::ColumnDecode { index: name.to_owned(), source: source.into() }
 }
 
@@ -112,6 +118,8 @@ impl Bind for String {
 }
 
 impl Column for String {
+    const NULLABLE: bool = false;
+
     fn column(row: &AnyRow, name: &str) -> Result<String, sqlx::Error> {
         read(row, name)
     }
@@ -142,6 +150,8 @@ impl Bind for i64 {
 }
 
 impl Column for i64 {
+    const NULLABLE: bool = false;
+
     fn column(row: &AnyRow, name: &str) -> Result<i64, sqlx::Error> {
         read(row, name)
     }
@@ -166,6 +176,8 @@ impl Bind for bool {
 }
 
 impl Column for bool {
+    const NULLABLE: bool = false;
+
     fn column(row: &AnyRow, name: &str) -> Result<bool, sqlx::Error> {
         Ok(i64::column(row, name)? != 0)
     }
@@ -190,6 +202,8 @@ impl Bind for Timestamp {
 }
 
 impl Column for Timestamp {
+    const NULLABLE: bool = false;
+
     fn column(row: &AnyRow, name: &str) -> Result<Timestamp, sqlx::Error> {
         i64::column(row, name).map(Timestamp)
     }

@@ -45,7 +45,11 @@ macro_rules! words {
             }
         }
 
+        impl $crate::db::Optional for $name {}
+
         impl $crate::db::Column for $name {
+            const NULLABLE: bool = false;
+
             fn column(
                 row: &$crate::db::AnyRow,
                 name: &str,

@@ -28,7 +28,7 @@ use tonic_prost::ProstCodec;
 use tracing::Instrument;
 
 use super::store::Failure;
-use super::{Event, Task};
+use super::{Event, Queue, Task};
 use crate::db::Write;
 use crate::error::{Error, Result};
 use crate::request;
@@ -263,6 +263,10 @@ impl<T: Task> Task for ByAgent<T> {
 
     async fn record(&self, event: Event<'_, T::Step>, db: &mut Write) -> Result<()> {
         self.0.record(event, db).await
+    }
+
+    async fn follow_up(&self, event: Event<'_, T::Step>, db: &mut Write, queue: &Queue) -> Result<()> {
+        self.0.follow_up(event, db, queue).await
     }
 }
 

@@ -92,25 +92,31 @@ impl Default for QueueSettings {
 #[derive(Clone)]
 pub struct Queue(Arc<Parts>);
 
+#[derive(Clone)]
 struct Parts {
     db: Database,
     settings: QueueSettings,
-    signals: Signals,
+    signals: Arc<Signals>,
     /// Jobs of each topic that have not ended, as far as this process knows.
-    lengths: Mutex<HashMap<String, i64>>,
+    lengths: Arc<Mutex<HashMap<String, i64>>>,
     /// Microseconds by which the database's clock is ahead of this machine's: leases go by one clock.
-    ahead: AtomicI64,
+    ahead: Arc<AtomicI64>,
 }
 
 impl Queue {
     /// Opens it over the database of the control plane. [`Queue::background`] has to run as well.
     pub async fn open(settings: QueueSettings, db: Database) -> Result<Queue> {
-        let signals = Signals::new(db.postgres().is_some());
-        let parts = Parts { db, settings, signals, lengths: Mutex::default(), ahead: AtomicI64::new(0) };
+        let signals = Arc::new(Signals::new(db.postgres().is_some()));
+        let parts = Parts { db, settings, signals, lengths: Arc::default(), ahead: Arc::default() };
         let queue = Queue(Arc::new(parts));
         queue.look_at_clock().await?;
         queue.measure().await?;
         Ok(queue)
+    }
+
+    /// The same queue, whose workers record steps under the write lock of `db`. See [`Database::with_own_lock`].
+    pub fn writing_to(&self, db: Database) -> Queue {
+        Queue(Arc::new(Parts { db, ..Parts::clone(&self.0) }))
     }
 
     /// Has a task done by a worker of the topic, if the transaction commits; the job's id. Its row is written by the commit.

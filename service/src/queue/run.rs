@@ -260,11 +260,13 @@ impl<T: Task> Change<T> {
                 }
                 _ => {}
             }
-            match self.next {
+            let last = match self.next {
                 Next::Go(_) | Next::Again => return Ok(Some(cancelled)),
-                Next::Done => self.task.record(Event::Done, db).await?,
-                Next::Failed | Next::Stuck => self.task.record(failed, db).await?,
-            }
+                Next::Done => Event::Done,
+                Next::Failed | Next::Stuck => failed,
+            };
+            self.task.record(last, db).await?;
+            self.task.follow_up(last, db, &self.queue).await?;
             let outcome = match self.next {
                 Next::Done => "done",
                 Next::Failed => "failed",

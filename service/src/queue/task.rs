@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::Queue;
 use crate::Result;
 use crate::db::Write;
 use crate::error::FULL;
@@ -47,6 +48,17 @@ pub trait Task: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// [`Event::Failed`].
     fn record(&self, event: Event<'_, Self::Step>, db: &mut Write)
     -> impl Future<Output = Result<()>> + Send;
+
+    /// Enqueues the jobs that follow this one. It runs after [`Task::record`] of [`Event::Done`] or [`Event::Failed`], in
+    /// the same transaction, so a chain of jobs has neither gaps nor duplicates.
+    fn follow_up(
+        &self,
+        _event: Event<'_, Self::Step>,
+        _db: &mut Write,
+        _queue: &Queue,
+    ) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// What has happened to a task.

@@ -199,4 +199,8 @@ impl<T: Task> Task for Tormented<T> {
     async fn record(&self, event: Event<'_, T::Step>, db: &mut Write) -> Result<()> {
         self.0.record(event, db).await
     }
+
+    async fn follow_up(&self, event: Event<'_, T::Step>, db: &mut Write, queue: &Queue) -> Result<()> {
+        self.0.follow_up(event, db, queue).await
+    }
 }

@@ -8,7 +8,9 @@ use tokio::time::{sleep, timeout};
 
 /// Machines that run tests are slow and busy.
 const PATIENCE: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(5);
+/// The pause grows between these, so that a long wait leaves the CPU to the work that it waits for.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Looks again and again until what is seen is right, and returns it.
 ///
@@ -23,13 +25,15 @@ pub fn until<T: Debug>(
     async move {
         let mut last = None;
         let looking = async {
+            let mut pause = SHORTEST_PAUSE;
             loop {
                 let seen = look().await;
                 if right(&seen) {
                     return seen;
                 }
                 last = Some(seen);
-                sleep(PAUSE).await;
+                sleep(pause).await;
+                pause = (pause * 5 / 4).min(LONGEST_PAUSE);
             }
         };
         let found = timeout(PATIENCE, looking).await;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 13] = [
+const ALLOWED: [(&str, &[&str]); 17] = [
     ("kodiak-ring", &[]),
     ("kodiak-auth", &[]),
     ("kodiak-storage-api", &["kodiak-ring"]),
@@ -18,13 +18,21 @@ const ALLOWED: [(&str, &[&str]); 13] = [
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
     ("kodiak-volume", &["kodiak-auth", "kodiak-service"]),
+    ("kodiak-host", &[]),
+    ("kodiak-network", &["kodiak-host", "kodiak-service"]),
+    ("kodiak-compute", &["kodiak-auth", "kodiak-host", "kodiak-service"]),
+    ("kodiak-dashboard", &["kodiak-auth", "kodiak-service"]),
     (
         "kodiak",
         &[
             "kodiak-auth",
             "kodiak-cluster",
+            "kodiak-compute",
+            "kodiak-dashboard",
+            "kodiak-host",
             "kodiak-identity",
             "kodiak-image",
+            "kodiak-network",
             "kodiak-proxy",
             "kodiak-ring",
             "kodiak-service",
@@ -72,6 +80,7 @@ fn everything_we_link_has_a_licence_that_deny_toml_allows() -> Result<()> {
     let policy: Value = toml::from_str(&text)?;
     let allowed = policy["licenses"]["allow"].as_array().context("licenses.allow")?;
     let allowed: BTreeSet<&str> = allowed.iter().filter_map(Value::as_str).collect();
+    let exceptions = policy["licenses"]["exceptions"].as_array().context("licenses.exceptions")?;
     // What other platforms need is not downloaded here.
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let metadata = metadata(&["--filter-platform", &platform])?;
@@ -79,7 +88,10 @@ fn everything_we_link_has_a_licence_that_deny_toml_allows() -> Result<()> {
         let name = package["name"].as_str().context("a name")?;
         let licence = package["license"].as_str().with_context(|| format!("{name} states no licence"))?;
         let expression = spdx::Expression::parse_mode(licence, spdx::ParseMode::LAX)?;
-        let permitted = expression.evaluate(|needed| allowed.contains(needed.to_string().as_str()));
+        let permitted = expression.evaluate(|needed| allowed.contains(needed.to_string().as_str()))
+            || exceptions
+                .iter()
+                .any(|exception| exception["crate"] == name && exception["allow"][0] == licence);
         assert!(permitted, "{name} is under {licence}");
     }
     Ok(())

@@ -1,23 +1,19 @@
 //! A request: who asks, in which version, and where links of the answer lead.
 
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
 
 use axum::extract::{FromRequestParts, Request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::BoxFuture;
 use http::request::Parts;
-use http::uri::PathAndQuery;
+pub use kodiak_service::call::of;
+use kodiak_service::call::{Caller, strip_project};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::context::{Scope, token};
 use kodiak_service::db::{Record, Select};
-use kodiak_service::frame::{BaseUrl, LastSlash};
+use kodiak_service::frame::LastSlash;
 use kodiak_service::microversion::{Microversion, Microversions};
 use kodiak_service::page::{CINDER, Filter, MAX_PAGE, Manner, Page, Query};
-use kodiak_service::policy::Target;
-use kodiak_service::request::REQUEST_ID;
-use kodiak_service::routes::AskedPath;
-use kodiak_service::{Context, Error, Result, values};
+use kodiak_service::{Error, Result, values};
 use serde_json::{Map, Value, json};
 
 use crate::Volumes;
@@ -28,90 +24,48 @@ use crate::model::Owned;
 pub const VERSIONS: Microversions =
     Microversions { service: "volume", least: Microversion(3, 0), most: Microversion(3, 71) };
 
-/// The project that the path names.
-#[derive(Clone)]
-struct PathProject(String);
-
 /// `/v3/PROJECT/volumes` is `/v3/volumes`, as it has been since 3.67: the project says nothing that the token does not.
 pub async fn without_project(mut request: Request, next: Next) -> Response {
-    let path = request.uri().path().to_owned();
+    let path = request.uri().path();
     if request.extensions().get::<LastSlash>().is_some() && path.matches('/').count() > 1 {
         // What comes behind the slash is the id of a thing.
         return Error::NoRoute.into_response();
     }
-    request.extensions_mut().insert(AskedPath(path.clone()));
-    if let Some((project, rest)) = path.strip_prefix("/v3/").and_then(|path| path.split_once('/'))
-        && !project.is_empty()
-        && project.chars().all(|letter| letter == '-' || letter.is_ascii_hexdigit())
-    {
-        let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-        if let Ok(shorter) = PathAndQuery::try_from(format!("/v3/{rest}{query}")) {
-            let mut parts = request.uri().clone().into_parts();
-            parts.path_and_query = Some(shorter);
-            if let Ok(uri) = http::Uri::from_parts(parts) {
-                *request.uri_mut() = uri;
-                request.extensions_mut().insert(PathProject(project.to_owned()));
-            }
-        }
-    }
+    strip_project(&mut request, "/v3");
     next.run(request).await
 }
 
 /// A request.
 #[derive(Clone)]
 pub struct Call {
-    /// Who asks.
-    pub context: Context,
-    /// What came behind the path's `?`.
-    pub query: Query,
+    caller: Caller,
     version: Microversion,
-    base: Arc<str>,
-    /// As it was asked for.
-    pub path: String,
-    /// `PROJECT/` if the path names it: then links do so too.
-    place: String,
-    request: Arc<str>,
-    /// With which the image service is asked in their name.
-    pub token: Arc<str>,
+}
+
+impl Deref for Call {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
+}
+
+impl DerefMut for Call {
+    fn deref_mut(&mut self) -> &mut Caller {
+        &mut self.caller
+    }
 }
 
 impl<S: Sync> FromRequestParts<S> for Call {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Call> {
-        Call::read(parts).await
-    }
-}
-
-impl Call {
-    /// Boxed: every handler begins with it.
-    fn read(parts: &mut Parts) -> BoxFuture<'_, Result<Call>> {
-        Box::pin(async {
-            let context = Context::from_request_parts(parts, &()).await?;
-            let project = parts.extensions.get::<PathProject>().map(|project| project.0.clone());
-            if let (Some(named), Scope::Project { project, .. }) = (&project, &context.asker().scope)
-                && *named != project.id
-            {
-                return Err(Error::invalid("Malformed request url: the token is for another project."));
-            }
-            // The frame has seen to it that there is one.
-            let request = parts.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
-            let request = request.map(ToOwned::to_owned);
-            let asked = parts.extensions.get::<AskedPath>();
-            let path = asked.map_or_else(|| parts.uri.path().to_owned(), |asked| asked.0.clone());
-            let version = Microversion::from_request_parts(parts, &()).await?;
-            let query = Query::from_request_parts(parts, &()).await?;
-            Ok(Call {
-                context,
-                query: if version >= LIKE { like(&query) } else { query },
-                version,
-                base: BaseUrl::from_request_parts(parts, &()).await?.0,
-                path,
-                place: project.map(|project| format!("{project}/")).unwrap_or_default(),
-                request: request.unwrap_or_default().into(),
-                token: token(&parts.headers).unwrap_or_default().into(),
-            })
-        })
+        let mut caller = Caller::from_request_parts(parts, &()).await?;
+        let version = Microversion::from_request_parts(parts, &()).await?;
+        if version >= LIKE {
+            caller.query = like(&caller.query);
+        }
+        Ok(Call { caller, version })
     }
 }
 
@@ -125,11 +79,6 @@ fn like(query: &Query) -> Query {
         None => name.to_owned(),
     };
     Query::new(query.pairs().map(|(name, value)| (named(name), value.to_owned())).collect())
-}
-
-/// What rules compare things of a project with.
-pub fn of(project: &str) -> Target {
-    vec![("project_id", project.to_owned())]
 }
 
 impl Call {
@@ -169,19 +118,6 @@ impl Call {
         Ok(())
     }
 
-    /// Whether they administrate the cloud: Cinder shows them more.
-    pub fn is_admin(&self) -> bool {
-        self.context.passes("cloud_admin", &Target::new())
-    }
-
-    /// The project they act in.
-    pub fn project(&self) -> Result<&str> {
-        match &self.context.asker().scope {
-            Scope::Project { project, .. } => Ok(&project.id),
-            _ => Err(Error::invalid("This request requires a project-scoped token.")),
-        }
-    }
-
     /// Who they are, for what they make.
     pub fn who(&self) -> Result<Who> {
         let user = self.context.asker().user.id.clone();
@@ -192,11 +128,6 @@ impl Call {
     pub fn whoever(&self) -> Who {
         let user = self.context.asker().user.id.clone();
         Who { project: self.project().unwrap_or_default().into(), user, request: self.request.to_string() }
-    }
-
-    /// Whether the route's rule permits it in the project they act in, or without one.
-    pub fn permit(&self) -> Result<()> {
-        self.context.permit(&of(self.project().unwrap_or_default()))
     }
 
     /// The thing, if they may do to it what the route's rule is about. Who may not see it is told that there is none.
@@ -269,7 +200,7 @@ impl Call {
 
     /// Links to a thing.
     pub fn links(&self, plural: &str, id: &str) -> Value {
-        let Call { base, place, .. } = self;
+        let Caller { base, project_segment: place, .. } = &self.caller;
         json!([
             { "rel": "self", "href": format!("{base}/v3/{place}{plural}/{id}") },
             { "rel": "bookmark", "href": format!("{base}/{place}{plural}/{id}") },

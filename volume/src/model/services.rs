@@ -1,14 +1,9 @@
 //! The parts of the service, and what the back ends can do.
 
-use std::time::Duration;
-
 use kodiak_service::body::Attributes;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::{record, words};
+use kodiak_service::{heartbeat, record, words};
 use serde::{Deserialize, Serialize};
-
-/// After so long without a word a part is taken to be down.
-const SILENCE: Duration = Duration::from_secs(60);
 
 words! {
     /// What a part does, by the names of Cinder's programs.
@@ -50,7 +45,7 @@ record! {
 impl Service {
     /// Whether it has said so lately.
     pub fn is_up(&self) -> bool {
-        Timestamp::now().since(self.updated_at) <= SILENCE
+        heartbeat::is_up(self.updated_at)
     }
 
     /// What the back end can do.

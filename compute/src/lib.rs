@@ -1,0 +1,3 @@
+//! Nova v2.1: servers on libvirt that boot from the object store.
+
+mod model;

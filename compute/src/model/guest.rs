@@ -1,0 +1,180 @@
+//! What the compute role is told about a guest, and what it reports. These types travel in jobs and contain no token.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use kodiak_service::{ids, words};
+use serde::{Deserialize, Serialize};
+
+ids! {
+    /// Identifies a server. It is also the UUID of its libvirt domain.
+    pub struct ServerId;
+    /// Identifies an image of the image service.
+    pub struct ImageId;
+    /// Identifies a volume of the volume service.
+    pub struct VolumeId;
+    /// Identifies a port of the network service. It is also the name of its OVN logical port.
+    pub struct PortId;
+    /// Identifies a network of the network service.
+    pub struct NetworkId;
+}
+
+/// The desired configuration of a guest. Every command carries all of it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Guest {
+    pub id: ServerId,
+    /// The user's name for the server: arbitrary text.
+    pub name: String,
+    pub vcpus: u32,
+    pub memory_mib: u64,
+    /// `vda` as an overlay on an image. Without it, a volume is the root disk.
+    pub root: Option<RootDisk>,
+    pub blank_disks: Vec<BlankDisk>,
+    pub volumes: Vec<VolumeDisk>,
+    /// In the order in which the guest should number them.
+    pub nics: Vec<Nic>,
+    /// The files of the config drive: path to Base64 content. Sent only with commands that can start the guest.
+    pub config_drive: Option<BTreeMap<String, String>>,
+    /// The `hw_*` properties of the image.
+    pub hardware: BTreeMap<String, String>,
+    /// Boot from this image instead, with the root disk as the next disk.
+    pub rescue: Option<BaseImage>,
+}
+
+/// An image that the host can read by its id from the `images` exports.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BaseImage {
+    pub id: ImageId,
+    /// The image's `disk_format`, such as `raw` or `qcow2`.
+    pub format: String,
+    /// The size of the disk that it holds, in bytes.
+    pub virtual_size: u64,
+}
+
+/// A local copy-on-write disk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RootDisk {
+    pub image: BaseImage,
+    /// In bytes, at least the image's virtual size.
+    pub size: u64,
+    /// A new number replaces the local disks with fresh ones, as a rebuild does.
+    pub generation: i64,
+}
+
+/// An empty local disk: a flavor's ephemeral or swap disk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BlankDisk {
+    /// Such as `vdb`.
+    pub device: String,
+    /// In bytes.
+    pub size: u64,
+    /// Format it as swap. Other blank disks get an ext4 file system labelled `ephemeral0`.
+    pub swap: bool,
+}
+
+/// A volume, exported over NBD on a Unix socket.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeDisk {
+    pub id: VolumeId,
+    /// Such as `vdb`. The guest boots from `vda`.
+    pub device: String,
+    pub socket: PathBuf,
+    pub export: String,
+    pub read_only: bool,
+    pub shareable: bool,
+    /// The front-end QoS specs of the volume type, by libvirt's `iotune` names.
+    pub limits: BTreeMap<String, String>,
+}
+
+/// A network interface.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Nic {
+    pub port: PortId,
+    pub network: NetworkId,
+    pub mac: String,
+    pub mtu: u32,
+}
+
+/// A change to a guest. Repeating a command, whole or after an interruption, gives the same result.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Command {
+    /// Create the disks that are missing, grow those that are too small, define the domain and leave it off.
+    Prepare,
+    /// `Prepare` unless the guest is on, then leave it running. This also ends a pause and restores a suspended guest.
+    Start,
+    /// Ask the guest to shut down, and power it off after this many seconds. Discards suspended memory.
+    Stop { timeout_seconds: u64 },
+    Pause,
+    /// Save the guest's memory to disk and end its process.
+    Suspend,
+    /// Attach and detach volumes and NICs until the domain matches, live if it is on.
+    SyncDevices,
+    /// Keep a copy of the local disks of a stopped guest, before a resize.
+    KeepDisks,
+    /// Put those copies back, if they exist. The guest is stopped.
+    RestoreDisks,
+    /// Delete those copies.
+    DropKeptDisks,
+    /// Upload the root disk as the raw data of this image, whether the guest is on or off.
+    Snapshot { image: ImageId },
+    /// Power the guest off and remove its domain, taps and files.
+    Destroy,
+}
+
+words! {
+    /// What the hypervisor says a guest is doing.
+    pub enum PowerState {
+        /// No domain, or one that stopped because its host did: it should be started again.
+        Unknown = "unknown",
+        Running = "running",
+        /// Paused by a command. A guest that is paused by an I/O error counts as running.
+        Paused = "paused",
+        /// Stopped by a command or by the guest itself.
+        Shutdown = "shutdown",
+        Crashed = "crashed",
+        Suspended = "suspended",
+    }
+}
+
+/// The resources of a host.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Inventory {
+    pub vcpus: i64,
+    pub memory_mib: i64,
+    pub disk_gib: i64,
+    /// Such as `QEMU`.
+    pub hypervisor_type: String,
+    /// As libvirt encodes it, or 0 before libvirt has been started.
+    pub hypervisor_version: i64,
+    pub architecture: String,
+}
+
+/// Counters of a running guest.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Diagnostics {
+    /// CPU time in nanoseconds, one entry per vCPU.
+    pub cpu_time: Vec<u64>,
+    pub memory_used_mib: Option<u64>,
+    pub disks: Vec<DiskCounters>,
+    pub nics: Vec<NicCounters>,
+}
+
+/// Totals since the guest started.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DiskCounters {
+    pub read_bytes: u64,
+    pub read_requests: u64,
+    pub write_bytes: u64,
+    pub write_requests: u64,
+}
+
+/// Totals since the NIC was attached.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NicCounters {
+    pub mac_address: String,
+    pub rx_octets: u64,
+    pub rx_packets: u64,
+    pub tx_octets: u64,
+    pub tx_packets: u64,
+}

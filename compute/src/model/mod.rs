@@ -1,0 +1,3 @@
+//! Types and state machines. Nothing here does I/O.
+
+pub mod guest;

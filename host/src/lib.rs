@@ -1,0 +1,1 @@
+//! The private network namespace and daemons of a hypervisor host.

@@ -1,0 +1,1 @@
+//! Neutron v2: networks, subnets, ports, routers and security groups on OVN.
