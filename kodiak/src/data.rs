@@ -11,7 +11,8 @@ use kodiak_ring::{NewDevice, RingBuilder};
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
 use rand::RngCore;
 
-use crate::control_plane::volume;
+use crate::commands::addresses::Addresses;
+use crate::control_plane::descriptor::{NewService, SERVICES};
 use crate::settings::{ClusterSettings, LISTING_ROWS, MetricsSettings, ProxySettings, Settings};
 
 /// The configuration in a data folder.
@@ -39,13 +40,11 @@ pub struct Shape {
     pub metrics: SocketAddr,
     /// Where identity is served.
     pub identity: SocketAddr,
-    /// Where images are served.
-    pub image: SocketAddr,
-    /// Where volumes are served.
-    pub volume: SocketAddr,
+    /// The addresses that were given for the other services.
+    pub services: Addresses,
 }
 
-/// Makes a data folder, unless it is there; if it was made, where volumes are then, for a person. The configuration is
+/// Makes a data folder, unless it is there; if it was made, what the services chose, for a person. The configuration is
 /// written last: a folder without it was never used, and is made again.
 pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     if data.join(CONFIG).exists() {
@@ -76,11 +75,14 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     let devices = names.iter().map(device).collect();
     let mut settings = settings(cluster, devices, (shape.listen, shape.metrics), vec![administrator()]);
     settings.identity = Some(kodiak_identity::Settings { listen: shape.identity, ..Default::default() });
-    settings.image = Some(kodiak_image::Settings { listen: shape.image, ..Default::default() });
-    let (volume, volumes) = volume::begin(data, shape.volume)?;
-    settings.volume = Some(volume);
+    let mut notes = Vec::new();
+    for service in SERVICES {
+        let given = shape.services.0.get(service.name).copied();
+        let listen = given.unwrap_or_else(|| service.default_address(shape.listen));
+        notes.extend((service.enable)(&mut settings, NewService { folder: data, listen })?);
+    }
     write_settings(data, &settings)?;
-    Ok(Some(volumes))
+    Ok(Some(notes.join(" ")))
 }
 
 /// Where identity is served if nothing else is said: a free port, if clients' is one.

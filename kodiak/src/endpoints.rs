@@ -1,11 +1,13 @@
 //! `endpoints.json`: how scripts and tests reach a store that runs.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::control_plane::descriptor::SERVICES;
 use crate::control_plane::identity::Login;
 
 /// Name of the file in the data folder.
@@ -21,15 +23,9 @@ pub struct Endpoints {
     /// Keystone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Login>,
-    /// URL of Glance, without `/v2`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// Where images are block devices.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub nbd: Option<SocketAddr>,
-    /// URL of Cinder, without `/v3`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume: Option<String>,
+    /// The URL of each other service without its version, by section. Further listeners, such as `nbd`, are here too.
+    #[serde(flatten)]
+    pub services: BTreeMap<String, String>,
     /// URL of the Prometheus metrics.
     pub metrics: Option<String>,
     /// Where it serves the other members of its cluster.
@@ -86,13 +82,12 @@ impl Endpoints {
 
     /// What a person pastes.
     pub fn describe(&self) -> String {
-        let Endpoints { swift, s3, identity, image, volume, metrics, .. } = self;
+        let Endpoints { swift, s3, identity, services, metrics, .. } = self;
         let identity = identity.as_ref().map(|login| login.describe() + "\n\n").unwrap_or_default();
-        let service = |name, url: &Option<String>, example| {
-            url.as_ref().map(|url| format!("{name}  {url}\n  openstack {example}\n\n")).unwrap_or_default()
-        };
-        let image = service("Images", image, "image create --disk-format raw --file disk.raw disk");
-        let volume = service("Volumes", volume, "volume create --size 1 data");
+        let hints: String = SERVICES
+            .iter()
+            .filter_map(|service| Some((service.hint)(services.get(service.name)?, self) + "\n\n"))
+            .collect();
         let host = s3.url.trim_start_matches("http://");
         format!(
             "Swift  {auth}
@@ -105,7 +100,7 @@ S3     {url}
   s3cmd --host={host} --host-bucket={host} --no-ssl --access_key={access} --secret_key={secret} ls
   rclone lsd \":s3,provider=Other,endpoint='{url}',access_key_id={access},secret_access_key={secret}:\"
 
-{identity}{image}{volume}Metrics  {metrics}",
+{identity}{hints}Metrics  {metrics}",
             auth = swift.auth_url,
             user = swift.user,
             key = swift.key,

@@ -18,6 +18,7 @@ use kodiak_storage_api::{Mode, Protection, check_policy_name};
 use kodiak_storage_node::NodeSettings;
 use serde::{Deserialize, Serialize};
 
+use crate::control_plane::descriptor::{self, SERVICES};
 use crate::object_plane::users::RoleSettings;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
@@ -178,8 +179,8 @@ impl Settings {
         for file in rings.chain(devices).chain(state).chain(stores) {
             *file = folder.join(&*file);
         }
-        if let Some(volume) = &mut settings.volume {
-            volume.place_in(folder);
+        for service in SERVICES {
+            (service.resolve_paths)(&mut settings, folder);
         }
         settings.check()?;
         Ok(settings)
@@ -187,7 +188,7 @@ impl Settings {
 
     /// Whether any service of the control plane runs here.
     pub fn has_services(&self) -> bool {
-        self.identity.is_some() || self.image.is_some() || self.volume.is_some()
+        self.identity.is_some() || descriptor::enabled(self).next().is_some()
     }
 
     fn check(&self) -> Result<()> {
@@ -210,14 +211,13 @@ impl Settings {
         );
         let modes = self.cluster.mode.len();
         ensure!(modes <= rings, "cluster.mode has {modes} entries, but there are {rings} object rings");
-        ensure!(
-            self.image.is_none() || self.identity.is_some() || self.proxy.keystone.is_some(),
-            "[image] requires [identity] or [proxy.keystone]. Add one to the configuration"
-        );
-        ensure!(
-            self.volume.is_none() || self.identity.is_some() || self.proxy.keystone.is_some(),
-            "[volume] requires [identity] or [proxy.keystone]. Add one to the configuration"
-        );
+        if let Some((service, _)) = descriptor::enabled(self).next() {
+            ensure!(
+                self.identity.is_some() || self.proxy.keystone.is_some(),
+                "[{}] requires [identity] or [proxy.keystone]. Add one to the configuration",
+                service.name
+            );
+        }
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

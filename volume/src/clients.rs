@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStream};
-use http::StatusCode;
-use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
 use kodiak_auth::Secret;
 use kodiak_service::body::Attributes;
-use kodiak_service::client::client;
-use kodiak_service::context::AUTH_TOKEN;
+use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
-use reqwest::{Body, Response};
+use reqwest::Body;
 use serde::Deserialize;
 use serde_json::Value;
 use uuid::Uuid;
@@ -45,11 +43,12 @@ pub const KEY: &str = "cinder_encryption_key_id";
 pub const KEY_POLICY: &str = "cinder_encryption_key_deletion_policy";
 
 /// A Glance.
-pub struct Glance {
-    http: reqwest::Client,
-    url: String,
-    /// Our own token, for what goes on after a request was answered.
-    own: Secret,
+pub struct Glance(Peer);
+
+impl From<Peer> for Glance {
+    fn from(peer: Peer) -> Glance {
+        Glance(peer)
+    }
 }
 
 /// What a volume has to know of an image.
@@ -103,11 +102,11 @@ struct Made {
 impl Glance {
     /// That at a URL without `/v2`, which knows our token.
     pub fn new(url: &str, own: Secret) -> Result<Glance> {
-        Ok(Glance { http: client(None)?, url: url.trim_end_matches('/').to_owned(), own })
+        Peer::at("image", url, own).map(Glance)
     }
 
-    fn path(&self, id: &str) -> String {
-        format!("{}/v2/images/{id}", self.url)
+    fn request(&self, method: Method, id: &str, rest: &str) -> PeerRequest<'_> {
+        self.0.request(method, format!("/v2/images/{}{rest}", segment(id)))
     }
 
     /// An image that can be written to a volume, as whoever has the token sees it.
@@ -115,12 +114,10 @@ impl Glance {
         let unknown = || Error::invalid("Invalid image identifier or unable to access requested image.");
         // Older clients send the image's URL.
         let id = id.rsplit('/').next().and_then(|id| Uuid::try_parse(id).ok()).ok_or_else(unknown)?;
-        let answer = self.http.get(self.path(&id.to_string())).header(AUTH_TOKEN, token).send().await;
-        let answer = answer.map_err(|error| silent(&error))?;
-        match answer.status() {
-            StatusCode::OK => answer.json::<Shown>().await.map_err(|error| silent(&error))?.image(),
-            StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => Err(unknown()),
-            status => Err(Error::Unavailable(format!("The image service returned {status}."))),
+        match self.request(Method::GET, &id.to_string(), "").as_user(token).receive::<Shown>().await {
+            Ok(shown) => shown.image(),
+            Err(error) if matches!(error.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Err(unknown()),
+            Err(error) => Err(error),
         }
     }
 
@@ -129,17 +126,14 @@ impl Glance {
         &self,
         id: &str,
     ) -> Result<impl Stream<Item = Result<bytes::Bytes>> + Send + Unpin + use<>> {
-        let request =
-            self.http.get(self.path(id) + "/file").header(AUTH_TOKEN, self.own.expose()).timeout(LONGEST);
-        let answer = done(request.send().await.map_err(|error| silent(&error))?).await?;
+        let answer = self.request(Method::GET, id, "/file").download(LONGEST).await.map_err(translated)?;
         Ok(answer.bytes_stream().map(|piece| piece.map_err(|error| silent(&error))))
     }
 
     /// Makes an image without bytes for whoever has the token; its id.
     pub async fn create(&self, token: &str, about: &Value) -> Result<String> {
-        let request = self.http.post(format!("{}/v2/images", self.url)).header(AUTH_TOKEN, token).json(about);
-        let answer = done(request.send().await.map_err(|error| silent(&error))?).await?;
-        Ok(answer.json::<Made>().await.map_err(|error| silent(&error))?.id)
+        let request = self.0.request(Method::POST, "/v2/images").as_user(token).json(about.clone());
+        Ok(request.receive::<Made>().await.map_err(translated)?.id)
     }
 
     /// Gives an image its bytes, unless it has them.
@@ -149,20 +143,17 @@ impl Glance {
         S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
         bytes::Bytes: From<S::Ok>,
     {
-        let own = self.own.expose();
-        if self.find(own, id).await.is_ok() {
+        let shown = self.request(Method::GET, id, "").receive::<Shown>().await;
+        if shown.and_then(Shown::image).is_ok() {
             return Ok(());
         }
-        let request = self.http.put(self.path(id) + "/file").header(AUTH_TOKEN, own).timeout(LONGEST);
-        let request = request.header(CONTENT_TYPE, "application/octet-stream").body(Body::wrap_stream(bytes));
-        done(request.send().await.map_err(|error| silent(&error))?).await.map(drop)
+        let request = self.request(Method::PUT, id, "/file").header("content-type", "application/octet-stream");
+        request.upload(Body::wrap_stream(bytes), LONGEST).await.map_err(translated)
     }
 
     /// Takes an image away, if it is there.
     pub async fn delete(&self, id: &str) -> Result<()> {
-        let request = self.http.delete(self.path(id)).header(AUTH_TOKEN, self.own.expose());
-        let answer = request.send().await.map_err(|error| silent(&error))?;
-        if answer.status() == StatusCode::NOT_FOUND { Ok(()) } else { done(answer).await.map(drop) }
+        found(self.request(Method::DELETE, id, "").send().await).map(drop).map_err(translated)
     }
 }
 
@@ -198,23 +189,16 @@ fn silent(error: &reqwest::Error) -> Error {
     Error::Unavailable("The image service is unavailable.".into())
 }
 
-/// What was answered to something that was done. A refusal is passed on in the image service's words.
-async fn done(answer: Response) -> Result<Response> {
-    let status = answer.status();
-    if status.is_success() {
-        return Ok(answer);
+/// Maps the image service's refusal to the error that the volume API reports.
+fn translated(error: Error) -> Error {
+    match error {
+        // Another upload is in progress, or was a moment ago.
+        Error::Conflict(message) => Error::Unavailable(message),
+        Error::Named { status: StatusCode::PAYLOAD_TOO_LARGE, .. } => Error::TooLarge,
+        Error::Named { status: StatusCode::INSUFFICIENT_STORAGE, .. } => Error::Full("for images"),
+        Error::Named { message, .. } => Error::Invalid(message),
+        error => error,
     }
-    let said = answer.json::<Value>().await.unwrap_or_default();
-    let said = said["message"].as_str().map_or_else(|| status.to_string(), ToOwned::to_owned);
-    Err(match status {
-        // Somebody else's bytes are on their way, or were a moment ago.
-        StatusCode::CONFLICT => Error::Unavailable(said),
-        StatusCode::FORBIDDEN => Error::Refused(said),
-        StatusCode::PAYLOAD_TOO_LARGE => Error::TooLarge,
-        StatusCode::INSUFFICIENT_STORAGE => Error::Full("for images"),
-        status if status.is_client_error() => Error::invalid(said),
-        _ => Error::Unavailable(format!("The image service returned {status}.")),
-    })
 }
 
 #[cfg(test)]

@@ -29,6 +29,14 @@ impl Identity {
         Box::pin(self.begin(wanted))
     }
 
+    /// The id of the administrators' project, if it exists.
+    pub fn admin_project_id(&self) -> BoxFuture<'_, Result<Option<String>>> {
+        Box::pin(async {
+            let wanted = json!({ "name": self.settings.admin_project, "domain_id": DEFAULT_DOMAIN });
+            Ok(by_name::<Project>(&mut *self.db.read().await?, &wanted).await?.map(|project| project.id))
+        })
+    }
+
     async fn begin(&self, wanted: &Bootstrap) -> Result<Option<Secret>> {
         let password = wanted.password.clone().unwrap_or_else(random_password);
         let in_default = |name: &str| json!({ "id": new_id(), "name": name, "domain_id": DEFAULT_DOMAIN });

@@ -1,5 +1,6 @@
 //! One file for each command.
 
+pub mod addresses;
 pub mod cluster;
 pub mod config;
 pub mod device;

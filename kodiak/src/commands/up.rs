@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
+use crate::commands::addresses::Addresses;
+use crate::control_plane::descriptor::SERVICES;
 use crate::data::{self, Shape};
 use crate::endpoints::{self, Endpoints};
-use crate::output::{say, tell};
+use crate::output::{complain, say, tell};
 use crate::serve;
 use crate::settings::Settings;
 
@@ -36,20 +38,14 @@ pub struct Up {
     /// default to free ports. Default: 127.0.0.1:8080 on first start, then the value in kodiak.toml.
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Listen address for metrics. Default: the --listen address with its port plus 1. After the first start,
-    /// this applies only together with --listen.
+    /// Listen address for metrics. Default: the --listen address with its port plus 1.
     #[arg(long)]
     metrics: Option<SocketAddr>,
     /// Listen address for the identity service. Default on first start: the --listen IP, port 5000.
     #[arg(long)]
     identity: Option<SocketAddr>,
-    /// Listen address for the image service. Default on first start: the --listen IP, port 9292.
-    #[arg(long)]
-    image: Option<SocketAddr>,
-    /// Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0
-    /// on first start, volumes are stored as files even if an LVM volume group is available.
-    #[arg(long)]
-    volume: Option<SocketAddr>,
+    #[command(flatten)]
+    services: Addresses,
     /// Number of devices to create as subdirectories of the data directory. First start only.
     #[arg(long, default_value_t = 3)]
     devices: u16,
@@ -69,39 +65,43 @@ pub fn run(arguments: Up) -> Result<()> {
     let metrics = arguments.metrics.unwrap_or(SocketAddr::new(listen.ip(), next_port));
     let at = |port| SocketAddr::new(listen.ip(), if listen.port() == 0 { 0 } else { port });
     let identity = arguments.identity.unwrap_or(at(data::identity_port(listen)));
-    let image = arguments.image.unwrap_or(at(9292));
-    let volume = arguments.volume.unwrap_or(at(8776));
     let (devices, replicas) = (arguments.devices, arguments.replicas);
-    let shape = Shape { devices, replicas, listen, metrics, identity, image, volume };
+    let shape = Shape { devices, replicas, listen, metrics, identity, services: arguments.services.clone() };
     let made = data::create(&folder, &shape)?;
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
     let Some(lock) = data::lock(&folder)? else { return already(&folder) };
-    if let Some(volumes) = made {
+    if let Some(notes) = made {
         tell!(
-            "Created a store in {}: {} devices, {} replicas. {volumes}",
+            "Created a store in {}: {} devices, {} replicas. {notes}",
             folder.display(),
             shape.devices,
             shape.replicas
         );
     }
     endpoints::remove(&folder)?;
+    let mut settings = Settings::load(&folder.join(data::CONFIG))?;
+    for service in SERVICES.iter().filter(|service| (service.address)(&settings).is_none()) {
+        let name = service.name;
+        if arguments.services.0.contains_key(name) {
+            complain(format_args!("Warning: --{name} has no effect, because kodiak.toml has no [{name}] section."));
+        }
+    }
     if arguments.detach {
         drop(lock);
         return detach(&folder, &arguments);
     }
-    let mut settings = Settings::load(&folder.join(data::CONFIG))?;
     if let Some(listen) = arguments.listen {
         settings.proxy.listen = listen;
         settings.metrics.listen = settings.metrics.listen.map(|_| metrics);
     }
+    settings.metrics.listen = arguments.metrics.or(settings.metrics.listen);
     if let (Some(listen), Some(settings)) = (arguments.identity, &mut settings.identity) {
         settings.listen = listen;
     }
-    if let (Some(listen), Some(settings)) = (arguments.image, &mut settings.image) {
-        settings.listen = listen;
-    }
-    if let (Some(listen), Some(settings)) = (arguments.volume, &mut settings.volume) {
-        settings.listen = listen;
+    for service in SERVICES {
+        if let Some(listen) = arguments.services.0.get(service.name) {
+            (service.set_listen)(&mut settings, *listen);
+        }
     }
     let served = serve::serve(settings, Some(&folder), |endpoints| {
         endpoints.save(&folder)?;
@@ -129,16 +129,10 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("up").arg("--data").arg(folder);
-    for (name, address) in [
-        ("--listen", arguments.listen),
-        ("--metrics", arguments.metrics),
-        ("--identity", arguments.identity),
-        ("--image", arguments.image),
-        ("--volume", arguments.volume),
-    ] {
-        if let Some(address) = address {
-            command.arg(name).arg(address.to_string());
-        }
+    let own = [("listen", arguments.listen), ("metrics", arguments.metrics), ("identity", arguments.identity)];
+    let own = own.into_iter().filter_map(|(name, address)| Some((name, address?)));
+    for (name, address) in own.chain(arguments.services.0.clone()) {
+        command.arg(format!("--{name}")).arg(address.to_string());
     }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out).process_group(0);
     let mut child = command.spawn().context("cannot start the store")?;

@@ -1,5 +1,6 @@
 //! Wires identity: its database, its listener, and how its administrator gets in.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::control_plane::descriptor::{self, Descriptor};
 use crate::data::{random_text, write_secret};
 use crate::settings::Settings;
 
@@ -58,7 +60,7 @@ impl Serving {
     pub async fn start(
         settings: &Settings,
         database: Database,
-        (folder, others): (Option<&Path>, Others<'_>),
+        (folder, others): (Option<&Path>, &BTreeMap<&str, String>),
         stopped: &watch::Receiver<bool>,
     ) -> Result<Option<Serving>> {
         let Some(own) = &settings.identity else { return Ok(None) };
@@ -98,44 +100,32 @@ fn wherever(url: &str) -> String {
     }
 }
 
-/// Where other services listen.
-#[derive(Clone, Copy)]
-pub struct Others<'a> {
-    /// Swift and S3.
-    pub store: &'a str,
-    /// Glance, if it is served.
-    pub image: Option<&'a str>,
-    /// Cinder, if it is served.
-    pub volume: Option<&'a str>,
-}
-
 /// Where clients reach services, as the catalog says it.
 pub struct Urls {
     /// Keystone, without `/v3`.
     pub identity: String,
     /// Swift and S3.
     pub store: String,
-    /// Glance, without `/v2`, if it is served.
-    pub image: Option<String>,
-    /// Cinder, without `/v3`, if it is served.
-    pub volume: Option<String>,
+    /// The other services, without a version.
+    pub services: Vec<(&'static Descriptor, String)>,
 }
 
 impl Urls {
     /// Those of the services that listen here already.
-    fn listening(settings: &Settings, identity: &str, others: Others<'_>) -> Urls {
+    fn listening(settings: &Settings, identity: &str, others: &BTreeMap<&str, String>) -> Urls {
         let shown = |public: Option<&String>, own: &str| match public {
             Some(public) => public.clone(),
             None if settings.cluster.folder.is_some() => wherever(own),
             None => own.to_owned(),
         };
-        let Settings { identity: own, image, volume, proxy, .. } = settings;
-        let (image, volume) = (image.as_ref(), volume.as_ref());
+        let Settings { identity: own, proxy, .. } = settings;
+        let local = |section| others.get(section).map_or("", String::as_str);
+        let services = descriptor::enabled(settings)
+            .map(|(service, address)| (service, shown(address.public_url.as_ref(), local(service.name))));
         Urls {
             identity: shown(own.as_ref().and_then(|own| own.public_url.as_ref()), identity),
-            store: shown(proxy.public_url.as_ref(), others.store),
-            image: others.image.map(|url| shown(image.and_then(|own| own.public_url.as_ref()), url)),
-            volume: others.volume.map(|url| shown(volume.and_then(|own| own.public_url.as_ref()), url)),
+            store: shown(proxy.public_url.as_ref(), local("proxy")),
+            services: services.collect(),
         }
     }
 
@@ -143,13 +133,14 @@ impl Urls {
     pub fn of(settings: &Settings) -> Result<Urls> {
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
         let (proxy, scheme) = (&settings.proxy, &settings.proxy.swift.scheme);
-        let image = settings.image.as_ref();
-        let image = image.map(|own| url(&own.public_url, own.listen, ("http", "image"))).transpose()?;
-        let volume = settings.volume.as_ref();
-        let volume = volume.map(|own| url(&own.public_url, own.listen, ("http", "volume"))).transpose()?;
+        let mut services = Vec::new();
+        for (service, address) in descriptor::enabled(settings) {
+            if !service.catalog.is_empty() {
+                services.push((service, url(&address.public_url, address.listen, ("http", service.name))?));
+            }
+        }
         Ok(Urls {
-            image,
-            volume,
+            services,
             identity: url(&own.public_url, own.listen, ("http", "identity"))?,
             store: url(&proxy.public_url, proxy.listen, (scheme, "proxy"))?,
         })
@@ -179,18 +170,16 @@ pub async fn open(settings: &Settings, database: Database) -> Result<Identity> {
 /// Makes what a new cloud needs; the administrator's password if they are new.
 pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret>) -> Result<Option<Secret>> {
     let account = format!("{}/v1/AUTH_$(project_id)s", urls.store);
-    let volume = urls.volume.as_ref();
-    let entries = [
-        ("identity", "keystone", Some(format!("{}/v3", urls.identity))),
-        ("object-store", "swift", Some(account)),
-        ("s3", "s3", Some(urls.store.clone())),
-        ("image", "glance", urls.image.clone()),
-        ("block-storage", "cinder", volume.map(|url| format!("{url}/v3"))),
-        // For clients that know it by this name, and want the project in the path.
-        ("volumev3", "cinderv3", volume.map(|url| format!("{url}/v3/$(project_id)s"))),
+    let mut catalog = vec![
+        CatalogEntry { kind: "identity", name: "keystone", url: format!("{}/v3", urls.identity) },
+        CatalogEntry { kind: "object-store", name: "swift", url: account },
+        CatalogEntry { kind: "s3", name: "s3", url: urls.store.clone() },
     ];
-    let entry = |(kind, name, url): (_, _, Option<String>)| url.map(|url| CatalogEntry { kind, name, url });
-    let catalog = entries.into_iter().filter_map(entry).collect();
+    for (service, url) in &urls.services {
+        for entry in service.catalog {
+            catalog.push(CatalogEntry { kind: entry.kind, name: entry.name, url: format!("{url}{}", entry.path) });
+        }
+    }
     let wanted = Bootstrap { password, region: REGION.into(), catalog };
     identity.bootstrap(&wanted).await.map_err(explained).context("cannot bootstrap the identity service")
 }

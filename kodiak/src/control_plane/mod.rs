@@ -3,9 +3,11 @@
 pub(crate) mod backup;
 pub(crate) mod containers;
 pub(crate) mod control;
+pub(crate) mod descriptor;
 pub(crate) mod identity;
 pub(crate) mod image;
 pub(crate) mod insiders;
 pub(crate) mod objects;
 pub(crate) mod services;
 pub(crate) mod volume;
+pub(crate) mod wiring;

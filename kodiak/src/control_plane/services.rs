@@ -1,21 +1,19 @@
-//! Starts the services of the control plane that the configuration has, one after the other: who needs another one comes later.
+//! Starts the services that the configuration enables.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kodiak_service::context::Verifier;
 use kodiak_service::keystone::Keystone;
-use kodiak_volume::Glance;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::control_plane::control::Control;
-use crate::control_plane::identity::{self, Others};
 use crate::control_plane::insiders::Insiders;
-use crate::control_plane::{image, volume};
+use crate::control_plane::wiring::{Bound, Wiring, local_url};
+use crate::control_plane::{descriptor, identity};
 use crate::endpoints::Endpoints;
 use crate::settings::Settings;
 
@@ -25,25 +23,7 @@ pub struct Services {
     /// Knows the users: identity in this process, or a Keystone elsewhere.
     pub verifier: Option<Arc<dyn Verifier>>,
     identity: Option<identity::Serving>,
-    others: Vec<JoinSet<()>>,
-}
-
-/// A service's listener, which has an address before anybody is served: the catalog names it.
-pub struct Bound {
-    /// Where its clients come in.
-    pub listener: TcpListener,
-    /// Where they reach it.
-    pub url: String,
-}
-
-impl Bound {
-    /// Listens where the section says.
-    async fn new(section: &str, (listen, public_url): (SocketAddr, &Option<String>)) -> Result<Bound> {
-        let listener = TcpListener::bind(listen).await;
-        let listener = listener.with_context(|| format!("cannot listen on {listen} ({section}.listen)"))?;
-        let url = public_url.clone().unwrap_or(format!("http://{}", listener.local_addr()?));
-        Ok(Bound { listener, url })
-    }
+    tasks: JoinSet<()>,
 }
 
 /// Starts them, and says in `endpoints` where they are. In a `folder` of `kodiak up` identity gets its administrator.
@@ -53,55 +33,48 @@ pub async fn start(
     endpoints: &mut Endpoints,
     stopped: &watch::Receiver<bool>,
 ) -> Result<Services> {
-    let elsewhere = match &settings.proxy.keystone {
-        Some(elsewhere) => Some(Arc::new(Keystone::new(elsewhere.clone())?) as Arc<dyn Verifier>),
-        None => None,
-    };
-    let Some(control) = control else { return Ok(Services { verifier: elsewhere, ..Services::default() }) };
-    let image = match &settings.image {
-        Some(own) => Some(Bound::new("image", (own.listen, &own.public_url)).await?),
-        None => None,
-    };
-    let nbd = image::listen_for_nbd(settings).await?;
-    let volume = match &settings.volume {
-        Some(own) => Some(Bound::new("volume", (own.listen, &own.public_url)).await?),
-        None => None,
-    };
-    endpoints.image = image.as_ref().map(|image| image.url.clone());
-    endpoints.volume = volume.as_ref().map(|volume| volume.url.clone());
-    endpoints.nbd = nbd.as_ref().and_then(|listener| listener.local_addr().ok());
-    let others = Others {
-        store: &endpoints.s3.url,
-        image: endpoints.image.as_deref(),
-        volume: endpoints.volume.as_deref(),
-    };
+    let keystone = settings.proxy.keystone.clone().map(Keystone::new).transpose()?.map(Arc::new);
+    let external = keystone.clone().map(|keystone| keystone as Arc<dyn Verifier>);
+    let Some(control) = control else { return Ok(Services { verifier: external, ..Services::default() }) };
+    let mut local_urls = BTreeMap::from([("proxy", endpoints.s3.url.clone())]);
+    let mut listeners = Vec::new();
+    for (service, address) in descriptor::enabled(settings) {
+        let bound = Bound::new(service.name, address).await?;
+        local_urls.insert(service.name, local_url(bound.listener.local_addr()?));
+        endpoints.services.insert(service.name.into(), bound.url.clone());
+        listeners.push((service, bound));
+    }
     let identity =
-        identity::Serving::start(settings, control.database.clone(), (folder, others), stopped).await?;
+        identity::Serving::start(settings, control.database.clone(), (folder, &local_urls), stopped).await?;
     endpoints.identity = identity.as_ref().and_then(|identity| identity.login.clone());
-    let own = identity.as_ref().map(|identity| identity.verifier.clone());
-    let verifier = elsewhere.or(own);
-    let (mut others, mut images) = (Vec::new(), None);
-    if let Some(bound) = image {
-        let insiders =
-            Insiders::new(verifier.clone().context("[image] requires [identity] or [proxy.keystone]")?);
-        images = Some(Glance::new(&format!("http://{}", bound.listener.local_addr()?), insiders.token())?);
-        let regions = image::regions(settings, identity.as_ref().map(|identity| &*identity.own_url))?;
-        let known = (Arc::new(insiders) as Arc<dyn Verifier>, regions);
-        others.push(image::serve((bound, nbd), settings, (control, known), stopped).await?);
+    local_urls.extend(identity.as_ref().map(|identity| ("identity", identity.own_url.clone())));
+    let users = external.or(identity.as_ref().map(|identity| identity.verifier.clone()));
+    let users = users.context("the services require [identity] or [proxy.keystone]")?;
+    let insiders = Insiders::new(users.clone());
+    let mut wiring = Wiring {
+        settings,
+        control,
+        stopped,
+        token: insiders.token(),
+        verifier: Arc::new(insiders),
+        keystone,
+        local_urls,
+        endpoints,
+        tasks: JoinSet::new(),
+    };
+    for (service, bound) in listeners {
+        let url = bound.url.clone();
+        let started = (service.start)(bound, &mut wiring).await;
+        started.with_context(|| format!("cannot open the {} service", service.name))?;
+        tracing::info!(url, "{} service started", service.name);
     }
-    if let Some(bound) = volume {
-        let verifier = verifier.clone().context("[volume] requires [identity] or [proxy.keystone]")?;
-        others.push(volume::serve(bound, settings, (control, verifier, images), stopped).await?);
-    }
-    Ok(Services { verifier, identity, others })
+    Ok(Services { verifier: Some(users), identity, tasks: wiring.tasks })
 }
 
 impl Services {
     /// Waits until requests under way are answered.
     pub async fn end(self) {
-        for other in self.others {
-            other.join_all().await;
-        }
+        self.tasks.join_all().await;
         if let Some(identity) = self.identity {
             identity.end().await;
         }

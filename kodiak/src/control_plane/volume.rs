@@ -1,27 +1,42 @@
 //! Wires the volume service: its listener, and what it works with.
 
 use std::error::Error;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use kodiak_service::context::Verifier;
 use kodiak_service::serve;
-use kodiak_service::vault::Vault;
 use kodiak_volume::{BackendSettings, Dependencies, Glance};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
-use crate::control_plane::services::Bound;
+use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService};
+use crate::control_plane::image;
+use crate::control_plane::wiring::{Bound, Wiring};
 use crate::operator;
 use crate::settings::Settings;
 
+/// Cinder.
+pub const SERVICE: Descriptor = Descriptor {
+    name: "volume",
+    help: "Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0 \
+           on first start, volumes are stored as files even if an LVM volume group is available",
+    port: 8776,
+    catalog: &[
+        Entry { kind: "block-storage", name: "cinder", path: "/v3" },
+        // For clients that know it by this name, and want the project in the path.
+        Entry { kind: "volumev3", name: "cinderv3", path: "/v3/$(project_id)s" },
+    ],
+    address: |settings| settings.volume.as_ref().map(|own| Address::new(own.listen, &own.public_url)),
+    set_listen: |settings, listen| settings.volume.iter_mut().for_each(|own| own.listen = listen),
+    enable,
+    resolve_paths: |settings, folder| settings.volume.iter_mut().for_each(|own| own.place_in(folder)),
+    hint: |url, _| format!("Volumes  {url}\n  openstack volume create --size 1 data"),
+    start: |bound, wiring| Box::pin(start(bound, wiring)),
+};
+
 /// What the configuration of a new cloud says of volumes, and the same for a person. They are kept by LVM if this machine has a
 /// volume group for that. A cloud on free ports is there for a while, as those of tests are, and leaves the machine's disks alone.
-pub fn begin(data: &Path, listen: SocketAddr) -> Result<(kodiak_volume::Settings, String)> {
+fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_>) -> Result<Option<String>> {
     let mut settings = kodiak_volume::Settings { listen, ..Default::default() };
     let data = data.canonicalize().with_context(|| format!("cannot use {}", data.display()))?;
     let is_to_stay = listen.port() != 0;
@@ -39,30 +54,21 @@ pub fn begin(data: &Path, listen: SocketAddr) -> Result<(kodiak_volume::Settings
             format!("Volumes are stored as files because the LVM volume group cannot be used ({why}).")
         }
     };
-    Ok((settings, told))
+    all.volume = Some(settings);
+    Ok(Some(told))
 }
 
-/// Serves volumes to those whom `verifier` knows.
-pub async fn serve(
-    bound: Bound,
-    settings: &Settings,
-    (control, verifier, images): (&Control, Arc<dyn Verifier>, Option<Glance>),
-    stopped: &watch::Receiver<bool>,
-) -> Result<JoinSet<()>> {
-    let own = settings.volume.clone().context("the configuration has no section [volume]")?;
+async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let own = wiring.settings.volume.clone().context("the configuration has no section [volume]")?;
     let server = own.server.clone();
-    let Control { database, queue, chunks, log, store, .. } = control;
-    // Identity has been started, and made its key if there was none.
-    let vault = settings.identity.as_ref().map(|identity| Vault::open(&identity.master_key, false));
-    let vault = vault.transpose().context("cannot read identity.master_key")?;
+    let Control { database, queue, chunks, log, store, .. } = wiring.control;
     let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
     let containers = Arc::new(Accounts(store.clone()));
-    let dependencies = Dependencies { db, queue, chunks, containers, images, vault, log };
-    let volumes = kodiak_volume::open(own, dependencies).await.context("cannot open the volume service")?;
-    let (router, stop) = (volumes.router(verifier)?, stopped.clone());
-    let mut tasks = JoinSet::new();
-    tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
-    tasks.spawn(volumes.background(stopped.clone()));
-    tracing::info!(url = bound.url, "volume service started");
-    Ok(tasks)
+    let images = wiring.peer(&image::SERVICE)?.map(Glance::from);
+    let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
+    let volumes = kodiak_volume::open(own, dependencies).await?;
+    let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
+    Ok(())
 }

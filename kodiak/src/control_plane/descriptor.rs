@@ -1,0 +1,116 @@
+//! What the binary knows about each service besides identity.
+//!
+//! To add a service, write a module with a [`Descriptor`], list it in [`SERVICES`] and add its section to [`Settings`].
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Result;
+use futures_util::future::LocalBoxFuture;
+
+use crate::control_plane::wiring::{Bound, Wiring};
+use crate::control_plane::{image, volume};
+use crate::endpoints::Endpoints;
+use crate::settings::Settings;
+
+/// All services, in the order in which they start.
+pub const SERVICES: &[&Descriptor] = &[&image::SERVICE, &volume::SERVICE];
+
+/// One service.
+pub struct Descriptor {
+    /// Its section in the configuration, its flag of `kodiak up` and its key in `endpoints.json`.
+    pub name: &'static str,
+    /// The help text of its flag.
+    pub help: &'static str,
+    /// The default port.
+    pub port: u16,
+    /// Its entries in Keystone's catalog. Other services look for the first one.
+    pub catalog: &'static [Entry],
+    /// Reads its address from the configuration. `None` means that the service is not enabled.
+    pub address: fn(&Settings) -> Option<Address>,
+    /// Changes its listen address, if it is enabled.
+    pub set_listen: fn(&mut Settings, SocketAddr),
+    /// Adds its section to a configuration. May return a sentence that tells the operator what it chose.
+    pub enable: fn(&mut Settings, NewService<'_>) -> Result<Option<String>>,
+    /// Resolves the relative paths in its section against the folder of the configuration file.
+    pub resolve_paths: fn(&mut Settings, &Path),
+    /// The paragraph that `kodiak up` prints, given the service's URL.
+    pub hint: fn(&str, &Endpoints) -> String,
+    /// Opens the service and spawns its tasks.
+    pub start: for<'a> fn(Bound, &'a mut Wiring<'_>) -> LocalBoxFuture<'a, Result<()>>,
+}
+
+/// An entry in Keystone's catalog.
+pub struct Entry {
+    /// The service type.
+    pub kind: &'static str,
+    /// The service name.
+    pub name: &'static str,
+    /// What follows the service's URL.
+    pub path: &'static str,
+}
+
+/// Where a service is configured to be.
+pub struct Address {
+    /// The listen address.
+    pub listen: SocketAddr,
+    /// The URL that clients use, if it differs.
+    pub public_url: Option<String>,
+}
+
+impl Address {
+    /// Copies the two keys of a section.
+    pub fn new(listen: SocketAddr, public_url: &Option<String>) -> Address {
+        Address { listen, public_url: public_url.clone() }
+    }
+}
+
+/// The input of [`Descriptor::enable`].
+#[derive(Clone, Copy)]
+pub struct NewService<'a> {
+    /// The data folder, which exists.
+    pub folder: &'a Path,
+    /// The listen address. Port 0 asks for free ports for any further listeners too.
+    pub listen: SocketAddr,
+}
+
+impl Descriptor {
+    /// The address for a new section, on the IP address of the proxy.
+    pub fn default_address(&self, proxy: SocketAddr) -> SocketAddr {
+        port_or_free(proxy, self.port)
+    }
+}
+
+/// `port` on the IP address of `beside`. If another program listens there, or `beside` has port 0, a free port.
+pub fn port_or_free(beside: SocketAddr, port: u16) -> SocketAddr {
+    if beside.port() == 0 {
+        return beside;
+    }
+    let wanted = SocketAddr::new(beside.ip(), port);
+    match std::net::TcpListener::bind(wanted) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            let free = std::net::TcpListener::bind((beside.ip(), 0));
+            free.and_then(|listener| listener.local_addr()).unwrap_or(wanted)
+        }
+        _ => wanted,
+    }
+}
+
+/// The services that a configuration enables.
+pub fn enabled(settings: &Settings) -> impl Iterator<Item = (&'static Descriptor, Address)> {
+    SERVICES.iter().filter_map(|service| Some((*service, (service.address)(settings)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_port_that_is_in_use_gives_way_to_a_free_one() {
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = taken.local_addr().unwrap();
+        let chosen = port_or_free("127.0.0.1:8080".parse().unwrap(), taken.port());
+        assert!(![0, taken.port()].contains(&chosen.port()), "{chosen}");
+        assert_eq!(port_or_free("127.0.0.1:0".parse().unwrap(), 9292).port(), 0);
+    }
+}

@@ -1,0 +1,82 @@
+//! What a service is given when it starts.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use kodiak_auth::Secret;
+use kodiak_service::context::Verifier;
+use kodiak_service::keystone::Keystone;
+use kodiak_service::peer::Peer;
+use kodiak_service::vault::Vault;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::control_plane::control::Control;
+use crate::control_plane::descriptor::{Address, Descriptor};
+use crate::endpoints::Endpoints;
+use crate::settings::Settings;
+
+/// A listener that is bound before any service starts, because the catalog and the peers need its address.
+pub struct Bound {
+    /// The listener.
+    pub listener: TcpListener,
+    /// The URL that clients use.
+    pub url: String,
+}
+
+impl Bound {
+    /// Listens on the address of a section.
+    pub async fn new(section: &str, Address { listen, public_url }: Address) -> Result<Bound> {
+        let listener = TcpListener::bind(listen).await;
+        let listener = listener.with_context(|| format!("cannot listen on {listen} ({section}.listen)"))?;
+        let url = public_url.unwrap_or(local_url(listener.local_addr()?));
+        Ok(Bound { listener, url })
+    }
+}
+
+/// The URL by which this process reaches one of its own listeners.
+pub fn local_url(address: SocketAddr) -> String {
+    format!("http://{address}")
+}
+
+/// The parts that services share while they start.
+pub struct Wiring<'a> {
+    /// The configuration.
+    pub settings: &'a Settings,
+    /// The database, the job queue and the chunk store.
+    pub control: &'a Control,
+    /// Becomes true when the server stops.
+    pub stopped: &'a watch::Receiver<bool>,
+    /// Accepts users' tokens and `token`.
+    pub verifier: Arc<dyn Verifier>,
+    /// The token with which the services of this process call each other.
+    pub token: Secret,
+    /// The external Keystone of `[proxy.keystone]`.
+    pub keystone: Option<Arc<Keystone>>,
+    /// The listeners of this process by section, including `identity` and `proxy`, as URLs without a version.
+    pub local_urls: BTreeMap<&'static str, String>,
+    /// The content of `endpoints.json`. A service adds its further listeners.
+    pub endpoints: &'a mut Endpoints,
+    /// The server waits for these tasks when it stops.
+    pub tasks: JoinSet<()>,
+}
+
+impl Wiring<'_> {
+    /// A client for a service in this process or, failing that, in the external Keystone's catalog.
+    pub fn peer(&self, service: &Descriptor) -> Result<Option<Peer>> {
+        let kind = service.catalog.first().map_or(service.name, |entry| entry.kind);
+        match self.local_urls.get(service.name) {
+            Some(url) => Ok(Some(Peer::at(kind, url, self.token.clone())?)),
+            None => Ok(self.keystone.clone().map(|keystone| Peer::in_catalog(kind, keystone))),
+        }
+    }
+
+    /// Encrypts with identity's master key, if identity runs in this process.
+    pub fn vault(&self) -> Result<Option<Vault>> {
+        let vault = self.settings.identity.as_ref().map(|identity| Vault::open(&identity.master_key, false));
+        vault.transpose().context("cannot read identity.master_key")
+    }
+}
