@@ -28,6 +28,7 @@ use axum::{Json, Router};
 use futures_util::future::BoxFuture;
 use http::Method;
 use kodiak_service::context::{Gate, Verifier};
+use kodiak_service::db::Record;
 use kodiak_service::frame::{Frame, framed};
 use kodiak_service::policy::{Policy, PolicyError};
 use kodiak_service::{Error, Result, Routes, error, openapi};
@@ -91,6 +92,15 @@ impl Images {
             let gate = self.gate(verifier)?;
             nbd::run(listener, self, gate, stop).await;
             Ok(())
+        })
+    }
+
+    /// The id of the chunk manifest that holds an image's data. `None` if the image is not active, or its data is not in
+    /// chunks. No permission is checked.
+    pub fn manifest<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Result<Option<String>>> {
+        Box::pin(async move {
+            let image = model::Image::get(&mut *self.db.read().await?, image).await?;
+            Ok(image.filter(|image| image.status == model::Status::Active).and_then(|image| image.manifest))
         })
     }
 

@@ -236,7 +236,33 @@ fn since(select: Select<Image>, column: &'static str, value: &str) -> Result<Sel
 
 #[cfg(test)]
 mod tests {
+    use kodiak_service::page::KEYSTONE;
+    use kodiak_service::testing::on_each_database;
+
     use super::*;
+
+    #[tokio::test]
+    async fn pages_are_read_in_the_order_of_an_index() {
+        on_each_database(async |database| {
+            database.migrate("image", store::MIGRATIONS).await.unwrap();
+            let (marker, mut db) = (Image::new(None, Timestamp::now()), database.write().await.unwrap());
+            store::insert(&mut db, &marker).await.unwrap();
+            db.commit().await.unwrap();
+            for (is_admin, marker) in [(false, None), (true, None), (false, Some(marker.id))] {
+                let viewer = Viewer { project: Some("p".into()), is_admin };
+                let visible = select(&viewer, &Query::default(), |_| true).unwrap();
+                let mut asked = order(&Query::default()).unwrap();
+                asked.extend(marker.map(|id| ("marker".into(), id)));
+                let mut db = database.read().await.unwrap();
+                let page = Query::new(asked).ordered(KEYSTONE, visible, SORT, &mut db).await.unwrap();
+                drop(db);
+                let plan = page.limit(10).plan(&database).await.unwrap();
+                assert!(plan.contains("images_created"), "{plan}");
+                assert!(!plan.contains("TEMP B-TREE") && !plan.contains("Sort"), "{plan}");
+            }
+        })
+        .await;
+    }
 
     #[test]
     fn values_with_commas_are_quoted() {

@@ -52,6 +52,8 @@ const REIMAGE_RESERVED: &str = "volume:reimage_reserved";
 const EXTENDED: &str = "os-extend_volume_completion";
 /// What the API has, and this cloud does not.
 const MISSING: &str = "os-migrate_volume_completion";
+/// The actions that take a volume from its user.
+const DISCONNECTING: [&str; 4] = ["os-begin_detaching", "os-detach", "os-force_detach", "os-terminate_connection"];
 /// What images of volumes may be like.
 const FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vdi", "vhd", "vhdx"];
 
@@ -74,6 +76,10 @@ async fn act(
     };
     call.since(*since)?;
     call.context.permit_as(rule, &of(&volume.project_id))?;
+    if DISCONNECTING.contains(&name.as_str()) && !call.is_service() {
+        let attachment = given["attachment_id"].as_str().filter(|_| name.ends_with("detach"));
+        volumes.ensure_not_by_compute(&volume, attachment).await?;
+    }
     match name.as_str() {
         "os-reimage" => reimage(&volumes, &call, &volume, given).await,
         EXTENDED => {

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
+use kodiak_service::once::{Answer, Idempotent};
 use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
@@ -13,7 +14,7 @@ use super::call::{Call, of, time};
 use super::discovery::check_filters;
 use super::fields::action;
 use crate::Volumes;
-use crate::manager::NewAttachment;
+use crate::manager::{NewAttachment, get};
 use crate::model::{Attachment, Volume};
 
 pub fn routes() -> Routes<Volumes> {
@@ -105,11 +106,8 @@ struct New {
     mode: Option<String>,
 }
 
-async fn create(
-    State(volumes): State<Volumes>,
-    call: Call,
-    Body(Create { attachment: new }): Body<Create>,
-) -> Result<Json<Value>> {
+async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Create>) -> Result<Answer> {
+    let new = sent.body.attachment;
     call.since(27)?;
     let volume: Volume = call.find(&volumes, &new.volume_uuid).await?;
     if volume.status.is_error() {
@@ -122,9 +120,31 @@ async fn create(
         return Err(Error::invalid("Invalid input for field 'mode': must be 'rw' or 'ro'."));
     }
     let connector = new.connector.filter(|connector| !connector.is_empty()).map(Value::from);
-    let new = NewAttachment { instance: new.instance_uuid, mode, connector };
-    let attachment = volumes.attach(&volume, new).await?;
-    Ok(Json(json!({ "attachment": full(&call, &attachment) })))
+    let new = NewAttachment { instance: new.instance_uuid, mode, by_compute: call.is_service() };
+    let reserve = sent.once.run(&volumes.db, (call.clone(), volume, new), |(call, volume, new), db| {
+        Box::pin(async move {
+            let attachment = Volumes::reserve(db, volume, new).await?;
+            Ok((StatusCode::OK, Json(json!({ "attachment": full(call, &attachment) }))))
+        })
+    });
+    let reserved = reserve.await?;
+    let Some(connector) = connector else { return Ok(reserved) };
+    // Connecting is a job, so it cannot share the transaction. A repeated request finishes what the first one began.
+    let id = reserved.1["attachment"]["id"].as_str().unwrap_or_default();
+    let mut attachment: Attachment = get(&mut *volumes.db.read().await?, "attachment", id).await?;
+    if attachment.connection.is_none() {
+        attachment = volumes.connect(&attachment, connector).await?;
+    }
+    Ok((StatusCode::OK, Json(json!({ "attachment": full(&call, &attachment) }))))
+}
+
+/// Finds an attachment that the caller may change.
+async fn changeable(volumes: &Volumes, call: &Call, id: &str) -> Result<Attachment> {
+    let attachment: Attachment = call.find(volumes, id).await?;
+    if !call.is_service() {
+        attachment.ensure_not_by_compute()?;
+    }
+    Ok(attachment)
 }
 
 #[derive(Deserialize)]
@@ -144,7 +164,7 @@ async fn update(
     Body(Update { attachment: Connector { connector } }): Body<Update>,
 ) -> Result<Json<Value>> {
     call.since(27)?;
-    let attachment: Attachment = call.find(&volumes, &id).await?;
+    let attachment = changeable(&volumes, &call, &id).await?;
     if connector.is_empty() {
         return Err(Error::invalid("Invalid input for field 'connector': must not be empty."));
     }
@@ -154,7 +174,7 @@ async fn update(
 
 async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<Json<Value>> {
     call.since(27)?;
-    let attachment: Attachment = call.find(&volumes, &id).await?;
+    let attachment = changeable(&volumes, &call, &id).await?;
     let others = volumes.detach(&attachment).await?;
     Ok(Json(json!({ "attachments": others.iter().map(|it| brief(&call, it)).collect::<Vec<_>>() })))
 }
@@ -170,7 +190,7 @@ async fn complete(
     if name != "os-complete" {
         return Err(Error::invalid(format!("There is no such action: {name}")));
     }
-    let attachment: Attachment = call.find(&volumes, &id).await?;
+    let attachment = changeable(&volumes, &call, &id).await?;
     volumes.complete(&attachment).await?;
     Ok(StatusCode::NO_CONTENT)
 }

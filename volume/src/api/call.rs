@@ -118,6 +118,11 @@ impl Call {
         Ok(())
     }
 
+    /// Whether the caller is another service, such as compute.
+    pub fn is_service(&self) -> bool {
+        self.context.asker().roles.iter().any(|role| role.name == "service")
+    }
+
     /// Who they are, for what they make.
     pub fn who(&self) -> Result<Who> {
         let user = self.context.asker().user.id.clone();

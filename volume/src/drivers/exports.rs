@@ -311,9 +311,26 @@ impl Exports {
         let socket = self.socket(volume);
         let path = socket.to_string_lossy();
         // Any program can give a socket a name that is not UTF-8.
-        String::from_utf8_lossy(&sockets)
-            .lines()
-            .any(|line| line.ends_with(&*path) && line.split_whitespace().nth(5) == Some(CONNECTED))
+        let sockets = String::from_utf8_lossy(&sockets);
+        sockets.lines().any(|line| line.ends_with(&*path) && line.split_whitespace().nth(5) == Some(CONNECTED))
+            || self.has_foreign_client(volume, &sockets).unwrap_or(true)
+    }
+
+    /// Both ends of a connection belong to the client's network namespace, so a guest's is missing from our table of `sockets`.
+    fn has_foreign_client(&self, volume: &str, sockets: &str) -> io::Result<bool> {
+        if self.own.try_lock().map_err(io::Error::other)?.get(volume).is_some_and(Server::has_clients) {
+            return Ok(true);
+        }
+        let Some(pid) = self.process(volume)? else { return Ok(false) };
+        let is_listed = |inode: &str| sockets.lines().any(|line| line.split_whitespace().nth(6) == Some(inode));
+        for entry in fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()))? {
+            let target = fs::read_link(entry?.path())?;
+            let inode = target.to_str().and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));
+            if inode.is_some_and(|inode| !is_listed(inode)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -384,7 +401,7 @@ mod tests {
     use bytes::Bytes;
     use kodiak_service::chunks::{ChunkSettings, Chunks};
     use kodiak_service::nbd::Client;
-    use kodiak_service::testing::{MemoryObjects, on_each_database};
+    use kodiak_service::testing::{MemoryObjects, on_each_database, skip, skip_without_qemu, until};
     use tokio::net::UnixStream;
 
     use super::super::{Disk, Driver, ObjectDriver};
@@ -394,6 +411,32 @@ mod tests {
     async fn connect(exports: &Exports, driver: &ObjectDriver, volume: &str) -> Client {
         let socket = exports.serve(volume, driver.open(&Disk::Volume(volume.into()))).await.unwrap();
         Client::open(UnixStream::connect(socket).await.unwrap().into_split(), volume).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_client_in_another_network_namespace_counts_as_a_user() {
+        let unshare = || {
+            let mut command = Command::new("unshare");
+            command.args(["--user", "--map-root-user", "--net"]).kill_on_drop(true);
+            command
+        };
+        if !unshare().arg("true").status().await.is_ok_and(|status| status.success()) {
+            return skip("user namespaces are unavailable");
+        }
+        if skip_without_qemu() {
+            return;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let (exports, disk) = (Exports::open(folder.path(), None).unwrap(), folder.path().join("disk"));
+        fs::write(&disk, [0; 4096]).unwrap();
+        let socket = exports.start("v", &Opened::file(&disk)).await.unwrap();
+        assert!(!exports.is_used("v"));
+        let url = format!("nbd+unix:///v?socket={}", socket.display());
+        let client = unshare().args(["qemu-io", "-f", "raw", "-c", "sleep 600000", &url]).spawn().unwrap();
+        until(async || exports.is_used("v"), |used| *used).await;
+        drop(client);
+        until(async || exports.is_used("v"), |used| !used).await;
+        exports.stop("v").await.unwrap();
     }
 
     #[tokio::test]

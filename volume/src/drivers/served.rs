@@ -36,6 +36,8 @@ pub enum Unflushed {
 pub struct Server {
     only: Arc<Only>,
     accepting: AbortHandle,
+    /// Each session holds a weak reference, which counts it.
+    clients: Arc<()>,
 }
 
 /// The one export of a socket, whose writers can be stopped for a moment.
@@ -97,6 +99,8 @@ impl Server {
         let listener = UnixListener::bind(socket).map_err(Error::internal)?;
         let only = Arc::new(Only::new(name, device, unflushed));
         let serving = only.clone();
+        let clients = Arc::new(());
+        let counted = clients.clone();
         let accepting = tokio::spawn(async move {
             // They end with this task.
             let mut sessions = JoinSet::new();
@@ -106,15 +110,21 @@ impl Server {
             }
             while let Ok((stream, _)) = listener.accept().await {
                 while sessions.try_join_next().is_some() {}
-                let only = serving.clone();
+                let (only, client) = (serving.clone(), Arc::downgrade(&counted));
                 sessions.spawn(async move {
+                    let _client = client;
                     if let Err(error) = nbd::serve(stream.into_split(), &*only).await {
                         tracing::debug!(%error, volume = only.name, "NBD connection ended with an error");
                     }
                 });
             }
         });
-        Ok(Server { only, accepting: accepting.abort_handle() })
+        Ok(Server { only, accepting: accepting.abort_handle(), clients })
+    }
+
+    /// Whether a client is connected.
+    pub fn has_clients(&self) -> bool {
+        Arc::weak_count(&self.clients) > 0
     }
 
     /// Nobody changes anything until this is dropped.

@@ -25,18 +25,18 @@ pub struct NewAttachment {
     pub instance: Option<String>,
     /// `rw` or `ro`, if that was said.
     pub mode: Option<String>,
-    /// What the machine says of itself, if it is known already.
-    pub connector: Option<Value>,
+    /// Whether the compute service asks.
+    pub by_compute: bool,
 }
 
 impl Volumes {
-    /// Keeps a volume for somebody, and lets them to it if it is known who they are.
-    pub async fn attach(&self, seen: &Volume, new: NewAttachment) -> Result<Attachment> {
-        let mut db = self.db.write().await?;
-        let mut volume = again(&mut db, seen).await?;
-        let others = attachments(&mut db, &volume.id).await?;
+    /// Reserves a volume with a new attachment.
+    pub async fn reserve(db: &mut Connection, seen: &Volume, new: &NewAttachment) -> Result<Attachment> {
+        let mut volume = again(db, seen).await?;
+        let others = attachments(db, &volume.id).await?;
         // A server that moves to another machine uses its volume twice for a moment.
-        let moves = new.instance.is_some() && others.iter().any(|other| other.instance_id == new.instance);
+        let same = |other: &Attachment| other.instance_id == new.instance && (new.by_compute || !other.by_compute);
+        let moves = new.instance.is_some() && others.iter().any(same);
         if !volume.status.may_be_reserved(volume.multiattach) && !moves {
             let expected = if volume.multiattach { "available or in-use" } else { "available" };
             return Err(Error::invalid(format!(
@@ -44,12 +44,12 @@ impl Volumes {
                 volume.id, volume.status
             )));
         }
-        let mode = if volume.readonly == Some(true) { Some("ro".into()) } else { new.mode };
+        let mode = if volume.readonly == Some(true) { Some("ro".into()) } else { new.mode.clone() };
         let attachment = Attachment {
             id: new_id(),
             project_id: volume.project_id.clone(),
             volume_id: volume.id.clone(),
-            instance_id: new.instance,
+            instance_id: new.instance.clone(),
             host: None,
             mountpoint: None,
             status: AttachStatus::Reserved,
@@ -58,17 +58,21 @@ impl Volumes {
             connection: None,
             attached_at: None,
             created_at: Timestamp::now(),
+            by_compute: new.by_compute,
         };
-        attachment.insert(&mut db).await?;
+        attachment.insert(db).await?;
         if others.is_empty() {
             volume.status = VolumeStatus::Reserved;
-            volume.update(&mut db).await?;
+            volume.update(db).await?;
         }
-        db.commit().await?;
-        match new.connector {
-            Some(connector) => self.connect(&attachment, connector).await,
-            None => Ok(attachment),
-        }
+        Ok(attachment)
+    }
+
+    /// Refuses if the compute service created this attachment of the volume or, without an id, any of them.
+    pub async fn ensure_not_by_compute(&self, volume: &Volume, attachment: Option<&str>) -> Result<()> {
+        let all = attachments(&mut *self.db.read().await?, &volume.id).await?;
+        let mut affected = all.iter().filter(|one| attachment.is_none_or(|id| id == one.id));
+        affected.try_for_each(Attachment::ensure_not_by_compute)
     }
 
     /// Lets somebody to a volume that is kept for them.
@@ -121,6 +125,7 @@ impl Volumes {
             shared: volume.exported,
             key: volume.sealed_key.clone(),
             password,
+            size: volume.size,
             connection: None,
         };
         let done = self.queue.call(&topic, &task, PATIENCE).await?;
@@ -224,6 +229,7 @@ impl Volumes {
             connection: None,
             attached_at: Some(now),
             created_at: now,
+            by_compute: false,
         };
         attachment.insert(&mut db).await?;
         volume.status = VolumeStatus::InUse;

@@ -237,6 +237,7 @@ impl Volumes {
         if attachments.iter().any(|one| one.status == AttachStatus::Attached) {
             return refuse("has attached volumes");
         }
+        attachments.iter().try_for_each(Attachment::ensure_not_by_compute)?;
         if !store::among::<Snapshot>(&mut db, "volume_id", &places).await?.is_empty() {
             return refuse("has volumes with snapshots");
         }

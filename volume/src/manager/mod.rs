@@ -21,13 +21,14 @@ mod volumes;
 
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kodiak_service::chunks::Chunks;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Database, Record};
 use kodiak_service::log::Log;
 use kodiak_service::objects::Containers;
+use kodiak_service::peer::Peer;
 use kodiak_service::queue::Queue;
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
@@ -86,6 +87,7 @@ pub struct Parts {
     chunks: Chunks,
     containers: Arc<dyn Containers>,
     log: Log,
+    compute: Arc<OnceLock<Peer>>,
 }
 
 impl Deref for Volumes {
@@ -123,11 +125,17 @@ impl Volumes {
             let (queue, vault, log) = (queue.clone(), vault.clone(), log.clone());
             backends.push(Arc::new(Backend { host, driver, exports, chunks, images, queue, vault, log }));
         }
-        let parts = Parts { settings, db, queue, backends, exports, images, vault, chunks, containers, log };
+        let compute = Arc::default();
+        let parts = Parts { settings, db, queue, backends, exports, images, vault, chunks, containers, log, compute };
         let volumes = Volumes(Arc::new(parts));
         volumes.make_default_type().await?;
         volumes.greet().await?;
         Ok(volumes)
+    }
+
+    /// Sets the compute service that is told when a volume of one of its servers is extended. Only the first call counts.
+    pub fn send_events_to(&self, compute: Peer) {
+        self.compute.get_or_init(|| compute);
     }
 
     /// Changes a thing that somebody has seen, as it is by now.

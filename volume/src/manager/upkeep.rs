@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Record, execute, rows};
+use kodiak_service::queue::Worker;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 
 use super::Volumes;
 use crate::model::{Capabilities, GIB, Service, ServiceKind};
-use crate::tasks::Backend;
+use crate::tasks::{AnnounceExtension, Backend, EVENTS};
 
 /// From one look to the next. A volume's server that died is back so soon.
 const TURN: Duration = Duration::from_secs(5);
@@ -39,6 +40,8 @@ impl Volumes {
         for backend in &self.backends {
             workers.spawn(backend.clone().work(stop.clone()));
         }
+        let events = Worker::new(&self.queue, EVENTS, self.compute.clone(), stop.clone());
+        workers.spawn(events.does::<AnnounceExtension>().run());
         workers.spawn(self.clone().keep_records(stop.clone()));
         let mut turns = tokio::time::interval(TURN);
         let mut strange = HashSet::new();

@@ -189,6 +189,9 @@ impl Volumes {
         let snapshots = Select::<Snapshot>::new().equal("volume_id", &volume.id).all(&mut db).await?;
         let attachments = Select::<Attachment>::new().equal("volume_id", &volume.id).all(&mut db).await?;
         let used = attachments.iter().any(|one| one.status == AttachStatus::Attached);
+        if how.force || volume.status.may_go() {
+            attachments.iter().try_for_each(Attachment::ensure_not_by_compute)?;
+        }
         let busy = |it: &Snapshot| !matches!(it.status, SnapshotStatus::Available | SnapshotStatus::Error);
         let held = if how.cascade {
             snapshots.iter().any(|it| it.group_snapshot_id.is_some() || (!how.force && busy(it)))

@@ -1,7 +1,7 @@
 //! Who uses a volume, and who is offered one.
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::{record, words};
+use kodiak_service::{Error, Result, record, words};
 
 words! {
     /// How far somebody is with using a volume.
@@ -49,6 +49,22 @@ record! {
         pub attached_at: Option<Timestamp>,
         /// Since when it is there.
         pub created_at: Timestamp,
+        /// Whether the compute service created it.
+        pub by_compute: bool,
+    }
+}
+
+impl Attachment {
+    /// Refuses an operation that would take the volume from a server without the compute service's knowledge.
+    pub fn ensure_not_by_compute(&self) -> Result<()> {
+        if !self.by_compute {
+            return Ok(());
+        }
+        let (volume, server) = (&self.volume_id, self.instance_id.as_deref().unwrap_or("SERVER"));
+        Err(Error::Conflict(format!(
+            "Volume {volume} is attached to server {server}. Detach it from the server instead: \
+             openstack server remove volume {server} {volume}"
+        )))
     }
 }
 

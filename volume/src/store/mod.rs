@@ -16,6 +16,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
     Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
     Migration { version: 5, sql: include_str!("../../migrations/0005.sql") },
+    Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
 ];
 
 /// So many ids at most are asked for in one query.
@@ -79,4 +80,36 @@ pub async fn leave(db: &mut Connection, (pool, name): (&str, &str), job: Option<
     let sql = "INSERT INTO volume_leftovers (host, volume, job) VALUES ($1, $2, $3) ON CONFLICT (host, volume) DO NOTHING";
     execute(db, sql, values![pool, name, job]).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_service::page::{CINDER, Filter, Query};
+    use kodiak_service::testing::on_each_database;
+
+    use super::*;
+    use crate::model::{Backup, Snapshot, Volume};
+
+    async fn assert_indexed<R: Record>(database: &kodiak_service::db::Database) {
+        let scopes = [(Select::<R>::new(), "created"), (Select::new().equal("project_id", "p"), "project")];
+        for (select, index) in scopes {
+            let (query, mut db) = (Query::default(), database.read().await.unwrap());
+            let page = query.ordered(CINDER, select, &[Filter::number("created_at")], &mut db).await.unwrap();
+            drop(db);
+            let plan = page.limit(10).plan(database).await.unwrap();
+            assert!(plan.contains(&format!("{}_{index}", R::TABLE)), "{plan}");
+            assert!(!plan.contains("TEMP B-TREE") && !plan.contains("Sort"), "{plan}");
+        }
+    }
+
+    #[tokio::test]
+    async fn pages_are_read_in_the_order_of_an_index() {
+        on_each_database(async |database| {
+            database.migrate("volume", MIGRATIONS).await.unwrap();
+            assert_indexed::<Volume>(&database).await;
+            assert_indexed::<Snapshot>(&database).await;
+            assert_indexed::<Backup>(&database).await;
+        })
+        .await;
+    }
 }

@@ -33,6 +33,9 @@ pub struct Connect {
     /// Of its target, if they can reach it by iSCSI.
     #[serde(default)]
     pub password: Option<String>,
+    /// The volume's size in GiB. An export from before an extension is replaced if no client is connected.
+    #[serde(default)]
+    pub size: i64,
     /// How it is reached: the answer.
     pub connection: Option<Value>,
 }
@@ -48,6 +51,9 @@ impl Task for Connect {
         backend.exports.allow(&self.volume);
         // Some may write though others only read: their clients are told.
         let socket = backend.export(&self.volume, self.key.as_deref()).await?;
+        if self.shared && self.password.is_none() {
+            backend.lengthen(&self.volume, (self.size, self.key.as_deref())).await?;
+        }
         let by_iscsi = match &self.password {
             Some(password) => backend.exports.lead(&self.volume, password).await?,
             None => None,

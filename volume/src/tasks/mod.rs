@@ -3,6 +3,7 @@
 
 mod backups;
 mod connections;
+mod events;
 mod found;
 mod images;
 #[cfg(test)]
@@ -40,6 +41,7 @@ use rekey::leftover;
 
 pub use backups::{CopyBackup, MakeBackup, Place, RestoreBackup};
 pub use connections::{Connect, Disconnect};
+pub use events::{AnnounceExtension, EVENTS};
 pub use found::{AdoptDisk, AdoptSnapshot, FindDisks};
 pub use images::{Picture, ReimageVolume, UploadImage, converted};
 pub use logs::SetLog;

@@ -379,6 +379,7 @@ async fn somebody_is_let_to_a_volume_and_parted_from_it() {
             connector: None,
             connection: None,
             attached_at: None,
+            by_compute: false,
             created_at: Timestamp::now(),
         };
         let look = async |backend: &Backend| {
@@ -400,6 +401,7 @@ async fn somebody_is_let_to_a_volume_and_parted_from_it() {
                 shared: false,
                 key: None,
                 password: None,
+                size: 1,
                 connection: None,
             };
             (backend, connect)

@@ -2,7 +2,7 @@
 
 use kodiak_service::Result;
 use kodiak_service::db::{Record, Write, execute};
-use kodiak_service::queue::{Event, Task};
+use kodiak_service::queue::{Event, Queue, Task};
 use kodiak_service::values;
 use serde::{Deserialize, Serialize};
 
@@ -242,6 +242,13 @@ impl Task for ExtendVolume {
         let changed = settle(db, &self.volume, (VolumeStatus::Extending, status)).await?;
         if changed && status == VolumeStatus::ErrorExtending {
             tell::<Volume>(db, Reason::Extend, (&self.volume, &self.request, event.lacked_room())).await?;
+        }
+        Ok(())
+    }
+
+    async fn follow_up(&self, event: Event<'_, ExtendStep>, db: &mut Write, queue: &Queue) -> Result<()> {
+        if event == Event::Done {
+            super::AnnounceExtension::enqueue(db, queue, &self.volume).await?;
         }
         Ok(())
     }

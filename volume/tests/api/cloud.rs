@@ -32,6 +32,8 @@ pub const ADMIN: &str = "admin@aaaa";
 pub const SYSTEM_ADMIN: &str = "admin@system";
 pub const ALICE: &str = "member@a11ce";
 pub const BOB: &str = "member@b0b";
+/// The compute service acting for Alice.
+pub const COMPUTE: &str = "service@a11ce";
 pub const READER: &str = "reader@a11ce";
 
 /// A token is a role and a project.
@@ -44,6 +46,7 @@ impl Verifier for Believing {
         let roles: &[&str] = match role {
             "admin" => &["admin", "member", "reader"],
             "member" => &["member", "reader"],
+            "service" => &["member", "reader", "service"],
             _ => &["reader"],
         };
         let named = |name: &str| Named { id: name.into(), name: name.into() };
@@ -76,6 +79,7 @@ impl Verifier for Believing {
 /// A service with one back end, whose tasks are done.
 pub struct Cloud {
     pub router: Router,
+    pub volumes: Volumes,
     pub folder: Arc<tempfile::TempDir>,
     /// Of projects.
     pub containers: Arc<MemoryObjects>,
@@ -135,8 +139,8 @@ impl Cloud {
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         tasks.spawn(queue.background(stopped.clone()));
-        tasks.spawn(volumes.background(stopped));
-        Cloud { router, folder, containers, stop, tasks }
+        tasks.spawn(volumes.clone().background(stopped));
+        Cloud { router, volumes, folder, containers, stop, tasks }
     }
 
     /// Ends as a process that is told to.

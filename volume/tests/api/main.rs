@@ -17,6 +17,7 @@ mod logs;
 mod moves;
 mod routes;
 mod schedules;
+mod servers;
 mod stored;
 mod versions;
 mod volumes;
