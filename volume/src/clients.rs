@@ -116,7 +116,9 @@ impl Glance {
         let id = id.rsplit('/').next().and_then(|id| Uuid::try_parse(id).ok()).ok_or_else(unknown)?;
         match self.request(Method::GET, &id.to_string(), "").as_user(token).receive::<Shown>().await {
             Ok(shown) => shown.image(),
-            Err(error) if matches!(error.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Err(unknown()),
+            Err(error) if matches!(error.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => {
+                Err(unknown())
+            }
             Err(error) => Err(error),
         }
     }
@@ -147,7 +149,8 @@ impl Glance {
         if shown.and_then(Shown::image).is_ok() {
             return Ok(());
         }
-        let request = self.request(Method::PUT, id, "/file").header("content-type", "application/octet-stream");
+        let request =
+            self.request(Method::PUT, id, "/file").header("content-type", "application/octet-stream");
         request.upload(Body::wrap_stream(bytes), LONGEST).await.map_err(translated)
     }
 

@@ -26,7 +26,8 @@ impl Args for Addresses {
 
 impl FromArgMatches for Addresses {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Addresses, clap::Error> {
-        let given = SERVICES.iter().filter_map(|service| Some((service.name, *matches.get_one(service.name)?)));
+        let given =
+            SERVICES.iter().filter_map(|service| Some((service.name, *matches.get_one(service.name)?)));
         Ok(Addresses(given.collect()))
     }
 

@@ -83,7 +83,9 @@ pub fn run(arguments: Up) -> Result<()> {
     for service in SERVICES.iter().filter(|service| (service.address)(&settings).is_none()) {
         let name = service.name;
         if arguments.services.0.contains_key(name) {
-            complain(format_args!("Warning: --{name} has no effect, because kodiak.toml has no [{name}] section."));
+            complain(format_args!(
+                "Warning: --{name} has no effect, because kodiak.toml has no [{name}] section."
+            ));
         }
     }
     if arguments.detach {
@@ -129,7 +131,8 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("up").arg("--data").arg(folder);
-    let own = [("listen", arguments.listen), ("metrics", arguments.metrics), ("identity", arguments.identity)];
+    let own =
+        [("listen", arguments.listen), ("metrics", arguments.metrics), ("identity", arguments.identity)];
     let own = own.into_iter().filter_map(|(name, address)| Some((name, address?)));
     for (name, address) in own.chain(arguments.services.0.clone()) {
         command.arg(format!("--{name}")).arg(address.to_string());

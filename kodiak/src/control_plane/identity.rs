@@ -177,7 +177,11 @@ pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret
     ];
     for (service, url) in &urls.services {
         for entry in service.catalog {
-            catalog.push(CatalogEntry { kind: entry.kind, name: entry.name, url: format!("{url}{}", entry.path) });
+            catalog.push(CatalogEntry {
+                kind: entry.kind,
+                name: entry.name,
+                url: format!("{url}{}", entry.path),
+            });
         }
     }
     let wanted = Bootstrap { password, region: REGION.into(), catalog };

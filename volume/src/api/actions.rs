@@ -53,7 +53,8 @@ const EXTENDED: &str = "os-extend_volume_completion";
 /// What the API has, and this cloud does not.
 const MISSING: &str = "os-migrate_volume_completion";
 /// The actions that take a volume from its user.
-const DISCONNECTING: [&str; 4] = ["os-begin_detaching", "os-detach", "os-force_detach", "os-terminate_connection"];
+const DISCONNECTING: [&str; 4] =
+    ["os-begin_detaching", "os-detach", "os-force_detach", "os-terminate_connection"];
 /// What images of volumes may be like.
 const FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vdi", "vhd", "vhdx"];
 

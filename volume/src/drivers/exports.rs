@@ -312,7 +312,9 @@ impl Exports {
         let path = socket.to_string_lossy();
         // Any program can give a socket a name that is not UTF-8.
         let sockets = String::from_utf8_lossy(&sockets);
-        sockets.lines().any(|line| line.ends_with(&*path) && line.split_whitespace().nth(5) == Some(CONNECTED))
+        sockets
+            .lines()
+            .any(|line| line.ends_with(&*path) && line.split_whitespace().nth(5) == Some(CONNECTED))
             || self.has_foreign_client(volume, &sockets).unwrap_or(true)
     }
 
@@ -322,7 +324,8 @@ impl Exports {
             return Ok(true);
         }
         let Some(pid) = self.process(volume)? else { return Ok(false) };
-        let is_listed = |inode: &str| sockets.lines().any(|line| line.split_whitespace().nth(6) == Some(inode));
+        let is_listed =
+            |inode: &str| sockets.lines().any(|line| line.split_whitespace().nth(6) == Some(inode));
         for entry in fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()))? {
             let target = fs::read_link(entry?.path())?;
             let inode = target.to_str().and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));

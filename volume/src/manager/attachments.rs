@@ -35,7 +35,8 @@ impl Volumes {
         let mut volume = again(db, seen).await?;
         let others = attachments(db, &volume.id).await?;
         // A server that moves to another machine uses its volume twice for a moment.
-        let same = |other: &Attachment| other.instance_id == new.instance && (new.by_compute || !other.by_compute);
+        let same =
+            |other: &Attachment| other.instance_id == new.instance && (new.by_compute || !other.by_compute);
         let moves = new.instance.is_some() && others.iter().any(same);
         if !volume.status.may_be_reserved(volume.multiattach) && !moves {
             let expected = if volume.multiattach { "available or in-use" } else { "available" };

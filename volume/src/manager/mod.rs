@@ -126,7 +126,8 @@ impl Volumes {
             backends.push(Arc::new(Backend { host, driver, exports, chunks, images, queue, vault, log }));
         }
         let compute = Arc::default();
-        let parts = Parts { settings, db, queue, backends, exports, images, vault, chunks, containers, log, compute };
+        let parts =
+            Parts { settings, db, queue, backends, exports, images, vault, chunks, containers, log, compute };
         let volumes = Volumes(Arc::new(parts));
         volumes.make_default_type().await?;
         volumes.greet().await?;

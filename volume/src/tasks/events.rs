@@ -45,7 +45,8 @@ impl Task for AnnounceExtension {
         let Some(compute) = compute.get() else { return Ok(()) };
         let event = json!({ "name": "volume-extended", "server_uuid": self.server, "tag": self.volume });
         let request = compute.request(Method::POST, "/v2.1/os-server-external-events");
-        let request = request.header("openstack-api-version", "compute 2.51").json(json!({ "events": [event] }));
+        let request =
+            request.header("openstack-api-version", "compute 2.51").json(json!({ "events": [event] }));
         // The server may have been deleted since.
         found(request.send().await).map(drop)
     }

@@ -48,7 +48,8 @@ async fn assert_protected(cloud: &Cloud, volume: &str, path: &str) {
     ] {
         assert_eq!(cloud.act(volume, ADMIN, action.clone()).await, 409, "{action}");
     }
-    let forced = cloud.ask(Method::DELETE, &format!("/v3/volumes/{volume}?force=true"), ADMIN, Value::Null).await;
+    let forced =
+        cloud.ask(Method::DELETE, &format!("/v3/volumes/{volume}?force=true"), ADMIN, Value::Null).await;
     assert_eq!(forced.status, 409);
 }
 
@@ -77,7 +78,10 @@ async fn an_operator_frees_the_volume_of_a_lost_server() {
     on_each_cloud(async |cloud| {
         let volume = cloud.volume(ALICE).await;
         let (path, own) = (connect(cloud, &volume).await, format!("/v3/volumes/{volume}"));
-        assert_eq!(cloud.act(&volume, ADMIN, json!({ "os-reset_status": { "status": "available" } })).await, 202);
+        assert_eq!(
+            cloud.act(&volume, ADMIN, json!({ "os-reset_status": { "status": "available" } })).await,
+            202
+        );
         assert_eq!(cloud.ask(Method::DELETE, &own, ALICE, Value::Null).await.status, 409);
         let reset = json!({ "os-reset_status": { "status": "available", "attach_status": "detached" } });
         assert_eq!(cloud.act(&volume, ALICE, reset.clone()).await, 403);
@@ -96,7 +100,8 @@ async fn a_repeated_request_creates_one_attachment() {
     on_each_cloud(async |cloud| {
         let volume = cloud.volume(ALICE).await;
         let send = async || {
-            let post = Request::post("/v3/attachments").header("host", "cloud").header("x-auth-token", COMPUTE);
+            let post =
+                Request::post("/v3/attachments").header("host", "cloud").header("x-auth-token", COMPUTE);
             let post = post.header("openstack-api-version", "volume 3.54").header("idempotency-key", "k");
             let post = post.body(Body::from(request(&volume).to_string())).unwrap();
             let body = cloud.router.clone().oneshot(post).await.unwrap().into_body();
@@ -105,7 +110,10 @@ async fn a_repeated_request_creates_one_attachment() {
         let first = send().await;
         assert_eq!(first["attachment"]["connection_info"]["driver_volume_type"], "nbd");
         assert_eq!(send().await, first);
-        assert_eq!(cloud.get("/v3/attachments", ALICE).await.body["attachments"].as_array().unwrap().len(), 1);
+        assert_eq!(
+            cloud.get("/v3/attachments", ALICE).await.body["attachments"].as_array().unwrap().len(),
+            1
+        );
     })
     .await;
 }
@@ -117,12 +125,15 @@ async fn compute_is_told_when_an_attached_volume_is_extended() {
     }
     on_each_database(async |db| {
         let (sender, mut received) = mpsc::unbounded_channel();
-        let record = async move |headers: HeaderMap, Json(body): Json<Value>| sender.send((headers, body)).unwrap();
+        let record =
+            async move |headers: HeaderMap, Json(body): Json<Value>| sender.send((headers, body)).unwrap();
         let router = Router::new().route("/v2.1/os-server-external-events", routing::post(record));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (_stop, stopped) = tokio::sync::watch::channel(false);
-        tokio::spawn(async move { kodiak_service::serve::run(listener, router, &Default::default(), stopped).await });
+        tokio::spawn(async move {
+            kodiak_service::serve::run(listener, router, &Default::default(), stopped).await
+        });
         let cloud = Cloud::new(db).await;
         cloud.volumes.send_events_to(Peer::at("compute", &url, Secret::new("t")).unwrap());
         let volume = cloud.volume(ALICE).await;
@@ -131,7 +142,10 @@ async fn compute_is_told_when_an_attached_volume_is_extended() {
         let next = tokio::time::timeout(std::time::Duration::from_secs(60), received.recv());
         let (headers, body) = next.await.unwrap().unwrap();
         assert_eq!(headers["openstack-api-version"], "compute 2.51");
-        assert_eq!(body, json!({ "events": [{ "name": "volume-extended", "server_uuid": "server", "tag": volume }] }));
+        assert_eq!(
+            body,
+            json!({ "events": [{ "name": "volume-extended", "server_uuid": "server", "tag": volume }] })
+        );
         assert_eq!(cloud.get(&format!("/v3/volumes/{volume}"), ALICE).await.body["volume"]["size"], 2);
         cloud.end().await;
     })
