@@ -36,3 +36,28 @@ def test_packages_are_named_where_there_is_no_apt(tmp_path):
     result = subprocess.run([SCRIPTS / "packages", "clang", "git"], env={"PATH": str(tmp_path)}, capture_output=True)
     assert result.returncode == 0
     assert b"clang git" in result.stderr
+
+
+def test_system_services_are_masked_before_their_packages_are_installed(tmp_path):
+    log = tmp_path / "log"
+    programs = {"apt-get": f'echo apt-get "$@" >>{log}', "systemctl": f'echo systemctl "$@" >>{log}', "id": "echo 0",
+                "dpkg": '[ "$2" = ovn-central ] && echo "Status: install ok installed"'}
+    for name, text in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    path = f"{tmp_path}:{os.environ['PATH']}"
+    subprocess.run([SCRIPTS / "packages", "ovn-central", "ovn-host"], env={"PATH": path}, check=True)
+    _, mask, install = log.read_text().splitlines()
+    assert mask == "systemctl mask --quiet ovn-host ovn-controller"
+    assert install.startswith("apt-get install") and install.endswith(" ovn-host")
+
+
+def test_a_novnc_archive_with_another_hash_is_not_installed(tmp_path):
+    archive = tmp_path / "registry/@novnc/novnc/-/novnc-1.7.0.tgz"
+    archive.parent.mkdir(parents=True)
+    archive.write_text("something else")
+    variables = {"KODIAK_CACHE": str(tmp_path / "cache"), "npm_config_registry": f"file://{tmp_path}/registry"}
+    result = subprocess.run([SCRIPTS / "novnc", tmp_path / "novnc"], env=os.environ | variables, capture_output=True)
+    assert result.returncode == 1
+    assert b"SHA-256" in result.stderr
+    assert not (tmp_path / "novnc").exists()
