@@ -1,1 +1,68 @@
 //! The private network namespace and daemons of a hypervisor host.
+//!
+//! A [`Host`] runs Open vSwitch, OVN, libvirt and a user-mode uplink in namespaces of their own. It needs no
+//! privileges and does not change the machine's interfaces, routes or firewall. The daemons outlive the process that
+//! started them, and the next process adopts them.
+//!
+//! This crate knows nothing about servers, networks or SQL. The network service writes to
+//! [`Host::northbound_socket`]. The compute service uses [`Host::libvirt_socket`], [`Host::plug`] and
+//! [`Host::metadata_listener`].
+
+mod daemons;
+mod error;
+mod firewall;
+mod folder;
+mod host;
+mod namespace;
+mod ports;
+mod prerequisites;
+mod process;
+mod socket;
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+pub use crate::error::{Error, Result};
+pub use crate::folder::SharedSocket;
+pub use crate::host::Host;
+pub use crate::ports::{Tap, tap_name};
+pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
+
+/// The name of the OVN chassis.
+pub const CHASSIS: &str = "kodiak";
+/// The `network_name` of a localnet port on the provider bridge.
+pub const PHYSICAL_NETWORK: &str = "public";
+/// The provider network, from which router gateways and floating IPs get their addresses.
+pub const EXTERNAL_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(203, 0, 113, 0), 24);
+/// The namespace's address on the provider network. It forwards to the uplink.
+pub const EXTERNAL_GATEWAY: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+/// Forwards DNS queries to the machine's resolver.
+pub const EXTERNAL_DNS: Ipv4Addr = EXTERNAL_GATEWAY;
+/// The address of the metadata service on every network.
+pub const METADATA_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
+/// The MAC address of the metadata service on every network.
+pub const METADATA_MAC: &str = "fa:16:3f:fe:a9:fe";
+
+/// The name of the OVN localport on which a network's metadata service listens.
+pub fn metadata_port(network_id: &str) -> String {
+    format!("metadata-{network_id}")
+}
+
+/// The `[host]` section of the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Settings {
+    /// Holds the daemons' databases, sockets and logs. Default `host`.
+    pub folder: PathBuf,
+    /// Whether guests can open connections to other machines. Default true.
+    pub uplink: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings { folder: "host".into(), uplink: true }
+    }
+}

@@ -1,0 +1,243 @@
+//! Starts, adopts, supervises and stops the daemons.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use ipnet::Ipv4Net;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use crate::daemons::{self, Daemon, LIBVIRT_SOCKET, NORTHBOUND_SOCKET};
+use crate::error::{Context, Error, Result};
+use crate::folder::{Folder, MOUNT_POINT, SharedSocket};
+use crate::namespace::Namespace;
+use crate::socket::{self, Network};
+use crate::{Settings, firewall, prerequisites, process};
+
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a failed restart, so that a broken daemon does not flood the log.
+const FAILURE_PAUSE: Duration = Duration::from_secs(3);
+/// How often the machine's addresses are read again, and logs are rotated.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const INSTANCE_FILE: &str = "live/instance";
+
+/// A handle to the namespace and daemons that belong to one folder.
+#[derive(Clone, Debug)]
+pub struct Host(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    folder: Folder,
+    uplink: bool,
+    started: watch::Sender<bool>,
+    /// The machine's addresses in the firewall. `None` until this process has completed the configuration.
+    configured: Mutex<Option<BTreeSet<Ipv4Net>>>,
+}
+
+impl Host {
+    /// Starts nothing.
+    pub fn new(settings: Settings) -> Host {
+        Host(Arc::new(Inner {
+            folder: Folder::new(&settings.folder),
+            uplink: settings.uplink,
+            started: watch::Sender::new(false),
+            configured: Mutex::new(None),
+        }))
+    }
+
+    /// Starts whatever is not running. It is cheap when everything runs, and continues if its future is dropped.
+    pub async fn start(&self) -> Result<()> {
+        if self.is_complete() {
+            return Ok(());
+        }
+        let host = self.clone();
+        let starting = tokio::spawn(async move {
+            let _lock = host.0.folder.lock().await?;
+            host.converge().await
+        });
+        starting.await.context("start the host")?
+    }
+
+    /// Becomes true once this process has started or adopted the daemons.
+    pub fn started(&self) -> watch::Receiver<bool> {
+        self.0.started.subscribe()
+    }
+
+    /// Identifies the running namespace, or is `None` if there is none. Guests, taps and listeners do not outlive it.
+    pub fn instance(&self) -> Option<String> {
+        self.namespace().ok().and_then(|_| fs::read_to_string(self.0.folder.join(INSTANCE_FILE)).ok())
+    }
+
+    /// The socket of OVN's northbound database. The path is valid in this process while a `Host` handle exists.
+    pub fn northbound_socket(&self) -> PathBuf {
+        self.0.folder.socket(NORTHBOUND_SOCKET)
+    }
+
+    /// The socket of libvirtd, which runs in session mode. The path is valid as long as the northbound one.
+    pub fn libvirt_socket(&self) -> PathBuf {
+        self.0.folder.socket(LIBVIRT_SOCKET)
+    }
+
+    /// A place for a socket between Kodiak and QEMU. `name` may have up to 70 bytes.
+    pub fn shared_socket(&self, name: &str) -> Result<SharedSocket> {
+        self.0.folder.create("shared")?;
+        let relative = format!("shared/{name}");
+        Ok(SharedSocket {
+            outside: self.0.folder.socket(&relative),
+            inside: Path::new(MOUNT_POINT).join(relative),
+        })
+    }
+
+    /// The logs that libvirt keeps about a domain, even after it is undefined. They may not exist.
+    pub fn domain_logs(&self, name: &str) -> [PathBuf; 2] {
+        ["log", "log.0"]
+            .map(|suffix| self.0.folder.join(format!("state/cache/libvirt/qemu/log/{name}.{suffix}")))
+    }
+
+    /// A command that runs in the host's network, where floating IPs are reachable. It sees the caller's files.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Result<Command> {
+        let mut command = Command::new("nsenter");
+        command.args(self.namespace()?.nsenter_arguments()).arg("--").arg(program);
+        Ok(command)
+    }
+
+    /// Opens a TCP connection from the host's network, for example to a floating IP.
+    pub async fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
+        let socket = socket::create(self.namespace()?, Network::Host, process::command("true")).await?;
+        socket.connect(address).await.context(format!("connect to {address}"))
+    }
+
+    /// Adopts a host that was started and not stopped, and restarts daemons that die. When `stop` becomes true it
+    /// returns and leaves them running.
+    pub async fn supervise(&self, mut stop: watch::Receiver<bool>) {
+        let mut refreshed = Instant::now();
+        loop {
+            let refresh = refreshed.elapsed() > REFRESH_INTERVAL;
+            if refresh {
+                refreshed = Instant::now();
+            }
+            let pause = match self.repair(refresh).await {
+                Ok(()) => SUPERVISION_INTERVAL,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to restore the host's daemons");
+                    FAILURE_PAUSE
+                }
+            };
+            if tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Ends the guests, without a shutdown, and then the daemons. Any process can call it.
+    pub async fn stop(&self) -> Result<()> {
+        if !self.0.folder.root().exists() {
+            return Ok(());
+        }
+        let _lock = self.0.folder.lock().await?;
+        self.0.started.send_replace(false);
+        self.end_processes().await?;
+        self.0.folder.remove("pids")
+    }
+
+    pub(crate) fn namespace(&self) -> Result<Namespace> {
+        let mut members = Daemon::ALL.into_iter().filter(|daemon| daemon.is_member());
+        let member = members.find_map(|daemon| daemon.process(&self.0.folder));
+        member.map(|member| Namespace { member }).ok_or(Error::NotRunning)
+    }
+
+    fn missing_daemons(&self) -> impl Iterator<Item = Daemon> {
+        let wanted = Daemon::ALL.into_iter().filter(|daemon| *daemon != Daemon::Uplink || self.0.uplink);
+        wanted.filter(|daemon| daemon.process(&self.0.folder).is_none())
+    }
+
+    fn is_complete(&self) -> bool {
+        self.0.configured.lock().is_some() && self.missing_daemons().next().is_none()
+    }
+
+    async fn repair(&self, refresh: bool) -> Result<()> {
+        let folder = &self.0.folder;
+        let is_wanted = || folder.join("pids").exists();
+        if !is_wanted() || (!refresh && self.is_complete()) {
+            return Ok(());
+        }
+        let _lock = folder.lock().await?;
+        // Another process may have stopped the host while this one waited for the lock.
+        if !is_wanted() {
+            return Ok(());
+        }
+        self.converge().await?;
+        Daemon::ALL.into_iter().try_for_each(|daemon| daemon.rotate_log(folder))?;
+        let addresses = firewall::machine_addresses().await?;
+        if self.0.configured.lock().as_ref() != Some(&addresses) {
+            firewall::apply(self.namespace()?, &addresses).await?;
+            *self.0.configured.lock() = Some(addresses);
+        }
+        Ok(())
+    }
+
+    /// Every step can be repeated, so this also completes the work of a process that was killed. Needs the lock.
+    async fn converge(&self) -> Result<()> {
+        if self.is_complete() {
+            return Ok(());
+        }
+        let folder = &self.0.folder;
+        *self.0.configured.lock() = None;
+        if self.namespace().is_err() {
+            self.create_namespace().await?;
+        }
+        // The firewall comes first: no device may exist without it.
+        let addresses = firewall::machine_addresses().await?;
+        firewall::apply(self.namespace()?, &addresses).await?;
+        for daemon in self.missing_daemons().collect::<Vec<_>>() {
+            daemon.start(folder, self.namespace()?).await?;
+        }
+        if !self.0.uplink {
+            process::terminate(Daemon::Uplink.process(folder).as_slice()).await?;
+        }
+        firewall::configure_switch(self.namespace()?).await?;
+        *self.0.configured.lock() = Some(addresses);
+        self.0.started.send_replace(true);
+        Ok(())
+    }
+
+    async fn create_namespace(&self) -> Result<()> {
+        let folder = &self.0.folder;
+        if folder.root().starts_with(MOUNT_POINT) {
+            let problem =
+                format!("{} is under {MOUNT_POINT}, which guests cannot use", folder.root().display());
+            return Err(Error::Prerequisite(problem));
+        }
+        let checks = tokio::task::spawn_blocking(prerequisites).await.context("check prerequisites")?;
+        let problems: Vec<String> =
+            checks.into_iter().filter(|check| !check.ok).map(|check| check.problem).collect();
+        if !problems.is_empty() {
+            return Err(Error::Prerequisite(problems.join("; ")));
+        }
+        // Survivors of a namespace that can no longer be entered are cut off from the new one.
+        self.end_processes().await?;
+        ["pids", "log", "live", "shared"].into_iter().try_for_each(|subfolder| folder.create(subfolder))?;
+        daemons::configure_libvirt(folder)?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        folder.write(INSTANCE_FILE, &now.as_nanos().to_string())?;
+        daemons::create_namespace(folder).await
+    }
+
+    async fn end_processes(&self) -> Result<()> {
+        let folder = &self.0.folder;
+        *self.0.configured.lock() = None;
+        // Without libvirtd, no guest can start after the list is made.
+        process::terminate(Daemon::Libvirtd.process(folder).as_slice()).await?;
+        process::terminate(&daemons::guests(folder)).await?;
+        let daemons: Vec<_> = Daemon::ALL.into_iter().filter_map(|daemon| daemon.process(folder)).collect();
+        process::terminate(&daemons).await?;
+        folder.remove("live")
+    }
+}

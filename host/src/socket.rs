@@ -1,0 +1,77 @@
+//! Creates sockets in another network namespace.
+//!
+//! A socket stays in the namespace where it was created. A process with several threads cannot join a user
+//! namespace, so a child creates the socket and passes it back.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
+
+use rustix::net::{
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
+};
+use tokio::net::TcpSocket;
+use tokio::process::Command;
+
+use crate::error::{Context, Error, Result};
+use crate::namespace::Namespace;
+use crate::process;
+
+/// The network namespace for a socket.
+#[derive(Clone, Copy)]
+pub(crate) enum Network {
+    /// The host's own.
+    Host,
+    /// A new one, which exists for as long as the socket does.
+    New,
+}
+
+/// Creates an IPv4 TCP socket in `network`, and runs `setup` there.
+#[expect(unsafe_code, reason = "setns must be called between fork and exec")]
+pub(crate) async fn create(namespace: Namespace, network: Network, mut setup: Command) -> Result<TcpSocket> {
+    let (user, net) = (namespace.open("user")?, namespace.open("net")?);
+    if !namespace.member.is_alive() {
+        return Err(Error::NotRunning);
+    }
+    let (receiver, sender) = UnixDatagram::pair().context("create a socket pair")?;
+    let checked = |status| if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
+    // SAFETY: the closure only makes system calls on descriptors that it owns. It neither allocates nor locks.
+    unsafe {
+        setup.pre_exec(move || {
+            checked(libc::setns(user.as_raw_fd(), libc::CLONE_NEWUSER))?;
+            checked(match network {
+                Network::Host => libc::setns(net.as_raw_fd(), libc::CLONE_NEWNET),
+                Network::New => libc::unshare(libc::CLONE_NEWNET),
+            })?;
+            send_new_socket(&sender)
+        });
+    }
+    process::run("socket setup", &mut setup).await?;
+    let socket = receive(&receiver).context("receive a socket from the namespace")?;
+    Ok(TcpSocket::from_std_stream(socket.into()))
+}
+
+fn send_new_socket(channel: &UnixDatagram) -> io::Result<()> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+    let descriptors = [socket.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    rustix::net::sendmsg(channel, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
+    Ok(())
+}
+
+fn receive(channel: &UnixDatagram) -> io::Result<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
+    rustix::net::recvmsg(channel, &mut [IoSliceMut::new(&mut [0])], &mut control, flags)?;
+    let descriptor = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    descriptor.ok_or_else(|| io::Error::other("the message had no descriptor"))
+}
