@@ -21,6 +21,8 @@ pub const CONFIG: &str = "kodiak.toml";
 pub const PLACEMENT_KEY: &str = "placement.key";
 /// The file with the key that seals identity's secrets.
 pub const IDENTITY_KEY: &str = "identity.key";
+/// The file by which `kodiak down` asks for a shutdown of the guests.
+const STOP_GUESTS: &str = "stop-guests";
 /// Name of the one node in its rings.
 const NODE: &str = "local";
 /// Two to this many partitions: a hundred and more for each device of a small store, which may grow to
@@ -165,6 +167,7 @@ pub fn settings(
         identity: None,
         image: None,
         volume: None,
+        host: Default::default(),
         users,
     }
 }
@@ -192,6 +195,17 @@ pub fn random_text(length: usize) -> String {
 /// Writes a file that only its owner may read, at once and onto stable storage.
 pub fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
     kodiak_cluster::file::replace(path, content).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Asks the server to shut its guests down when it next stops. A signal for this would kill an older server.
+pub fn request_guest_shutdown(data: &Path) -> Result<()> {
+    let path = data.join(STOP_GUESTS);
+    File::create(&path).map(drop).with_context(|| format!("cannot create {}", path.display()))
+}
+
+/// Whether [`request_guest_shutdown`] was called. Clears the request.
+pub fn take_guest_shutdown_request(data: &Path) -> bool {
+    fs::remove_file(data.join(STOP_GUESTS)).is_ok()
 }
 
 /// Held while a store runs in a folder.

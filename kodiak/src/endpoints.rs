@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,9 @@ pub struct Endpoints {
     pub cluster: Option<SocketAddr>,
     /// The process.
     pub pid: u32,
+    /// The data folder, for the commands that are printed.
+    #[serde(skip)]
+    pub data: Option<PathBuf>,
 }
 
 /// How to log in to Swift.
@@ -63,7 +66,7 @@ impl Endpoints {
     /// Those in a data folder, if there are any.
     pub fn load(data: &Path) -> Option<Endpoints> {
         let text = std::fs::read(data.join(FILE)).ok()?;
-        serde_json::from_slice(&text).ok()
+        Some(Endpoints { data: Some(data.to_owned()), ..serde_json::from_slice(&text).ok()? })
     }
 
     /// Writes them at once, so that nobody reads half of them, and only for the owner's eyes.

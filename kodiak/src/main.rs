@@ -35,7 +35,8 @@ const EXAMPLES: &str = "Examples:
   kodiak down --data /srv/kodiak     stop it
   kodiak ring show object.ring       inspect a ring";
 
-/// Object storage (Swift, S3) with identity (Keystone), image (Glance) and volume (Cinder) services.
+/// Object storage (Swift, S3) with identity (Keystone), image (Glance), volume (Cinder), network (Neutron) and
+/// compute (Nova) services.
 #[derive(Parser, Debug)]
 #[command(name = "kodiak", version = version(), after_help = EXAMPLES)]
 struct Arguments {
@@ -49,6 +50,12 @@ enum Command {
     Up(commands::up::Up),
     /// Stop a server started with `kodiak up`.
     Down(commands::down::Down),
+    /// Add services to an existing data directory.
+    Enable(commands::enable::Enable),
+    /// Check whether this machine can run servers, and say how to get what is missing.
+    Doctor(commands::doctor::Doctor),
+    /// Connect standard input and output to a TCP port of a floating IP, for ssh's `ProxyCommand`.
+    Connect(commands::connect::Connect),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
     /// Create, change and inspect ring files.
@@ -81,6 +88,9 @@ fn main() -> std::process::ExitCode {
     let done = match Arguments::parse().command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
+        Command::Enable(enable) => commands::enable::run(enable),
+        Command::Doctor(doctor) => commands::doctor::run(doctor),
+        Command::Connect(connect) => commands::connect::run(connect),
         Command::Run(run) => commands::run::run(run),
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),

@@ -63,7 +63,7 @@ pub fn serve(
         };
         let listener = bind("proxy", settings.proxy.listen).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
-        endpoints.cluster = address;
+        (endpoints.cluster, endpoints.data) = (address, folder.map(Path::to_owned));
         if let Some(address) = settings.metrics.listen {
             let listener = bind("metrics", address).await?;
             endpoints.metrics = Some(format!("http://{}/metrics", listener.local_addr()?));
@@ -262,6 +262,7 @@ fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpo
         metrics: None,
         cluster: None,
         pid: std::process::id(),
+        data: None,
     })
 }
 

@@ -52,6 +52,9 @@ pub struct Settings {
     /// Cinder, which is served if this section is there. Its users are those of `[identity]` or `[proxy.keystone]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<kodiak_volume::Settings>,
+    /// The private libvirt and OVN, which compute and network start when they first need them.
+    #[serde(default)]
+    pub host: kodiak_host::Settings,
     /// The users.
     #[serde(default, rename = "user")]
     pub users: Vec<FixedUser>,
@@ -179,6 +182,8 @@ impl Settings {
         for file in rings.chain(devices).chain(state).chain(stores) {
             *file = folder.join(&*file);
         }
+        // Daemons with another working directory use it.
+        settings.host.folder = std::path::absolute(folder.join(&settings.host.folder))?;
         for service in SERVICES {
             (service.resolve_paths)(&mut settings, folder);
         }
@@ -191,7 +196,8 @@ impl Settings {
         self.identity.is_some() || descriptor::enabled(self).next().is_some()
     }
 
-    fn check(&self) -> Result<()> {
+    /// Checks the rules that involve several keys.
+    pub fn check(&self) -> Result<()> {
         ensure!(!self.storage.devices.is_empty(), "storage.devices is empty");
         let (rings, policies) = (self.cluster.object_rings.len(), self.proxy.swift.policies.len());
         match (&self.cluster.folder, self.cluster.listen) {

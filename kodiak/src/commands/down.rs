@@ -1,45 +1,97 @@
 //! `kodiak down`: stops a store.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use kodiak_host::Host;
 
-use crate::data;
 use crate::endpoints::Endpoints;
-use crate::output::say;
+use crate::output::{complain, say};
+use crate::settings::Settings;
+use crate::{data, operator};
 
-/// Requests under way get 10 s, and a checkpoint follows.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Guests get time to shut down, requests under way get 10 s, and a checkpoint follows.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+const EXAMPLES: &str = "Examples:
+  kodiak down --data /srv/kodiak
+  kodiak down --keep-guests && kodiak up -d    restart while servers keep running";
 
 /// See `kodiak down --help`.
 #[derive(Args, Debug)]
-#[command(after_help = "Example: kodiak down --data /srv/kodiak")]
+#[command(after_help = EXAMPLES)]
 pub struct Down {
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
+    /// Leave servers and their networks running, for a restart or an upgrade. Without this, guests are shut down, and
+    /// start again with the next `kodiak up`.
+    #[arg(long)]
+    keep_guests: bool,
 }
 
 /// Stops the store and waits until it is gone.
 pub fn run(arguments: Down) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
-    if !folder.exists() || data::lock(&folder)?.is_some() {
-        say!("Kodiak is not running in {}.", folder.display());
-        return Ok(());
+    let host = (!arguments.keep_guests && folder.exists()).then(|| host(&folder));
+    let host_runs = host.as_ref().is_some_and(|host| host.instance().is_some());
+    if host_runs && data::lock(&folder)?.is_some() {
+        restart(&folder)?;
     }
-    let Some(endpoints) = Endpoints::load(&folder) else {
+    let idle = if folder.exists() { data::lock(&folder)?.map(Some) } else { Some(None) };
+    let was_running = idle.is_none();
+    // While the lock is held, no new server adopts the daemons that are being stopped.
+    let _lock = match idle {
+        Some(lock) => lock,
+        None => Some(stop_server(&folder, host_runs)?),
+    };
+    if let Some(host) = host {
+        operator::runtime()?.block_on(host.stop()).context("cannot stop libvirt and OVN")?;
+    }
+    match was_running || host_runs {
+        true => say!("Kodiak is down."),
+        false => say!("Kodiak is not running in {}.", folder.display()),
+    }
+    Ok(())
+}
+
+/// A mistake in the configuration file must not keep the operator from stopping the server.
+fn host(folder: &Path) -> Host {
+    let default = kodiak_host::Settings::default();
+    let default = kodiak_host::Settings { folder: folder.join(&default.folder), ..default };
+    Host::new(Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host))
+}
+
+/// Guests have outlived the server. They need it for their disks while they shut down.
+fn restart(folder: &Path) -> Result<()> {
+    let mut up = Command::new(std::env::current_exe()?);
+    up.args(["up", "-d", "--data"]).arg(folder).stdout(Stdio::null());
+    if !up.status().is_ok_and(|status| status.success()) {
+        complain(format_args!(
+            "Warning: the server does not start, so guests are powered off without a shutdown."
+        ));
+    }
+    Ok(())
+}
+
+fn stop_server(folder: &Path, with_guests: bool) -> Result<data::Lock> {
+    let Some(endpoints) = Endpoints::load(folder) else {
         bail!("the store in {} is starting; try again", folder.display());
     };
     let pid = i32::try_from(endpoints.pid).ok().and_then(rustix::process::Pid::from_raw);
     let pid = pid.context("endpoints.json has no valid process ID")?;
+    // A full disk must not keep the server from stopping.
+    if with_guests && let Err(error) = data::request_guest_shutdown(folder) {
+        complain(format_args!("Warning: guests are powered off without a shutdown: {error:#}"));
+    }
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).context("cannot stop the store")?;
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
-        if data::lock(&folder)?.is_some() {
-            say!("Kodiak is down.");
-            return Ok(());
+        if let Some(lock) = data::lock(folder)? {
+            return Ok(lock);
         }
         std::thread::sleep(Duration::from_millis(20));
     }

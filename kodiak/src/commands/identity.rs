@@ -78,6 +78,11 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
     );
     let lock = data::lock(folder)?;
     ensure!(lock.is_some(), "the store in {} is running: run `kodiak down` first", folder.display());
+    ensure!(
+        kodiak_host::Host::new(settings.host.clone()).instance().is_none(),
+        "guests of {} may still be running: run `kodiak down` without --keep-guests first",
+        folder.display()
+    );
     let place = (&settings, folder);
     let restored = match from {
         Some(name) => operator::runtime()?

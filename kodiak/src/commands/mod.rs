@@ -3,8 +3,11 @@
 pub mod addresses;
 pub mod cluster;
 pub mod config;
+pub mod connect;
 pub mod device;
+pub mod doctor;
 pub mod down;
+pub mod enable;
 pub mod identity;
 pub mod node;
 pub mod queue;

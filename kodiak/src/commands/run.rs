@@ -10,8 +10,8 @@ use crate::settings::Settings;
 /// See `kodiak run --help`.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: kodiak run --config /etc/kodiak/kodiak.toml
-The proxy and the storage node always run. The identity, image and volume services run if the file has
-an [identity], [image] or [volume] section. SIGTERM or SIGINT stops the server.
+The proxy and the storage node always run. Each other service runs if the file has its section, such as
+[identity] or [image]. SIGTERM or SIGINT stops the server and leaves guests running.
 Logs go to standard error. Set KODIAK_LOG to filter them, for example KODIAK_LOG=debug.")]
 pub struct Run {
     /// Path to the configuration file.

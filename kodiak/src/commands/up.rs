@@ -79,6 +79,7 @@ pub fn run(arguments: Up) -> Result<()> {
         );
     }
     endpoints::remove(&folder)?;
+    data::take_guest_shutdown_request(&folder);
     let mut settings = Settings::load(&folder.join(data::CONFIG))?;
     for service in SERVICES.iter().filter(|service| (service.address)(&settings).is_none()) {
         let name = service.name;

@@ -52,6 +52,8 @@ pub struct Serving {
     pub verifier: Arc<dyn Verifier>,
     /// The administrator, if this is the store of `kodiak up` and their password is known there.
     pub login: Option<Login>,
+    /// The id of the administrators' project, if it exists.
+    pub admin_project: Option<String>,
 }
 
 impl Serving {
@@ -76,12 +78,13 @@ impl Serving {
             None => None,
         };
         let (router, server, stop) = (identity.router()?, own.server.clone(), stopped.clone());
+        let admin_project = identity.admin_project_id().await?;
         let verifier = Arc::new(identity.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serve::run(listener, router, &server, stop).await });
         tasks.spawn(identity.background(stopped.clone()));
         tracing::info!(url, "identity service started");
-        Ok(Some(Serving { tasks, own_url, verifier, login }))
+        Ok(Some(Serving { tasks, own_url, verifier, login, admin_project }))
     }
 
     /// Waits until requests under way are answered.

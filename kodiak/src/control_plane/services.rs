@@ -59,6 +59,8 @@ pub async fn start(
         verifier: Arc::new(insiders),
         keystone,
         local_urls,
+        admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
+        host: kodiak_host::Host::new(settings.host.clone()),
         endpoints,
         tasks: JoinSet::new(),
     };

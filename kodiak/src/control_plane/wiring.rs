@@ -58,6 +58,10 @@ pub struct Wiring<'a> {
     pub keystone: Option<Arc<Keystone>>,
     /// The listeners of this process by section, including `identity` and `proxy`, as URLs without a version.
     pub local_urls: BTreeMap<&'static str, String>,
+    /// The id of the administrators' project, if identity runs in this process.
+    pub admin_project: Option<String>,
+    /// The private libvirt and OVN.
+    pub host: kodiak_host::Host,
     /// The content of `endpoints.json`. A service adds its further listeners.
     pub endpoints: &'a mut Endpoints,
     /// The server waits for these tasks when it stops.

@@ -1,0 +1,68 @@
+//! `kodiak doctor`: checks whether this machine can run servers.
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use kodiak_host::Check;
+use serde::Serialize;
+
+use crate::operator;
+use crate::output::say;
+
+const EXAMPLES: &str = "Example: kodiak doctor
+The exit status is 1 if something is missing. The object store and the other services need none of this.";
+
+/// See `kodiak doctor --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Doctor {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Report {
+    ok: bool,
+    kvm: bool,
+    checks: Vec<Check>,
+}
+
+fn libvirt_support() -> Check {
+    let ok = cfg!(feature = "libvirt");
+    let unless_ok = |text: &str| if ok { String::new() } else { text.to_owned() };
+    Check {
+        name: "libvirt support".into(),
+        ok,
+        problem: unless_ok("this binary was built without the libvirt feature"),
+        fix: unless_ok("make build"),
+    }
+}
+
+/// Prints each check, and how to fix those that fail.
+pub fn run(arguments: Doctor) -> Result<()> {
+    let mut checks = vec![libvirt_support()];
+    checks.extend(kodiak_host::prerequisites());
+    let failed = checks.iter().filter(|check| !check.ok).count();
+    let kvm = operator::runtime()?.block_on(kodiak_host::probe_kvm());
+    let report = Report { ok: failed == 0, kvm, checks };
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        print(&report);
+    }
+    ensure!(report.ok, "this machine cannot run servers: {failed} of {} checks failed", report.checks.len());
+    Ok(())
+}
+
+fn print(report: &Report) {
+    for Check { name, ok, problem, fix } in &report.checks {
+        match ok {
+            true => say!("ok       {name}"),
+            false => say!("MISSING  {name}: {problem}\n         Fix: {fix}"),
+        }
+    }
+    match report.kvm {
+        true => say!("ok       KVM"),
+        false => say!("note     KVM does not work here, so QEMU emulates the CPU. Guests run, but slowly."),
+    }
+}

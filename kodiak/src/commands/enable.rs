@@ -1,0 +1,69 @@
+//! `kodiak enable`: adds services to an existing data folder.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+
+use crate::control_plane::descriptor::{NewService, SERVICES};
+use crate::data;
+use crate::output::say;
+use crate::settings::Settings;
+
+const EXAMPLES: &str = "Example: kodiak enable network compute --data /srv/kodiak
+This appends a section with default settings to kodiak.toml for each service. They run after the next start.";
+
+/// See `kodiak enable --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Enable {
+    /// The services to add.
+    #[arg(required = true, value_name = "SERVICE")]
+    #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name)))]
+    services: Vec<String>,
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+}
+
+/// Changes the file only if the result is valid. Its existing text, comments included, stays as it is.
+pub fn run(arguments: Enable) -> Result<()> {
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let file = folder.join(data::CONFIG);
+    let mut settings = Settings::load(&file)?;
+    let before = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let (mut text, mut report) = (before.clone(), Vec::new());
+    for service in
+        SERVICES.iter().filter(|service| arguments.services.iter().any(|name| name == service.name))
+    {
+        let name = service.name;
+        if (service.address)(&settings).is_some() {
+            report.push(format!("{name} is already enabled."));
+            continue;
+        }
+        let listen = service.default_address(settings.proxy.listen);
+        let note =
+            (service.enable)(&mut settings, NewService { folder: &folder, listen })?.unwrap_or_default();
+        let section = toml::Table::try_from(&settings)?.remove_entry(name);
+        let section = section.with_context(|| format!("cannot enable {name}. {note}"))?;
+        text = format!("{text}\n{}", toml::to_string_pretty(&toml::Table::from_iter([section]))?);
+        report.push(format!("Enabled {name} on {listen}. {note}").trim_end().to_owned());
+    }
+    if text != before {
+        let changed: Settings = toml::from_str(&text).context("cannot extend the configuration")?;
+        changed.check()?;
+        let is_member = changed.cluster.folder.is_some();
+        ensure!(
+            !is_member || !arguments.services.iter().any(|name| name == "compute" || name == "network"),
+            "this node is in a cluster, but the compute and network services support only a single node"
+        );
+        data::write_secret(&file, text.as_bytes())?;
+        report.push(format!(
+            "Restart to apply: kodiak down --keep-guests --data {0} && kodiak up -d --data {0}",
+            folder.display()
+        ));
+    }
+    say!("{}", report.join("\n"));
+    Ok(())
+}
