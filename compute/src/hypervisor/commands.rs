@@ -1,0 +1,206 @@
+//! Carries out one command on one guest. Each step starts from the observed state, so it can be repeated.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kodiak_service::{Error, Result};
+use tokio::sync::watch;
+
+use super::disks::{self, Files};
+use super::domain::{Definition, Placement};
+use super::error::{from_host, remove};
+use super::libvirt::Connection;
+use super::power::{self, Action, DomainState};
+use super::records::LastPower;
+use super::{Inner, blocking, config_drive, console, image_server};
+use crate::model::guest::{Command, Guest, PowerState};
+
+/// A command in progress. Its creator holds the guest's lock.
+pub struct Operation<'a> {
+    pub hypervisor: &'a Inner,
+    pub libvirt: Connection,
+    pub guest: &'a Guest,
+    /// Closes when the caller stops waiting for the result.
+    pub caller: watch::Receiver<()>,
+}
+
+impl Operation<'_> {
+    pub async fn execute(&self, command: &Command) -> Result<PowerState> {
+        match command {
+            Command::Prepare => {
+                // Invalid input must not stop a guest that runs.
+                self.definition()?.domain()?;
+                self.power_off().await?;
+                self.prepare().await?;
+            }
+            Command::Start => self.start().await?,
+            Command::Stop { timeout_seconds } => {
+                let timeout = Duration::from_secs(*timeout_seconds);
+                self.unless_abandoned(power::shut_down(&self.libvirt, &self.guest.id, timeout)).await?;
+                self.power_off().await?;
+            }
+            Command::Pause => self.pause().await?,
+            Command::Suspend => self.suspend().await?,
+            Command::SyncDevices => self.sync_devices().await?,
+            Command::KeepDisks => {
+                if self.state().await?.is_on() {
+                    return Err(Error::Conflict("The disks of a running server cannot be copied.".into()));
+                }
+                self.on_files(disks::keep).await?;
+            }
+            Command::RestoreDisks => {
+                self.power_off().await?;
+                self.on_files(disks::restore).await?;
+            }
+            Command::DropKeptDisks => self.on_files(disks::drop_kept).await?,
+            Command::Snapshot { image } => self.snapshot(image).await?,
+            Command::Destroy => self.destroy().await?,
+        }
+        self.hypervisor.refresh(&self.libvirt, &self.guest.id).await
+    }
+
+    pub async fn state(&self) -> Result<DomainState> {
+        self.libvirt.state(&self.guest.id).await
+    }
+
+    async fn act(&self, action: Action) -> Result<()> {
+        self.libvirt.act(&self.guest.id, action).await
+    }
+
+    async fn record(&self, power: LastPower) -> Result<()> {
+        self.hypervisor.records.set_power(&self.guest.id, power).await
+    }
+
+    pub fn files(&self) -> Files {
+        Files(self.hypervisor.records.folder(&self.guest.id))
+    }
+
+    async fn on_files(&self, work: impl FnOnce(&Files) -> Result<()> + Send + 'static) -> Result<()> {
+        let files = self.files();
+        blocking(move || work(&files)).await
+    }
+
+    /// Runs a long wait that is safe to interrupt, so that an abandoned command does not hold up the next one.
+    pub async fn unless_abandoned<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut caller = self.caller.clone();
+        tokio::select! {
+            result = work => result,
+            _ = caller.changed() => Err(Error::Unavailable("The command was cancelled.".into())),
+        }
+    }
+
+    pub fn definition(&self) -> Result<Definition<'_>> {
+        let (hypervisor, files) = (self.hypervisor, self.files());
+        let socket = |name: &str| match hypervisor.is_real() {
+            true => hypervisor.host.shared_socket(name).map(|socket| socket.inside).map_err(from_host),
+            false => Ok(files.0.join(name)),
+        };
+        let placement = Placement {
+            driver: hypervisor.driver,
+            image_socket: socket(image_server::SOCKET)?,
+            vnc_socket: socket(&console::socket_name(&self.guest.id))?,
+            has_config_drive: files.config_drive().exists(),
+            files,
+        };
+        Definition::new(self.guest, placement)
+    }
+
+    pub async fn define(&self) -> Result<()> {
+        self.libvirt.define(self.definition()?.domain()?.to_string()).await
+    }
+
+    async fn prepare(&self) -> Result<()> {
+        let (hypervisor, guest) = (self.hypervisor, self.guest);
+        // This also validates the device names, which become file names.
+        self.definition()?.domain()?;
+        if !hypervisor.records.has_domain(&guest.id) {
+            self.record(LastPower::Off).await?;
+        }
+        if hypervisor.is_real() {
+            for image in guest.root.iter().map(|root| &root.image).chain(&guest.rescue) {
+                disks::check_image(&*hypervisor.images, image).await?;
+            }
+            let guest = guest.clone();
+            self.on_files(move |files| {
+                disks::prepare(files, &guest)?;
+                config_drive::prepare(files, guest.config_drive.as_ref())
+            })
+            .await?;
+        }
+        self.define().await
+    }
+
+    async fn start(&self) -> Result<()> {
+        if self.hypervisor.closing.load(Ordering::Relaxed) {
+            return Err(Error::Unavailable("The host is shutting down.".into()));
+        }
+        let state = self.state().await?;
+        if !state.is_on() && state != DomainState::Saved {
+            self.prepare().await?;
+        }
+        self.plug_nics().await?;
+        if !state.is_on() {
+            self.act(Action::Start).await?;
+        }
+        self.record(LastPower::Running(self.hypervisor.instance().unwrap_or_default())).await?;
+        if matches!(self.state().await?, DomainState::Paused | DomainState::Stalled) {
+            self.act(Action::Resume).await?;
+        }
+        if state == DomainState::Saved {
+            // The saved memory comes with the devices that the guest had then.
+            self.sync_devices().await
+        } else if state.is_on() {
+            self.wait_for_nics().await
+        } else {
+            self.unplug_other_nics().await?;
+            self.wait_for_nics().await
+        }
+    }
+
+    async fn power_off(&self) -> Result<()> {
+        power::power_off(&self.libvirt, &self.guest.id).await?;
+        if self.hypervisor.records.has_domain(&self.guest.id) {
+            self.record(LastPower::Off).await?;
+        }
+        Ok(())
+    }
+
+    async fn pause(&self) -> Result<()> {
+        if !self.state().await?.is_on() {
+            return Err(Error::Conflict("The server cannot be paused because it is not running.".into()));
+        }
+        // The record comes first, so that a stalled guest is no longer resumed.
+        self.record(LastPower::Paused(self.hypervisor.instance().unwrap_or_default())).await?;
+        if self.state().await? == DomainState::Running { self.act(Action::Pause).await } else { Ok(()) }
+    }
+
+    async fn suspend(&self) -> Result<()> {
+        match self.state().await? {
+            DomainState::Saved => Ok(()),
+            state if state.is_on() => {
+                self.end_snapshot().await?;
+                self.act(Action::Save).await
+            }
+            _ => Err(Error::Conflict("The server cannot be suspended because it is not running.".into())),
+        }
+    }
+
+    async fn destroy(&self) -> Result<()> {
+        let (hypervisor, id) = (self.hypervisor, &self.guest.id);
+        power::power_off(&self.libvirt, id).await?;
+        if self.state().await? != DomainState::Missing {
+            self.act(Action::Undefine).await?;
+        }
+        if hypervisor.is_real() {
+            if !hypervisor.records.get(id).nics.is_empty() {
+                hypervisor.records.set_nics(id, Vec::new()).await?;
+            }
+            hypervisor.networking.remove_unused(&hypervisor.records).await?;
+            for name in [console::socket_name(id), super::snapshot::socket_name(id)] {
+                remove(&hypervisor.host.shared_socket(&name).map_err(from_host)?.outside)?;
+            }
+            hypervisor.host.domain_logs(id).iter().try_for_each(|log| remove(log))?;
+        }
+        hypervisor.records.remove(id).await
+    }
+}

@@ -1,0 +1,180 @@
+//! Attaches and detaches volumes and NICs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use kodiak_service::{Error, Result};
+use serde::Deserialize;
+
+use super::commands::Operation;
+use super::domain::{NIC_ALIAS, VOLUME_ALIAS};
+use super::error::{fault, from_host};
+use super::power::{DomainState, POLL};
+
+/// How long a guest has to release a device. It may still be booting.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
+const DETACH_RETRY: Duration = Duration::from_secs(6);
+
+/// The devices in a domain's XML.
+#[derive(Debug, Default, Deserialize)]
+pub struct Devices {
+    #[serde(default, rename = "disk")]
+    pub disks: Vec<Disk>,
+    #[serde(default, rename = "interface")]
+    pub interfaces: Vec<Interface>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Disk {
+    pub target: Target,
+    alias: Option<Alias>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Interface {
+    pub target: Target,
+    pub mac: Mac,
+    alias: Option<Alias>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Target {
+    #[serde(rename = "@dev")]
+    pub dev: String,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Mac {
+    #[serde(rename = "@address")]
+    pub address: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct Alias {
+    #[serde(rename = "@name")]
+    name: String,
+}
+
+pub fn parse(domain_xml: &str) -> Result<Devices> {
+    #[derive(Deserialize)]
+    struct Domain {
+        devices: Devices,
+    }
+    quick_xml::de::from_str::<Domain>(domain_xml).map(|domain| domain.devices).map_err(Error::internal)
+}
+
+impl Operation<'_> {
+    pub async fn sync_devices(&self) -> Result<()> {
+        let state = self.state().await?;
+        if state == DomainState::Missing {
+            // The next start defines the domain with the right devices.
+            return Ok(());
+        }
+        self.define().await?;
+        if state == DomainState::Saved {
+            // Restoring the memory needs the old taps. The devices change after that.
+            return Ok(());
+        }
+        // libvirt's test driver cannot hot-plug.
+        if state.is_on() && self.hypervisor.is_real() {
+            self.hot_plug().await?;
+            self.unplug_other_nics().await?;
+            self.wait_for_nics().await
+        } else {
+            self.unplug_other_nics().await
+        }
+    }
+
+    async fn hot_plug(&self) -> Result<()> {
+        let definition = self.definition()?;
+        let mut wanted = Vec::new();
+        for volume in &self.guest.volumes {
+            wanted.push((format!("{VOLUME_ALIAS}{}", volume.id), definition.volume(volume)?));
+        }
+        wanted.extend(
+            self.guest.nics.iter().map(|nic| (format!("{NIC_ALIAS}{}", nic.port), definition.nic(nic))),
+        );
+        let attached = self.attached().await?;
+        for alias in attached.iter().filter(|alias| wanted.iter().all(|(name, _)| name != *alias)) {
+            self.unless_abandoned(self.detach(alias)).await?;
+        }
+        self.plug_nics().await?;
+        for (_, device) in wanted.into_iter().filter(|(alias, _)| !attached.contains(alias)) {
+            self.libvirt.attach(&self.guest.id, device.to_string()).await?;
+        }
+        Ok(())
+    }
+
+    /// The aliases of the volumes and NICs that the domain has now.
+    async fn attached(&self) -> Result<BTreeSet<String>> {
+        let devices = parse(&self.libvirt.xml(&self.guest.id).await?)?;
+        let disks = devices.disks.into_iter().map(|disk| disk.alias);
+        let aliases = disks.chain(devices.interfaces.into_iter().map(|nic| nic.alias)).flatten();
+        let is_ours = |name: &String| name.starts_with(VOLUME_ALIAS) || name.starts_with(NIC_ALIAS);
+        Ok(aliases.map(|alias| alias.name).filter(is_ours).collect())
+    }
+
+    async fn detach(&self, alias: &str) -> Result<()> {
+        let device = alias.trim_start_matches("ua-").replacen('-', " ", 1);
+        let started = Instant::now();
+        let mut requested: Option<Instant> = None;
+        // If the guest stops, the stored definition applies, and that no longer has the device.
+        while self.attached().await?.contains(alias) {
+            if started.elapsed() > DETACH_TIMEOUT {
+                return Err(fault(format!(
+                    "The guest did not release {device}. Stop the server and try again."
+                )));
+            }
+            if requested.is_none_or(|at| at.elapsed() > DETACH_RETRY) {
+                if self.state().await? == DomainState::Paused {
+                    return Err(Error::Conflict(format!(
+                        "A paused guest cannot release {device}. Unpause it first."
+                    )));
+                }
+                requested = Some(Instant::now());
+                // This fails while an earlier request is pending, or if the device has just gone.
+                if let Err(error) = self.libvirt.request_detach(&self.guest.id, alias).await {
+                    tracing::debug!(server = %self.guest.id, device, %error, "a detach request failed");
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Plugs the guest's taps, and keeps those that it had before.
+    pub async fn plug_nics(&self) -> Result<()> {
+        let (hypervisor, guest) = (self.hypervisor, self.guest);
+        if !hypervisor.is_real() {
+            return Ok(());
+        }
+        let recorded = hypervisor.records.get(&guest.id).nics;
+        let all: BTreeMap<_, _> = recorded.iter().chain(&guest.nics).map(|nic| (&nic.port, nic)).collect();
+        let all: Vec<_> = all.into_values().cloned().collect();
+        hypervisor.records.set_nics(&guest.id, all.clone()).await?;
+        hypervisor.networking.plug(&guest.id, &all).await
+    }
+
+    /// Removes the taps of NICs that the guest no longer has.
+    pub async fn unplug_other_nics(&self) -> Result<()> {
+        let (hypervisor, guest) = (self.hypervisor, self.guest);
+        let mut nics = hypervisor.records.get(&guest.id).nics;
+        let before = nics.len();
+        nics.retain(|recorded| guest.nics.iter().any(|nic| nic.port == recorded.port));
+        if nics.len() == before {
+            return Ok(());
+        }
+        hypervisor.records.set_nics(&guest.id, nics).await?;
+        hypervisor.networking.remove_unused(&hypervisor.records).await
+    }
+
+    /// Waits until OVN forwards the guest's traffic.
+    pub async fn wait_for_nics(&self) -> Result<()> {
+        for nic in self.guest.nics.iter().filter(|_| self.hypervisor.is_real()) {
+            let installed =
+                async { self.hypervisor.host.wait_until_installed(&nic.port).await.map_err(from_host) };
+            self.unless_abandoned(installed).await?;
+        }
+        Ok(())
+    }
+}

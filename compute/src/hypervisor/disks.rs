@@ -1,0 +1,212 @@
+//! A guest's local disks. Every function here blocks, except the check of an image.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kodiak_service::nbd::Exports;
+use kodiak_service::{Error, Result};
+
+use super::error::{from_io, remove, run};
+use super::records::create_folder;
+use crate::model::guest::{BaseImage, BlankDisk, Guest};
+
+/// Offsets in a qcow2 header.
+const BACKING_FILE_AT: usize = 8;
+const SIZE_AT: u64 = 24;
+const VERSION_AT: usize = 7;
+const INCOMPATIBLE_FEATURES_AT: usize = 79;
+const EXTERNAL_DATA_FILE: u8 = 0b100;
+
+/// The names in a guest's folder.
+#[derive(Clone, Debug)]
+pub struct Files(pub PathBuf);
+
+impl Files {
+    fn disks(&self) -> PathBuf {
+        self.0.join("disks")
+    }
+
+    fn kept(&self) -> PathBuf {
+        self.0.join("kept-disks")
+    }
+
+    pub fn root(&self, guest: &Guest) -> PathBuf {
+        self.disks().join(format!("{}root.qcow2", generation_prefix(guest)))
+    }
+
+    pub fn blank(&self, guest: &Guest, disk: &BlankDisk) -> PathBuf {
+        // A resize can move the swap disk to another device.
+        let name = if disk.swap { "swap" } else { &disk.device };
+        self.disks().join(format!("{}{name}.raw", generation_prefix(guest)))
+    }
+
+    pub fn rescue(&self) -> PathBuf {
+        self.0.join("rescue.qcow2")
+    }
+
+    pub fn config_drive(&self) -> PathBuf {
+        self.0.join("config-drive.iso")
+    }
+
+    pub fn console_log(&self) -> PathBuf {
+        self.0.join("console.log")
+    }
+
+    /// Holds the blocks that the guest overwrites during a snapshot.
+    pub fn snapshot_scratch(&self) -> PathBuf {
+        self.0.join("snapshot-scratch.qcow2")
+    }
+
+    /// Work in progress, which is renamed once it is complete.
+    pub fn temporary(&self) -> PathBuf {
+        self.0.join("temporary")
+    }
+}
+
+fn generation_prefix(guest: &Guest) -> String {
+    format!("{}.", guest.root.as_ref().map_or(0, |root| root.generation))
+}
+
+/// QEMU's name for the image's format. Other formats, such as VMDK, can refer to files of the host.
+pub fn image_format(image: &BaseImage) -> Result<&str> {
+    match image.format.as_str() {
+        format @ ("raw" | "qcow2") => Ok(format),
+        format => Err(Error::invalid(format!(
+            "Image {} has the disk format {format:?}. Servers boot from raw and qcow2 images only.",
+            image.id
+        ))),
+    }
+}
+
+/// Refuses a qcow2 image that would make QEMU open another file.
+pub async fn check_image(images: &dyn Exports, image: &BaseImage) -> Result<()> {
+    if image_format(image)? != "qcow2" {
+        return Ok(());
+    }
+    let device = images.open(&image.id).await?;
+    let header = device.read(0..device.size().min(512)).await?.concat();
+    let problem = if header.len() <= INCOMPATIBLE_FEATURES_AT || !header.starts_with(b"QFI\xfb") {
+        "is not in the qcow2 format"
+    } else if header[BACKING_FILE_AT..][..8] != [0; 8] {
+        "has a backing file"
+    } else if header[VERSION_AT] >= 3 && header[INCOMPATIBLE_FEATURES_AT] & EXTERNAL_DATA_FILE != 0 {
+        "has an external data file"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!(
+        "Image {} {problem}. Convert it with qemu-img and upload it again.",
+        image.id
+    )))
+}
+
+/// Creates the disks that are missing, grows those that are too small, and removes those of other generations.
+pub fn prepare(files: &Files, guest: &Guest) -> Result<()> {
+    let folder = files.disks();
+    create_folder(&folder).map_err(from_io("create", &folder))?;
+    if let Some(root) = &guest.root {
+        prepare_overlay(files, &files.root(guest), root.size.max(root.image.virtual_size))?;
+    }
+    match &guest.rescue {
+        Some(image) => prepare_overlay(files, &files.rescue(), image.virtual_size)?,
+        None => remove(&files.rescue())?,
+    }
+    for disk in &guest.blank_disks {
+        prepare_blank(files, &files.blank(guest, disk), disk)?;
+    }
+    for entry in fs::read_dir(&folder).map_err(from_io("list", &folder))? {
+        let entry = entry.map_err(from_io("list", &folder))?;
+        if !entry.file_name().to_string_lossy().starts_with(&generation_prefix(guest)) {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// The overlay does not name its backing image: the domain XML does.
+fn prepare_overlay(files: &Files, path: &Path, size: u64) -> Result<()> {
+    let size = size.next_multiple_of(512);
+    let qemu_img = |action, path: &Path| {
+        run(Command::new("qemu-img").args([action, "-f", "qcow2"]).arg(path).arg(size.to_string()))
+    };
+    if !exists(path)? {
+        return create(files, path, |temporary| qemu_img("create", temporary));
+    }
+    let mut current = [0; 8];
+    File::open(path)
+        .and_then(|file| file.read_exact_at(&mut current, SIZE_AT))
+        .map_err(from_io("read", path))?;
+    if u64::from_be_bytes(current) < size { qemu_img("resize", path) } else { Ok(()) }
+}
+
+fn prepare_blank(files: &Files, path: &Path, disk: &BlankDisk) -> Result<()> {
+    let set_size = |path: &Path| {
+        let file = File::options().create(true).append(true).open(path);
+        file.and_then(|file| file.set_len(disk.size)).map_err(from_io("resize", path))
+    };
+    if exists(path)? {
+        let current = fs::metadata(path).map_err(from_io("read", path))?.len();
+        // Swap holds nothing between boots, so it is replaced when its size changes.
+        if !disk.swap || current == disk.size {
+            return if current < disk.size { set_size(path) } else { Ok(()) };
+        }
+    }
+    create(files, path, |temporary| {
+        set_size(temporary)?;
+        if disk.swap {
+            return run(Command::new("mkswap").arg(temporary));
+        }
+        let options = ["-qF", "-L", "ephemeral0", "-E", "lazy_itable_init,lazy_journal_init,root_owner=0:0"];
+        run(Command::new("mkfs.ext4").args(options).arg(temporary))
+    })
+}
+
+/// Copies the disks, unless an earlier call did. The disks may have grown since then.
+pub fn keep(files: &Files) -> Result<()> {
+    if exists(&files.kept())? || !exists(&files.disks())? {
+        return Ok(());
+    }
+    create(files, &files.kept(), |temporary| {
+        run(Command::new("cp").args(["-a", "--reflink=auto"]).arg(files.disks()).arg(temporary))?;
+        let sync = || fs::read_dir(temporary)?.try_for_each(|entry| File::open(entry?.path())?.sync_all());
+        sync().map_err(from_io("sync", temporary))
+    })
+}
+
+pub fn restore(files: &Files) -> Result<()> {
+    if !exists(&files.kept())? {
+        return Ok(());
+    }
+    remove(&files.disks())?;
+    rename(&files.kept(), &files.disks())
+}
+
+pub fn drop_kept(files: &Files) -> Result<()> {
+    remove(&files.temporary())?;
+    if exists(&files.kept())? {
+        // A copy that is half deleted must never be restored.
+        rename(&files.kept(), &files.temporary())?;
+    }
+    remove(&files.temporary())
+}
+
+/// Makes `path` appear only once `build` has completed it.
+pub fn create(files: &Files, path: &Path, build: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let temporary = files.temporary();
+    remove(&temporary)?;
+    build(&temporary)?;
+    File::open(&temporary).and_then(|file| file.sync_all()).map_err(from_io("sync", &temporary))?;
+    rename(&temporary, path)
+}
+
+fn rename(from: &Path, to: &Path) -> Result<()> {
+    let sync_parent = |()| to.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all());
+    fs::rename(from, to).and_then(sync_parent).map_err(from_io("create", to))
+}
+
+/// Unlike `Path::exists`, this does not take a read error for a missing disk.
+fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(from_io("read", path))
+}

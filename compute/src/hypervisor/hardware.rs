@@ -1,0 +1,63 @@
+//! The virtual hardware that an image asks for with its `hw_*` properties.
+
+use std::collections::BTreeMap;
+
+use kodiak_service::{Error, Result};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Hardware<'a> {
+    pub machine: &'a str,
+    pub uefi: bool,
+    pub disk_bus: &'a str,
+    pub nic_model: &'a str,
+    pub video_model: &'a str,
+}
+
+impl<'a> Hardware<'a> {
+    pub fn new(properties: &'a BTreeMap<String, String>) -> Result<Hardware<'a>> {
+        let unsupported = |name: &str, value: &str, supported: &str| {
+            Error::invalid(format!(
+                "The image property {name}={value:?} is not supported. Use one of: {supported}."
+            ))
+        };
+        // The first supported value is the default.
+        let choose = |name: &str, supported: &[&'static str]| match properties.get(name) {
+            None => Ok(supported[0]),
+            Some(value) => {
+                let found = supported.iter().copied().find(|known| known == value);
+                found.ok_or_else(|| unsupported(name, value, &supported.join(", ")))
+            }
+        };
+        choose("hw_architecture", &["x86_64", "i686"])?;
+        choose("hw_scsi_model", &["virtio-scsi"])?;
+        choose("hw_mem_encryption", &["false", "False"])?;
+        if let Some(version) = properties.get("hw_tpm_version") {
+            return Err(Error::invalid(format!(
+                "The image asks for TPM {version:?}, which is not supported."
+            )));
+        }
+        let machine = properties.get("hw_machine_type").map_or("pc", String::as_str);
+        let version = machine.strip_prefix("pc-i440fx-").or(machine.strip_prefix("pc-q35-"));
+        let is_versioned =
+            version.is_some_and(|version| version.chars().all(|c| c.is_ascii_digit() || c == '.'));
+        if !matches!(machine, "pc" | "q35") && !is_versioned {
+            return Err(unsupported(
+                "hw_machine_type",
+                machine,
+                "pc, q35, pc-i440fx-VERSION, pc-q35-VERSION",
+            ));
+        }
+        Ok(Hardware {
+            machine,
+            uefi: choose("hw_firmware_type", &["bios", "uefi"])? == "uefi",
+            disk_bus: choose("hw_disk_bus", &["virtio", "scsi", "sata", "ide"])?,
+            // Newer emulated NICs leave checksums to the host, and the userspace datapath does not complete them.
+            nic_model: choose("hw_vif_model", &["virtio", "e1000", "rtl8139"])?,
+            video_model: choose("hw_video_model", &["vga", "cirrus", "virtio", "bochs", "none"])?,
+        })
+    }
+
+    pub fn is_q35(&self) -> bool {
+        self.machine.contains("q35")
+    }
+}

@@ -1,0 +1,52 @@
+//! Serves images to QEMU over NBD. The socket's folder admits only Kodiak's user, so export names carry no token.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kodiak_host::Host;
+use kodiak_service::Result;
+use kodiak_service::nbd::{self, Exports};
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+
+use super::error::{from_host, from_io, remove};
+
+pub const SOCKET: &str = "images.sock";
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Serves until the future is dropped, which also closes the connections.
+pub async fn serve(host: &Host, images: &Arc<dyn Exports>) -> Infallible {
+    let listener = loop {
+        match bind(host) {
+            Ok(listener) => break listener,
+            Err(error) => tracing::error!(%error, "failed to serve images to guests"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    let mut sessions = JoinSet::new();
+    loop {
+        let accepted = listener.accept().await;
+        while sessions.try_join_next().is_some() {}
+        match accepted {
+            Ok((stream, _)) => {
+                let images = images.clone();
+                sessions.spawn(async move {
+                    if let Err(error) = nbd::serve(stream.into_split(), &*images).await {
+                        tracing::debug!(%error, "a guest's image connection ended");
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a guest's image connection");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn bind(host: &Host) -> Result<UnixListener> {
+    let path = host.shared_socket(SOCKET).map_err(from_host)?.outside;
+    remove(&path)?;
+    UnixListener::bind(&path).map_err(from_io("listen on", &path))
+}

@@ -1,0 +1,272 @@
+//! The only module that calls libvirt. Every call blocks, so each runs on a blocking thread.
+
+use std::collections::BTreeMap;
+use std::ffi::{CString, c_int};
+use std::ptr;
+use std::sync::Arc;
+
+use kodiak_service::{Error, Result};
+use parking_lot::Mutex;
+use virt::connect::Connect;
+use virt::domain::Domain;
+use virt::error::{Error as VirtError, ErrorNumber};
+use virt::sys;
+
+use super::blocking;
+use super::devices::Devices;
+use super::error::fault;
+use super::power::{Action, DomainState};
+use super::records::is_server_id;
+use crate::model::guest::{Diagnostics, DiskCounters, NicCounters, ServerId};
+
+type VirtResult<T> = std::result::Result<T, VirtError>;
+
+/// Keeps one connection, and replaces it after libvirtd restarts.
+pub struct Libvirt {
+    uri: String,
+    current: Arc<Mutex<Option<Connection>>>,
+}
+
+/// An open connection.
+#[derive(Clone)]
+pub struct Connection(Arc<Handle>);
+
+/// Closes the connection, which `Connect` does not.
+struct Handle(Connect);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        // Closing a broken connection reports an error, and still frees it.
+        let _ = self.0.close();
+    }
+}
+
+impl Libvirt {
+    pub fn new(uri: String) -> Result<Libvirt> {
+        // Otherwise libvirt prints every error to standard error, including expected ones.
+        virt::error::clear_error_callback();
+        Ok(Libvirt { uri, current: Arc::default() })
+    }
+
+    pub async fn connect(&self) -> Result<Connection> {
+        let (uri, current) = (self.uri.clone(), self.current.clone());
+        blocking(move || {
+            let mut current = current.lock();
+            // Only a call reveals that the daemon has gone.
+            if let Some(connection) = current.as_ref().filter(|open| open.0.0.get_hostname().is_ok()) {
+                return Ok(connection.clone());
+            }
+            let opened = Connect::open(Some(&uri)).map_err(|error| {
+                Error::Unavailable(format!("libvirtd is unreachable: {}", error.message()))
+            })?;
+            Ok(current.insert(Connection(Arc::new(Handle(opened)))).clone())
+        })
+        .await
+    }
+}
+
+impl Connection {
+    async fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Connect) -> VirtResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let handle = self.0.clone();
+        blocking(move || {
+            work(&handle.0).map_err(|error| {
+                let message = format!("libvirt: {}", error.message());
+                let transient = error.code() == ErrorNumber::OperationTimeout
+                    // QEMU cannot reach an NBD server while that restarts.
+                    || message.contains("Failed to connect")
+                    || handle.0.get_hostname().is_err();
+                if transient { Error::Unavailable(message) } else { fault(message) }
+            })
+        })
+        .await
+    }
+
+    async fn on_domain<T: Send + 'static>(
+        &self,
+        id: &ServerId,
+        work: impl FnOnce(&Domain) -> VirtResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let id = id.clone();
+        self.call(move |connect| work(&Domain::lookup_by_uuid_string(connect, &id)?)).await
+    }
+
+    pub async fn version(&self) -> Result<i64> {
+        self.call(|connect| connect.get_hyp_version().map(i64::from)).await
+    }
+
+    pub async fn state(&self, id: &ServerId) -> Result<DomainState> {
+        let id = id.clone();
+        self.call(move |connect| {
+            or_missing(Domain::lookup_by_uuid_string(connect, &id).and_then(|d| state(&d)))
+        })
+        .await
+    }
+
+    pub async fn states(&self) -> Result<BTreeMap<ServerId, DomainState>> {
+        self.list(0).await
+    }
+
+    /// The states of the paused domains only.
+    pub async fn paused(&self) -> Result<BTreeMap<ServerId, DomainState>> {
+        self.list(sys::VIR_CONNECT_LIST_DOMAINS_PAUSED).await
+    }
+
+    async fn list(
+        &self,
+        flags: sys::virConnectListAllDomainsFlags,
+    ) -> Result<BTreeMap<ServerId, DomainState>> {
+        self.call(move |connect| {
+            let mut states = BTreeMap::new();
+            for domain in connect.list_all_domains(flags)? {
+                let name = domain.get_name()?;
+                if is_server_id(&name) {
+                    states.insert(name.into(), or_missing(state(&domain))?);
+                }
+            }
+            Ok(states)
+        })
+        .await
+    }
+
+    pub async fn define(&self, xml: String) -> Result<()> {
+        self.call(move |connect| Domain::define_xml(connect, &xml).map(drop)).await
+    }
+
+    /// The live definition if the guest is on, otherwise the stored one.
+    pub async fn xml(&self, id: &ServerId) -> Result<String> {
+        self.on_domain(id, |domain| domain.get_xml_desc(0)).await
+    }
+
+    pub async fn act(&self, id: &ServerId, action: Action) -> Result<()> {
+        self.on_domain(id, move |domain| match action {
+            Action::Start => domain.create().map(drop),
+            Action::Pause => domain.suspend().map(drop),
+            Action::Resume => domain.resume().map(drop),
+            Action::PressPowerButton => domain.shutdown().map(drop),
+            Action::PowerOff => domain.destroy(),
+            Action::Save => domain.managed_save(0).map(drop),
+            Action::DiscardSaved => domain.managed_save_remove(0).map(drop),
+            // The test driver rejects the flag that removes UEFI variables.
+            Action::Undefine => {
+                domain.undefine().or_else(|_| domain.undefine_flags(sys::VIR_DOMAIN_UNDEFINE_NVRAM))
+            }
+        })
+        .await
+    }
+
+    /// Hot-plugs a device without changing the stored definition.
+    pub async fn attach(&self, id: &ServerId, xml: String) -> Result<()> {
+        self.on_domain(id, move |domain| {
+            domain.attach_device_flags(&xml, sys::VIR_DOMAIN_AFFECT_LIVE).map(drop)
+        })
+        .await
+    }
+
+    /// Asks the guest to release a device. It leaves the live definition once the guest has done so.
+    #[expect(unsafe_code, reason = "the virt crate lacks this call")]
+    pub async fn request_detach(&self, id: &ServerId, alias: &str) -> Result<()> {
+        let alias = CString::new(alias).map_err(Error::internal)?;
+        self.on_domain(id, move |domain| {
+            // SAFETY: the domain and the string outlive the call.
+            checked(unsafe {
+                sys::virDomainDetachDeviceAlias(domain.as_ptr(), alias.as_ptr(), sys::VIR_DOMAIN_AFFECT_LIVE)
+            })
+        })
+        .await
+    }
+
+    #[expect(unsafe_code, reason = "the virt crate lacks this call")]
+    pub async fn begin_backup(&self, id: &ServerId, xml: String) -> Result<()> {
+        let xml = CString::new(xml).map_err(Error::internal)?;
+        self.on_domain(id, move |domain| {
+            // SAFETY: the domain and the string outlive the call, and the checkpoint may be null.
+            checked(unsafe { sys::virDomainBackupBegin(domain.as_ptr(), xml.as_ptr(), ptr::null(), 0) })
+        })
+        .await
+    }
+
+    /// Ends the domain's backup job, if it has one.
+    #[expect(unsafe_code, reason = "the virt crate lacks this call")]
+    pub async fn end_backup(&self, id: &ServerId) -> Result<()> {
+        self.on_domain(id, |domain| {
+            // SAFETY: the domain outlives the call.
+            match checked(unsafe { sys::virDomainAbortJob(domain.as_ptr()) }) {
+                Err(error) if error.code() == ErrorNumber::OperationInvalid => Ok(()),
+                aborted => aborted,
+            }
+        })
+        .await
+    }
+
+    pub async fn diagnostics(&self, id: &ServerId, devices: Devices) -> Result<Diagnostics> {
+        // libvirt reports -1 for a counter that it lacks.
+        let count = |value: i64| u64::try_from(value).unwrap_or(0);
+        self.on_domain(id, move |domain| {
+            let memory = domain.memory_stats(0)?;
+            let resident = memory.iter().find(|stat| stat.tag == sys::VIR_DOMAIN_MEMORY_STAT_RSS);
+            let mut diagnostics = Diagnostics {
+                cpu_time: cpu_times(domain)?,
+                memory_used_mib: resident.map(|stat| stat.val >> 10),
+                ..Diagnostics::default()
+            };
+            for disk in &devices.disks {
+                let stats = domain.get_block_stats(&disk.target.dev)?;
+                diagnostics.disks.push(DiskCounters {
+                    read_bytes: count(stats.rd_bytes),
+                    read_requests: count(stats.rd_req),
+                    write_bytes: count(stats.wr_bytes),
+                    write_requests: count(stats.wr_req),
+                });
+            }
+            for nic in devices.interfaces {
+                let stats = domain.interface_stats(&nic.target.dev)?;
+                diagnostics.nics.push(NicCounters {
+                    mac_address: nic.mac.address,
+                    rx_octets: count(stats.rx_bytes),
+                    rx_packets: count(stats.rx_packets),
+                    tx_octets: count(stats.tx_bytes),
+                    tx_packets: count(stats.tx_packets),
+                });
+            }
+            Ok(diagnostics)
+        })
+        .await
+    }
+}
+
+fn checked(status: c_int) -> VirtResult<()> {
+    if status < 0 { Err(VirtError::last_error()) } else { Ok(()) }
+}
+
+fn or_missing(state: VirtResult<DomainState>) -> VirtResult<DomainState> {
+    match state {
+        Err(error) if error.code() == ErrorNumber::NoDomain => Ok(DomainState::Missing),
+        state => state,
+    }
+}
+
+fn state(domain: &Domain) -> VirtResult<DomainState> {
+    let (state, reason) = domain.get_state()?;
+    Ok(match (state, reason as u32) {
+        (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR) => DomainState::Stalled,
+        (sys::VIR_DOMAIN_PAUSED, _) => DomainState::Paused,
+        (sys::VIR_DOMAIN_SHUTOFF, _) if domain.has_managed_save(0)? => DomainState::Saved,
+        (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_CRASHED) => DomainState::Crashed,
+        (sys::VIR_DOMAIN_SHUTOFF, _) => DomainState::Off,
+        _ => DomainState::Running,
+    })
+}
+
+#[expect(unsafe_code, reason = "the virt crate lacks this call")]
+fn cpu_times(domain: &Domain) -> VirtResult<Vec<u64>> {
+    let empty = sys::virVcpuInfo { number: 0, state: 0, cpuTime: 0, cpu: 0 };
+    let mut cpus = vec![empty; domain.get_info()?.nr_virt_cpu as usize];
+    // SAFETY: libvirt writes at most `cpus.len()` entries, and the CPU map may be null.
+    checked(unsafe {
+        sys::virDomainGetVcpus(domain.as_ptr(), cpus.as_mut_ptr(), cpus.len() as c_int, ptr::null_mut(), 0)
+    })?;
+    Ok(cpus.iter().map(|cpu| cpu.cpuTime).collect())
+}

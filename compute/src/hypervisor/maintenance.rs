@@ -1,0 +1,111 @@
+//! The hypervisor's background work, and the shutdown of all guests.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kodiak_service::Result;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::libvirt::Connection;
+use super::power::{self, Action, DomainState};
+use super::records::LastPower;
+use super::{Hypervisor, Inner, image_server};
+use crate::model::guest::ServerId;
+
+const RESUME_INTERVAL: Duration = Duration::from_millis(250);
+const NETWORK_INTERVAL: Duration = Duration::from_secs(30);
+const NETWORK_RETRY: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Hypervisor {
+    /// Serves images and metadata to guests, and resumes those that an I/O error paused. When `stop` becomes true it
+    /// returns and leaves the guests running.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let inner = &*self.0;
+        let stopped = async {
+            let _ = stop.wait_for(|stop| *stop).await;
+        };
+        if !inner.is_real() {
+            return stopped.await;
+        }
+        tokio::select! {
+            () = stopped => {}
+            never = image_server::serve(&inner.host, &inner.images) => match never {},
+            never = inner.keep_resuming() => match never {},
+            never = inner.keep_networks() => match never {},
+        }
+        inner.networking.close_listeners().await;
+    }
+
+    /// Asks all guests to shut down, and powers off those that have not after 30 seconds. Their state is then
+    /// `Unknown`, and this `Hypervisor` starts no guest again.
+    ///
+    /// Guests read their images while they shut down, so `run` should continue until this returns.
+    pub async fn shut_down_guests(&self) -> Result<()> {
+        self.0.closing.store(true, Ordering::Relaxed);
+        let Some(libvirt) = self.0.connect_if_running().await? else { return Ok(()) };
+        let guests = libvirt.states().await?;
+        join_all(guests.keys().map(|id| self.0.interrupt(&libvirt, id))).await.into_iter().collect()
+    }
+}
+
+impl Inner {
+    async fn interrupt(&self, libvirt: &Connection, id: &ServerId) -> Result<()> {
+        // A command may take long, as a snapshot does. The guest then stops regardless, and the command fails.
+        let _lock = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.records.lock(id)?.lock_owned()).await;
+        self.refresh(libvirt, id).await?;
+        if !libvirt.state(id).await?.is_on() {
+            return Ok(());
+        }
+        self.records.set_power(id, LastPower::Interrupted).await?;
+        power::shut_down(libvirt, id, SHUTDOWN_TIMEOUT).await?;
+        power::power_off(libvirt, id).await
+    }
+
+    async fn keep_resuming(&self) -> Infallible {
+        loop {
+            if let Err(error) = self.resume_stalled().await {
+                tracing::debug!(%error, "failed to look for stalled guests");
+            }
+            sleep(RESUME_INTERVAL).await;
+        }
+    }
+
+    /// It takes no lock: a command that waits for a guest depends on it.
+    async fn resume_stalled(&self) -> Result<()> {
+        let Some(libvirt) = self.connect_if_running().await? else { return Ok(()) };
+        for (id, state) in libvirt.paused().await? {
+            if state == DomainState::Stalled && !matches!(self.records.get(&id).power, LastPower::Paused(_)) {
+                match libvirt.act(&id, Action::Resume).await {
+                    Ok(()) => tracing::debug!(server = %id, "resumed a guest after an I/O error"),
+                    Err(error) => tracing::warn!(server = %id, %error, "failed to resume a guest"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn keep_networks(&self) -> Infallible {
+        loop {
+            let pause = match self.instance() {
+                None => NETWORK_RETRY,
+                Some(_) => match self.repair_networks().await {
+                    Ok(()) => NETWORK_INTERVAL,
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to restore taps and metadata listeners");
+                        NETWORK_RETRY
+                    }
+                },
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn repair_networks(&self) -> Result<()> {
+        self.networking.restore(&self.records).await?;
+        self.networking.remove_unused(&self.records).await
+    }
+}

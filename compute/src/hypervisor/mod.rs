@@ -1,0 +1,259 @@
+//! Runs guests on libvirt. It knows no SQL: every command carries the guest's whole configuration.
+#![cfg_attr(not(feature = "libvirt"), allow(dead_code))]
+
+mod commands;
+mod config_drive;
+mod console;
+mod devices;
+mod disks;
+mod domain;
+mod error;
+mod hardware;
+mod image_server;
+#[cfg_attr(not(feature = "libvirt"), path = "without_libvirt.rs")]
+mod libvirt;
+mod maintenance;
+mod networking;
+mod power;
+mod records;
+mod snapshot;
+#[cfg(all(test, feature = "libvirt"))]
+mod tests;
+mod xml;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use kodiak_host::Host;
+use kodiak_service::nbd::Exports;
+use kodiak_service::{Error, Result};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use self::commands::Operation;
+use self::error::{from_host, from_io};
+use self::libvirt::{Connection, Libvirt};
+use self::networking::Networking;
+use self::records::Records;
+use crate::model::guest::{Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId};
+
+/// How guests are run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Driver {
+    /// QEMU with software emulation (TCG). It works everywhere, and is slow.
+    #[default]
+    Qemu,
+    /// QEMU with hardware virtualization.
+    Kvm,
+    /// libvirt's test driver. Guests have power states, but no process, disks or network.
+    Test,
+}
+
+/// The `[compute.hypervisor]` section of the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct HypervisorSettings {
+    /// Default `qemu`.
+    pub driver: Driver,
+    /// Holds each server's local disks and console log. Default `servers`.
+    pub folder: PathBuf,
+}
+
+impl Default for HypervisorSettings {
+    fn default() -> HypervisorSettings {
+        HypervisorSettings { driver: Driver::default(), folder: "servers".into() }
+    }
+}
+
+/// Stores snapshots of root disks.
+#[async_trait]
+pub trait SnapshotUpload: Send + Sync {
+    /// Stores `data` as the raw content of an image. An error in `data` must fail the upload.
+    async fn upload(&self, image: &ImageId, data: BoxStream<'static, Result<Bytes>>) -> Result<()>;
+}
+
+/// Builds the metadata service of one network.
+pub type MetadataRouter = Arc<dyn Fn(NetworkId) -> axum::Router + Send + Sync>;
+
+/// What the hypervisor needs from the rest of Kodiak.
+pub struct HypervisorDependencies {
+    /// The namespace and daemons.
+    pub host: Host,
+    /// Image data, exported under the image's id.
+    pub images: Arc<dyn Exports>,
+    /// Receives snapshots.
+    pub snapshots: Arc<dyn SnapshotUpload>,
+    /// Requests carry the guest's fixed IP in the `Peer` extension.
+    pub metadata: MetadataRouter,
+}
+
+/// The guests of one host.
+#[derive(Clone)]
+pub struct Hypervisor(Arc<Inner>);
+
+struct Inner {
+    driver: Driver,
+    host: Host,
+    images: Arc<dyn Exports>,
+    snapshots: Arc<dyn SnapshotUpload>,
+    libvirt: Libvirt,
+    records: Records,
+    networking: Networking,
+    /// Stands for the host instance under the test driver, whose domains end with this value.
+    test_instance: String,
+    version: AtomicI64,
+    /// Set by `shut_down_guests`, after which no guest starts.
+    closing: AtomicBool,
+}
+
+impl Hypervisor {
+    /// Reads the guests' records. It starts nothing.
+    pub fn open(settings: HypervisorSettings, dependencies: HypervisorDependencies) -> Result<Hypervisor> {
+        let HypervisorDependencies { host, images, snapshots, metadata } = dependencies;
+        let records = Records::load(&settings.folder, settings.driver != Driver::Test)?;
+        let uri = match settings.driver {
+            Driver::Test => {
+                // Unlike test:///default, a node file gives this connection domains of its own.
+                let node = records.root().join("test-node.xml");
+                std::fs::write(&node, "<node/>").map_err(from_io("write", &node))?;
+                format!("test://{}", uri_path(&node))
+            }
+            _ => format!("qemu+unix:///session?socket={}", uri_path(&host.libvirt_socket())),
+        };
+        Ok(Hypervisor(Arc::new(Inner {
+            driver: settings.driver,
+            libvirt: Libvirt::new(uri)?,
+            networking: Networking::new(host.clone(), metadata),
+            test_instance: uuid::Uuid::new_v4().to_string(),
+            version: AtomicI64::new(0),
+            closing: AtomicBool::new(false),
+            host,
+            images,
+            snapshots,
+            records,
+        })))
+    }
+
+    /// Applies a command, starting the host if necessary, and returns the resulting power state.
+    ///
+    /// Commands for one guest run one at a time. If the future is dropped, a command that is waiting for the guest
+    /// or uploading a snapshot is abandoned, and any other runs to its end.
+    pub async fn execute(&self, guest: &Guest, command: &Command) -> Result<PowerState> {
+        let lock = self.0.records.lock(&guest.id)?.lock_owned().await;
+        let (_waiting, caller) = watch::channel(());
+        let (inner, guest, command) = (self.0.clone(), guest.clone(), command.clone());
+        let task = tokio::spawn(async move {
+            let _lock = lock;
+            // A server that failed for lack of a prerequisite must remain deletable.
+            if !inner.records.has_domain(&guest.id) && inner.instance().is_none() {
+                match command {
+                    Command::Destroy => {
+                        return inner.records.remove(&guest.id).await.map(|()| PowerState::Unknown);
+                    }
+                    Command::Stop { .. } | Command::SyncDevices | Command::DropKeptDisks => {
+                        return Ok(PowerState::Unknown);
+                    }
+                    _ => {}
+                }
+            }
+            if inner.is_real() {
+                inner.host.start().await.map_err(from_host)?;
+            }
+            let libvirt = inner.libvirt.connect().await?;
+            Operation { hypervisor: &inner, libvirt, guest: &guest, caller }.execute(&command).await
+        });
+        task.await.map_err(Error::internal)?
+    }
+
+    /// The machine's resources. It does not start the host.
+    pub async fn inventory(&self) -> Result<Inventory> {
+        let inner = &self.0;
+        if inner.version.load(Ordering::Relaxed) == 0
+            && let Some(libvirt) = inner.connect_if_running().await?
+        {
+            inner.version.store(libvirt.version().await?, Ordering::Relaxed);
+        }
+        let resources =
+            if inner.is_real() { machine_resources(inner.records.root())? } else { test_resources() };
+        Ok(Inventory {
+            hypervisor_version: inner.version.load(Ordering::Relaxed),
+            architecture: "x86_64".into(),
+            ..resources
+        })
+    }
+
+    /// The state of every guest that has a domain or a folder. It does not start the host.
+    pub async fn power_states(&self) -> Result<BTreeMap<ServerId, PowerState>> {
+        self.0.power_states().await
+    }
+
+    /// The counters of a guest that is on.
+    pub async fn diagnostics(&self, id: &ServerId) -> Result<Diagnostics> {
+        let off = || Error::Conflict(format!("Server {id} is not running."));
+        let libvirt = self.0.connect_if_running().await?.ok_or_else(off)?;
+        if !libvirt.state(id).await?.is_on() {
+            return Err(off());
+        }
+        libvirt.diagnostics(id, devices::parse(&libvirt.xml(id).await?)?).await
+    }
+}
+
+impl Inner {
+    /// Whether guests have processes, disks and taps.
+    fn is_real(&self) -> bool {
+        self.driver != Driver::Test
+    }
+
+    /// Identifies the running host. No guest outlives it.
+    fn instance(&self) -> Option<String> {
+        if self.is_real() { self.host.instance() } else { Some(self.test_instance.clone()) }
+    }
+
+    async fn connect_if_running(&self) -> Result<Option<Connection>> {
+        match self.instance() {
+            Some(_) => self.libvirt.connect().await.map(Some),
+            None => Ok(None),
+        }
+    }
+}
+
+/// Runs file or libvirt calls off the async threads.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
+}
+
+fn uri_path(path: &std::path::Path) -> String {
+    const RESERVED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'/');
+    percent_encoding::percent_encode(path.as_os_str().as_encoded_bytes(), RESERVED).to_string()
+}
+
+fn machine_resources(folder: &std::path::Path) -> Result<Inventory> {
+    let disk = rustix::fs::statvfs(folder).map_err(|error| from_io("measure", folder)(error.into()))?;
+    let memory = std::fs::read_to_string("/proc/meminfo").map_err(Error::internal)?;
+    let memory_kib = memory.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+    let memory_kib: i64 = memory_kib.unwrap_or_default().parse().map_err(Error::internal)?;
+    Ok(Inventory {
+        vcpus: std::thread::available_parallelism().map_err(Error::internal)?.get() as i64,
+        memory_mib: memory_kib >> 10,
+        disk_gib: (disk.f_blocks.saturating_mul(disk.f_frsize) >> 30) as i64,
+        hypervisor_type: "QEMU".into(),
+        ..Inventory::default()
+    })
+}
+
+/// Test guests use nothing, so there is capacity for any benchmark.
+fn test_resources() -> Inventory {
+    Inventory {
+        vcpus: 100_000,
+        memory_mib: 100_000_000,
+        disk_gib: 10_000_000,
+        hypervisor_type: "TEST".into(),
+        ..Inventory::default()
+    }
+}

@@ -1,0 +1,131 @@
+//! Streams a guest's root disk, flattened to raw, into an image. No copy of the disk is made on the host.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use kodiak_service::nbd::{Client, Device};
+use kodiak_service::{Error, Result};
+use tokio::net::UnixStream;
+
+use super::commands::Operation;
+use super::error::{fault, from_host, from_io, remove};
+use super::xml::element;
+use super::{disks, image_server};
+use crate::model::guest::{ImageId, RootDisk, ServerId};
+
+const EXPORT: &str = "root";
+const READ_BYTES: u64 = 1 << 20;
+const READS_IN_FLIGHT: usize = 4;
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
+const EXPORT_POLL: Duration = Duration::from_millis(10);
+
+pub fn socket_name(id: &ServerId) -> String {
+    format!("snapshot-{id}.sock")
+}
+
+impl Operation<'_> {
+    pub async fn snapshot(&self, image: &ImageId) -> Result<()> {
+        let (hypervisor, guest) = (self.hypervisor, self.guest);
+        let root = guest.root.as_ref().ok_or_else(|| Error::invalid("The server has no local root disk."))?;
+        if !hypervisor.is_real() {
+            // A test guest has no disk. Its id stands for the content.
+            let content = Bytes::from(guest.id.to_string());
+            return hypervisor.snapshots.upload(image, stream::iter([Ok(content)]).boxed()).await;
+        }
+        let socket = hypervisor.host.shared_socket(&socket_name(&guest.id)).map_err(from_host)?;
+        self.end_snapshot().await?;
+        remove(&socket.outside)?;
+        // Dropping the process ends it.
+        let _server = if self.state().await?.is_on() {
+            self.export_running(&socket.inside).await?;
+            None
+        } else {
+            Some(self.export_stopped(root, &socket.outside).await?)
+        };
+        let upload = async { hypervisor.snapshots.upload(image, read_export(&socket.outside).await?).await };
+        let uploaded = self.unless_abandoned(upload).await;
+        uploaded.and(self.end_snapshot().await)
+    }
+
+    /// Ends the backup job of a snapshot, including one that a killed process left behind.
+    pub async fn end_snapshot(&self) -> Result<()> {
+        if self.hypervisor.is_real() && self.state().await?.is_on() {
+            self.libvirt.end_backup(&self.guest.id).await?;
+        }
+        remove(&self.files().snapshot_scratch())
+    }
+
+    /// Has QEMU export the disk as it is at this moment, while the guest continues.
+    async fn export_running(&self, socket: &Path) -> Result<()> {
+        let files = self.files();
+        let disk = element("disk")
+            .with("name", files.root(self.guest).display())
+            .with("type", "file")
+            .with("exportname", EXPORT)
+            .child(element("scratch").with("file", files.snapshot_scratch().display()));
+        let backup = element("domainbackup")
+            .with("mode", "pull")
+            .child(element("server").with("transport", "unix").with("socket", socket.display()))
+            .child(element("disks").child(disk));
+        self.libvirt.begin_backup(&self.guest.id, backup.to_string()).await
+    }
+
+    async fn export_stopped(&self, root: &RootDisk, socket: &Path) -> Result<tokio::process::Child> {
+        let images = self.hypervisor.host.shared_socket(image_server::SOCKET).map_err(from_host)?.outside;
+        let format = disks::image_format(&root.image)?;
+        // The sockets' full paths may be too long, so the program runs in their folder.
+        let folder = images.parent().unwrap_or(&images);
+        let folder = folder.canonicalize().map_err(from_io("resolve", folder))?;
+        let server = serde_json::json!({"type": "unix", "path": image_server::SOCKET});
+        let mut backing = serde_json::json!({
+            "driver": format,
+            "file": {"driver": "nbd", "server": server, "export": root.image.id},
+        });
+        if format == "qcow2" {
+            backing["backing"] = serde_json::Value::Null;
+        }
+        let file = serde_json::json!({"driver": "file", "filename": self.files().root(self.guest).to_string_lossy()});
+        let disk = serde_json::json!({"driver": "qcow2", "file": file, "backing": backing});
+        // If Kodiak is killed, the server must not keep its lock on the disk.
+        let mut command = tokio::process::Command::new("setpriv");
+        command.args(["--pdeathsig=KILL", "qemu-nbd", "--read-only", "--export-name", EXPORT]);
+        command
+            .arg(format!("--socket=/proc/self/cwd/{}", socket_name(&self.guest.id)))
+            .arg(format!("json:{disk}"));
+        command.current_dir(folder).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().map_err(|error| fault(format!("Failed to run qemu-nbd: {error}")))?;
+        let started = Instant::now();
+        while !socket.exists() && started.elapsed() < EXPORT_TIMEOUT {
+            if child.try_wait().map_err(Error::internal)?.is_some() {
+                let output = child.wait_with_output().await.map_err(Error::internal)?;
+                return Err(fault(String::from_utf8_lossy(&output.stderr).trim()));
+            }
+            tokio::time::sleep(EXPORT_POLL).await;
+        }
+        Ok(child)
+    }
+}
+
+async fn read_export(socket: &Path) -> Result<BoxStream<'static, Result<Bytes>>> {
+    fn unreadable(error: impl std::fmt::Debug) -> Error {
+        tracing::warn!(?error, "failed to read a root disk for a snapshot");
+        Error::Unavailable("Failed to read the server's root disk.".into())
+    }
+    let connection = UnixStream::connect(socket).await.map_err(unreadable)?;
+    let disk = Arc::new(Client::open(connection.into_split(), EXPORT).await.map_err(unreadable)?);
+    let size = disk.size();
+    let reads = stream::iter((0..size).step_by(READ_BYTES as usize)).map(move |start| {
+        let disk = disk.clone();
+        async move { disk.read(start..size.min(start + READ_BYTES)).await.map_err(unreadable) }
+    });
+    let pieces = reads.buffered(READS_IN_FLIGHT).flat_map(|read| match read {
+        Ok(pieces) => stream::iter(pieces.into_iter().map(Ok).collect::<Vec<_>>()),
+        Err(error) => stream::iter(vec![Err(error)]),
+    });
+    Ok(pieces.boxed())
+}
