@@ -151,6 +151,11 @@ impl<'a> Definition<'a> {
         Ok(disks)
     }
 
+    /// libvirt's name for the local root disk.
+    pub fn root_target(&self) -> Result<String> {
+        Ok(target(self.index("vda")?, self.hardware.disk_bus))
+    }
+
     /// The position of a device such as `vdb`, counted from 0. A rescue disk moves the others up by one.
     fn index(&self, device: &str) -> Result<u32> {
         let letters = device.strip_prefix("vd").unwrap_or_default();
@@ -266,16 +271,20 @@ fn nbd_source(socket: &Path, export: &str) -> Element {
     element("source").with("protocol", "nbd").with("name", export).child(host)
 }
 
-/// The target of the disk at `index`. The guest boots from the first disk.
-fn position(index: u32, bus: &str) -> Vec<Element> {
+/// libvirt's name for the disk at `index`, such as `vda`.
+fn target(index: u32, bus: &str) -> String {
     let prefix = match bus {
         "virtio" => "vd",
         "ide" => "hd",
         _ => "sd",
     };
     let letter = |number: u32| char::from(b'a' + (number % 26) as u8);
-    let letters: String = (index / 26).checked_sub(1).into_iter().chain([index]).map(letter).collect();
-    let mut elements = vec![element("target").with("dev", format!("{prefix}{letters}")).with("bus", bus)];
+    prefix.chars().chain((index / 26).checked_sub(1).into_iter().chain([index]).map(letter)).collect()
+}
+
+/// Places a disk on its bus. The guest boots from the first disk.
+fn position(index: u32, bus: &str) -> Vec<Element> {
+    let mut elements = vec![element("target").with("dev", target(index, bus)).with("bus", bus)];
     if bus == "scsi" {
         elements.push(element("address").with("type", "drive").with("controller", 0).with("unit", index));
     }

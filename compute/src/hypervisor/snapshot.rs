@@ -64,9 +64,10 @@ impl Operation<'_> {
     async fn export_running(&self, socket: &Path) -> Result<()> {
         let files = self.files();
         let disk = element("disk")
-            .with("name", files.root(self.guest).display())
+            .with("name", self.definition()?.root_target()?)
             .with("type", "file")
             .with("exportname", EXPORT)
+            .child(element("driver").with("type", "qcow2"))
             .child(element("scratch").with("file", files.snapshot_scratch().display()));
         let backup = element("domainbackup")
             .with("mode", "pull")

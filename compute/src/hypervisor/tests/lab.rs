@@ -1,0 +1,234 @@
+//! A hypervisor with images in memory, and for real guests a small OVN network and ssh.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::Output;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use axum::routing::get;
+use axum::{Extension, Router};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use kodiak_host::{Host, METADATA_ADDRESS, METADATA_MAC, PHYSICAL_NETWORK, Settings, metadata_port};
+use kodiak_service::frame::Peer;
+use kodiak_service::nbd::{Device, Exports};
+use kodiak_service::{Error, Result};
+use parking_lot::Mutex;
+use tokio::process::Command as Process;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::super::{Driver, Hypervisor, HypervisorDependencies, HypervisorSettings, SnapshotUpload};
+use crate::model::guest::{Command, Guest, ImageId, NetworkId, Nic, PowerState};
+
+/// Emulated guests are slow on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+pub struct Images(pub Mutex<BTreeMap<String, Bytes>>);
+
+struct Image(Bytes);
+
+#[async_trait]
+impl Device for Image {
+    fn size(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+        Ok(vec![self.0.slice(range.start as usize..range.end as usize)])
+    }
+}
+
+#[async_trait]
+impl Exports for Images {
+    async fn open(&self, name: &str) -> Result<Arc<dyn Device>> {
+        let data = self.0.lock().get(name).cloned().ok_or_else(|| Error::not_found("image", name))?;
+        Ok(Arc::new(Image(data)))
+    }
+}
+
+#[async_trait]
+impl SnapshotUpload for Images {
+    async fn upload(&self, image: &ImageId, data: BoxStream<'static, Result<Bytes>>) -> Result<()> {
+        let pieces: Vec<Bytes> = data.try_collect().await?;
+        self.0.lock().insert(image.to_string(), pieces.concat().into());
+        Ok(())
+    }
+}
+
+pub struct Lab {
+    pub hypervisor: Hypervisor,
+    pub host: Host,
+    pub images: Arc<Images>,
+    /// Too deep for the path of a Unix socket, and with characters that need quoting.
+    pub folder: PathBuf,
+    pub driver: Driver,
+    stop: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+    temporary: Arc<tempfile::TempDir>,
+}
+
+impl Lab {
+    pub async fn new(driver: Driver) -> Lab {
+        let temporary = tempfile::tempdir().unwrap();
+        let images = Arc::new(Images::default());
+        let key = temporary.path().join("key");
+        if driver != Driver::Test {
+            assert!(std::env::var_os("KODIAK_ISOLATED").is_some(), "run this test with `make hypervisor`");
+            let image = std::fs::read(std::env::var("KODIAK_GUEST_IMAGE").unwrap()).unwrap();
+            images.0.lock().insert("guest".into(), image.into());
+            succeed(Process::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(key)).await;
+        }
+        Lab::open(driver, Arc::new(temporary), images)
+    }
+
+    fn open(driver: Driver, temporary: Arc<tempfile::TempDir>, images: Arc<Images>) -> Lab {
+        let folder = temporary.path().join("a deep, odd & 'quoted' folder ".repeat(4));
+        let host = Host::new(Settings { folder: folder.join("host"), uplink: true });
+        let key = std::fs::read_to_string(temporary.path().join("key.pub")).unwrap_or_default();
+        let dependencies = HypervisorDependencies {
+            host: host.clone(),
+            images: images.clone(),
+            snapshots: images.clone(),
+            metadata: Arc::new(move |network| metadata_service(network, &key)),
+        };
+        let settings = HypervisorSettings { driver, folder: folder.join("servers") };
+        let hypervisor = Hypervisor::open(settings, dependencies).unwrap();
+        let (stop, stopped) = watch::channel(false);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(hypervisor.clone().run(stopped.clone()));
+        let supervisor = host.clone();
+        tasks.spawn(async move { supervisor.supervise(stopped).await });
+        Lab { hypervisor, host, images, folder, driver, stop, tasks, temporary }
+    }
+
+    /// Stops the background work, as the end of Kodiak's process does.
+    pub async fn halt(&mut self) {
+        self.stop.send_replace(true);
+        while self.tasks.join_next().await.transpose().unwrap().is_some() {}
+    }
+
+    /// Continues as a new process would, with nothing but the folder.
+    pub async fn reopen(&mut self) {
+        self.halt().await;
+        *self = Lab::open(self.driver, self.temporary.clone(), self.images.clone());
+    }
+
+    pub async fn end(mut self) {
+        self.halt().await;
+        self.host.stop().await.unwrap();
+    }
+
+    /// Executes a command twice, since repeating it must change nothing.
+    pub async fn expect(&self, guest: &Guest, command: Command, state: PowerState) {
+        for round in 1..=2 {
+            let started = Instant::now();
+            let result = self.hypervisor.execute(guest, &command).await;
+            println!("{command:?}, round {round}: {:?}", started.elapsed());
+            assert_eq!(result.unwrap_or_else(|error| panic!("{command:?}, round {round}: {error:?}")), state);
+        }
+        assert_eq!(self.state(guest).await, state, "after {command:?}");
+    }
+
+    pub async fn state(&self, guest: &Guest) -> PowerState {
+        self.hypervisor.power_states().await.unwrap().get(&guest.id).copied().unwrap_or(PowerState::Unknown)
+    }
+
+    pub fn metadata(&self, name: &str) -> String {
+        metadata(name, &std::fs::read_to_string(self.temporary.path().join("key.pub")).unwrap_or_default())
+    }
+
+    /// Runs `ovn-nbctl` with arguments that are separated by `|`.
+    async fn nbctl(&self, line: &str) -> String {
+        let mut command = Process::from(self.host.command("ovn-nbctl").unwrap());
+        command.current_dir(self.folder.join("host/live"));
+        succeed(command.args(["--db=unix:/proc/self/cwd/nb.sock", "--timeout=60"]).args(line.split('|'))).await
+    }
+
+    /// Creates a network that is bridged to the provider network, with a metadata port.
+    pub async fn network(&self) -> NetworkId {
+        let id = NetworkId::random();
+        if self.driver != Driver::Test {
+            self.host.start().await.unwrap();
+            let port = metadata_port(&id);
+            self.nbctl(&format!(
+                "ls-add|{id}|--|lsp-add|{id}|bridge|--|lsp-set-type|bridge|localnet|--|lsp-set-addresses|bridge|\
+                 unknown|--|lsp-set-options|bridge|network_name={PHYSICAL_NETWORK}|--|lsp-add|{id}|{port}|--|\
+                 lsp-set-type|{port}|localport|--|lsp-set-addresses|{port}|{METADATA_MAC} {METADATA_ADDRESS}"
+            ))
+            .await;
+        }
+        id
+    }
+
+    /// Creates a port whose address is 203.0.113.`number`.
+    pub async fn port(&self, network: &NetworkId, number: u8) -> Nic {
+        let nic = super::nic(network, number);
+        if self.driver != Driver::Test {
+            let Nic { port, mac, .. } = &nic;
+            let options = format!(
+                "server_id=203.0.113.2,server_mac=\"fa:16:3e:00:01:01\",lease_time=3600,router=203.0.113.1,\
+                 classless_static_route=\"{{{METADATA_ADDRESS}/32,0.0.0.0,0.0.0.0/0,203.0.113.1}}\""
+            );
+            self.nbctl(&format!(
+                "--|--id=@dhcp|create|dhcp_options|cidr=203.0.113.0/24|options={{{options}}}|--|\
+                 lsp-add|{network}|{port}|--|lsp-set-addresses|{port}|{mac} 203.0.113.{number}|--|\
+                 set|logical_switch_port|{port}|dhcpv4_options=@dhcp"
+            ))
+            .await;
+        }
+        nic
+    }
+
+    pub async fn try_ssh(&self, number: u8, script: &str) -> Output {
+        let mut ssh = Process::from(self.host.command("ssh").unwrap());
+        ssh.args(["-n", "-F", "/dev/null", "-i"]).arg(self.temporary.path().join("key"));
+        for option in ["BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=20"] {
+            ssh.args(["-o", option]);
+        }
+        ssh.args([&format!("root@203.0.113.{number}"), script]).kill_on_drop(true);
+        tokio::time::timeout(TIMEOUT, ssh.output()).await.unwrap().unwrap()
+    }
+
+    /// Repeats a script in the guest until it succeeds, and returns its output.
+    pub async fn ssh(&self, number: u8, script: &str) -> String {
+        until(script, async || {
+            let output = self.try_ssh(number, script).await;
+            output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        })
+        .await
+    }
+}
+
+pub async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = attempt().await {
+            return value;
+        }
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting for: {what}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn succeed(command: &mut Process) -> String {
+    let output = command.output().await.unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn metadata(name: &str, key: &str) -> String {
+    serde_json::json!({"uuid": name, "hostname": name, "public_keys": {"test": key.trim()}}).to_string()
+}
+
+fn metadata_service(network: NetworkId, key: &str) -> Router {
+    let document = metadata("served", key);
+    Router::new()
+        .route("/openstack/latest/meta_data.json", get(async move || document))
+        .route("/caller", get(async move |Extension(Peer(peer))| format!("{network} {}", peer.ip())))
+}
