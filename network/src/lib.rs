@@ -1,1 +1,113 @@
-//! Neutron v2: networks, subnets, ports, routers and security groups on OVN.
+//! Neutron v2: networks, subnets, ports, routers, floating IPs and security groups on OVN.
+//!
+//! A request passes through `api` (routes, lists, views), `manager` (validation and changes) and `store` (SQL). `model` has
+//! the types and the address arithmetic. Every change also records which resource changed, in the same transaction. `tasks`
+//! hands those resources to a mechanism driver in `drivers`, which translates them into OVN's northbound database.
+//!
+//! The database is the source of truth, and the API works while OVN is not running. This crate knows no other service.
+
+mod api;
+mod drivers;
+mod manager;
+mod model;
+mod settings;
+mod store;
+mod tasks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::{Json, Router};
+use futures_util::future::BoxFuture;
+use http::Method;
+use kodiak_host::Host;
+use kodiak_service::context::{Gate, Verifier};
+use kodiak_service::db::Database;
+use kodiak_service::frame::{Frame, framed};
+use kodiak_service::policy::{Policy, PolicyError};
+use kodiak_service::queue::Queue;
+use kodiak_service::{Error, Result, Routes, error, openapi};
+use tokio::sync::{Notify, watch};
+
+pub use settings::Settings;
+
+/// The shared handles that the service needs.
+pub struct Dependencies {
+    /// The control plane's database.
+    pub db: Database,
+    /// The control plane's queue. The OVN driver has a change log of its own and sends no jobs.
+    pub queue: Queue,
+    /// Runs OVN.
+    pub host: Host,
+}
+
+/// The network service. Clones share their state.
+#[derive(Clone)]
+pub struct Networks {
+    settings: Arc<Settings>,
+    db: Database,
+    host: Host,
+    /// Wakes the driver after a commit in this process.
+    changed: Arc<Notify>,
+}
+
+/// Migrates the database and opens the service. [`Networks::background`] must run as well.
+pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Networks>> {
+    Box::pin(async move {
+        given.db.migrate("network", store::MIGRATIONS).await?;
+        let db = given.db.with_own_lock("network");
+        Ok(Networks { settings: Arc::new(settings), db, host: given.host, changed: Arc::default() })
+    })
+}
+
+/// All routes with their policy rules.
+pub fn routes() -> Routes<Networks> {
+    api::routes()
+}
+
+/// The default policy with the given overrides.
+pub fn policy(replaced: &BTreeMap<String, String>) -> Result<Policy, PolicyError> {
+    Policy::new(include_str!("policy.toml"), replaced)
+}
+
+impl Networks {
+    /// The HTTP API. `verifier` validates tokens.
+    pub fn router(&self, verifier: Arc<dyn Verifier>) -> Result<Router> {
+        let settings = &self.settings;
+        let policy = policy(&settings.policy).map_err(Error::internal)?;
+        let gate = Gate { service: "network", verifier, policy: Arc::new(policy) };
+        let frame = Frame {
+            api: "network",
+            errors: error::neutron,
+            public_url: settings.public_url.clone(),
+            body_limit: settings.server.max_body,
+            time_limit: Duration::from_secs(settings.server.request_timeout),
+        };
+        let routes = routes();
+        let document = openapi::document("Network", "2.0", routes.table());
+        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let router = routes.into_router(self.clone(), gate).layer(axum::middleware::from_fn(api::refuse_nul));
+        Ok(framed(router, frame))
+    }
+
+    /// Keeps OVN in step with the database whenever the host runs, until `stop` is set.
+    pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        Box::pin(tasks::run(self, stop))
+    }
+
+    /// Creates the networks `public` and `private` and a router between them, once per cloud.
+    pub fn bootstrap<'a>(&'a self, admin_project_id: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut db = self.db.write().await?;
+            manager::bootstrap(&mut db, admin_project_id).await?;
+            self.commit(db).await
+        })
+    }
+
+    async fn commit(&self, db: kodiak_service::db::Write) -> Result<()> {
+        db.commit().await?;
+        self.changed.notify_one();
+        Ok(())
+    }
+}

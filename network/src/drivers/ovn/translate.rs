@@ -1,0 +1,172 @@
+//! The pure mapping from resources to northbound rows. Names and descriptions that users choose never reach OVN.
+
+use std::collections::BTreeMap;
+
+use kodiak_host::{CHASSIS, METADATA_ADDRESS, METADATA_MAC, metadata_port};
+
+use super::rows::{Options, Row, Table};
+use super::{dhcp, firewall};
+use crate::model::{
+    FLOATING_IP, FloatingIp, Ipv6Mode, Link, Mac, Port, ROUTER_GATEWAY, Router, Segment, Subnet, Unit,
+};
+
+pub fn rows(unit: &Unit) -> Vec<Row> {
+    match unit {
+        Unit::Network(segment) => network(segment),
+        Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
+        Unit::Router(resource, links) => router(resource, links),
+        // This port only reserves the address.
+        Unit::Port(port, _) if port.device_owner == FLOATING_IP => Vec::new(),
+        Unit::Port(port, segment) if port.is_on_router() => router_port(port, segment),
+        Unit::Port(port, segment) => guest_port(port, segment),
+        Unit::FloatingIp(floating) => floating_ip(floating).into_iter().collect(),
+    }
+}
+
+fn network(segment: &Segment) -> Vec<Row> {
+    let (network, id) = (&segment.network, &segment.network.id);
+    let switch = Table::Switch.of(id);
+    let port = |kind: &str| Row::new(Table::SwitchPort.derived(id, kind)).with("type", kind).under(switch);
+    let metadata = port("localport").with("name", metadata_port(id));
+    let mut rows = vec![
+        Row::new(switch).with("name", format!("neutron-{id}")),
+        metadata.with("addresses", format!("{METADATA_MAC} {METADATA_ADDRESS}")),
+    ];
+    if let Some(physical) = &network.physical_network {
+        let uplink = port("localnet").with("name", format!("provnet-{id}")).with("addresses", "unknown");
+        let uplink = uplink.map("options", [("network_name", physical.clone())].into());
+        rows.push(match network.segmentation_id {
+            Some(vlan) => uplink.with("tag_request", vlan),
+            None => uplink,
+        });
+    }
+    rows.extend(segment.subnets.iter().map(|subnet| dhcp::for_subnet(network, subnet)));
+    rows
+}
+
+fn switch_port(port: &Port, segment: &Segment) -> Row {
+    Row::new(Table::SwitchPort.of(&port.id))
+        .with("name", &*port.id)
+        .with("enabled", port.admin_state_up && segment.network.admin_state_up)
+        .under(Table::Switch.of(&port.network_id))
+}
+
+fn guest_port(port: &Port, segment: &Segment) -> Vec<Row> {
+    let mut row = switch_port(port, segment);
+    let own: String = port.addresses().map(|address| format!(" {address}")).collect();
+    let mut addresses = vec![format!("{}{own}", port.mac_address)];
+    if port.port_security_enabled {
+        let mut allowed: BTreeMap<Mac, String> = [(port.mac_address, own)].into();
+        for pair in port.allowed_address_pairs.iter() {
+            *allowed.entry(pair.mac_address).or_default() += &format!(" {}", pair.ip_address);
+        }
+        addresses.extend(allowed.keys().filter(|mac| **mac != port.mac_address).map(Mac::to_string));
+        // OVN lets a MAC address without IP addresses use any. The link-local address is one that it allows anyway.
+        let entry = |(mac, ips): (Mac, String)| match ips.is_empty() {
+            true => format!("{mac} {}", mac.link_local()),
+            false => format!("{mac}{ips}"),
+        };
+        row = row.set("port_security", allowed.into_iter().map(entry)).under(firewall::secured_ports());
+        row.parents.extend(port.security_groups.iter().map(|group| Table::PortGroup.of(group)));
+    } else {
+        addresses.push("unknown".into());
+    }
+    let mut rows = Vec::new();
+    for (version, column) in [(4, "dhcpv4_options"), (6, "dhcpv6_options")] {
+        let is_served = |subnet: &&Subnet| subnet.ip_version == version && dhcp::is_served(subnet);
+        let Some(subnet) = subnets(port, segment).find(is_served) else { continue };
+        let own = dhcp::for_port(&segment.network, subnet, port);
+        row = row.refer(column, own.as_ref().map_or(Table::Dhcp.of(&subnet.id), |own| own.id));
+        rows.extend(own);
+    }
+    rows.push(row.set("addresses", addresses));
+    rows
+}
+
+fn subnets<'a>(port: &'a Port, segment: &'a Segment) -> impl Iterator<Item = &'a Subnet> {
+    port.fixed_ips.iter().filter_map(|fixed| segment.subnet(&fixed.subnet_id))
+}
+
+fn router_port(port: &Port, segment: &Segment) -> Vec<Row> {
+    let with_length = |fixed: &crate::model::FixedIp| {
+        Some(format!("{}/{}", fixed.ip_address, segment.subnet(&fixed.subnet_id)?.cidr.length()))
+    };
+    let networks: Vec<String> = port.fixed_ips.iter().filter_map(with_length).collect();
+    if networks.is_empty() {
+        return Vec::new();
+    }
+    let (id, name) = (Table::RouterPort.derived(&port.id, ""), format!("lrp-{}", port.id));
+    let mut inner = Row::new(id)
+        .with("name", &*name)
+        .with("mac", port.mac_address.to_string())
+        .with("enabled", port.admin_state_up && segment.network.admin_state_up)
+        .set("networks", networks)
+        .under(Table::Router.of(&port.device_id));
+    let mut options = Options::from([("router-port", name.clone())]);
+    let mut rows = Vec::new();
+    if port.device_owner == ROUTER_GATEWAY {
+        // Announces floating IPs by gratuitous ARP.
+        options.insert("nat-addresses", "router".into());
+        let chassis =
+            Row::new(Table::GatewayChassis.derived(&port.id, CHASSIS)).with("chassis_name", CHASSIS);
+        rows.push(chassis.with("name", format!("{name}-{CHASSIS}")).with("priority", 1).under(id));
+    } else if let Some(advertised) = subnets(port, segment).find_map(|subnet| advertisements(subnet, segment))
+    {
+        inner = inner.map("ipv6_ra_configs", advertised);
+    }
+    let outer = switch_port(port, segment).with("type", "router").with("addresses", "router");
+    rows.extend([inner, outer.map("options", options)]);
+    rows
+}
+
+fn advertisements(subnet: &Subnet, segment: &Segment) -> Option<Options> {
+    let mode = match subnet.ipv6_mode()? {
+        Ipv6Mode::Slaac => "slaac",
+        Ipv6Mode::Stateless => "dhcpv6_stateless",
+        Ipv6Mode::Stateful => "dhcpv6_stateful",
+    };
+    let mtu = segment.network.mtu.to_string();
+    let mut options =
+        Options::from([("address_mode", mode.into()), ("send_periodic", "true".into()), ("mtu", mtu)]);
+    options.extend(subnet.dns_nameservers.first().map(|server| ("rdnss", server.to_string())));
+    Some(options)
+}
+
+fn router(router: &Router, links: &[Link]) -> Vec<Row> {
+    let (id, parent) = (&router.id, Table::Router.of(&router.id));
+    let mut routes: Vec<(String, String)> = router
+        .routes
+        .iter()
+        .map(|route| (route.destination.to_string(), route.nexthop.to_string()))
+        .collect();
+    let gateways = || links.iter().filter(|link| link.is_gateway);
+    for (version, default) in [(4, "0.0.0.0/0"), (6, "::/0")] {
+        let nexthop = gateways().filter_map(|link| link.subnet.gateway_ip).find(|ip| ip.version() == version);
+        if !routes.iter().any(|(destination, _)| destination == default) {
+            routes.extend(nexthop.map(|nexthop| (default.to_owned(), nexthop.to_string())));
+        }
+    }
+    let mut rows =
+        vec![Row::new(parent).with("name", format!("neutron-{id}")).with("enabled", router.admin_state_up)];
+    rows.extend(routes.into_iter().map(|(destination, nexthop)| {
+        let row = Row::new(Table::Route.derived(id, &format!("{destination} {nexthop}")));
+        row.with("ip_prefix", destination).with("nexthop", nexthop).under(parent)
+    }));
+    if let Some(gateway) = gateways().find(|link| router.enable_snat && link.address.version() == 4) {
+        let inside = links.iter().filter(|link| !link.is_gateway && link.address.version() == 4);
+        let inside: BTreeMap<_, _> = inside.map(|link| (&link.subnet.id, link.subnet.cidr)).collect();
+        rows.extend(inside.into_iter().map(|(subnet, cidr)| {
+            let row = Row::new(Table::Nat.derived(id, subnet)).with("type", "snat").under(parent);
+            row.with("external_ip", gateway.address.to_string()).with("logical_ip", cidr.to_string())
+        }));
+    }
+    rows
+}
+
+fn floating_ip(floating: &FloatingIp) -> Option<Row> {
+    let row = Row::new(Table::Nat.of(&floating.id))
+        .with("type", "dnat_and_snat")
+        .with("external_ip", floating.floating_ip_address.to_string())
+        .with("logical_ip", floating.fixed_ip_address?.to_string());
+    Some(row.under(Table::Router.of(floating.router_id.as_ref()?)))
+}

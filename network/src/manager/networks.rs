@@ -1,0 +1,175 @@
+//! Networks: Geneve overlays for projects, flat and VLAN networks for providers.
+
+use async_trait::async_trait;
+use kodiak_host::PHYSICAL_NETWORK;
+use kodiak_service::Result;
+use kodiak_service::db::Write;
+use kodiak_service::fields::{Flag, Whole};
+use serde::Deserialize;
+
+use super::input::{Text, Unsupported, set_flag, set_number};
+use super::{Actor, Managed, admit, delete};
+use crate::model::{FLOATING_IP, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, invalid};
+use crate::store::{self, changes, ports};
+
+const PHYSICAL_MTU: i64 = 1500;
+/// Geneve with OVN's options takes 58 bytes of each frame.
+const OVERLAY_MTU: i64 = PHYSICAL_MTU - 58;
+const MIN_MTU: i64 = 68;
+pub(super) const MIN_IPV6_MTU: i64 = 1280;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct NewNetwork {
+    pub admin_state_up: Option<Flag>,
+    pub shared: Flag,
+    #[serde(rename = "router:external")]
+    pub is_external: Flag,
+    pub mtu: Option<Whole>,
+    pub port_security_enabled: Option<Flag>,
+    #[serde(rename = "provider:network_type")]
+    pub network_type: Option<NetworkType>,
+    #[serde(rename = "provider:physical_network")]
+    pub physical_network: Option<Text>,
+    #[serde(rename = "provider:segmentation_id")]
+    pub segmentation_id: Option<Whole>,
+    #[serde(rename = "availability_zone_hints")]
+    pub _zones: Unsupported,
+    #[serde(rename = "is_default")]
+    pub _is_default: Unsupported,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct NetworkUpdate {
+    admin_state_up: Option<Flag>,
+    shared: Option<Flag>,
+    #[serde(rename = "router:external")]
+    is_external: Option<Flag>,
+    mtu: Option<Whole>,
+    port_security_enabled: Option<Flag>,
+    #[serde(rename = "is_default")]
+    _is_default: Unsupported,
+}
+
+#[async_trait]
+impl Managed for Network {
+    type Create = NewNetwork;
+    type Update = NetworkUpdate;
+
+    async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewNetwork) -> Result<Network> {
+        let project = &meta.project_id;
+        let is_provider = request.network_type.is_some()
+            || request.physical_network.is_some()
+            || request.segmentation_id.is_some();
+        actor.require_if(request.shared.0, "create_network:shared", project)?;
+        actor.require_if(request.is_external.0, "create_network:router:external", project)?;
+        actor.require_if(is_provider, "create_network:provider", project)?;
+        let network_type = request.network_type.unwrap_or(NetworkType::Geneve);
+        let network = Network {
+            id: NetworkId::random(),
+            meta,
+            admin_state_up: request.admin_state_up.is_none_or(|flag| flag.0),
+            shared: request.shared.0,
+            is_external: request.is_external.0,
+            mtu: request.mtu.map(|mtu| mtu.0).filter(|mtu| *mtu != 0).unwrap_or(max_mtu(network_type)),
+            port_security_enabled: request.port_security_enabled.is_none_or(|flag| flag.0),
+            network_type,
+            physical_network: request.physical_network.map(|name| name.0),
+            segmentation_id: request.segmentation_id.map(|id| id.0),
+        };
+        check_mtu(&network, MIN_MTU)?;
+        check_provider(db, &network).await?;
+        admit(db, network).await
+    }
+
+    async fn change(
+        &mut self,
+        db: &mut Write,
+        actor: &Actor,
+        before: &Network,
+        request: NetworkUpdate,
+    ) -> Result<()> {
+        set_flag(&mut self.admin_state_up, request.admin_state_up);
+        set_flag(&mut self.shared, request.shared);
+        set_flag(&mut self.is_external, request.is_external);
+        set_flag(&mut self.port_security_enabled, request.port_security_enabled);
+        set_number(&mut self.mtu, request.mtu);
+        let (id, project) = (&self.id, &self.meta.project_id);
+        actor.require_if(self.shared != before.shared, "create_network:shared", project)?;
+        actor.require_if(
+            self.is_external != before.is_external,
+            "create_network:router:external",
+            project,
+        )?;
+        if before.shared && !self.shared && ports::has_foreign_ports(db, self).await? {
+            let message = format!("Network {id} must stay shared: other projects have ports on it.");
+            return Err(conflict("InvalidSharedSetting", message));
+        }
+        for owner in [ROUTER_GATEWAY, FLOATING_IP] {
+            if before.is_external && !self.is_external && !ports::owned_by(db, id, owner).await?.is_empty() {
+                let message =
+                    format!("Network {id} must stay external: it has router gateways or floating IPs.");
+                return Err(conflict("ExternalNetworkInUse", message));
+            }
+        }
+        let has_ipv6 = store::subnets_of(db, &[id]).await?.iter().any(|subnet| subnet.ip_version == 6);
+        check_mtu(self, if has_ipv6 { MIN_IPV6_MTU } else { MIN_MTU })?;
+        if self.mtu != before.mtu || self.admin_state_up != before.admin_state_up {
+            changes::record_attached(db, id).await?;
+        }
+        Ok(())
+    }
+
+    async fn release(&self, db: &mut Write) -> Result<()> {
+        if ports::is_network_in_use(db, &self.id).await? {
+            let reason = "There are one or more ports still in use on the network";
+            return Err(conflict("NetworkInUse", format!("Cannot delete network {}. {reason}.", self.id)));
+        }
+        // Without a router gateway on the network, none of its floating IPs is associated.
+        for floating in store::floating_ips_on(db, &self.id).await? {
+            delete(db, &floating).await?;
+        }
+        for subnet in store::subnets_of(db, &[&self.id]).await? {
+            store::remove(db, &subnet).await?;
+        }
+        Ok(())
+    }
+}
+
+fn max_mtu(network_type: NetworkType) -> i64 {
+    if network_type == NetworkType::Geneve { OVERLAY_MTU } else { PHYSICAL_MTU }
+}
+
+fn check_mtu(network: &Network, min: i64) -> Result<()> {
+    let (mtu, max) = (network.mtu, max_mtu(network.network_type));
+    if (min..=max).contains(&mtu) {
+        Ok(())
+    } else {
+        Err(invalid(format!("mtu {mtu} is not between {min} and {max}")))
+    }
+}
+
+async fn check_provider(db: &mut Write, network: &Network) -> Result<()> {
+    let (error, what) =
+        match (network.network_type, network.physical_network.as_deref(), network.segmentation_id) {
+            (NetworkType::Geneve, None, None) => return Ok(()),
+            (NetworkType::Geneve, ..) => {
+                return Err(invalid("a geneve network takes no physical network or segmentation id"));
+            }
+            (_, name, _) if name != Some(PHYSICAL_NETWORK) => {
+                return Err(invalid(format!("provider:physical_network must be '{PHYSICAL_NETWORK}'")));
+            }
+            (NetworkType::Flat, _, None) => ("FlatNetworkInUse", "a flat network".to_owned()),
+            (NetworkType::Flat, ..) => return Err(invalid("a flat network takes no segmentation id")),
+            (NetworkType::Vlan, _, Some(vlan @ 1..=4094)) => ("VlanIdInUse", format!("VLAN {vlan}")),
+            (NetworkType::Vlan, ..) => {
+                return Err(invalid("provider:segmentation_id must be from 1 to 4094"));
+            }
+        };
+    let others = store::networks_on(db, PHYSICAL_NETWORK).await?;
+    if others.iter().any(|other| other.segmentation_id == network.segmentation_id) {
+        return Err(conflict(error, format!("Physical network {PHYSICAL_NETWORK} already has {what}.")));
+    }
+    Ok(())
+}

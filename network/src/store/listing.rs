@@ -1,0 +1,273 @@
+//! Neutron's lists: filters, sort keys, and pages in both directions.
+
+use std::collections::BTreeMap;
+
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Bind, Connection, Select, Value};
+use kodiak_service::fields::flag;
+use kodiak_service::page::{Filter, KEYSTONE, MAX_PAGE, Manner, Query};
+use kodiak_service::{Error, Result, values};
+
+use super::{Persistent, find, visible};
+use crate::model::{
+    Cidr, FloatingIp, Ip, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+};
+
+/// Bounds the size of a statement.
+const MAX_VALUES: usize = 1000;
+const MAX_CONDITIONS: usize = 50;
+const NOT_FILTERS: &[&str] = &["fields", "limit", "marker", "page_reverse", "sort_key", "sort_dir"];
+
+#[derive(Clone, Copy)]
+enum Syntax {
+    Text,
+    Flag,
+    Integer,
+    /// Text that is compared in canonical form.
+    Address,
+}
+
+/// An attribute to filter by. It is also a sort key if `sql` is a column.
+pub struct Field {
+    name: &'static str,
+    sql: &'static str,
+    syntax: Syntax,
+}
+
+macro_rules! fields {
+    ($($syntax:ident $name:literal $(= $sql:literal)?),* $(,)?) => {
+        &[$(Field { name: $name, sql: [$($sql,)? $name][0], syntax: Syntax::$syntax }),*]
+    };
+}
+
+const COMMON: &[Field] = fields![
+    Text "id", Text "project_id", Text "tenant_id" = "project_id", Text "name", Text "description",
+    Integer "revision_number",
+];
+
+pub trait Listed: Persistent {
+    const FIELDS: &'static [Field];
+
+    /// Applies a filter that is not a [`Field`].
+    fn special(_select: Select<Self>, name: &str, _values: &[&str]) -> Result<Select<Self>> {
+        Err(unknown_filter(name))
+    }
+}
+
+impl Listed for Network {
+    const FIELDS: &'static [Field] = fields![
+        Flag "admin_state_up", Flag "shared", Flag "router:external" = "is_external", Integer "mtu",
+        Flag "port_security_enabled", Text "status" = "'ACTIVE'", Text "provider:network_type" = "network_type",
+        Text "provider:physical_network" = "physical_network", Integer "provider:segmentation_id" = "segmentation_id",
+    ];
+}
+
+impl Listed for Subnet {
+    const FIELDS: &'static [Field] = fields![
+        Text "network_id", Text "subnetpool_id", Integer "ip_version", Address "cidr", Address "gateway_ip",
+        Flag "enable_dhcp", Text "ipv6_ra_mode", Text "ipv6_address_mode",
+        Flag "shared" = "(SELECT shared FROM networks WHERE networks.id = network_id)",
+    ];
+}
+
+impl Listed for SubnetPool {
+    const FIELDS: &'static [Field] = fields![
+        Integer "ip_version", Integer "default_prefixlen", Integer "min_prefixlen", Integer "max_prefixlen",
+        Integer "default_quota", Flag "shared", Flag "is_default",
+    ];
+}
+
+impl Listed for Port {
+    const FIELDS: &'static [Field] = fields![
+        Text "network_id", Address "mac_address", Flag "admin_state_up", Text "status", Text "device_id",
+        Text "device_owner", Text "binding:host_id" = "host_id", Flag "port_security_enabled",
+    ];
+
+    fn special(select: Select<Port>, name: &str, given: &[&str]) -> Result<Select<Port>> {
+        match name {
+            "fixed_ips" => by_fixed_ips(select, given),
+            "security_groups" => {
+                let groups = any_of("group_id = ?", given.len());
+                let condition = format!("id IN (SELECT port_id FROM network_port_groups WHERE {groups})");
+                Ok(select.and(&condition, given.iter().map(Bind::bind).collect()))
+            }
+            _ => Err(unknown_filter(name)),
+        }
+    }
+}
+
+impl Listed for Router {
+    const FIELDS: &'static [Field] = fields![Flag "admin_state_up", Text "status" = "'ACTIVE'"];
+}
+
+impl Listed for FloatingIp {
+    const FIELDS: &'static [Field] = fields![
+        Text "floating_network_id", Address "floating_ip_address", Text "port_id", Address "fixed_ip_address",
+        Text "router_id", Text "status" = "(CASE WHEN port_id IS NULL THEN 'DOWN' ELSE 'ACTIVE' END)",
+    ];
+}
+
+impl Listed for SecurityGroup {
+    const FIELDS: &'static [Field] = fields![Flag "stateful" = "1", Flag "shared" = "0"];
+}
+
+impl Listed for SecurityRule {
+    const FIELDS: &'static [Field] = fields![
+        Text "security_group_id", Text "direction", Text "ethertype", Text "protocol", Integer "port_range_min",
+        Integer "port_range_max", Address "remote_ip_prefix", Text "remote_group_id",
+    ];
+}
+
+/// Values of one key are alternatives. Different keys must match the same address.
+fn by_fixed_ips(select: Select<Port>, given: &[&str]) -> Result<Select<Port>> {
+    let mut by_condition: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
+    for filter in given {
+        let (condition, value) = match filter.split_once('=') {
+            Some(("ip_address", address)) => ("ip_address = ?", canonical(address)),
+            Some(("subnet_id", id)) => ("subnet_id = ?", id.to_owned()),
+            Some(("ip_address_substr", part)) => {
+                ("REPLACE(ip_address, ?, '') <> ip_address", part.to_owned())
+            }
+            _ => return Err(unknown_filter(&format!("fixed_ips={filter}"))),
+        };
+        by_condition.entry(condition).or_default().push(value.bind());
+    }
+    let conditions: Vec<String> =
+        by_condition.iter().map(|(sql, values)| any_of(sql, values.len())).collect();
+    let condition =
+        format!("id IN (SELECT port_id FROM network_addresses WHERE {})", conditions.join(" AND "));
+    Ok(select.and(&condition, by_condition.into_values().flatten().collect()))
+}
+
+fn any_of(condition: &str, count: usize) -> String {
+    match condition.strip_suffix(" = ?") {
+        Some(column) => format!("{column} IN ({})", vec!["?"; count].join(", ")),
+        None => format!("({})", vec![condition; count].join(" OR ")),
+    }
+}
+
+fn canonical(text: &str) -> String {
+    let ip = text.parse::<Ip>().map(|ip| ip.to_string());
+    let cidr = |_| text.parse::<Cidr>().map(|cidr| cidr.to_string());
+    let mac = |_| text.parse::<Mac>().map(|mac| mac.to_string());
+    ip.or_else(cidr).or_else(mac).unwrap_or_else(|_| text.to_owned())
+}
+
+fn unknown_filter(name: &str) -> Error {
+    Error::invalid(format!("'{name}' is not a valid filter for this resource."))
+}
+
+impl Field {
+    fn parse(&self, text: &str) -> Result<Value> {
+        let value = match self.syntax {
+            Syntax::Text => Some(text.bind()),
+            Syntax::Address => Some(canonical(text).bind()),
+            Syntax::Flag => flag(&text.to_lowercase()).map(|flag| flag.bind()),
+            Syntax::Integer => text.parse::<i64>().ok().map(|number| number.bind()),
+        };
+        value.ok_or_else(|| {
+            Error::invalid(format!("'{text}' is not a valid value for the filter '{}'.", self.name))
+        })
+    }
+
+    fn sort_key(&self) -> Filter {
+        match self.syntax {
+            Syntax::Text | Syntax::Address => Filter::text(self.name).column(self.sql),
+            Syntax::Flag | Syntax::Integer => Filter::integer(self.name).column(self.sql),
+        }
+    }
+}
+
+fn by_tags<R: Listed>(select: Select<R>, name: &str, given: &[&str]) -> Result<Select<R>> {
+    let tags: Vec<Value> =
+        given.iter().flat_map(|tags| tags.split(',')).map(|tag| format!(",{tag},").bind()).collect();
+    if tags.len() > MAX_CONDITIONS {
+        return Err(Error::invalid(format!("The filter '{name}' takes at most {MAX_CONDITIONS} tags.")));
+    }
+    let joint = if name.ends_with("-any") { " OR " } else { " AND " };
+    let has = vec!["REPLACE(tags, ?, '') <> tags"; tags.len()].join(joint);
+    Ok(select.and(&format!("{}({has})", if name.starts_with("not-") { "NOT " } else { "" }), tags))
+}
+
+fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>> {
+    let mut filters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, value) in query.pairs().filter(|(name, _)| !NOT_FILTERS.contains(name)) {
+        filters.entry(name).or_default().push(value);
+    }
+    let substrings = query.all("fixed_ips").filter(|filter| filter.starts_with("ip_address_substr")).count();
+    if filters.values().map(Vec::len).sum::<usize>() > MAX_VALUES || substrings > MAX_CONDITIONS {
+        let limits = format!("{MAX_VALUES} filter values and {MAX_CONDITIONS} address substrings");
+        return Err(Error::invalid(format!("A list takes at most {limits}.")));
+    }
+    for (name, given) in filters {
+        select = match (name, COMMON.iter().chain(R::FIELDS).find(|field| field.name == name)) {
+            (_, Some(field)) => {
+                let values = given.iter().map(|text| field.parse(text)).collect::<Result<Vec<_>>>()?;
+                select.and(&any_of(&format!("{} = ?", field.sql), values.len()), values)
+            }
+            ("tags" | "tags-any" | "not-tags" | "not-tags-any", _) => by_tags(select, name, &given)?,
+            ("changed_since", _) => {
+                let since = given.concat().parse::<Timestamp>();
+                let since = since.map_err(|_| Error::invalid("changed_since must be one ISO 8601 time."))?;
+                select.and("updated_at >= ?", values![since])
+            }
+            _ => R::special(select, name, &given)?,
+        };
+    }
+    Ok(select)
+}
+
+fn is_reversed(query: &Query) -> bool {
+    query.flag("page_reverse")
+}
+
+/// The query for a page, without its limit. A reversed page is read backwards from the marker.
+pub async fn select<R: Listed>(
+    db: &mut Connection,
+    project: Option<&str>,
+    query: &Query,
+) -> Result<Select<R>> {
+    let (keys, reversed) = (query.all("sort_key").count(), is_reversed(query));
+    if ![0, keys].contains(&query.all("sort_dir").count()) {
+        return Err(Error::invalid("The number of sort_key and sort_dir parameters must be the same."));
+    }
+    if let Some(marker) = query.get("marker") {
+        find::<R>(db, project, marker).await?;
+    }
+    let order = query.pairs().filter(|(name, _)| matches!(*name, "marker" | "sort_key" | "sort_dir"));
+    let order = order.map(|(name, value)| match (name, value) {
+        ("sort_dir", "asc") if reversed => (name.to_owned(), "desc".to_owned()),
+        ("sort_dir", "desc") if reversed => (name.to_owned(), "asc".to_owned()),
+        _ => (name.to_owned(), value.to_owned()),
+    });
+    let order = Query::new(order.collect());
+    let columns = COMMON.iter().chain(R::FIELDS).filter(|field| R::COLUMNS.contains(&field.sql));
+    let times = [Filter::integer("created_at"), Filter::integer("updated_at")];
+    let sort_keys: Vec<Filter> = columns.map(Field::sort_key).chain(times).collect();
+    order
+        .ordered(Manner { down: reversed, ..KEYSTONE }, filtered(visible(project), query)?, &sort_keys, db)
+        .await
+}
+
+pub struct Page<R> {
+    pub items: Vec<R>,
+    pub limit: usize,
+    pub has_next: bool,
+    pub has_previous: bool,
+}
+
+pub async fn page<R: Listed>(db: &mut Connection, project: Option<&str>, query: &Query) -> Result<Page<R>> {
+    let limit = match query.get("limit").map(str::parse::<usize>) {
+        None | Some(Ok(0)) => MAX_PAGE,
+        Some(Ok(limit)) => limit.min(MAX_PAGE),
+        Some(Err(_)) => return Err(Error::invalid("limit must be an integer of at least 0.")),
+    };
+    let mut items = select::<R>(db, project, query).await?.limit(limit as i64 + 1).all(db).await?;
+    let (has_more, has_marker) = (items.len() > limit, query.get("marker").is_some());
+    items.truncate(limit);
+    if is_reversed(query) {
+        items.reverse();
+        return Ok(Page { items, limit, has_next: has_marker, has_previous: has_more });
+    }
+    Ok(Page { items, limit, has_next: has_more, has_previous: has_marker })
+}

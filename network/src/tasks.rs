@@ -1,0 +1,140 @@
+//! Keeps the back end in step with the database.
+//!
+//! A change is removed from the log only after the back end has it, and each connection starts with a full comparison. A
+//! crash at any point therefore only repeats work.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use kodiak_host::CHASSIS;
+use kodiak_service::clock::Timestamp;
+use kodiak_service::{Result, heartbeat};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::Networks;
+use crate::drivers::Mechanism;
+use crate::drivers::ovn::Ovn;
+use crate::model::{Key, PortId, Status, Unit};
+use crate::store::{self, changes, ports, units};
+
+/// Changes in one transaction of the back end.
+const BATCH: i64 = 500;
+/// How often to look for changes that other processes made.
+const POLL: Duration = Duration::from_secs(1);
+const FIRST_RETRY: Duration = Duration::from_millis(50);
+const LAST_RETRY: Duration = Duration::from_secs(2);
+/// The age at which a change that no driver took is dropped.
+const CHANGE_LIFETIME: Duration = Duration::from_secs(3600);
+
+pub async fn run(service: Networks, mut stop: watch::Receiver<bool>) {
+    let expire = heartbeat::every("expire network changes", CHANGE_LIFETIME, stop.clone(), || async {
+        let mut db = service.db.write().await?;
+        changes::expire(&mut db, Timestamp::now().before(CHANGE_LIFETIME)).await?;
+        Ok(db.commit().await?)
+    });
+    let stopped = async { stop.wait_for(|stop| *stop).await.map(drop) };
+    tokio::select! {
+        _ = stopped => {}
+        () = expire => {}
+        () = stay_connected(&service) => {}
+    }
+}
+
+async fn stay_connected(service: &Networks) {
+    let mut started = service.host.started();
+    let (mut retry, mut last_failure) = (FIRST_RETRY, String::new());
+    while started.wait_for(|started| *started).await.is_ok() {
+        let began = Instant::now();
+        let Err(error) =
+            async { serve(service, &mut Ovn::connect(&service.host.northbound_socket()).await?).await }.await;
+        if began.elapsed() > LAST_RETRY {
+            (retry, last_failure) = (FIRST_RETRY, String::new());
+        }
+        let failure = format!("{error:?}");
+        if failure != last_failure && *started.borrow() {
+            tracing::warn!(error = failure, "cannot update OVN; retrying");
+        }
+        last_failure = failure;
+        sleep(retry).await;
+        retry = LAST_RETRY.min(retry * 2);
+    }
+}
+
+async fn serve(service: &Networks, driver: &mut dyn Mechanism) -> Result<std::convert::Infallible> {
+    let started_at = Timestamp::now();
+    let differences = reconcile(service, driver).await?;
+    tracing::info!(differences, "connected to OVN");
+    // Ports that the back end does not mention are down.
+    let active = ports::active(&mut *service.db.read().await?).await?;
+    let mut states: HashMap<PortId, bool> = active.into_iter().map(|port| (port, false)).collect();
+    let period = Duration::from_secs(service.settings.reconcile_every.get().into());
+    let (mut next_heartbeat, mut next_comparison) = (Instant::now(), Instant::now() + period);
+    loop {
+        let has_more = apply_changes(service, driver).await?;
+        states.extend(driver.take_link_states());
+        record_link_states(service, std::mem::take(&mut states)).await?;
+        if Instant::now() >= next_heartbeat {
+            let mut db = service.db.write().await?;
+            store::heartbeat(&mut db, CHASSIS, started_at).await?;
+            db.commit().await?;
+            next_heartbeat = Instant::now() + heartbeat::INTERVAL;
+        }
+        if Instant::now() >= next_comparison {
+            let differences = reconcile(service, driver).await?;
+            if differences > 0 {
+                tracing::info!(differences, "the periodic comparison updated OVN");
+            }
+            next_comparison = Instant::now() + period;
+        }
+        tokio::select! {
+            () = service.changed.notified() => {}
+            () = sleep(if has_more { Duration::ZERO } else { POLL }) => {}
+            result = driver.wait_for_link_states() => result?,
+        }
+    }
+}
+
+async fn reconcile(service: &Networks, driver: &mut dyn Mechanism) -> Result<usize> {
+    let units = units::load(&mut *service.db.read().await?, None).await?;
+    driver.replace_all(&units).await
+}
+
+/// Applies one batch. Returns whether more changes are likely to be ready.
+async fn apply_changes(service: &Networks, driver: &mut dyn Mechanism) -> Result<bool> {
+    let mut db = service.db.read().await?;
+    let mut pending = changes::pending(&mut db, BATCH).await?;
+    if pending.is_empty() {
+        return Ok(false);
+    }
+    let mut keys: Vec<Key> = pending.iter().map(|change| change.key.clone()).collect();
+    let units = units::load(&mut db, Some(&keys)).await?;
+    drop(db);
+    let existing: HashSet<Key> = units.iter().map(Unit::key).collect();
+    keys.retain(|key| !existing.contains(key));
+    let deferred = driver.apply(&units, &keys).await?;
+    pending.retain(|change| !deferred.contains(&change.key));
+    let has_more = !pending.is_empty();
+    let acknowledged = service.db.group(pending, |pending, db| {
+        Box::pin(async move {
+            for change in pending {
+                changes::acknowledge(db, change).await?;
+            }
+            Ok(())
+        })
+    });
+    acknowledged.await.map(|()| has_more)
+}
+
+async fn record_link_states(service: &Networks, states: HashMap<PortId, bool>) -> Result<()> {
+    if states.is_empty() {
+        return Ok(());
+    }
+    let mut db = service.db.write().await?;
+    for is_up in [true, false] {
+        let ports: Vec<&PortId> =
+            states.iter().filter(|(_, up)| **up == is_up).map(|(port, _)| port).collect();
+        ports::set_status(&mut db, Status::of(is_up), &ports).await?;
+    }
+    Ok(db.commit().await?)
+}
