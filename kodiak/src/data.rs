@@ -167,6 +167,7 @@ pub fn settings(
         identity: None,
         image: None,
         volume: None,
+        network: None,
         host: Default::default(),
         users,
     }

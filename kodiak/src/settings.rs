@@ -52,6 +52,9 @@ pub struct Settings {
     /// Cinder, which is served if this section is there. Its users are those of `[identity]` or `[proxy.keystone]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<kodiak_volume::Settings>,
+    /// Neutron, which is served if this section is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<kodiak_network::Settings>,
     /// The private libvirt and OVN, which compute and network start when they first need them.
     #[serde(default)]
     pub host: kodiak_host::Settings,

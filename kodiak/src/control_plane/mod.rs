@@ -7,6 +7,7 @@ pub(crate) mod descriptor;
 pub(crate) mod identity;
 pub(crate) mod image;
 pub(crate) mod insiders;
+pub(crate) mod network;
 pub(crate) mod objects;
 pub(crate) mod services;
 pub(crate) mod volume;

@@ -70,6 +70,10 @@ pub async fn start(
         started.with_context(|| format!("cannot open the {} service", service.name))?;
         tracing::info!(url, "{} service started", service.name);
     }
+    if settings.network.is_some() {
+        let (host, stop) = (wiring.host.clone(), stopped.clone());
+        wiring.tasks.spawn(async move { host.supervise(stop).await });
+    }
     Ok(Services { verifier: Some(users), identity, tasks: wiring.tasks })
 }
 

@@ -69,6 +69,7 @@ impl Shape {
         match expected {
             "a boolean" => Shape::Scalar("boolean", json!(true)),
             "u8" | "u16" | "u32" | "u64" | "usize" | "i32" | "i64" => Shape::Scalar("integer", json!(1)),
+            "a nonzero u32" => Shape::Scalar("integer", json!(1)),
             "a string" => Shape::Scalar("string", json!("")),
             "path string" => Shape::Scalar("path", json!("file")),
             "socket address" => Shape::Scalar("address", json!("127.0.0.1:0")),
