@@ -241,3 +241,69 @@ impl Host {
         folder.remove("live")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+    use crate::{EXTERNAL_GATEWAY, METADATA_ADDRESS};
+
+    fn host(folder: &Path, uplink: bool) -> Host {
+        Host::new(Settings { folder: folder.join("host"), uplink })
+    }
+
+    fn pids(host: &Host) -> Vec<i32> {
+        Daemon::ALL
+            .into_iter()
+            .filter_map(|daemon| daemon.process(&host.0.folder))
+            .map(|found| found.pid)
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn nothing_starts_before_the_first_use() {
+        let folder = tempfile::tempdir().unwrap();
+        let host = host(folder.path(), true);
+        host.supervise(watch::channel(true).1).await;
+        host.stop().await.unwrap();
+        assert!(matches!(host.command("true"), Err(Error::NotRunning)));
+        assert!(!*host.started().borrow() && !folder.path().join("host").exists());
+    }
+
+    #[tokio::test]
+    #[ignore = "needs OVN and libvirt"]
+    async fn a_second_process_adopts_the_daemons_and_stops_them() {
+        assert!(std::env::var_os("KODIAK_ISOLATED").is_some(), "run this test with `make hypervisor`");
+        let folder = tempfile::tempdir().unwrap();
+        let machine =
+            || Command::new("ip").arg("address").env("PATH", process::search_path()).output().unwrap();
+        let before = machine();
+        let (first, rival) = (host(folder.path(), true), host(folder.path(), true));
+        tokio::try_join!(first.start(), rival.start()).unwrap();
+        let started = pids(&first);
+        assert_eq!(started.len(), Daemon::ALL.len());
+        assert_eq!(machine(), before);
+
+        let second = host(folder.path(), false);
+        second.supervise(watch::channel(true).1).await;
+        assert!(*second.started().borrow());
+        assert_eq!(pids(&second), started[..started.len() - 1], "only the uplink should have ended");
+
+        // Only the namespace has this address, so only it can refuse the connection.
+        let refused = second.connect((EXTERNAL_GATEWAY, 1).into()).await;
+        assert!(
+            matches!(refused, Err(Error::Io { source, .. }) if source.kind() == ErrorKind::ConnectionRefused)
+        );
+        let listeners =
+            [second.metadata_listener("a").await.unwrap(), second.metadata_listener("b").await.unwrap()];
+        assert!(
+            listeners.iter().all(|listener| listener.local_addr().unwrap() == (METADATA_ADDRESS, 80).into())
+        );
+
+        host(folder.path(), true).stop().await.unwrap();
+        assert!(started.into_iter().all(|pid| process::Process::find(pid).is_none()));
+        first.supervise(watch::channel(true).1).await;
+        assert_eq!(first.instance(), None);
+    }
+}

@@ -178,7 +178,7 @@ impl Operation<'_> {
         match self.state().await? {
             DomainState::Saved => Ok(()),
             state if state.is_on() => {
-                self.end_snapshot().await?;
+                self.hypervisor.end_snapshot(&self.libvirt, &self.guest.id).await?;
                 self.act(Action::Save).await
             }
             _ => Err(Error::Conflict("The server cannot be suspended because it is not running.".into())),

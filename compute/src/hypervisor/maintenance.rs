@@ -9,6 +9,7 @@ use kodiak_service::Result;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::disks::Files;
 use super::libvirt::Connection;
 use super::power::{self, Action, DomainState};
 use super::records::LastPower;
@@ -16,8 +17,8 @@ use super::{Hypervisor, Inner, image_server};
 use crate::model::guest::ServerId;
 
 const RESUME_INTERVAL: Duration = Duration::from_millis(250);
-const NETWORK_INTERVAL: Duration = Duration::from_secs(30);
-const NETWORK_RETRY: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
+const REPAIR_RETRY: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Hypervisor {
@@ -35,7 +36,7 @@ impl Hypervisor {
             () = stopped => {}
             never = image_server::serve(&inner.host, &inner.images) => match never {},
             never = inner.keep_resuming() => match never {},
-            never = inner.keep_networks() => match never {},
+            never = inner.keep_repairing() => match never {},
         }
         inner.networking.close_listeners().await;
     }
@@ -88,15 +89,17 @@ impl Inner {
         Ok(())
     }
 
-    async fn keep_networks(&self) -> Infallible {
+    async fn keep_repairing(&self) -> Infallible {
         loop {
+            // The sender lives as long as `self.host`, so this cannot fail.
+            let _ = self.host.started().wait_for(|started| *started).await;
             let pause = match self.instance() {
-                None => NETWORK_RETRY,
-                Some(_) => match self.repair_networks().await {
-                    Ok(()) => NETWORK_INTERVAL,
+                None => REPAIR_RETRY,
+                Some(_) => match self.repair().await {
+                    Ok(()) => REPAIR_INTERVAL,
                     Err(error) => {
-                        tracing::warn!(%error, "failed to restore taps and metadata listeners");
-                        NETWORK_RETRY
+                        tracing::warn!(%error, "failed to repair guests' taps, metadata listeners or snapshots");
+                        REPAIR_RETRY
                     }
                 },
             };
@@ -104,8 +107,17 @@ impl Inner {
         }
     }
 
-    async fn repair_networks(&self) -> Result<()> {
+    async fn repair(&self) -> Result<()> {
         self.networking.restore(&self.records).await?;
-        self.networking.remove_unused(&self.records).await
+        self.networking.remove_unused(&self.records).await?;
+        // A snapshot that a killed process began keeps copying the blocks that its guest overwrites.
+        for id in self.records.all().into_keys() {
+            if Files(self.records.folder(&id)).snapshot_scratch().exists()
+                && let Ok(_lock) = self.records.lock(&id)?.try_lock_owned()
+            {
+                self.end_snapshot(&self.libvirt.connect().await?, &id).await?;
+            }
+        }
+        Ok(())
     }
 }

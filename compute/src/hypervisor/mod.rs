@@ -17,7 +17,8 @@ mod networking;
 mod power;
 mod records;
 mod snapshot;
-#[cfg(all(test, feature = "libvirt"))]
+#[cfg(test)]
+#[cfg(feature = "libvirt")]
 mod tests;
 mod xml;
 

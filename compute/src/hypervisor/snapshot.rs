@@ -13,9 +13,11 @@ use kodiak_service::{Error, Result};
 use tokio::net::UnixStream;
 
 use super::commands::Operation;
+use super::disks::{self, Files};
 use super::error::{fault, from_host, from_io, remove};
+use super::libvirt::Connection;
 use super::xml::element;
-use super::{disks, image_server};
+use super::{Inner, image_server};
 use crate::model::guest::{ImageId, RootDisk, ServerId};
 
 const EXPORT: &str = "root";
@@ -28,6 +30,16 @@ pub fn socket_name(id: &ServerId) -> String {
     format!("snapshot-{id}.sock")
 }
 
+impl Inner {
+    /// Ends the backup job of a snapshot, if there is one. The caller holds the guest's lock.
+    pub(super) async fn end_snapshot(&self, libvirt: &Connection, id: &ServerId) -> Result<()> {
+        if self.is_real() && libvirt.state(id).await?.is_on() {
+            libvirt.end_backup(id).await?;
+        }
+        remove(&Files(self.records.folder(id)).snapshot_scratch())
+    }
+}
+
 impl Operation<'_> {
     pub async fn snapshot(&self, image: &ImageId) -> Result<()> {
         let (hypervisor, guest) = (self.hypervisor, self.guest);
@@ -38,7 +50,7 @@ impl Operation<'_> {
             return hypervisor.snapshots.upload(image, stream::iter([Ok(content)]).boxed()).await;
         }
         let socket = hypervisor.host.shared_socket(&socket_name(&guest.id)).map_err(from_host)?;
-        self.end_snapshot().await?;
+        hypervisor.end_snapshot(&self.libvirt, &guest.id).await?;
         remove(&socket.outside)?;
         // Dropping the process ends it.
         let _server = if self.state().await?.is_on() {
@@ -49,15 +61,7 @@ impl Operation<'_> {
         };
         let upload = async { hypervisor.snapshots.upload(image, read_export(&socket.outside).await?).await };
         let uploaded = self.unless_abandoned(upload).await;
-        uploaded.and(self.end_snapshot().await)
-    }
-
-    /// Ends the backup job of a snapshot, including one that a killed process left behind.
-    pub async fn end_snapshot(&self) -> Result<()> {
-        if self.hypervisor.is_real() && self.state().await?.is_on() {
-            self.libvirt.end_backup(&self.guest.id).await?;
-        }
-        remove(&self.files().snapshot_scratch())
+        uploaded.and(hypervisor.end_snapshot(&self.libvirt, &guest.id).await)
     }
 
     /// Has QEMU export the disk as it is at this moment, while the guest continues.

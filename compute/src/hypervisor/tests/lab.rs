@@ -147,7 +147,8 @@ impl Lab {
     async fn nbctl(&self, line: &str) -> String {
         let mut command = Process::from(self.host.command("ovn-nbctl").unwrap());
         command.current_dir(self.folder.join("host/live"));
-        succeed(command.args(["--db=unix:/proc/self/cwd/nb.sock", "--timeout=60"]).args(line.split('|'))).await
+        succeed(command.args(["--db=unix:/proc/self/cwd/nb.sock", "--timeout=60"]).args(line.split('|')))
+            .await
     }
 
     /// Creates a network that is bridged to the provider network, with a metadata port.
@@ -188,7 +189,9 @@ impl Lab {
     pub async fn try_ssh(&self, number: u8, script: &str) -> Output {
         let mut ssh = Process::from(self.host.command("ssh").unwrap());
         ssh.args(["-n", "-F", "/dev/null", "-i"]).arg(self.temporary.path().join("key"));
-        for option in ["BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=20"] {
+        for option in
+            ["BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=20"]
+        {
             ssh.args(["-o", option]);
         }
         ssh.args([&format!("root@203.0.113.{number}"), script]).kill_on_drop(true);

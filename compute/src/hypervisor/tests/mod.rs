@@ -30,5 +30,10 @@ fn guest() -> Guest {
 }
 
 fn nic(network: &NetworkId, number: u8) -> Nic {
-    Nic { port: PortId::random(), network: network.clone(), mac: format!("fa:16:3e:00:00:{number:02x}"), mtu: 1500 }
+    Nic {
+        port: PortId::random(),
+        network: network.clone(),
+        mac: format!("fa:16:3e:00:00:{number:02x}"),
+        mtu: 1500,
+    }
 }

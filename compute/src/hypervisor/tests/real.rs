@@ -74,7 +74,10 @@ async fn devices_appear_and_disappear_in_the_guest() {
         larger.nics.push(second_nic.clone());
         lab.expect(&larger, Command::SyncDevices, Running).await;
         let devices = "head -1 /dev/vdd && cat /sys/class/net/eth1/address /sys/block/vdd/serial";
-        assert_eq!(lab.ssh(GUEST, devices).await, format!("from the volume\n{}\n{}", second_nic.mac, &volume.id[..20]));
+        assert_eq!(
+            lab.ssh(GUEST, devices).await,
+            format!("from the volume\n{}\n{}", second_nic.mac, &volume.id[..20])
+        );
 
         lab.expect(&guest, Command::SyncDevices, Running).await;
         lab.ssh(GUEST, "[ ! -e /dev/vdd ] && [ ! -e /sys/class/net/eth1 ]").await;
@@ -89,7 +92,9 @@ async fn devices_appear_and_disappear_in_the_guest() {
     println!("{log}");
     assert_eq!(log.matches("Requesting system poweroff").count(), 2, "{log}");
     lab.expect(&guest, Command::Destroy, Unknown).await;
-    assert!(lab.host.taps().await.unwrap().is_empty() && lab.host.metadata_networks().await.unwrap().is_empty());
+    assert!(
+        lab.host.taps().await.unwrap().is_empty() && lab.host.metadata_networks().await.unwrap().is_empty()
+    );
     lab.end().await;
 }
 
@@ -168,7 +173,8 @@ async fn a_guest_outlives_kodiak_and_every_daemon() {
     assert_eq!(lab.ssh(GUEST, "grep . /var/run/sum").await, checksum);
 
     let records = std::fs::read_dir(lab.folder.join("host/pids")).unwrap();
-    let daemons: Vec<String> = records.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let daemons: Vec<String> =
+        records.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     assert_eq!(daemons.len(), 10);
     for daemon in &daemons {
         let (old, started) = (pid(&lab, daemon), Instant::now());
@@ -178,7 +184,10 @@ async fn a_guest_outlives_kodiak_and_every_daemon() {
         assert_eq!(lab.ssh(GUEST, ASK_METADATA).await, caller);
         println!("recovered from the loss of {daemon} in {:?}", started.elapsed());
     }
-    assert_eq!(lab.ssh(GUEST, "dmesg | grep -i 'i/o error'; cat /proc/sys/kernel/random/boot_id").await, boot_id);
+    assert_eq!(
+        lab.ssh(GUEST, "dmesg | grep -i 'i/o error'; cat /proc/sys/kernel/random/boot_id").await,
+        boot_id
+    );
 
     let qemu = lab.folder.join(format!("host/live/libvirt/qemu/run/{}.pid", guest.id));
     let mut pids: Vec<i32> = daemons.iter().map(|daemon| pid(&lab, daemon)).collect();
@@ -199,13 +208,46 @@ async fn an_image_that_refers_to_another_file_is_refused() {
     let lab = Lab::new(Driver::Qemu).await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("other"), [0; 512]).unwrap();
-    for (option, problem) in [("backing_file=other,backing_fmt=raw", "backing file"), ("data_file=other", "data file")] {
+    for (option, problem) in
+        [("backing_file=other,backing_fmt=raw", "backing file"), ("data_file=other", "data file")]
+    {
         let mut create = std::process::Command::new("qemu-img");
         create.args(["create", "-q", "-f", "qcow2", "-o", option, "image", "1M"]).current_dir(folder.path());
         assert!(create.status().unwrap().success());
-        lab.images.0.lock().insert("guest".into(), std::fs::read(folder.path().join("image")).unwrap().into());
+        lab.images
+            .0
+            .lock()
+            .insert("guest".into(), std::fs::read(folder.path().join("image")).unwrap().into());
         let error = lab.hypervisor.execute(&guest(), &Command::Start).await.unwrap_err();
         assert!(matches!(&error, Error::Invalid(message) if message.contains(problem)), "{error}");
+    }
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs QEMU, OVN and OVMF"]
+async fn the_firmware_finds_the_disk_on_each_kind_of_hardware() {
+    let lab = Lab::new(Driver::Qemu).await;
+    let base =
+        Guest { config_drive: Some([("a".into(), String::new())].into()), ..networked_guest(&lab).await };
+    for (properties, expected) in [
+        ("hw_disk_bus=scsi hw_vif_model=e1000 hw_video_model=cirrus", "SYSLINUX"),
+        ("hw_disk_bus=ide hw_vif_model=rtl8139 hw_video_model=bochs", "SYSLINUX"),
+        ("hw_disk_bus=sata hw_machine_type=q35 hw_video_model=virtio", "SYSLINUX"),
+        ("hw_disk_bus=sata hw_video_model=none", "SYSLINUX"),
+        // The image has no UEFI boot loader, so the firmware only reports that it tried the disk.
+        ("hw_firmware_type=uefi", "BdsDxe"),
+        ("hw_firmware_type=uefi hw_machine_type=q35", "BdsDxe"),
+    ] {
+        let pairs = properties.split(' ').filter_map(|pair| pair.split_once('='));
+        let guest = Guest {
+            hardware: pairs.map(|(name, value)| (name.into(), value.into())).collect(),
+            ..base.clone()
+        };
+        lab.expect(&guest, Command::Start, Running).await;
+        let log = async || lab.hypervisor.console_log(&guest.id, None).await.unwrap();
+        until(properties, async || log().await.contains(expected).then_some(())).await;
+        lab.expect(&guest, Command::Destroy, Unknown).await;
     }
     lab.end().await;
 }
