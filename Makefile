@@ -2,19 +2,23 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
+	demo cloud-smoke cloud scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
 BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev libvirt-dev
 TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
+# What servers need at run time. `kodiak doctor` checks the same list.
+SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
+	libvirt-daemon-driver-qemu qemu-system-x86 qemu-utils genisoimage e2fsprogs curl ca-certificates
+CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
 # The client tests in the gate, by file in tests/clients.
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
-	symlinks versioning identity_sdk keystone_users images volumes metrics
+	symlinks versioning identity_sdk keystone_users images volumes metrics commands
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 
@@ -37,17 +41,23 @@ dev: ## Build the binaries and all tests in the dev profile
 	@scripts/cargo-build --workspace --lib --bins --tests
 
 up: server ## Build and start Kodiak on this machine, and print its credentials
+	@scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
+	@scripts/novnc "$$(scripts/data-folder $(ARGS))/novnc" || echo "Warning: noVNC is missing, so consoles will not open in a browser." >&2
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" up -d $(ARGS)
 
-down: ## Stop it
+demo: up ## Boot a server, log in, attach a volume, and store a snapshot and a backup
+	@scripts/packages $(CLOUD_PACKAGES)
+	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/demo "$$(scripts/data-folder $(ARGS))"
+
+down: ## Stop Kodiak and its servers
 	@$(ENV) [ -x "$$CARGO_TARGET_DIR/release/kodiak" ] || $(MAKE) --no-print-directory server
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
 
 test: dev ## Run the gate, as CI does
-	@scripts/suites lint unit compatibility smoke
+	@scripts/suites lint unit compatibility smoke cloud-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients swift-functional tempest cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients cloud swift-functional tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff and mypy
 	@$(ENV) cargo fmt --all --check
@@ -71,6 +81,14 @@ compatibility: dev ## Check that released data, commands and routes still work
 smoke: dev ## Test each service briefly with real clients
 	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
 
+cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
+	@scripts/packages $(CLOUD_PACKAGES)
+	@tests/cloud/run tests/cloud/test_demo.py
+
+cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
+	@scripts/packages $(CLOUD_PACKAGES)
+	@tests/cloud/run --debian tests/cloud
+
 soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
@@ -82,7 +100,12 @@ swift-functional: dev ## Run OpenStack Swift's functional tests and compare with
 	@$(TEST_ENV) tests/swift/run
 
 tempest: dev ## Run Tempest's API tests and compare with the known results
+	@scripts/packages $(SERVER_PACKAGES)
 	@$(TEST_ENV) tests/tempest/run
+
+scenarios: dev ## Run Tempest's scenario tests with real guests (needs root)
+	@scripts/packages $(CLOUD_PACKAGES) iputils-ping
+	@$(TEST_ENV) tests/tempest/run --guests
 
 cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES)

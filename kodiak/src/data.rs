@@ -168,6 +168,7 @@ pub fn settings(
         image: None,
         volume: None,
         network: None,
+        compute: None,
         host: Default::default(),
         users,
     }

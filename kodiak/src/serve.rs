@@ -89,6 +89,9 @@ pub fn serve(
         healthy(&endpoints)?;
         tracing::info!(s3 = endpoints.s3.url, swift = endpoints.swift.auth_url, "serving");
         let ended = until_told(signals, member.as_ref()).await;
+        if folder.is_some_and(crate::data::take_guest_shutdown_request) {
+            services.shut_down_guests().await;
+        }
         tracing::info!("stopping");
         stop.send_replace(true);
         serving.await.context("the proxy server task failed")?;

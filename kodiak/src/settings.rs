@@ -55,6 +55,9 @@ pub struct Settings {
     /// Neutron, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<kodiak_network::Settings>,
+    /// Nova, which is served if this section is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compute: Option<kodiak_compute::Settings>,
     /// The private libvirt and OVN, which compute and network start when they first need them.
     #[serde(default)]
     pub host: kodiak_host::Settings,
@@ -227,6 +230,10 @@ impl Settings {
                 service.name
             );
         }
+        ensure!(
+            self.compute.is_none() || self.image.is_some() || self.proxy.keystone.is_some(),
+            "[compute] requires [image] or [proxy.keystone]. Add one to the configuration"
+        );
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

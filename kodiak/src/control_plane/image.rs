@@ -60,6 +60,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     }
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
     wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(images.background(wiring.stopped.clone()));
+    wiring.tasks.spawn(images.clone().background(wiring.stopped.clone()));
+    wiring.images = Some(images);
     Ok(())
 }

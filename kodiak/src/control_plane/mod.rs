@@ -1,6 +1,7 @@
 //! Wiring of the control plane: the database, the job queue and the OpenStack services.
 
 pub(crate) mod backup;
+pub(crate) mod compute;
 pub(crate) mod containers;
 pub(crate) mod control;
 pub(crate) mod descriptor;

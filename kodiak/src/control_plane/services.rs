@@ -23,6 +23,7 @@ pub struct Services {
     /// Knows the users: identity in this process, or a Keystone elsewhere.
     pub verifier: Option<Arc<dyn Verifier>>,
     identity: Option<identity::Serving>,
+    compute: Option<kodiak_compute::Compute>,
     tasks: JoinSet<()>,
 }
 
@@ -61,6 +62,8 @@ pub async fn start(
         local_urls,
         admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
         host: kodiak_host::Host::new(settings.host.clone()),
+        images: None,
+        compute: None,
         endpoints,
         tasks: JoinSet::new(),
     };
@@ -70,14 +73,22 @@ pub async fn start(
         started.with_context(|| format!("cannot open the {} service", service.name))?;
         tracing::info!(url, "{} service started", service.name);
     }
-    if settings.network.is_some() {
+    if settings.network.is_some() || settings.compute.is_some() {
         let (host, stop) = (wiring.host.clone(), stopped.clone());
         wiring.tasks.spawn(async move { host.supervise(stop).await });
     }
-    Ok(Services { verifier: Some(users), identity, tasks: wiring.tasks })
+    Ok(Services { verifier: Some(users), identity, compute: wiring.compute, tasks: wiring.tasks })
 }
 
 impl Services {
+    /// Shuts the guests down. Their images and volumes must still be served.
+    pub async fn shut_down_guests(&self) {
+        if let Some(compute) = &self.compute {
+            tracing::info!("shutting down guests");
+            compute.shut_down_guests().await;
+        }
+    }
+
     /// Waits until requests under way are answered.
     pub async fn end(self) {
         self.tasks.join_all().await;

@@ -10,8 +10,8 @@ use kodiak_volume::{BackendSettings, Dependencies, Glance};
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService};
-use crate::control_plane::image;
 use crate::control_plane::wiring::{Bound, Wiring};
+use crate::control_plane::{compute, image};
 use crate::operator;
 use crate::settings::Settings;
 
@@ -67,6 +67,9 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let images = wiring.peer(&image::SERVICE)?.map(Glance::from);
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
     let volumes = kodiak_volume::open(own, dependencies).await?;
+    if let Some(compute) = wiring.peer(&compute::SERVICE)? {
+        volumes.send_events_to(compute);
+    }
     let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
     wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));

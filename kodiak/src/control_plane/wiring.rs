@@ -62,6 +62,10 @@ pub struct Wiring<'a> {
     pub admin_project: Option<String>,
     /// The private libvirt and OVN.
     pub host: kodiak_host::Host,
+    /// The image service, once it has started.
+    pub images: Option<kodiak_image::Images>,
+    /// The compute service, once it has started.
+    pub compute: Option<kodiak_compute::Compute>,
     /// The content of `endpoints.json`. A service adds its further listeners.
     pub endpoints: &'a mut Endpoints,
     /// The server waits for these tasks when it stops.

@@ -1,0 +1,124 @@
+//! Wires the compute service and its console proxy.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use async_trait::async_trait;
+use kodiak_compute::{Dependencies, Driver, ImageManifests};
+use kodiak_image::Images;
+use kodiak_service::serve;
+use kodiak_service::vault::Vault;
+
+use crate::control_plane::control::Control;
+use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService, port_or_free};
+use crate::control_plane::wiring::{Bound, Wiring};
+use crate::control_plane::{image, network, volume};
+use crate::endpoints::Endpoints;
+use crate::operator;
+use crate::settings::Settings;
+
+/// Nova.
+pub const SERVICE: Descriptor = Descriptor {
+    name: "compute",
+    help: "Listen address for the compute service. Default on first start: the --listen IP, port 8774",
+    port: 8774,
+    catalog: &[Entry { kind: "compute", name: "nova", path: "/v2.1" }],
+    address: |settings| settings.compute.as_ref().map(|own| Address::new(own.listen, &own.public_url)),
+    set_listen: |settings, listen| settings.compute.iter_mut().for_each(|own| own.listen = listen),
+    enable,
+    resolve_paths,
+    hint,
+    start: |bound, wiring| Box::pin(start(bound, wiring)),
+};
+
+fn enable(settings: &mut Settings, new: NewService<'_>) -> Result<Option<String>> {
+    if !cfg!(feature = "libvirt") {
+        return Ok(Some(
+            "The compute service is unavailable, because this build has no libvirt support.".into(),
+        ));
+    }
+    let mut own = kodiak_compute::Settings { listen: new.listen, ..Default::default() };
+    own.console.listen = port_or_free(new.listen, own.console.listen.port());
+    let (driver, note) = match operator::runtime()?.block_on(kodiak_host::probe_kvm()) {
+        true => (Driver::Kvm, "Servers use KVM."),
+        false => (Driver::Qemu, "Servers use an emulated CPU, because KVM does not work here."),
+    };
+    own.hypervisor.driver = driver;
+    settings.compute = Some(own);
+    Ok(Some(note.into()))
+}
+
+fn resolve_paths(settings: &mut Settings, folder: &Path) {
+    let Some(own) = &mut settings.compute else { return };
+    let folder = std::path::absolute(folder.join(".")).unwrap_or_else(|_| folder.to_owned());
+    for path in [&mut own.console.novnc, &mut own.hypervisor.folder] {
+        *path = folder.join(&*path);
+    }
+}
+
+fn hint(url: &str, endpoints: &Endpoints) -> String {
+    let program = std::env::current_exe().map_or("kodiak".into(), |path| path.display().to_string());
+    let data =
+        endpoints.data.as_ref().map(|folder| format!(" --data {}", folder.display())).unwrap_or_default();
+    let missing = match kodiak_host::prerequisites().iter().all(|check| check.ok) {
+        true => String::new(),
+        false => format!("\n  Servers cannot start on this machine yet. To see why: {program} doctor"),
+    };
+    format!(
+        "Servers  {url}{missing}
+  openstack keypair create --public-key ~/.ssh/id_ed25519.pub me
+  openstack security group rule create --protocol tcp --dst-port 22 default
+  openstack server create --image disk --flavor m1.tiny --network private --key-name me --wait web
+  openstack server add floating ip web FLOATING_IP
+  ssh -o ProxyCommand='{program} connect{data} %h %p' USER@FLOATING_IP"
+    )
+}
+
+/// Lets compute read an image's chunks directly, without a download.
+struct Manifests(Images);
+
+#[async_trait]
+impl ImageManifests for Manifests {
+    async fn manifest(&self, image: &str) -> kodiak_service::Result<Option<String>> {
+        self.0.manifest(image).await
+    }
+}
+
+/// Without identity in this process, compute keeps a key of its own.
+fn vault(wiring: &Wiring<'_>, folder: &Path) -> Result<Vault> {
+    if let Some(vault) = wiring.vault()? {
+        return Ok(vault);
+    }
+    crate::data::make_folder(folder)?;
+    let file = folder.join("compute.key");
+    Vault::open(&file, true).with_context(|| format!("cannot use {}", file.display()))
+}
+
+async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let own = wiring.settings.compute.clone().context("the configuration has no section [compute]")?;
+    let server = own.server.clone();
+    let console =
+        Bound::new("compute.console", Address::new(own.console.listen, &own.console.public_url)).await?;
+    wiring.endpoints.services.insert("console".into(), console.url.clone());
+    let Control { database, queue, chunks, .. } = wiring.control;
+    let dependencies = Dependencies {
+        db: database.clone(),
+        queue: queue.clone(),
+        chunks: chunks.clone(),
+        vault: vault(wiring, &own.hypervisor.folder)?,
+        host: wiring.host.clone(),
+        image: wiring.peer(&image::SERVICE)?.context("[compute] requires [image] or [proxy.keystone]")?,
+        volume: wiring.peer(&volume::SERVICE)?,
+        network: wiring.peer(&network::SERVICE)?,
+        manifests: wiring.images.clone().map(|images| Arc::new(Manifests(images)) as Arc<dyn ImageManifests>),
+        console_url: console.url,
+    };
+    let compute = kodiak_compute::open(own, dependencies).await?;
+    let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(compute.clone().serve_console(console.listener, wiring.stopped.clone()));
+    wiring.tasks.spawn(compute.clone().background(wiring.stopped.clone()));
+    wiring.compute = Some(compute);
+    Ok(())
+}
