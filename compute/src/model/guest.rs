@@ -104,7 +104,9 @@ pub enum Command {
     /// `Prepare` unless the guest is on, then leave it running. This also ends a pause and restores a suspended guest.
     Start,
     /// Ask the guest to shut down, and power it off after this many seconds. Discards suspended memory.
-    Stop { timeout_seconds: u64 },
+    Stop {
+        timeout_seconds: u64,
+    },
     Pause,
     /// Save the guest's memory to disk and end its process.
     Suspend,
@@ -117,7 +119,9 @@ pub enum Command {
     /// Delete those copies.
     DropKeptDisks,
     /// Upload the root disk as the raw data of this image, whether the guest is on or off.
-    Snapshot { image: ImageId },
+    Snapshot {
+        image: ImageId,
+    },
     /// Power the guest off and remove its domain, taps and files.
     Destroy,
 }

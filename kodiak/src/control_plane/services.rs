@@ -85,7 +85,9 @@ impl Services {
     pub async fn shut_down_guests(&self) {
         if let Some(compute) = &self.compute {
             tracing::info!("shutting down guests");
-            compute.shut_down_guests().await;
+            if let Err(error) = compute.shut_down_guests().await {
+                tracing::warn!(?error, "failed to shut down all guests; the rest are powered off");
+            }
         }
     }
 

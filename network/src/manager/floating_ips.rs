@@ -106,7 +106,10 @@ async fn associate(
         [fixed] => fixed,
         [] => return Err(invalid(format!("port {} has no matching IPv4 address", port.id))),
         _ => {
-            return Err(invalid(format!("port {} has several IPv4 addresses; set fixed_ip_address", port.id)));
+            return Err(invalid(format!(
+                "port {} has several IPv4 addresses; set fixed_ip_address",
+                port.id
+            )));
         }
     };
     let is_rival = |other: &FloatingIp| {

@@ -1,0 +1,224 @@
+//! A request: its caller, its microversion, and the servers that it may see and change.
+
+use std::ops::Deref;
+
+use axum::extract::{FromRequestParts, Request};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use http::header::VARY;
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Method};
+use kodiak_service::call::{Caller, of, strip_project};
+use kodiak_service::clock::Timestamp;
+use kodiak_service::fields::flag;
+use kodiak_service::frame::LastSlash;
+use kodiak_service::microversion::{API_VERSION, Microversion};
+use kodiak_service::{Error, Result};
+use serde::Serialize;
+
+use super::view::{Envelope, Link};
+use crate::clients::Acting;
+use crate::manager::Edit;
+use crate::model::action::Actor;
+use crate::model::guest::ServerId;
+use crate::model::server::Server;
+use crate::{Compute, store};
+
+/// The header that clients used before `OpenStack-API-Version`.
+const NOVA_VERSION: HeaderName = HeaderName::from_static("x-openstack-nova-api-version");
+/// The most entries of a page.
+const MAX_PAGE: i64 = 1000;
+
+/// Removes a project id from the path, and translates between the two microversion headers.
+pub async fn normalize(mut request: Request, next: Next) -> Response {
+    strip_project(&mut request, "/v2.1");
+    // Clients build such a path from an empty id. It must not be taken for the collection.
+    let is_below_root = request.uri().path().matches('/').count() > 1;
+    let is_for_item = request.method() != Method::GET || request.uri().path().ends_with("usage");
+    if request.extensions().get::<LastSlash>().is_some() && is_below_root && is_for_item {
+        return Error::NoRoute.into_response();
+    }
+    let old = request.headers().get(NOVA_VERSION).map(|version| [b"compute ", version.as_bytes()].concat());
+    if let Some(Ok(version)) = old.map(HeaderValue::try_from) {
+        request.headers_mut().append(API_VERSION, version);
+    }
+    let mut response = next.run(request).await;
+    let served =
+        response.headers().get(API_VERSION).and_then(|value| value.as_bytes().strip_prefix(b"compute "));
+    if let Some(Ok(version)) = served.map(HeaderValue::from_bytes) {
+        response.headers_mut().insert(NOVA_VERSION, version);
+        response.headers_mut().append(VARY, HeaderValue::from_static("X-OpenStack-Nova-API-Version"));
+    }
+    response
+}
+
+#[derive(Clone)]
+pub struct Call {
+    caller: Caller,
+    version: Microversion,
+}
+
+impl Deref for Call {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Call {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Call> {
+        let caller = Caller::from_request_parts(parts, &()).await?;
+        Ok(Call { caller, version: Microversion::from_request_parts(parts, &()).await? })
+    }
+}
+
+/// Microversions.
+impl Call {
+    pub fn has(&self, version: Microversion) -> bool {
+        self.version >= version
+    }
+
+    /// A response field that exists from `version` on.
+    pub fn since<T>(&self, version: Microversion, value: T) -> Option<T> {
+        self.has(version).then_some(value)
+    }
+
+    /// A response field that `version` removed.
+    pub fn before<T>(&self, version: Microversion, value: T) -> Option<T> {
+        (!self.has(version)).then_some(value)
+    }
+
+    pub fn route_since(&self, version: Microversion) -> Result<()> {
+        self.since(version, ()).ok_or(Error::NoRoute)
+    }
+
+    pub fn route_before(&self, version: Microversion) -> Result<()> {
+        self.before(version, ()).ok_or(Error::NoRoute)
+    }
+
+    /// Refuses a request field that is newer than the request.
+    pub fn accepts<T>(&self, version: Microversion, name: &str, sent: &Option<T>) -> Result<()> {
+        match sent.is_none() || self.has(version) {
+            true => Ok(()),
+            false => Err(Error::invalid(format!("The field '{name}' requires microversion {version}."))),
+        }
+    }
+}
+
+/// Query parameters and links.
+impl Call {
+    /// A parameter without a value is true.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>> {
+        let parse = |text: &str| if text.is_empty() { Some(true) } else { flag(&text.to_lowercase()) };
+        self.parameter(name, "a boolean", parse)
+    }
+
+    pub fn count(&self, name: &str) -> Result<Option<i64>> {
+        self.parameter(name, "an integer of at least 0", |text| text.parse().ok().filter(|count| *count >= 0))
+    }
+
+    pub fn limit(&self) -> Result<i64> {
+        Ok(self.count("limit")?.filter(|limit| *limit > 0).unwrap_or(MAX_PAGE).min(MAX_PAGE))
+    }
+
+    pub fn time(&self, name: &str) -> Result<Option<Timestamp>> {
+        let parse = |text: &str| match text.len() {
+            10 => format!("{text}T00:00:00").parse().ok(),
+            _ => text.replacen(' ', "T", 1).parse().ok(),
+        };
+        self.parameter(name, "an ISO 8601 time", parse)
+    }
+
+    fn parameter<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>> {
+        let invalid = |text| {
+            Error::invalid(format!("Invalid input for query parameter {name}: {text} is not {expected}."))
+        };
+        self.query.get(name).map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
+    }
+
+    pub fn url(&self, collection: &str, id: &str) -> String {
+        format!("{}/v2.1/{}{collection}/{id}", self.base, self.project_segment)
+    }
+
+    pub fn bookmark(&self, collection: &str, id: &str) -> Link {
+        Link { rel: "bookmark", href: format!("{}/{}{collection}/{id}", self.base, self.project_segment) }
+    }
+
+    pub fn links(&self, collection: &str, id: &str) -> [Link; 2] {
+        [Link { rel: "self", href: self.url(collection, id) }, self.bookmark(collection, id)]
+    }
+
+    /// The link to the page with this query string.
+    pub fn next_link(&self, query: &str) -> [Link; 1] {
+        [Link { rel: "next", href: format!("{}{}?{query}", self.base, self.path) }]
+    }
+
+    /// The query string of the page after `last`, if this page is full.
+    pub fn next_page(&self, length: usize, last: Option<&str>) -> Result<Option<String>> {
+        let is_full = i64::try_from(length) == Ok(self.limit()?);
+        Ok(last.filter(|_| is_full).map(|last| self.query.continued(last, length)))
+    }
+
+    /// `{"NAME": items, "NAME_links": […]}`.
+    pub fn list(&self, name: &str, items: impl Serialize, next: Option<String>) -> Result<Response> {
+        let body = Envelope::default().with(name, items)?;
+        match next {
+            Some(next) => body.with(&format!("{name}_links"), self.next_link(&next))?.ok(),
+            None => body.ok(),
+        }
+    }
+}
+
+/// Authorization.
+impl Call {
+    /// For calls to other services with the caller's own permissions.
+    pub fn acting(&self) -> Acting<'_> {
+        Acting::User(&self.token)
+    }
+
+    pub fn actor(&self) -> Actor {
+        let project = self.project().unwrap_or_default().into();
+        Actor { project, user: self.user().into(), request: self.request.to_string() }
+    }
+
+    /// Checks the route's rule for a resource of `project`. One that the caller may not read is not found.
+    pub fn permit_for(&self, project: &str, kind: &'static str, id: &str) -> Result<()> {
+        if !self.context.passes("reader", &of(project)) {
+            return Err(Error::not_found(kind, id));
+        }
+        self.context.permit(&of(project))
+    }
+
+    /// The server, if the route's rule allows the caller to use it.
+    pub async fn server(&self, compute: &Compute, id: &ServerId) -> Result<Server> {
+        let server = store::servers::get(&mut *compute.db.read().await?, id).await?;
+        self.permit_for(&server.project_id, "server", id).map(|()| server)
+    }
+
+    /// The same in a transaction, for changes that a lock does not prevent.
+    pub async fn edit_despite_lock(&self, compute: &Compute, id: &ServerId) -> Result<Edit> {
+        let edit = compute.edit(id).await?;
+        self.permit_for(&edit.server.project_id, "server", id).map(|()| edit)
+    }
+
+    /// The same for changes that a lock prevents, unless the caller is an administrator.
+    pub async fn edit(&self, compute: &Compute, id: &ServerId) -> Result<Edit> {
+        let edit = self.edit_despite_lock(compute, id).await?;
+        self.check_unlocked(&edit.server).map(|()| edit)
+    }
+
+    pub fn check_unlocked(&self, server: &Server) -> Result<()> {
+        match server.locked && !self.is_admin() {
+            true => Err(Error::Conflict(format!("Instance {} is locked.", server.id))),
+            false => Ok(()),
+        }
+    }
+}

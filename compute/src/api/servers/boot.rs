@@ -1,0 +1,323 @@
+//! The disks of a new server: its image and its block device mappings.
+
+use kodiak_service::call::of;
+use kodiak_service::fields::{Flag, Whole};
+use kodiak_service::{Error, Result};
+use serde::Deserialize;
+
+use super::volumes::check_attachable;
+use crate::Compute;
+use crate::api::call::Call;
+use crate::api::fields::{Tag, last_segment};
+use crate::api::versions::{DEVICE_TAGS, VOLUME_TYPE};
+use crate::clients::images::Image;
+use crate::clients::volumes::Volume;
+use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
+use crate::model::flavor::Flavor;
+use crate::model::guest::BaseImage;
+use crate::model::server::Server;
+use crate::model::{Metadata, gibibytes};
+
+const MAX_DEVICES: usize = 26;
+/// The formats in which no header tells QEMU to open another file.
+const PLAIN_FORMATS: [&str; 2] = ["raw", "iso"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Source {
+    Image,
+    Volume,
+    Snapshot,
+    Blank,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Destination {
+    Local,
+    Volume,
+}
+
+/// An entry of `block_device_mapping_v2`, or of an image's `block_device_mapping` property.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BlockDevice {
+    source_type: Option<Source>,
+    destination_type: Option<Destination>,
+    uuid: Option<String>,
+    snapshot_id: Option<String>,
+    volume_id: Option<String>,
+    image_id: Option<String>,
+    boot_index: Option<Whole>,
+    volume_size: Option<Whole>,
+    volume_type: Option<String>,
+    delete_on_termination: Option<Flag>,
+    tag: Option<Tag>,
+    disk_bus: Option<String>,
+    device_type: Option<String>,
+    guest_format: Option<String>,
+    /// Matches an entry with one of the image. Guests name their disks in order, so compute chooses the names.
+    device_name: Option<String>,
+    no_device: Option<Flag>,
+}
+
+impl BlockDevice {
+    fn is_root(&self) -> bool {
+        self.boot_index == Some(Whole(0))
+    }
+
+    fn source(&self) -> Result<&str> {
+        let id =
+            [&self.uuid, &self.snapshot_id, &self.volume_id, &self.image_id].into_iter().flatten().next();
+        id.map(String::as_str).ok_or_else(|| invalid("a mapping has no uuid"))
+    }
+
+    fn check_supported(&self, call: &Call) -> Result<()> {
+        call.accepts(VOLUME_TYPE, "volume_type", &self.volume_type)?;
+        call.accepts(DEVICE_TAGS, "tag", &self.tag)?;
+        let differs = |field: &Option<String>, only: &str| {
+            field.as_ref().is_some_and(|it| it != only && !it.is_empty())
+        };
+        if differs(&self.disk_bus, "virtio")
+            || differs(&self.device_type, "disk")
+            || differs(&self.guest_format, "")
+        {
+            return Err(invalid(
+                "only disk_bus virtio and device_type disk, without guest_format, are supported",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn invalid(why: &str) -> Error {
+    Error::invalid(format!("Block Device Mapping is Invalid: {why}."))
+}
+
+/// An image that the caller can see and that a server can boot from.
+pub async fn bootable_image(compute: &Compute, call: &Call, reference: &str) -> Result<Image> {
+    let id = last_segment(reference);
+    let image = compute.clients.images.get(call.acting(), id).await?;
+    let image = image.ok_or_else(|| Error::invalid(format!("Image {id} could not be found.")))?;
+    match &*image.status {
+        "active" => Ok(image),
+        status => Err(Error::invalid(format!("Image {id} is not active: its status is {status}."))),
+    }
+}
+
+/// The image as the base of a local disk.
+pub fn base_image(image: &Image) -> Result<BaseImage> {
+    let refuse =
+        |why: &str| Err(Error::invalid(format!("Image {} cannot be a local disk: {why}.", image.id)));
+    let format = image.disk_format.clone().unwrap_or_else(|| "raw".into());
+    let is_plain = PLAIN_FORMATS.contains(&&*format);
+    // The image service sets the virtual size when it has inspected the data, and refuses images that name other files.
+    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| is_plain)) else {
+        return refuse(&format!("its {format} data was not inspected at upload"));
+    };
+    if virtual_size == 0 {
+        return refuse("it has no data");
+    }
+    if !matches!(image.container_format.as_deref(), None | Some("bare" | "ovf")) {
+        return refuse("its container_format must be bare");
+    }
+    if image.properties().contains_key("cinder_encryption_key_id") {
+        return refuse("it is encrypted; create a volume from it");
+    }
+    Ok(BaseImage { id: image.id.clone(), format, virtual_size })
+}
+
+/// What a server remembers of its image.
+pub fn properties(image: &Image) -> Metadata {
+    let mut properties = image.properties();
+    properties.insert("min_ram".into(), image.min_ram.to_string());
+    properties.insert("min_disk".into(), image.min_disk.to_string());
+    properties
+}
+
+/// Refuses a flavor that is too small for an image with these properties, and for the local root disk if there is one.
+pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage>) -> Result<()> {
+    let least = |name: &str| properties.get(name).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
+    let (name, memory) = (&flavor.name, least("min_ram"));
+    if flavor.memory_mib < memory {
+        return Err(Error::invalid(format!(
+            "Flavor {name} has too little memory: the image needs {memory} MiB."
+        )));
+    }
+    let disk = root.map_or(0, |root| gibibytes(root.virtual_size).max(least("min_disk")));
+    if flavor.root_gib > 0 && flavor.root_gib < disk {
+        let has = flavor.root_gib;
+        return Err(Error::invalid(format!(
+            "Flavor {name} has a disk of {has} GiB, but the image needs {disk} GiB."
+        )));
+    }
+    Ok(())
+}
+
+/// With a flavor whose disk size is 0, the image alone decides how much of the host a server takes.
+pub fn check_zero_disk(call: &Call, flavor: &Flavor, project: &str) -> Result<()> {
+    match flavor.root_gib > 0
+        || call.context.passes("os_compute_api:servers:create:zero_disk_flavor", &of(project))
+    {
+        true => Ok(()),
+        false => {
+            Err(Error::Refused(format!("Flavor {} has no disk, so it must boot from a volume.", flavor.name)))
+        }
+    }
+}
+
+pub struct Request {
+    pub image: Option<String>,
+    pub devices: Vec<BlockDevice>,
+    /// More than one server is created.
+    pub is_many: bool,
+}
+
+/// Gives a new server its root disk and volumes.
+pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, request: Request) -> Result<()> {
+    let Request { image, mut devices, is_many } = request;
+    let image = match image.filter(|reference| !reference.is_empty()) {
+        Some(reference) => Some(bootable_image(compute, call, &reference).await?),
+        None => None,
+    };
+    if devices.len() > MAX_DEVICES {
+        return Err(Error::Refused(format!("A server can have at most {MAX_DEVICES} disks.")));
+    }
+    devices.iter().try_for_each(|device| device.check_supported(call))?;
+    if let Some(image) = &image {
+        server.image_id = Some(image.id.clone());
+        server.details.image_properties = properties(image);
+        devices = with_devices_of(image, devices)?;
+    }
+    devices.retain(|device| !device.no_device.unwrap_or_default().0);
+    let flavor = server.details.flavor.clone();
+    server.details.name_blank_disks(&flavor)?;
+    for device in &devices {
+        let Some(mapping) = mapping(compute, call, server, device).await? else { continue };
+        if is_many && mapping.new.is_none() {
+            return Err(invalid("an existing volume cannot be given to several new servers"));
+        }
+        let mut others = server.details.volumes.iter();
+        if others
+            .any(|it| it.device == mapping.device || (it.volume.is_some() && it.volume == mapping.volume))
+        {
+            return Err(invalid("a volume, or boot_index 0, occurs twice"));
+        }
+        server.details.volumes.push(mapping);
+    }
+    if server.details.root_volume().is_none() {
+        let image =
+            image.ok_or_else(|| invalid("the server needs an imageRef or a volume with boot_index 0"))?;
+        check_zero_disk(call, &flavor, &server.project_id)?;
+        server.details.root = Some(base_image(&image)?);
+    }
+    check_fit(&flavor, &server.details.image_properties, server.details.root.as_ref())
+}
+
+/// Adds the mappings of a snapshot of a volume-backed server, except where the request has its own.
+fn with_devices_of(image: &Image, mut requested: Vec<BlockDevice>) -> Result<Vec<BlockDevice>> {
+    let Some(text) = image.properties().remove("block_device_mapping") else { return Ok(requested) };
+    let mut devices: Vec<BlockDevice> = serde_json::from_str(&text).map_err(|error| {
+        invalid(&format!("the image's block_device_mapping property has an error: {error}"))
+    })?;
+    // Clients describe imageRef as a local root disk even if the image is such a snapshot.
+    requested.retain(|it| !(it.is_root() && it.destination_type == Some(Destination::Local)));
+    devices.retain(|own| {
+        let same_name = |it: &BlockDevice| it.device_name.is_some() && it.device_name == own.device_name;
+        !requested.iter().any(|it| same_name(it) || (it.is_root() && own.is_root()))
+    });
+    devices.truncate(MAX_DEVICES + 1);
+    devices.extend(requested);
+    Ok(devices)
+}
+
+/// The volume that an entry asks for, or `None` for the entry that repeats `imageRef`.
+async fn mapping(
+    compute: &Compute,
+    call: &Call,
+    server: &mut Server,
+    device: &BlockDevice,
+) -> Result<Option<VolumeMapping>> {
+    let source = device.source_type.ok_or_else(|| invalid("a mapping has no source_type"))?;
+    let is_local = match device.destination_type {
+        Some(destination) => destination == Destination::Local,
+        None => matches!(source, Source::Image | Source::Blank),
+    };
+    if is_local {
+        let is_image_ref =
+            source == Source::Image && device.is_root() && server.image_id.as_deref() == device.source().ok();
+        let why = "a local disk must be the imageRef with boot_index 0; ephemeral and swap disks come from the flavor";
+        return if is_image_ref { Ok(None) } else { Err(invalid(why)) };
+    }
+    let mut mapping = VolumeMapping {
+        device: if device.is_root() { ROOT_DEVICE.into() } else { server.details.free_device()? },
+        delete_on_termination: device.delete_on_termination.unwrap_or_default().0,
+        tag: device.tag.clone().map(|tag| tag.0),
+        ..VolumeMapping::empty()
+    };
+    let properties = match source {
+        Source::Volume => {
+            let volume = existing_volume(compute, call, server, device).await?;
+            mapping.volume = Some(volume.id);
+            volume.volume_image_metadata
+        }
+        _ => new_volume(compute, call, device, mapping.new.insert(NewVolume::default())).await?,
+    };
+    if device.is_root() && !properties.is_empty() {
+        server.details.image_properties = properties;
+    }
+    Ok(Some(mapping))
+}
+
+async fn existing_volume(
+    compute: &Compute,
+    call: &Call,
+    server: &Server,
+    device: &BlockDevice,
+) -> Result<Volume> {
+    let id = device.source()?;
+    let volume = compute.clients.volumes()?.get(call.acting(), id).await?;
+    let volume = volume.ok_or_else(|| invalid(&format!("volume {id} could not be found")))?;
+    check_attachable(call, server, &volume)?;
+    if device.is_root() && volume.bootable != "true" {
+        return Err(invalid(&format!("volume {id} is not bootable")));
+    }
+    if device.volume_type.is_some() {
+        return Err(invalid("an existing volume cannot be given a volume_type"));
+    }
+    Ok(volume)
+}
+
+/// Fills in the volume to create, and returns the image properties that it will have.
+async fn new_volume(
+    compute: &Compute,
+    call: &Call,
+    device: &BlockDevice,
+    new: &mut NewVolume,
+) -> Result<Metadata> {
+    let (volumes, mut size) = (compute.clients.volumes()?, device.volume_size.map(|size| size.0));
+    let (least, properties) = match device.source_type {
+        Some(Source::Image) => {
+            let image = bootable_image(compute, call, device.source()?).await?;
+            new.image = Some(image.id.clone());
+            (
+                gibibytes(image.virtual_size.or(image.size).unwrap_or(0)).max(image.min_disk),
+                properties(&image),
+            )
+        }
+        Some(Source::Snapshot) => {
+            let id = device.source()?;
+            let snapshot = volumes.snapshot(call.acting(), id).await?.filter(|it| it.status == "available");
+            let snapshot = snapshot.ok_or_else(|| invalid(&format!("snapshot {id} is not available")))?;
+            let origin = volumes.get(call.acting(), &snapshot.volume_id).await?;
+            (new.snapshot_id, size) = (Some(snapshot.id), size.or(Some(snapshot.size)));
+            (snapshot.size, origin.map(|volume| volume.volume_image_metadata).unwrap_or_default())
+        }
+        _ => (1, Metadata::new()),
+    };
+    let least = least.max(1);
+    let too_small = || invalid(&format!("a new volume needs a volume_size of at least {least}"));
+    new.size = size.filter(|size| *size >= least).ok_or_else(too_small)?;
+    new.volume_type.clone_from(&device.volume_type);
+    Ok(properties)
+}

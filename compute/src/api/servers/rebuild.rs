@@ -1,0 +1,207 @@
+//! The actions that give a server another image or flavor: rebuild, rescue and resize.
+
+use axum::response::Response;
+use http::StatusCode;
+use kodiak_service::fields::{Flag, Pairs, given};
+use kodiak_service::{Error, Result};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::Basics;
+use super::actions::Request;
+use super::boot::{base_image, bootable_image, check_fit, check_zero_disk, properties};
+use super::create::{refuse_unsupported, set_admin_password};
+use super::labels::check_metadata;
+use super::view::{self, Purpose};
+use crate::api::fields::{
+    Description, DiskConfig, Hostname, Name, Password, Reference, UserData, referenced,
+};
+use crate::api::flavors;
+use crate::api::versions::{NO_PERSONALITY, REBUILD_KEY, REIMAGE_VOLUME, RESCUE_VOLUME_BACKED};
+use crate::api::view::{Envelope, empty, wrap_as};
+use crate::clients::images::Image;
+use crate::manager::workflow::admit;
+use crate::model::flavor::Flavor;
+use crate::model::guest::BaseImage;
+use crate::model::server::{Resize, Server};
+use crate::model::state::{Verb, VmState};
+use crate::model::{gibibytes, plan};
+use crate::store::quotas::QUOTAS;
+use crate::{scheduler, store};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rebuild {
+    #[serde(rename = "imageRef")]
+    image: String,
+    name: Option<Name>,
+    #[serde(default, deserialize_with = "given")]
+    description: Option<Option<Description>>,
+    hostname: Option<Hostname>,
+    #[serde(rename = "accessIPv4")]
+    access_ipv4: Option<String>,
+    #[serde(rename = "accessIPv6")]
+    access_ipv6: Option<String>,
+    #[serde(rename = "OS-DCF:diskConfig")]
+    disk_config: Option<DiskConfig>,
+    metadata: Option<Pairs>,
+    #[serde(rename = "adminPass")]
+    admin_password: Option<Password>,
+    #[serde(default, deserialize_with = "given")]
+    key_name: Option<Option<Name>>,
+    #[serde(default, deserialize_with = "given")]
+    user_data: Option<Option<UserData>>,
+    preserve_ephemeral: Option<Flag>,
+    personality: Option<Vec<Value>>,
+    trusted_image_certificates: Option<Vec<Value>>,
+}
+
+/// What a rebuild writes to the root disk. Old microversions leave a root volume as it is.
+async fn new_root(
+    Request { compute, call, server, .. }: &Request,
+    image: &Image,
+) -> Result<Option<BaseImage>> {
+    let Some(volume) = server.details.root_volume().and_then(|root| root.volume.as_ref()) else {
+        return base_image(image).map(Some);
+    };
+    let volume = compute.clients.volumes()?.get(call.acting(), volume).await?;
+    let volume = volume.ok_or_else(|| Error::Conflict("The server's root volume is gone.".into()))?;
+    if !call.has(REIMAGE_VOLUME) {
+        return match volume.volume_image_metadata.get("image_id").is_some_and(|id| *id == *image.id) {
+            true => Ok(None),
+            false => Err(Error::invalid(format!(
+                "Another image for a root volume requires microversion {REIMAGE_VOLUME}."
+            ))),
+        };
+    }
+    let virtual_size = image.virtual_size.or(image.size).unwrap_or(0);
+    if virtual_size == 0 || gibibytes(virtual_size).max(image.min_disk) > volume.size || volume.multiattach {
+        let why = "the image is empty or too large for it, or the volume is multiattach";
+        return Err(Error::invalid(format!(
+            "Volume {} cannot be rebuilt from image {}: {why}.",
+            volume.id, image.id
+        )));
+    }
+    Ok(Some(BaseImage {
+        id: image.id.clone(),
+        format: image.disk_format.clone().unwrap_or_default(),
+        virtual_size,
+    }))
+}
+
+pub async fn rebuild(request: &Request) -> Result<Response> {
+    let (Request { compute, call, .. }, new) = (request, request.parameters::<Rebuild>()?);
+    refuse_unsupported("personality", &new.personality, "Use user_data.")?;
+    refuse_unsupported("trusted_image_certificates", &new.trusted_image_certificates, "Leave it out.")?;
+    call.accepts(REBUILD_KEY, "key_name", &new.key_name)?;
+    call.accepts(NO_PERSONALITY, "user_data", &new.user_data)?;
+    if new.preserve_ephemeral.unwrap_or_default().0 {
+        return Err(Error::invalid(
+            "preserve_ephemeral is not supported. A rebuild erases every local disk.",
+        ));
+    }
+    admit(&request.server, Verb::Rebuild)?;
+    let image = bootable_image(compute, call, &new.image).await?;
+    let root = new_root(request, &image).await?;
+    let mut edit = request.edit().await?;
+    let server = &mut edit.server;
+    let is_local = server.details.root.is_some();
+    server.details.image_properties = properties(&image);
+    check_fit(&server.details.flavor, &server.details.image_properties, root.as_ref().filter(|_| is_local))?;
+    if is_local && server.details.flavor.root_gib == 0 {
+        check_zero_disk(call, &server.details.flavor, &server.project_id)?;
+    }
+    server.image_id = is_local.then_some(image.id);
+    if let Some(name) = new.key_name {
+        server.details.key = match name {
+            Some(name) => Some(
+                referenced(store::credentials::keypair(&mut edit.db, call.user(), &name.0).await)?.into(),
+            ),
+            None => None,
+        };
+    }
+    if let Some(data) = new.user_data {
+        server.details.user_data = data.map(|data| data.0);
+    }
+    if let Some(metadata) = new.metadata {
+        check_metadata(&mut edit.db, &server.project_id, &metadata.0).await?;
+        server.details.metadata = metadata.0;
+    }
+    server.details.posted_password = None;
+    set_admin_password(compute, server, new.admin_password)?;
+    let Rebuild { name, description, hostname, access_ipv4, access_ipv6, disk_config, .. } = new;
+    Basics { name, description, hostname, access_ipv4, access_ipv6, disk_config }.apply(call, server)?;
+    let steps = plan::rebuild(server, root);
+    let server = edit.begin(&call.actor(), Verb::Rebuild, steps).await?.server;
+    wrap_as(StatusCode::ACCEPTED, "server", view::one(compute, call, &server, Purpose::Rebuild).await?)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rescue {
+    rescue_image_ref: Option<String>,
+    #[serde(rename = "adminPass")]
+    admin_password: Option<Password>,
+}
+
+pub async fn rescue(request: &Request) -> Result<Response> {
+    let (Request { compute, call, server, .. }, new) = (request, request.parameters::<Rescue>()?);
+    admit(server, Verb::Rescue)?;
+    let image = match (new.rescue_image_ref, &server.details.root) {
+        (_, None) if !call.has(RESCUE_VOLUME_BACKED) => {
+            return Err(Error::invalid(format!(
+                "Rescuing a volume-backed server requires microversion {RESCUE_VOLUME_BACKED}."
+            )));
+        }
+        (Some(reference), _) => base_image(&bootable_image(compute, call, &reference).await?)?,
+        (None, Some(root)) => root.clone(),
+        (None, None) => return Err(Error::invalid("A volume-backed server needs a rescue_image_ref.")),
+    };
+    let mut edit = request.edit().await?;
+    set_admin_password(compute, &mut edit.server, new.admin_password)?;
+    let steps = plan::rescue(&edit.server, image);
+    edit.begin(&call.actor(), Verb::Rescue, steps).await?;
+    Envelope::default().ok()
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewSize {
+    #[serde(rename = "flavorRef")]
+    flavor: Reference,
+    #[serde(rename = "OS-DCF:diskConfig")]
+    disk_config: Option<DiskConfig>,
+}
+
+fn check_new_flavor(server: &Server, new: &Flavor) -> Result<()> {
+    let (details, old) = (&server.details, &server.details.flavor);
+    if new.id == old.id {
+        return Err(Error::invalid("When resizing, instances must change flavor."));
+    }
+    if details.root_size(new) < details.root_size(old) || new.ephemeral_gib < old.ephemeral_gib {
+        return Err(Error::invalid(format!(
+            "Flavor {} has a smaller disk, and disks cannot shrink.",
+            new.name
+        )));
+    }
+    new.check_supported()?;
+    check_fit(new, &details.image_properties, details.root.as_ref())
+}
+
+pub async fn resize(request: &Request) -> Result<Response> {
+    let (call, new) = (&request.call, request.parameters::<NewSize>()?);
+    let mut edit = request.edit().await?;
+    let (db, server) = (&mut edit.db, &mut edit.server);
+    admit(server, Verb::Resize)?;
+    let flavor = referenced(flavors::visible(db, call, &new.flavor.id()).await)?;
+    let more = [("cores", flavor.vcpus - server.vcpus), ("ram", flavor.memory_mib - server.memory_mib)];
+    QUOTAS.check(db, &server.project_id, &more).await?;
+    check_new_flavor(server, &flavor)?;
+    server.details.name_blank_disks(&flavor)?;
+    server.details.resize = Some(Resize { other: flavor, was_stopped: server.vm_state == VmState::Stopped });
+    scheduler::check_resize(db, server).await?;
+    Basics { disk_config: new.disk_config, ..Basics::default() }.apply(call, server)?;
+    let steps = plan::resize(server);
+    edit.begin(&call.actor(), Verb::Resize, steps).await?;
+    empty(StatusCode::ACCEPTED)
+}

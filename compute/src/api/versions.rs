@@ -1,0 +1,75 @@
+//! The microversions at which the API changes, named after the change.
+
+use kodiak_service::microversion::{Microversion, Microversions};
+
+macro_rules! microversions {
+    ($($name:ident = $minor:literal,)*) => {
+        $(pub const $name: Microversion = Microversion(2, $minor);)*
+    };
+}
+
+pub const SERVED: Microversions = Microversions { service: "compute", least: FIRST, most: PINNED_ZONE };
+
+microversions! {
+    FIRST = 1,
+    KEYPAIR_TYPE = 2,
+    EXTENDED_ATTRIBUTES = 3,
+    REMOTE_CONSOLES = 6,
+    LOCKED_FIELD = 9,
+    KEYPAIRS_OF_USERS = 10,
+    FORCED_DOWN = 11,
+    GROUP_OWNER = 13,
+    SOFT_AFFINITY = 15,
+    HOST_STATUS = 16,
+    DESCRIPTION = 19,
+    SHELVED_VOLUMES = 20,
+    DELETED_HISTORY = 21,
+    SERVER_TAGS = 26,
+    CPU_INFO_OBJECT = 28,
+    DEVICE_TAGS = 32,
+    HYPERVISOR_PAGES = 33,
+    KEYPAIR_PAGES = 35,
+    NO_PROXIES = 36,
+    AUTO_NETWORK = 37,
+    STRICT_STATUS = 38,
+    NO_IMAGE_META = 39,
+    USAGE_PAGES = 40,
+    AGGREGATE_UUID = 41,
+    NO_ADDRESS_ACTIONS = 44,
+    IMAGE_ID_IN_BODY = 45,
+    EMBEDDED_FLAVOR = 47,
+    ATTACHMENT_TAGS = 49,
+    GROUP_QUOTA_CLASS = 50,
+    VOLUME_EXTENDED = 51,
+    TAGS_AT_CREATE = 52,
+    SERVICE_UUID = 53,
+    REBUILD_KEY = 54,
+    FLAVOR_DESCRIPTION = 55,
+    NO_PERSONALITY = 57,
+    HISTORY_PAGES = 58,
+    MULTIATTACH = 60,
+    FLAVOR_EXTRA_SPECS = 61,
+    EVENT_HOST = 62,
+    TRUSTED_CERTIFICATES = 63,
+    GROUP_RULES = 64,
+    CHANGES_BEFORE = 66,
+    VOLUME_TYPE = 67,
+    SHOW_DEVICE_TAGS = 70,
+    SHOW_SERVER_GROUPS = 71,
+    LOCK_REASON = 73,
+    REQUESTED_HOST = 74,
+    UNIFORM_RESPONSES = 75,
+    UNSHELVE_ZONE = 77,
+    DELETE_ON_TERMINATION = 79,
+    EVENT_DETAILS = 84,
+    UPDATE_ATTACHMENT = 85,
+    RESCUE_VOLUME_BACKED = 87,
+    BRIEF_HYPERVISORS = 88,
+    ATTACHMENT_IDS = 89,
+    HOSTNAME = 90,
+    UNSHELVE_HOST = 91,
+    NO_KEY_GENERATION = 92,
+    REIMAGE_VOLUME = 93,
+    FQDN_HOSTNAME = 94,
+    PINNED_ZONE = 96,
+}

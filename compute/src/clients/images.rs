@@ -1,0 +1,123 @@
+//! The image service.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use http::Method;
+use kodiak_service::body::Attributes;
+use kodiak_service::peer::{Peer, PeerRequest, found, segment};
+use kodiak_service::{Error, Result};
+use serde::{Deserialize, Serialize};
+
+use super::{Acting, unwrap};
+use crate::hypervisor::SnapshotUpload;
+use crate::model::Metadata;
+use crate::model::guest::{ImageId, ServerId};
+
+/// How long the data of an image may take to arrive.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Text attributes that Glance sets itself.
+const BUILT_IN: [&str; 9] =
+    ["checksum", "direct_url", "file", "os_hash_algo", "os_hash_value", "owner", "schema", "self", "stores"];
+
+#[derive(Clone)]
+pub struct Images(pub(super) Peer);
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Image {
+    pub id: ImageId,
+    pub name: Option<String>,
+    pub status: String,
+    pub size: Option<u64>,
+    pub virtual_size: Option<u64>,
+    pub min_disk: i64,
+    pub min_ram: i64,
+    pub disk_format: Option<String>,
+    pub container_format: Option<String>,
+    pub created_at: String,
+    pub updated_at: String,
+    #[serde(flatten)]
+    other: Attributes,
+}
+
+impl Image {
+    /// The properties that users have set.
+    pub fn properties(&self) -> Metadata {
+        let is_own =
+            |name: &str| BUILT_IN.contains(&name) || name == "visibility" || name.starts_with("os_glance");
+        let properties = self.other.iter().filter(|(name, _)| !is_own(name));
+        properties.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.into()))).collect()
+    }
+}
+
+/// A private image without data.
+#[derive(Serialize)]
+pub struct ImageRecord {
+    pub id: ImageId,
+    pub name: String,
+    pub disk_format: &'static str,
+    pub container_format: &'static str,
+    pub visibility: &'static str,
+    pub min_disk: i64,
+    pub min_ram: i64,
+    #[serde(flatten)]
+    pub properties: Metadata,
+}
+
+impl Images {
+    fn image(&self, method: Method, id: &str, rest: &str) -> PeerRequest<'_> {
+        self.0.request(method, format!("/v2/images/{}{rest}", segment(id)))
+    }
+
+    pub async fn get(&self, acting: Acting<'_>, id: &str) -> Result<Option<Image>> {
+        found(acting.sign(self.image(Method::GET, id, "")).receive().await)
+    }
+
+    /// Creates the image unless it exists.
+    pub async fn create(&self, acting: Acting<'_>, record: ImageRecord) -> Result<()> {
+        if self.get(acting, &record.id).await?.is_some() {
+            return Ok(());
+        }
+        acting.sign(self.0.request(Method::POST, "/v2/images")).json(record).send().await
+    }
+
+    pub async fn delete(&self, acting: Acting<'_>, id: &str) -> Result<()> {
+        acting.sign(self.image(Method::DELETE, id, "")).send().await
+    }
+
+    /// The server's backups of one type, the newest first.
+    pub async fn backups(
+        &self,
+        acting: Acting<'_>,
+        server: &ServerId,
+        backup_type: &str,
+    ) -> Result<Vec<Image>> {
+        let request =
+            acting.sign(self.0.request(Method::GET, "/v2/images")).query("instance_uuid", &**server);
+        let request = request.query("image_type", "backup").query("backup_type", backup_type);
+        unwrap(request.query("sort", "created_at:desc").query("limit", "1000"), "images").await
+    }
+
+    pub async fn download(&self, id: &ImageId) -> Result<reqwest::Response> {
+        self.image(Method::GET, id, "/file").download(TRANSFER_TIMEOUT).await
+    }
+}
+
+#[async_trait]
+impl SnapshotUpload for Images {
+    async fn upload(&self, image: &ImageId, data: BoxStream<'static, Result<Bytes>>) -> Result<()> {
+        let deleted = || Error::Conflict(format!("Image {image} was deleted before its data was stored."));
+        if self.get(Acting::Service, image).await?.ok_or_else(deleted)?.status == "active" {
+            return Ok(());
+        }
+        let request =
+            self.image(Method::PUT, image, "/file").header("content-type", "application/octet-stream");
+        match request.upload(reqwest::Body::wrap_stream(data), TRANSFER_TIMEOUT).await {
+            // The image service has not yet noticed the end of an interrupted attempt.
+            Err(Error::Conflict(message)) => Err(Error::Unavailable(message)),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The network service.
+
+use std::net::IpAddr;
+
+use http::{Method, StatusCode};
+use kodiak_service::peer::{Peer, PeerRequest, found, segment};
+use kodiak_service::{Error, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Acting, unwrap};
+use crate::model::guest::{NetworkId, PortId};
+
+/// The values of one filter in one request, which keeps its URL short.
+const VALUES_PER_REQUEST: usize = 100;
+
+#[derive(Clone)]
+pub struct Networks(pub(super) Peer);
+
+/// A resource of the network API.
+pub trait Resource: DeserializeOwned {
+    /// Its name in a body. The collection's is the plural.
+    const NAME: &'static str;
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Network {
+    pub id: NetworkId,
+    pub name: String,
+    pub project_id: String,
+    pub mtu: u32,
+    pub shared: bool,
+    pub subnets: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Subnet {
+    pub id: String,
+    pub cidr: String,
+    pub gateway_ip: Option<IpAddr>,
+    pub enable_dhcp: bool,
+    pub dns_nameservers: Vec<String>,
+    pub ipv6_address_mode: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Port {
+    pub id: PortId,
+    pub network_id: NetworkId,
+    pub project_id: String,
+    pub description: String,
+    pub device_id: String,
+    pub mac_address: String,
+    pub status: String,
+    pub fixed_ips: Vec<FixedIp>,
+    pub security_groups: Vec<String>,
+    pub revision_number: i64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FixedIp {
+    pub subnet_id: String,
+    pub ip_address: IpAddr,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct FloatingIp {
+    pub floating_ip_address: IpAddr,
+    pub port_id: Option<PortId>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct SecurityGroup {
+    pub id: String,
+    pub name: String,
+    pub description: String,
+    pub project_id: String,
+    pub security_group_rules: Vec<SecurityGroupRule>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct SecurityGroupRule {
+    pub id: String,
+    pub security_group_id: String,
+    pub direction: String,
+    pub protocol: Option<String>,
+    pub port_range_min: Option<i64>,
+    pub port_range_max: Option<i64>,
+    pub remote_ip_prefix: Option<String>,
+    pub remote_group_id: Option<String>,
+}
+
+macro_rules! resources {
+    ($($kind:ty: $name:literal,)*) => {
+        $(impl Resource for $kind {
+            const NAME: &'static str = $name;
+        })*
+    };
+}
+
+resources! {
+    Network: "network",
+    Subnet: "subnet",
+    Port: "port",
+    FloatingIp: "floatingip",
+    SecurityGroup: "security_group",
+    SecurityGroupRule: "security_group_rule",
+}
+
+/// A query parameter and its value.
+pub type Condition<'a> = (&'static str, &'a str);
+
+impl Networks {
+    fn request<R: Resource>(&self, acting: Acting<'_>, method: Method, id: Option<&str>) -> PeerRequest<'_> {
+        let id = id.map(|id| format!("/{}", segment(id))).unwrap_or_default();
+        acting.sign(self.0.request(method, format!("/v2.0/{}s{id}", R::NAME.replace('_', "-"))))
+    }
+
+    pub async fn get<R: Resource>(&self, acting: Acting<'_>, id: &str) -> Result<Option<R>> {
+        found(unwrap(self.request::<R>(acting, Method::GET, Some(id)), R::NAME).await)
+    }
+
+    /// Conditions on the same parameter are alternatives.
+    pub async fn list<R: Resource>(
+        &self,
+        acting: Acting<'_>,
+        conditions: &[Condition<'_>],
+    ) -> Result<Vec<R>> {
+        let request = self.request::<R>(acting, Method::GET, None);
+        let request = conditions.iter().fold(request, |request, (name, value)| request.query(name, *value));
+        unwrap(request, &format!("{}s", R::NAME)).await
+    }
+
+    /// The resources of any project in which `field` has one of these values.
+    pub async fn having<R: Resource>(&self, field: &'static str, values: &[&str]) -> Result<Vec<R>> {
+        let mut all = Vec::new();
+        for values in values.chunks(VALUES_PER_REQUEST) {
+            let conditions: Vec<Condition<'_>> = values.iter().map(|value| (field, *value)).collect();
+            all.extend(self.list(Acting::Service, &conditions).await?);
+        }
+        Ok(all)
+    }
+
+    pub async fn create<R: Resource>(
+        &self,
+        acting: Acting<'_>,
+        fields: Value,
+        key: Option<&str>,
+    ) -> Result<R> {
+        let request = self.request::<R>(acting, Method::POST, None).json(json!({ R::NAME: fields }));
+        unwrap(key.into_iter().fold(request, PeerRequest::idempotency_key), R::NAME).await
+    }
+
+    pub async fn update<R: Resource>(&self, acting: Acting<'_>, id: &str, fields: Value) -> Result<R> {
+        unwrap(self.request::<R>(acting, Method::PUT, Some(id)).json(json!({ R::NAME: fields })), R::NAME)
+            .await
+    }
+
+    /// Changes a port unless it has changed since it was read.
+    pub async fn update_port(&self, acting: Acting<'_>, port: &Port, fields: Value) -> Result<Port> {
+        let request =
+            self.request::<Port>(acting, Method::PUT, Some(&port.id)).json(json!({ "port": fields }));
+        let request = request.header("if-match", format!("revision_number={}", port.revision_number));
+        unwrap(request, "port").await.map_err(|error| match error.status() {
+            StatusCode::PRECONDITION_FAILED => {
+                Error::Unavailable(format!("Port {} changed. Try again.", port.id))
+            }
+            _ => error,
+        })
+    }
+
+    pub async fn delete<R: Resource>(&self, acting: Acting<'_>, id: &str) -> Result<()> {
+        self.request::<R>(acting, Method::DELETE, Some(id)).send().await
+    }
+
+    /// The project's security group with this id or name.
+    pub async fn find_security_group(
+        &self,
+        acting: Acting<'_>,
+        project: &str,
+        name: &str,
+    ) -> Result<SecurityGroup> {
+        let groups: Vec<SecurityGroup> = self.list(acting, &[("project_id", project)]).await?;
+        let mut matches = groups.into_iter().filter(|group| group.id == name || group.name == name);
+        match (matches.next(), matches.next()) {
+            (Some(group), None) => Ok(group),
+            (Some(_), Some(_)) => {
+                Err(Error::Conflict(format!("Several security groups are named {name}. Use an id.")))
+            }
+            (None, _) => Err(Error::not_found("security group", name)),
+        }
+    }
+}

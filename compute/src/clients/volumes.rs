@@ -1,0 +1,166 @@
+//! The volume service.
+
+use std::path::PathBuf;
+
+use http::Method;
+use kodiak_service::peer::{Peer, PeerRequest, found, segment};
+use kodiak_service::{Error, Result};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Acting, unwrap};
+use crate::model::devices::{NewVolume, VolumeConnection};
+use crate::model::guest::{ImageId, VolumeId};
+use crate::model::server::Server;
+use crate::model::{AttachmentId, DeviceId, Metadata};
+
+/// The first version with `os-reimage`.
+const VERSION: &str = "volume 3.68";
+/// The metadata key by which a volume or snapshot that compute created can be found if the response was lost.
+const ORIGIN: &str = "created_for";
+
+#[derive(Clone)]
+pub struct Volumes(pub(super) Peer);
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Volume {
+    pub id: VolumeId,
+    pub status: String,
+    pub size: i64,
+    pub bootable: String,
+    #[serde(default)]
+    pub multiattach: bool,
+    #[serde(default)]
+    pub volume_image_metadata: Metadata,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Snapshot {
+    pub id: String,
+    pub volume_id: VolumeId,
+    pub status: String,
+    pub size: i64,
+}
+
+#[derive(Deserialize)]
+struct Attachment {
+    id: AttachmentId,
+    #[serde(default)]
+    connection_info: ConnectionInfo,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct ConnectionInfo {
+    socket: Option<PathBuf>,
+    export: String,
+    access_mode: String,
+    qos_specs: Option<Metadata>,
+}
+
+impl Volumes {
+    fn request(&self, acting: Acting<'_>, method: Method, path: &str) -> PeerRequest<'_> {
+        acting.sign(self.0.request(method, format!("/v3/{path}"))).header("openstack-api-version", VERSION)
+    }
+
+    fn owned(&self, server: &Server, method: Method, path: &str) -> PeerRequest<'_> {
+        self.request(Acting::OwnerOf(server), method, path)
+    }
+
+    pub async fn get(&self, acting: Acting<'_>, id: &str) -> Result<Option<Volume>> {
+        found(unwrap(self.request(acting, Method::GET, &format!("volumes/{}", segment(id))), "volume").await)
+    }
+
+    pub async fn snapshot(&self, acting: Acting<'_>, id: &str) -> Result<Option<Snapshot>> {
+        found(
+            unwrap(self.request(acting, Method::GET, &format!("snapshots/{}", segment(id))), "snapshot")
+                .await,
+        )
+    }
+
+    /// Creates the volume of a mapping, once.
+    pub async fn create(&self, server: &Server, mapping: &DeviceId, new: &NewVolume) -> Result<Volume> {
+        let mut volume = json!(new);
+        volume["metadata"] = json!({ ORIGIN: mapping });
+        let request = self.owned(server, Method::POST, "volumes").idempotency_key(&**mapping);
+        unwrap(request.json(json!({ "volume": volume })), "volume").await
+    }
+
+    /// The volumes that [`Volumes::create`] made for a mapping.
+    pub async fn created_for(&self, server: &Server, mapping: &DeviceId) -> Result<Vec<Volume>> {
+        let request = self.owned(server, Method::GET, "volumes/detail");
+        unwrap(request.query("metadata", json!({ ORIGIN: mapping }).to_string()), "volumes").await
+    }
+
+    pub async fn delete(&self, server: &Server, id: &VolumeId) -> Result<()> {
+        found(self.owned(server, Method::DELETE, &format!("volumes/{}", segment(id))).send().await).map(drop)
+    }
+
+    pub async fn reimage(&self, server: &Server, id: &VolumeId, image: &ImageId) -> Result<()> {
+        let request = self.owned(server, Method::POST, &format!("volumes/{}/action", segment(id)));
+        request.json(json!({ "os-reimage": { "image_id": image } })).send().await
+    }
+
+    /// Snapshots an attached volume for an image, once.
+    pub async fn create_snapshot(
+        &self,
+        server: &Server,
+        volume: &VolumeId,
+        image: &ImageId,
+    ) -> Result<Snapshot> {
+        let name = format!("snapshot for image {image}");
+        let body = json!({ "snapshot": { "volume_id": volume, "name": name, "force": true } });
+        let request =
+            self.owned(server, Method::POST, "snapshots").idempotency_key(format!("{image}/{volume}"));
+        unwrap(request.json(body), "snapshot").await
+    }
+
+    pub async fn delete_snapshot(&self, server: &Server, id: &str) -> Result<()> {
+        found(self.owned(server, Method::DELETE, &format!("snapshots/{}", segment(id))).send().await)
+            .map(drop)
+    }
+
+    /// Reserves a volume for the server, once for each `key`.
+    pub async fn reserve(&self, server: &Server, volume: &VolumeId, key: &str) -> Result<AttachmentId> {
+        let body = json!({ "attachment": { "volume_uuid": volume, "instance_uuid": server.id } });
+        let request = self.owned(server, Method::POST, "attachments").idempotency_key(key).json(body);
+        Ok(unwrap::<Attachment>(request, "attachment").await?.id)
+    }
+
+    pub async fn connect(
+        &self,
+        server: &Server,
+        id: &AttachmentId,
+        device: &str,
+    ) -> Result<VolumeConnection> {
+        let connector = json!({ "host": server.host, "mountpoint": format!("/dev/{device}") });
+        let request = self.owned(server, Method::PUT, &format!("attachments/{}", segment(id)));
+        let request = request.json(json!({ "attachment": { "connector": connector } }));
+        let info = unwrap::<Attachment>(request, "attachment").await?.connection_info;
+        Ok(VolumeConnection {
+            socket: info
+                .socket
+                .ok_or_else(|| Error::invalid("The volume is not exported on an NBD socket."))?,
+            export: info.export,
+            read_only: info.access_mode == "ro",
+            shareable: false,
+            limits: info.qos_specs.unwrap_or_default(),
+        })
+    }
+
+    pub async fn complete(&self, server: &Server, id: &AttachmentId) -> Result<()> {
+        let request = self.owned(server, Method::POST, &format!("attachments/{}/action", segment(id)));
+        request.json(json!({ "os-complete": Value::Null })).send().await
+    }
+
+    /// Deletes every attachment of the volume to the server, also one whose creation was not recorded.
+    pub async fn detach(&self, server: &Server, volume: &VolumeId) -> Result<()> {
+        let request = self.owned(server, Method::GET, "attachments");
+        let request = request.query("volume_id", &**volume).query("instance_id", &*server.id);
+        for attachment in unwrap::<Vec<Attachment>>(request, "attachments").await? {
+            let path = format!("attachments/{}", segment(&attachment.id));
+            found(self.owned(server, Method::DELETE, &path).send().await)?;
+        }
+        Ok(())
+    }
+}

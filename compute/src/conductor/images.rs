@@ -1,0 +1,198 @@
+//! The images that servers boot from, and those that their snapshots go into.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
+use kodiak_service::chunks::{Chunks, Written};
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::Database;
+use kodiak_service::nbd::{Device, Exports};
+use kodiak_service::peer::found;
+use kodiak_service::{Error, Result};
+use serde_json::json;
+
+use super::Conductor;
+use crate::clients::Acting;
+use crate::clients::images::{ImageRecord, Images};
+use crate::clients::volumes::Snapshot;
+use crate::hypervisor::SnapshotUpload;
+use crate::model::devices::ROOT_DEVICE;
+use crate::model::guest::ImageId;
+use crate::model::plan::NewImage;
+use crate::model::server::Server;
+use crate::model::{Metadata, gibibytes};
+use crate::store;
+
+/// Prefixes of properties that describe one image's bytes or origin, and are false of a snapshot.
+const NOT_INHERITED: [&str; 9] = [
+    "backup_type",
+    "bdm_v2",
+    "block_device_mapping",
+    "cinder_encryption_",
+    "image_",
+    "img_signature",
+    "min_",
+    "owner_specified.",
+    "root_device_name",
+];
+
+/// Finds an image's data among the chunks that compute reads too.
+#[async_trait]
+pub trait ImageManifests: Send + Sync {
+    /// The chunk manifest of an active image, unless its data is elsewhere.
+    async fn manifest(&self, image: &str) -> Result<Option<String>>;
+}
+
+/// Compute's own references to image data, which outlive the images.
+#[derive(Clone)]
+pub struct BaseImages {
+    /// With the shared write lock, which changes to chunks need.
+    pub db: Database,
+    pub chunks: Chunks,
+    pub manifests: Option<Arc<dyn ImageManifests>>,
+    pub source: Images,
+}
+
+impl BaseImages {
+    pub async fn pin(&self, image: &ImageId) -> Result<()> {
+        if self.db.group(image.clone(), |image, db| Box::pin(store::base_images::touch(db, image))).await? {
+            return Ok(());
+        }
+        let shared = match &self.manifests {
+            Some(manifests) => manifests.manifest(image).await?,
+            None => None,
+        };
+        let data = match shared {
+            Some(manifest) => self.chunks.copy(&manifest).await?,
+            None => self.download(image).await?,
+        };
+        self.db
+            .group((image.clone(), data), |(image, data), db| {
+                Box::pin(store::base_images::pin(db, image, data))
+            })
+            .await
+    }
+
+    async fn download(&self, image: &ImageId) -> Result<Written> {
+        let (mut response, mut writer) = (self.source.download(image).await?, self.chunks.write().await?);
+        let interrupted = |_| Error::Unavailable(format!("The download of image {image} was interrupted."));
+        while let Some(bytes) = response.chunk().await.map_err(interrupted)? {
+            writer.push(bytes).await?;
+        }
+        writer.finish().await
+    }
+
+    pub async fn release_unused(&self, time: Timestamp) -> Result<()> {
+        self.db.group(time, |time, db| Box::pin(store::base_images::release_unused(db, *time))).await
+    }
+}
+
+#[async_trait]
+impl Exports for BaseImages {
+    async fn open(&self, image: &str) -> Result<Arc<dyn Device>> {
+        let manifest = store::base_images::manifest(&mut *self.db.read().await?, image).await?;
+        let manifest = manifest.ok_or_else(|| Error::not_found("base image", image))?;
+        Ok(Arc::new(self.chunks.read(&manifest).await?.random().await?))
+    }
+}
+
+/// The image for a snapshot, with what it inherits from the server's image.
+fn record(server: &Server, image: &NewImage) -> ImageRecord {
+    let details = &server.details;
+    let mut properties = details.image_properties.clone();
+    let min_ram = properties.get("min_ram").and_then(|text| text.parse().ok()).unwrap_or(0);
+    properties.retain(|name, _| !NOT_INHERITED.iter().any(|prefix| name.starts_with(prefix)));
+    // A volume's image metadata has these beside the properties.
+    for name in ["checksum", "container_format", "disk_format", "size"] {
+        properties.remove(name);
+    }
+    properties.insert("base_image_ref".into(), server.image_id.as_deref().unwrap_or_default().into());
+    properties.insert("instance_uuid".into(), server.id.to_string());
+    properties.insert("user_id".into(), server.user_id.clone());
+    properties.extend(image.properties.clone());
+    ImageRecord {
+        id: image.id.clone(),
+        name: image.name.clone(),
+        disk_format: "raw",
+        container_format: "bare",
+        visibility: "private",
+        min_disk: gibibytes(details.root_size(&details.flavor)),
+        min_ram,
+        properties,
+    }
+}
+
+impl Conductor {
+    pub(super) async fn create_image(&self, server: &Server, image: &NewImage) -> Result<()> {
+        self.clients.images.create(Acting::OwnerOf(server), record(server, image)).await
+    }
+
+    /// An image that its owner has protected stays.
+    pub(super) async fn delete_image(&self, server: &Server, image: &ImageId) -> Result<()> {
+        match found(self.clients.images.delete(Acting::OwnerOf(server), image).await) {
+            Err(Error::Refused(reason)) => tracing::warn!(%image, reason, "the image was not deleted"),
+            result => drop(result?),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rotate_backups(&self, server: &Server, backup_type: &str, keep: usize) -> Result<()> {
+        let backups = self.clients.images.backups(Acting::OwnerOf(server), &server.id, backup_type).await?;
+        let wanted = [("instance_uuid", &*server.id), ("image_type", "backup"), ("backup_type", backup_type)];
+        let is_ours = |properties: Metadata| {
+            wanted.iter().all(|(name, value)| properties.get(*name).is_some_and(|found| found == value))
+        };
+        let complete = backups.iter().filter(|image| image.status == "active" && is_ours(image.properties()));
+        for image in complete.skip(keep).collect::<Vec<_>>() {
+            self.delete_image(server, &image.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates an image without data, whose `block_device_mapping` names a snapshot of each volume.
+    pub(super) async fn snapshot_volumes(&self, server: &Server, image: &NewImage) -> Result<()> {
+        let mut taken = Vec::new();
+        let result = self.take_snapshots(server, image, &mut taken).await;
+        if result.as_ref().is_err_and(|error| error.status().is_client_error()) {
+            for snapshot in taken {
+                self.await_snapshot(server, &snapshot).await.ok();
+                self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
+            }
+        }
+        result
+    }
+
+    async fn take_snapshots(
+        &self,
+        server: &Server,
+        image: &NewImage,
+        taken: &mut Vec<Snapshot>,
+    ) -> Result<()> {
+        let mut mappings = Vec::new();
+        let mut record = record(server, image);
+        for mapping in &server.details.volumes {
+            let Some(volume) = &mapping.volume else { continue };
+            let snapshot = self.clients.volumes()?.create_snapshot(server, volume, &image.id).await?;
+            mappings.push(json!({
+                "source_type": "snapshot",
+                "destination_type": "volume",
+                "snapshot_id": snapshot.id,
+                "volume_size": snapshot.size,
+                "device_name": format!("/dev/{}", mapping.device),
+                "boot_index": (mapping.device == ROOT_DEVICE).then_some(0),
+                "delete_on_termination": mapping.delete_on_termination,
+                "tag": mapping.tag,
+            }));
+            taken.push(snapshot);
+        }
+        for snapshot in &*taken {
+            self.await_snapshot(server, snapshot).await?;
+        }
+        record.properties.insert("block_device_mapping".into(), json!(mappings).to_string());
+        record.properties.insert("bdm_v2".into(), "True".into());
+        record.properties.insert("root_device_name".into(), format!("/dev/{ROOT_DEVICE}"));
+        self.clients.images.create(Acting::OwnerOf(server), record).await?;
+        self.clients.images.upload(&image.id, stream::empty().boxed()).await
+    }
+}

@@ -1,0 +1,128 @@
+//! Creating, binding and releasing a server's ports.
+
+use kodiak_service::peer::found;
+use kodiak_service::{Error, Result};
+use serde_json::{Value, json};
+
+use super::Conductor;
+use crate::clients::Acting;
+use crate::clients::networks::{FixedIp, Network, Port, Subnet};
+use crate::model::DeviceId;
+use crate::model::devices::{Address, BoundPort, NewPort, NicMapping, PortSource};
+use crate::model::guest::{Nic, PortId};
+use crate::model::plan::Change;
+use crate::model::server::Server;
+
+fn nic<'a>(server: &'a Server, id: &DeviceId) -> Option<&'a NicMapping> {
+    server.details.nics.iter().find(|nic| nic.id == *id)
+}
+
+/// The description by which a port that compute created is found if the response was lost.
+fn mark(nic: &DeviceId) -> String {
+    format!("Created for server NIC {nic}")
+}
+
+fn binding(server: &Server) -> Value {
+    let owner = format!("compute:{}", server.zone.as_deref().unwrap_or_default());
+    json!({ "device_id": server.id, "device_owner": owner, "binding:host_id": server.host })
+}
+
+fn address(fixed: &FixedIp, subnet: &Subnet) -> Address {
+    let method = match (subnet.ipv6_address_mode.as_deref(), fixed.ip_address.is_ipv4(), subnet.enable_dhcp) {
+        (Some(mode), _, _) => format!("ipv6_{mode}"),
+        (None, true, true) => "ipv4_dhcp".into(),
+        (None, true, false) => "ipv4".into(),
+        (None, false, true) => "ipv6_dhcp".into(),
+        (None, false, false) => "ipv6".into(),
+    };
+    Address {
+        ip: fixed.ip_address,
+        prefix_length: subnet.cidr.rsplit('/').next().and_then(|length| length.parse().ok()).unwrap_or(0),
+        gateway: subnet.gateway_ip,
+        dns: subnet.dns_nameservers.clone(),
+        method,
+    }
+}
+
+impl Conductor {
+    pub(super) async fn bind_port(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
+        let port = match nic(server, id).map(|nic| &nic.source) {
+            Some(PortSource::New(new)) => self.create_port(server, id, new).await?,
+            Some(PortSource::Existing(port)) => self.claim_port(server, port).await?,
+            None => return Err(Error::Conflict("The interface has been detached.".into())),
+        };
+        Ok(vec![Change::PortBound(id.clone(), self.describe(port).await?)])
+    }
+
+    async fn create_port(&self, server: &Server, id: &DeviceId, new: &NewPort) -> Result<Port> {
+        let mut fields = binding(server);
+        fields["network_id"] = json!(new.network);
+        fields["project_id"] = json!(server.project_id);
+        fields["description"] = mark(id).into();
+        if let Some(address) = new.address {
+            fields["fixed_ips"] = json!([{ "ip_address": address }]);
+        }
+        if !new.security_groups.is_empty() {
+            fields["security_groups"] = json!(new.security_groups);
+        }
+        let acting = if new.privileged { Acting::Service } else { Acting::OwnerOf(server) };
+        self.clients.networks()?.create(acting, fields, Some(id)).await
+    }
+
+    async fn claim_port(&self, server: &Server, id: &PortId) -> Result<Port> {
+        let networks = self.clients.networks()?;
+        let port = networks.get::<Port>(Acting::Service, id).await?;
+        let port = port.ok_or_else(|| Error::not_found("port", &**id))?;
+        if !port.device_id.is_empty() && port.device_id != *server.id {
+            return Err(Error::Conflict(format!("Port {id} is still in use.")));
+        }
+        networks.update_port(Acting::Service, &port, binding(server)).await
+    }
+
+    async fn describe(&self, port: Port) -> Result<BoundPort> {
+        let networks = self.clients.networks()?;
+        let network = networks.get::<Network>(Acting::Service, &port.network_id).await?;
+        let network = network.ok_or_else(|| Error::not_found("network", &*port.network_id))?;
+        let subnets: Vec<&str> = port.fixed_ips.iter().map(|fixed| &*fixed.subnet_id).collect();
+        let subnets: Vec<Subnet> = networks.having("id", &subnets).await?;
+        let describe =
+            |fixed| Some(address(fixed, subnets.iter().find(|subnet| subnet.id == fixed.subnet_id)?));
+        Ok(BoundPort {
+            addresses: port.fixed_ips.iter().filter_map(describe).collect(),
+            nic: Nic { port: port.id, network: network.id, mac: port.mac_address, mtu: network.mtu },
+            network_name: network.name,
+        })
+    }
+
+    pub(super) async fn refresh_ports(&self, server: &Server) -> Result<Vec<Change>> {
+        let mut changes = Vec::new();
+        for nic in &server.details.nics {
+            let Some(bound) = &nic.port else { continue };
+            let port = self.clients.networks()?.get::<Port>(Acting::Service, &bound.nic.port).await?;
+            changes.push(match port.filter(|port| port.device_id == *server.id) {
+                Some(port) => Change::PortBound(nic.id.clone(), self.describe(port).await?),
+                None => Change::Removed(nic.id.clone()),
+            });
+        }
+        Ok(changes)
+    }
+
+    /// Deletes the NIC's port if compute created it, and otherwise unbinds it.
+    pub(super) async fn release_port(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
+        let Some(nic) = nic(server, id) else { return Ok(Vec::new()) };
+        let networks = self.clients.networks()?;
+        let ports: Vec<Port> = networks.having("device_id", &[&server.id]).await?;
+        let is_ours =
+            |port: &&Port| nic.port_id().map_or_else(|| port.description == mark(id), |id| *id == port.id);
+        if let Some(port) = ports.iter().find(is_ours) {
+            let unbound = json!({ "device_id": "", "device_owner": "", "binding:host_id": "" });
+            found(match nic.source {
+                PortSource::New(_) => networks.delete::<Port>(Acting::Service, &port.id).await,
+                PortSource::Existing(_) => {
+                    networks.update_port(Acting::Service, port, unbound).await.map(drop)
+                }
+            })?;
+        }
+        Ok(vec![Change::Removed(id.clone())])
+    }
+}

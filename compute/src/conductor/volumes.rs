@@ -1,0 +1,142 @@
+//! Creating, attaching and releasing a server's volumes.
+
+use std::time::Duration;
+
+use kodiak_service::{Error, Result};
+
+use super::Conductor;
+use crate::clients::Acting;
+use crate::clients::volumes::{Snapshot, Volume};
+use crate::model::devices::VolumeMapping;
+use crate::model::guest::{ImageId, VolumeId};
+use crate::model::plan::Change;
+use crate::model::server::Server;
+use crate::model::{ActionId, AttachmentId, DeviceId};
+
+/// The pauses between two looks at a volume or snapshot that is being filled.
+fn pauses() -> impl Iterator<Item = Duration> {
+    (0..).map(|look: u64| Duration::from_millis((20 + look * 20).min(1000)))
+}
+
+fn mapping<'a>(server: &'a Server, id: &DeviceId) -> Option<&'a VolumeMapping> {
+    server.details.volumes.iter().find(|mapping| mapping.id == *id)
+}
+
+fn detached() -> Error {
+    Error::Conflict("The volume is no longer attached to the server.".into())
+}
+
+fn volume_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a VolumeId> {
+    mapping(server, id).and_then(|mapping| mapping.volume.as_ref()).ok_or_else(detached)
+}
+
+fn attachment_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a AttachmentId> {
+    mapping(server, id).and_then(|mapping| mapping.attachment.as_ref()).ok_or_else(detached)
+}
+
+impl Conductor {
+    /// The volume once it is no longer being filled, or `None` if it is gone.
+    async fn await_volume(&self, server: &Server, id: &VolumeId) -> Result<Option<Volume>> {
+        let mut pauses = pauses();
+        loop {
+            match self.clients.volumes()?.get(Acting::OwnerOf(server), id).await? {
+                Some(volume) if matches!(&*volume.status, "creating" | "downloading") => {}
+                settled => return Ok(settled),
+            }
+            tokio::time::sleep(pauses.next().unwrap_or_default()).await;
+        }
+    }
+
+    async fn usable_volume(&self, server: &Server, id: &VolumeId) -> Result<Volume> {
+        match self.await_volume(server, id).await? {
+            Some(volume) if !volume.status.starts_with("error") => Ok(volume),
+            Some(volume) => Err(Error::invalid(format!("Volume {id} has status {}.", volume.status))),
+            None => {
+                Err(Error::invalid(format!("Volume {id} was not found in project {}.", server.project_id)))
+            }
+        }
+    }
+
+    pub(super) async fn await_snapshot(&self, server: &Server, snapshot: &Snapshot) -> Result<()> {
+        let mut pauses = pauses();
+        loop {
+            let now = self.clients.volumes()?.snapshot(Acting::OwnerOf(server), &snapshot.id).await?;
+            match now.as_ref().map(|snapshot| &*snapshot.status) {
+                Some("available") => return Ok(()),
+                Some("creating") => tokio::time::sleep(pauses.next().unwrap_or_default()).await,
+                _ => {
+                    return Err(Error::Conflict(format!(
+                        "The snapshot of volume {} failed.",
+                        snapshot.volume_id
+                    )));
+                }
+            }
+        }
+    }
+
+    pub(super) async fn create_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
+        let new = mapping(server, id).and_then(|mapping| mapping.new.as_ref()).ok_or_else(detached)?;
+        let volume = self.clients.volumes()?.create(server, id, new).await?;
+        Ok(vec![Change::VolumeCreated(id.clone(), volume.id)])
+    }
+
+    pub(super) async fn reserve_volume(
+        &self,
+        server: &Server,
+        id: &DeviceId,
+        action: &ActionId,
+    ) -> Result<Vec<Change>> {
+        let volume = self.usable_volume(server, volume_of(server, id)?).await?;
+        let attachment =
+            self.clients.volumes()?.reserve(server, &volume.id, &format!("{action}/{id}")).await?;
+        Ok(vec![Change::VolumeReserved(id.clone(), attachment)])
+    }
+
+    pub(super) async fn connect_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
+        let device = &mapping(server, id).ok_or_else(detached)?.device;
+        let mut connection =
+            self.clients.volumes()?.connect(server, attachment_of(server, id)?, device).await?;
+        connection.shareable = self.usable_volume(server, volume_of(server, id)?).await?.multiattach;
+        Ok(vec![Change::VolumeConnected(id.clone(), connection)])
+    }
+
+    pub(super) async fn complete_attachment(&self, server: &Server, id: &DeviceId) -> Result<()> {
+        self.clients.volumes()?.complete(server, attachment_of(server, id)?).await
+    }
+
+    pub(super) async fn reimage(&self, server: &Server, id: &DeviceId, image: &ImageId) -> Result<()> {
+        let volume = volume_of(server, id)?;
+        // An interrupted attempt may still be writing it.
+        self.await_volume(server, volume).await?;
+        self.clients.volumes()?.reimage(server, volume, image).await
+    }
+
+    pub(super) async fn disconnect_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
+        if let Ok(volume) = volume_of(server, id) {
+            self.clients.volumes()?.detach(server, volume).await?;
+        }
+        Ok(vec![Change::VolumeDisconnected(id.clone())])
+    }
+
+    /// A volume that has snapshots or other attachments stays, and the action goes on.
+    pub(super) async fn delete_volume(&self, server: &Server, id: &DeviceId) -> Result<()> {
+        let volumes = self.clients.volumes()?;
+        let doomed = match mapping(server, id).map(|mapping| mapping.volume.clone()) {
+            Some(Some(volume)) => vec![volume],
+            Some(None) => {
+                volumes.created_for(server, id).await?.into_iter().map(|volume| volume.id).collect()
+            }
+            None => Vec::new(),
+        };
+        for volume in doomed {
+            self.await_volume(server, &volume).await?;
+            match volumes.delete(server, &volume).await {
+                Err(error) if error.status().is_client_error() => {
+                    tracing::warn!(server = %server.id, %volume, %error, "the volume was not deleted");
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+}

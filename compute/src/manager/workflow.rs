@@ -1,0 +1,223 @@
+//! Runs the steps of actions as a chain of jobs.
+//!
+//! A server has at most one job at any time. The transaction that ends a job applies its result and enqueues the next
+//! one, so a crash leaves the chain at a step that is repeated.
+
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Record, Stored, Write};
+use kodiak_service::queue::{Event, Queue};
+use kodiak_service::{Error, Result};
+
+use crate::agent::{self, RunCommand};
+use crate::conductor::{self, Conduct};
+use crate::model::ActionId;
+use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
+use crate::model::plan::{Change, Step};
+use crate::model::server::Server;
+use crate::model::state::{TaskState, Transition, Verb, VmState};
+use crate::scheduler::{self, Schedule};
+use crate::store;
+
+/// How often a job is tried. Each restart of Kodiak or of a daemon can cost an attempt.
+pub const ATTEMPTS: u32 = 12;
+/// The most actions that one server has waiting.
+const MAX_PENDING: usize = 64;
+
+/// The only step of each of compute's jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OneStep {
+    Run,
+}
+
+/// The result of a job.
+pub type Outcome = Result<Vec<Change>, Failure>;
+
+/// The outcome of a job that ended with `event`, and that recorded `recorded` if it ran to its end.
+pub fn outcome(event: Event<'_, OneStep>, recorded: Option<Outcome>) -> Outcome {
+    match event {
+        Event::Failed(reason) => Err(Failure::new(reason)),
+        _ => recorded.unwrap_or_else(|| Err(Failure::new("The job ended without a result."))),
+    }
+}
+
+/// What `verb` would do to the server, or the conflict that forbids it.
+pub fn admit(server: &Server, verb: Verb) -> Result<Transition> {
+    let is_unbuilt = server.vm_state == VmState::Error && server.host.is_none();
+    let needs_guest = !matches!(verb, Verb::Delete | Verb::Lock | Verb::Unlock);
+    server.state().transition(verb).filter(|_| !(is_unbuilt && needs_guest)).ok_or_else(|| {
+        let state = match server.task_state {
+            Some(task) => format!("task_state {}", task.word()),
+            None => format!("vm_state {}", server.vm_state.word()),
+        };
+        Error::Conflict(format!("Cannot '{}' instance {} while it is in {state}", verb.name(), server.id))
+    })
+}
+
+/// An action that is about to be added.
+pub struct NewAction<'a> {
+    pub actor: &'a Actor,
+    pub verb: Verb,
+    pub steps: Vec<Step>,
+}
+
+/// Adds an action to the server's queue, starts it if nothing else runs, and saves the server.
+pub async fn begin(
+    db: &mut Write,
+    queue: &Queue,
+    server: &mut Server,
+    new: NewAction<'_>,
+) -> Result<ActionId> {
+    let NewAction { actor, verb, mut steps } = new;
+    let transition = admit(server, verb)?;
+    steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
+    let mut pending = store::actions::pending(db, &server.id).await?;
+    if verb == Verb::Delete {
+        abandon(db, queue, &mut pending).await?;
+    } else if pending.len() >= MAX_PENDING {
+        return Err(Error::Conflict(format!("Server {} has {MAX_PENDING} actions waiting.", server.id)));
+    }
+    server.details.actions += 1;
+    let now = Timestamp::now();
+    let action = Action {
+        id: ActionId::random(),
+        server_id: server.id.clone(),
+        number: server.details.actions,
+        name: verb.name().into(),
+        task_state: transition.task,
+        request_id: actor.request.clone(),
+        project_id: actor.project.clone(),
+        user_id: actor.user.clone(),
+        host: server.host.clone(),
+        pending: !steps.is_empty(),
+        progress: Stored(Progress { steps: steps.into(), ..Progress::default() }),
+        job_id: None,
+        failure: None,
+        created_at: now,
+        updated_at: now,
+    };
+    action.insert(db).await?;
+    let id = action.id.clone();
+    pending.extend(Some(action).filter(|action| action.pending));
+    drive(db, queue, server, pending).await.map(|()| id)
+}
+
+/// Makes way for a delete: waiting actions end, and the running one rolls back after its current job.
+async fn abandon(db: &mut Write, queue: &Queue, pending: &mut [Action]) -> Result<()> {
+    for action in pending.iter_mut().filter(|action| action.failure.is_none()) {
+        match &action.job_id {
+            Some(job) => {
+                action.progress.abandoned = true;
+                if action.progress.steps.front().is_some_and(Step::is_slow) {
+                    queue.cancel(db, job).await?;
+                }
+            }
+            None => roll_back(action, abandoned()),
+        }
+        action.update(db).await?;
+    }
+    Ok(())
+}
+
+fn abandoned() -> Failure {
+    Failure { code: 409, message: "The server was deleted during the action.".into() }
+}
+
+fn roll_back(action: &mut Action, failure: Failure) {
+    action.progress.steps = std::mem::take(&mut action.progress.rollback).into();
+    action.failure = Some(Stored(failure));
+}
+
+/// Applies the result of the job with this ticket and goes on.
+pub async fn resume(db: &mut Write, queue: &Queue, ticket: &Ticket, outcome: Outcome) -> Result<()> {
+    let mut pending = store::actions::pending(db, &ticket.server).await?;
+    let is_current = |action: &&mut Action| action.id == ticket.action && action.progress.jobs == ticket.job;
+    let Some(action) = pending.first_mut().filter(is_current) else { return Ok(()) };
+    let mut server: Server = store::get(db, "server", &ticket.server).await?;
+    action.job_id = None;
+    action.progress.jobs += 1;
+    action.progress.steps.pop_front();
+    match outcome {
+        Ok(changes) => changes.into_iter().for_each(|change| change.apply(&mut server, None)),
+        Err(failure) => fail(action, failure),
+    }
+    drive(db, queue, &mut server, pending).await
+}
+
+fn fail(action: &mut Action, failure: Failure) {
+    tracing::warn!(server = %action.server_id, action = action.name, reason = failure.message, "step failed");
+    match action.failure {
+        None => roll_back(action, failure),
+        // The rollback failed too, so the server is in no known state.
+        Some(_) => action.progress.steps = [Step::Apply(Change::State(VmState::Error))].into(),
+    }
+}
+
+/// Runs the pending actions up to the next job, then saves the server.
+async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: Vec<Action>) -> Result<()> {
+    let is_deleting = pending.iter().any(|action| action.task_state == Some(TaskState::Deleting));
+    for action in pending.iter_mut().take_while(|action| action.job_id.is_none()) {
+        // Clients that wait for a delete take the error state for its failure.
+        let hides_errors = is_deleting && action.task_state != Some(TaskState::Deleting);
+        while action.pending && action.job_id.is_none() {
+            advance(db, queue, server, action, hides_errors)?;
+        }
+        action.host = server.host.clone().or(action.host.take());
+        action.updated_at = Timestamp::now();
+        action.update(db).await?;
+        if action.pending {
+            break;
+        }
+    }
+    server.task_state = pending.iter().rev().filter(|action| action.pending).find_map(|it| it.task_state);
+    store::servers::save(db, server).await
+}
+
+/// Takes the action's next step: applies it, enqueues its job, or ends the action if there is none.
+fn advance(
+    db: &mut Write,
+    queue: &Queue,
+    server: &mut Server,
+    action: &mut Action,
+    hides_errors: bool,
+) -> Result<()> {
+    let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
+    let Some(step) = action.progress.steps.pop_front() else {
+        (action.pending, action.progress.rollback) = (false, Vec::new());
+        return Ok(());
+    };
+    let is_abandoned = action.progress.abandoned && action.failure.is_none();
+    let job = match &step {
+        Step::Apply(Change::State(VmState::Error)) if hides_errors => None,
+        Step::Apply(change) => {
+            change.clone().apply(server, action.failure.as_deref());
+            None
+        }
+        Step::OnFailure(steps) => {
+            action.progress.rollback.clone_from(steps);
+            None
+        }
+        _ if step.is_moot(server) => None,
+        _ if is_abandoned => {
+            roll_back(action, abandoned());
+            None
+        }
+        Step::Schedule => Some(queue.cast(db, scheduler::TOPIC, &Schedule { ticket })?),
+        Step::Conductor(work) => {
+            Some(queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone()))?)
+        }
+        Step::Guest(command) => match &server.host {
+            Some(host) => {
+                Some(queue.cast(db, &agent::topic(host), &RunCommand::new(ticket, server, command))?)
+            }
+            None => {
+                fail(action, Failure::new("The server has no host."));
+                None
+            }
+        },
+    };
+    if job.is_some() {
+        action.progress.steps.push_front(step);
+        action.job_id = job;
+    }
+    Ok(())
+}

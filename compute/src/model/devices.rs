@@ -1,0 +1,147 @@
+//! A server's volumes and NICs, from the request until they are released.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::guest::{ImageId, NetworkId, Nic, PortId, VolumeDisk, VolumeId};
+use super::{AttachmentId, DeviceId, Metadata};
+
+/// The device that the guest boots from.
+pub const ROOT_DEVICE: &str = "vda";
+/// The most NICs of one server. With 26 disks, they would exceed a PCI bus.
+pub const MAX_NICS: usize = 8;
+
+/// A volume that compute creates for a server.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NewVolume {
+    pub size: i64,
+    #[serde(rename = "imageRef")]
+    pub image: Option<ImageId>,
+    pub snapshot_id: Option<String>,
+    pub volume_type: Option<String>,
+}
+
+/// How the host reaches a volume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeConnection {
+    pub socket: PathBuf,
+    pub export: String,
+    pub read_only: bool,
+    pub shareable: bool,
+    pub limits: Metadata,
+}
+
+/// A volume of a server.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeMapping {
+    pub id: DeviceId,
+    pub device: String,
+    /// Set if compute creates the volume.
+    pub new: Option<NewVolume>,
+    pub volume: Option<VolumeId>,
+    pub attachment: Option<AttachmentId>,
+    pub connection: Option<VolumeConnection>,
+    /// Set from the start of a detach, so that the guest's configuration omits the disk.
+    pub unplugged: bool,
+    /// The volume has grown. The guest sees that only through a new connection, made when it next starts.
+    pub extended: bool,
+    pub delete_on_termination: bool,
+    pub tag: Option<String>,
+}
+
+impl VolumeMapping {
+    /// A mapping that has neither a device name nor a volume yet.
+    pub fn empty() -> VolumeMapping {
+        VolumeMapping {
+            id: DeviceId::random(),
+            device: String::new(),
+            new: None,
+            volume: None,
+            attachment: None,
+            connection: None,
+            unplugged: false,
+            extended: false,
+            delete_on_termination: false,
+            tag: None,
+        }
+    }
+
+    /// The disk that the guest should have now.
+    pub fn disk(&self) -> Option<VolumeDisk> {
+        let VolumeConnection { socket, export, read_only, shareable, limits } =
+            self.connection.clone().filter(|_| !self.unplugged)?;
+        let (id, device) = (self.volume.clone()?, self.device.clone());
+        Some(VolumeDisk { id, device, socket, export, read_only, shareable, limits })
+    }
+}
+
+/// Where a NIC's port comes from.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PortSource {
+    /// The user's port, which outlives the NIC.
+    Existing(PortId),
+    /// A port that compute creates and deletes.
+    New(NewPort),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NewPort {
+    pub network: NetworkId,
+    pub address: Option<IpAddr>,
+    /// Ids. Empty means the project's default group.
+    pub security_groups: Vec<String>,
+    /// An administrator asked for it, so the project need not have access to the network.
+    pub privileged: bool,
+}
+
+/// A port as it was when the guest last started, or when it was attached.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BoundPort {
+    pub nic: Nic,
+    pub network_name: String,
+    pub addresses: Vec<Address>,
+}
+
+/// A fixed address with the settings of its subnet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Address {
+    pub ip: IpAddr,
+    pub prefix_length: u8,
+    pub gateway: Option<IpAddr>,
+    pub dns: Vec<String>,
+    /// How the guest gets it, in the terms of `network_data.json`: `ipv4_dhcp`, `ipv6_slaac`, or `ipv4` for a static one.
+    pub method: String,
+}
+
+/// A NIC of a server.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NicMapping {
+    pub id: DeviceId,
+    pub source: PortSource,
+    pub port: Option<BoundPort>,
+    /// Set from the start of a detach, so that the guest's configuration omits the NIC.
+    pub unplugged: bool,
+    pub tag: Option<String>,
+}
+
+impl NicMapping {
+    pub fn new(source: PortSource, tag: Option<String>) -> NicMapping {
+        NicMapping { id: DeviceId::random(), source, port: None, unplugged: false, tag }
+    }
+
+    /// The port, if the guest should have it now.
+    pub fn plugged(&self) -> Option<&BoundPort> {
+        self.port.as_ref().filter(|_| !self.unplugged)
+    }
+
+    pub fn port_id(&self) -> Option<&PortId> {
+        match (&self.port, &self.source) {
+            (Some(port), _) => Some(&port.nic.port),
+            (None, PortSource::Existing(id)) => Some(id),
+            (None, PortSource::New(_)) => None,
+        }
+    }
+}

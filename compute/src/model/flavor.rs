@@ -1,0 +1,55 @@
+//! Flavors: the sizes that servers come in.
+
+use kodiak_service::db::Stored;
+use kodiak_service::{Error, Result, record};
+use serde::{Deserialize, Serialize};
+
+use super::{FlavorId, Metadata};
+
+/// Prefixes of extra specs that promise something no host provides.
+const UNSUPPORTED_SPECS: [&str; 8] =
+    ["accel:", "hw:mem_", "hw:numa_", "os:secure_boot", "pci_passthrough:", "quota:", "resources", "trait"];
+
+record! {
+    /// A server keeps a copy of its flavor, which can then be changed or deleted.
+    #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+    pub struct Flavor in "compute_flavors" {
+        pub id: FlavorId,
+        pub name: String,
+        pub description: Option<String>,
+        pub vcpus: i64,
+        pub memory_mib: i64,
+        /// 0 makes the root disk as large as the image.
+        pub root_gib: i64,
+        pub ephemeral_gib: i64,
+        pub swap_mib: i64,
+        /// Stored for clients. It has no effect with libvirt.
+        pub rxtx_factor: Stored<f64>,
+        pub is_public: bool,
+        /// The projects that may use a private flavor.
+        #[serde(skip)]
+        pub projects: Vec<String>,
+        pub extra_specs: Stored<Metadata>,
+    }
+}
+
+impl Flavor {
+    pub fn is_available_to(&self, project: &str) -> bool {
+        self.is_public || self.projects.iter().any(|allowed| allowed == project)
+    }
+
+    /// Refuses a flavor whose extra specs a server would not get.
+    pub fn check_supported(&self) -> Result<()> {
+        let unsupported = self.extra_specs.iter().find(|(key, value)| {
+            UNSUPPORTED_SPECS.iter().any(|prefix| key.starts_with(prefix))
+                || (*key == "hw:cpu_policy" && *value != "shared")
+        });
+        match unsupported {
+            Some((key, _)) => Err(Error::invalid(format!(
+                "Flavor {} has the extra spec {key}, which is not supported. Choose another flavor.",
+                self.name
+            ))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! The steps of each action, as data. They are stored with the action and run by `manager::workflow`.
+
+use kodiak_service::clock::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::action::Failure;
+use super::devices::{BoundPort, NicMapping, VolumeConnection, VolumeMapping};
+use super::guest::{BaseImage, Command, ImageId, PowerState, VolumeId};
+use super::server::{Fault, Server};
+use super::state::VmState;
+use super::{AttachmentId, DeviceId, Metadata};
+
+/// How long a guest has to shut down, unless its image sets `os_shutdown_timeout`.
+const SHUTDOWN_SECONDS: u64 = 60;
+const LONGEST_SHUTDOWN_SECONDS: u64 = 1800;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// A job for the scheduler.
+    Schedule,
+    /// A job for the conductor.
+    Conductor(Work),
+    /// A job for the server's host.
+    Guest(Command),
+    /// A change to the server's row, made in the transaction that ends the step before it.
+    Apply(Change),
+    /// Sets the steps that run if a later one fails.
+    OnFailure(Vec<Step>),
+}
+
+/// What the conductor does with other services. Each can be repeated.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Work {
+    /// Keep the image's data for as long as a server uses it.
+    PinImage(ImageId),
+    CreateImage(NewImage),
+    /// Snapshot each volume and make the image refer to the snapshots.
+    SnapshotVolumes(NewImage),
+    DeleteImage(ImageId),
+    /// Delete the server's backups of this type except for the newest.
+    RotateBackups {
+        backup_type: String,
+        keep: usize,
+    },
+    CreateVolume(DeviceId),
+    ReserveVolume(DeviceId),
+    ConnectVolume(DeviceId),
+    CompleteAttachment(DeviceId),
+    ReimageVolume {
+        device: DeviceId,
+        image: ImageId,
+    },
+    DisconnectVolume(DeviceId),
+    DeleteVolume(DeviceId),
+    BindPort(DeviceId),
+    /// Read the ports again, and forget those that have been deleted.
+    RefreshPorts,
+    ReleasePort(DeviceId),
+}
+
+/// An image that a snapshot goes into.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct NewImage {
+    pub id: ImageId,
+    pub name: String,
+    pub properties: Metadata,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Change {
+    State(VmState),
+    Power(PowerState),
+    Placed {
+        host: String,
+        zone: String,
+    },
+    Unplaced,
+    /// The guest has been started with its first-boot data.
+    Launched,
+    /// Replace the local disks with new ones on this image.
+    Root(BaseImage),
+    Rescue(Option<BaseImage>),
+    ShelvedImage(Option<ImageId>),
+    SwapFlavors,
+    EndResize,
+    VolumeCreated(DeviceId, VolumeId),
+    VolumeReserved(DeviceId, AttachmentId),
+    VolumeConnected(DeviceId, VolumeConnection),
+    VolumeDisconnected(DeviceId),
+    PortBound(DeviceId, BoundPort),
+    Unplugged(DeviceId, bool),
+    Removed(DeviceId),
+}
+
+impl Change {
+    /// Makes the change. `failure` is that of the action, if it is being rolled back.
+    pub fn apply(self, server: &mut Server, failure: Option<&Failure>) {
+        let details = &mut server.details.0;
+        match self {
+            Change::State(state) => enter(server, state, failure),
+            Change::Power(power) => server.power_state = power,
+            Change::Placed { host, zone } => (server.host, server.zone) = (Some(host), Some(zone)),
+            Change::Unplaced => (server.host, server.zone) = (None, details.placement.zone.clone()),
+            Change::Launched => {
+                details.encrypted_admin_password = None;
+                server.launched_at.get_or_insert_with(Timestamp::now);
+            }
+            Change::Root(image) => (details.root, details.generation) = (Some(image), details.generation + 1),
+            Change::Rescue(image) => details.rescue = image,
+            Change::ShelvedImage(image) => details.shelved_image = image,
+            Change::SwapFlavors => {
+                if let Some(resize) = &mut details.resize {
+                    std::mem::swap(&mut details.flavor, &mut resize.other);
+                }
+            }
+            Change::EndResize => details.resize = None,
+            Change::VolumeCreated(id, volume) => set(details.volume(&id), |it| it.volume = Some(volume)),
+            Change::VolumeReserved(id, made) => set(details.volume(&id), |it| it.attachment = Some(made)),
+            Change::VolumeConnected(id, how) => {
+                set(details.volume(&id), |it| (it.connection, it.extended) = (Some(how), false));
+            }
+            Change::VolumeDisconnected(id) => {
+                set(details.volume(&id), |it| (it.attachment, it.connection) = (None, None));
+            }
+            Change::PortBound(id, port) => set(details.nic(&id), |it| it.port = Some(port)),
+            Change::Unplugged(id, unplugged) => {
+                set(details.volume(&id), |it| it.unplugged = unplugged);
+                set(details.nic(&id), |it| it.unplugged = unplugged);
+            }
+            Change::Removed(id) => {
+                details.volumes.retain(|mapping| mapping.id != id);
+                details.nics.retain(|nic| nic.id != id);
+            }
+        }
+    }
+}
+
+fn set<T>(device: Option<&mut T>, change: impl FnOnce(&mut T)) {
+    device.map(change);
+}
+
+fn enter(server: &mut Server, state: VmState, failure: Option<&Failure>) {
+    let now = Timestamp::now();
+    server.vm_state = state;
+    let failure = failure.filter(|_| state == VmState::Error);
+    server.details.fault = failure.map(|failure| Fault { failure: failure.clone(), at: now });
+    if state == VmState::Deleted {
+        (server.host, server.terminated_at) = (None, Some(now));
+        let details = &mut server.details;
+        (details.user_data, details.encrypted_admin_password, details.posted_password) = (None, None, None);
+    }
+}
+
+impl Step {
+    /// Whether the step has nothing to do for the server as it is now.
+    pub fn is_moot(&self, server: &Server) -> bool {
+        match self {
+            Step::Guest(Command::Destroy | Command::SyncDevices) => server.host.is_none(),
+            Step::Conductor(Work::RefreshPorts) => server.details.nics.is_empty(),
+            _ => false,
+        }
+    }
+
+    /// Whether the step can take minutes, so that a delete should not wait for it.
+    pub fn is_slow(&self) -> bool {
+        matches!(self, Step::Guest(Command::Snapshot { .. } | Command::Stop { timeout_seconds: 1.. }))
+    }
+}
+
+use Step::{Apply, Conductor, Guest, OnFailure};
+
+const ERROR: Step = Apply(Change::State(VmState::Error));
+const POWER_OFF: Step = Guest(Command::Stop { timeout_seconds: 0 });
+
+/// A guest that is paused or suspended cannot react to a shutdown request.
+fn shut_down(server: &Server) -> Step {
+    if matches!(server.vm_state, VmState::Paused | VmState::Suspended) {
+        return POWER_OFF;
+    }
+    let chosen =
+        server.details.image_properties.get("os_shutdown_timeout").and_then(|text| text.parse().ok());
+    Guest(Command::Stop { timeout_seconds: chosen.unwrap_or(SHUTDOWN_SECONDS).min(LONGEST_SHUTDOWN_SECONDS) })
+}
+
+pub fn start() -> Vec<Step> {
+    vec![Conductor(Work::RefreshPorts), Guest(Command::Start), Apply(Change::Launched)]
+}
+
+/// Starts a guest that is off.
+pub fn power_on(server: &Server) -> Vec<Step> {
+    let extended = server.details.volumes.iter().filter(|mapping| mapping.extended);
+    let reconnect = |it: &VolumeMapping| [Conductor(Work::ConnectVolume(it.id.clone())), complete(it)];
+    extended.flat_map(reconnect).chain(start()).collect()
+}
+
+fn start_unless(stay_stopped: bool) -> Vec<Step> {
+    if stay_stopped { vec![Guest(Command::Prepare)] } else { start() }
+}
+
+pub fn stop(server: &Server) -> Vec<Step> {
+    vec![shut_down(server)]
+}
+
+pub fn reboot(server: &Server, hard: bool) -> Vec<Step> {
+    let stop = if hard { POWER_OFF } else { shut_down(server) };
+    [vec![OnFailure(vec![ERROR]), stop, Apply(Change::Rescue(None))], power_on(server)].concat()
+}
+
+pub fn recover(server: &Server) -> Vec<Step> {
+    let pause = (server.vm_state == VmState::Paused).then_some(Guest(Command::Pause));
+    [vec![OnFailure(vec![ERROR])], start(), Vec::from_iter(pause)].concat()
+}
+
+fn connect(mapping: &VolumeMapping) -> Vec<Step> {
+    [Work::ReserveVolume, Work::ConnectVolume].map(|work| Conductor(work(mapping.id.clone()))).into()
+}
+
+fn complete(mapping: &VolumeMapping) -> Step {
+    Conductor(Work::CompleteAttachment(mapping.id.clone()))
+}
+
+/// Removes the guest, then gives back everything that it used.
+fn tear_down(server: &Server, delete_volume: impl Fn(&VolumeMapping) -> bool) -> Vec<Step> {
+    let mut steps = vec![Guest(Command::Destroy), Apply(Change::Unplaced)];
+    steps.extend(server.details.nics.iter().map(|nic| Conductor(Work::ReleasePort(nic.id.clone()))));
+    for mapping in &server.details.volumes {
+        steps.push(Conductor(Work::DisconnectVolume(mapping.id.clone())));
+        steps.extend(delete_volume(mapping).then(|| Conductor(Work::DeleteVolume(mapping.id.clone()))));
+        steps.push(Apply(Change::Removed(mapping.id.clone())));
+    }
+    steps
+}
+
+pub fn create(server: &Server) -> Vec<Step> {
+    let details = &server.details;
+    // A user's own volume survives a failed build, whatever its delete_on_termination says.
+    let rollback = [tear_down(server, |mapping| mapping.new.is_some()), vec![ERROR]].concat();
+    let mut steps = vec![OnFailure(rollback), Step::Schedule];
+    steps.extend(details.root.iter().map(|image| Conductor(Work::PinImage(image.id.clone()))));
+    let new_volumes = details.volumes.iter().filter(|mapping| mapping.new.is_some());
+    steps.extend(new_volumes.map(|mapping| Conductor(Work::CreateVolume(mapping.id.clone()))));
+    steps.extend(details.nics.iter().map(|nic| Conductor(Work::BindPort(nic.id.clone()))));
+    steps.extend(details.volumes.iter().flat_map(connect));
+    steps.push(Guest(Command::Start));
+    steps.extend(details.volumes.iter().map(complete));
+    steps.push(Apply(Change::Launched));
+    steps
+}
+
+pub fn delete(server: &Server) -> Vec<Step> {
+    let shelved = server.details.shelved_image.clone().map(|image| Conductor(Work::DeleteImage(image)));
+    let tear_down = tear_down(server, |mapping| mapping.delete_on_termination);
+    [vec![OnFailure(vec![ERROR])], tear_down, Vec::from_iter(shelved)].concat()
+}
+
+/// Without an image, only the guest's first-boot data is renewed.
+pub fn rebuild(server: &Server, image: Option<BaseImage>) -> Vec<Step> {
+    let mut steps = vec![OnFailure(vec![ERROR])];
+    let mut last = None;
+    match (image, server.details.root_volume()) {
+        (None, _) => steps.push(shut_down(server)),
+        (Some(image), None) => {
+            let pin = Conductor(Work::PinImage(image.id.clone()));
+            steps.extend([pin, shut_down(server), Apply(Change::Root(image))]);
+        }
+        (Some(image), Some(root)) => {
+            let reimage = Work::ReimageVolume { device: root.id.clone(), image: image.id };
+            steps.extend([shut_down(server), Conductor(Work::DisconnectVolume(root.id.clone()))]);
+            steps.extend([vec![Conductor(reimage)], connect(root)].concat());
+            last = Some(complete(root));
+        }
+    }
+    steps.push(Apply(Change::Rescue(None)));
+    [steps, start_unless(server.vm_state == VmState::Stopped), Vec::from_iter(last)].concat()
+}
+
+pub fn resize(server: &Server) -> Vec<Step> {
+    let stopped = server.vm_state == VmState::Stopped;
+    let cancel = [confirm_resize(), start_unless(stopped)].concat();
+    let mut steps = vec![OnFailure(cancel), shut_down(server), Guest(Command::KeepDisks)];
+    steps.extend([Apply(Change::SwapFlavors), OnFailure(revert(stopped))]);
+    [steps, start_unless(stopped)].concat()
+}
+
+pub fn confirm_resize() -> Vec<Step> {
+    vec![Guest(Command::DropKeptDisks), Apply(Change::EndResize)]
+}
+
+fn revert(stay_stopped: bool) -> Vec<Step> {
+    let restore = [Guest(Command::RestoreDisks), Apply(Change::SwapFlavors), Apply(Change::EndResize)];
+    [vec![POWER_OFF], restore.into(), start_unless(stay_stopped)].concat()
+}
+
+pub fn revert_resize(server: &Server) -> Vec<Step> {
+    [vec![OnFailure(vec![ERROR]), shut_down(server)], revert(server.state().resized_while_stopped)].concat()
+}
+
+/// The first job creates the image, so that the API can wait for it alone.
+pub fn snapshot(server: &Server, image: NewImage) -> Vec<Step> {
+    let discard = OnFailure(vec![Conductor(Work::DeleteImage(image.id.clone()))]);
+    let fill = match server.details.root {
+        Some(_) => Guest(Command::Snapshot { image: image.id.clone() }),
+        None => return vec![discard, Conductor(Work::SnapshotVolumes(image))],
+    };
+    vec![discard, Conductor(Work::CreateImage(image)), fill, OnFailure(Vec::new())]
+}
+
+pub fn shelve(server: &Server, image: NewImage) -> Vec<Step> {
+    let offload = vec![OnFailure(vec![ERROR]), Guest(Command::Destroy), Apply(Change::Unplaced)];
+    if server.details.root.is_none() {
+        return [stop(server), offload].concat();
+    }
+    let (id, details) = (image.id.clone(), &server.details);
+    let discard = Conductor(Work::DeleteImage(id.clone()));
+    let base =
+        BaseImage { id: id.clone(), format: "raw".into(), virtual_size: details.root_size(&details.flavor) };
+    let store = vec![
+        OnFailure(vec![discard.clone()]),
+        Conductor(Work::CreateImage(image)),
+        shut_down(server),
+        OnFailure(vec![Apply(Change::State(VmState::Stopped)), discard]),
+        Guest(Command::Snapshot { image: id.clone() }),
+        Conductor(Work::PinImage(id.clone())),
+        Apply(Change::Root(base)),
+        Apply(Change::ShelvedImage(Some(id))),
+    ];
+    [store, offload].concat()
+}
+
+pub fn unshelve(server: &Server) -> Vec<Step> {
+    let rollback = OnFailure(vec![Guest(Command::Destroy), Apply(Change::Unplaced)]);
+    // From here on the guest may have written to its disk, which a rollback would lose.
+    let running = vec![OnFailure(Vec::new()), Apply(Change::State(VmState::Active))];
+    let discard = server.details.shelved_image.clone().map(|image| Conductor(Work::DeleteImage(image)));
+    let forget = vec![Apply(Change::ShelvedImage(None))];
+    [vec![rollback, Step::Schedule], start(), running, Vec::from_iter(discard), forget].concat()
+}
+
+pub fn rescue(server: &Server, image: BaseImage) -> Vec<Step> {
+    let pin = Conductor(Work::PinImage(image.id.clone()));
+    let rollback = OnFailure(vec![POWER_OFF, Apply(Change::Rescue(None)), ERROR]);
+    [vec![pin, rollback, shut_down(server), Apply(Change::Rescue(Some(image)))], start()].concat()
+}
+
+pub fn unrescue(server: &Server) -> Vec<Step> {
+    reboot(server, false)
+}
+
+fn unplug(id: &DeviceId) -> Vec<Step> {
+    vec![Apply(Change::Unplugged(id.clone(), true)), Guest(Command::SyncDevices)]
+}
+
+/// Until the guest has let go of the device, a failure leaves it attached.
+fn detach(id: &DeviceId, release: Work) -> Vec<Step> {
+    let keep = OnFailure(vec![Apply(Change::Unplugged(id.clone(), false))]);
+    let release = vec![OnFailure(Vec::new()), Conductor(release), Apply(Change::Removed(id.clone()))];
+    [vec![keep], unplug(id), release].concat()
+}
+
+pub fn attach_volume(mapping: &VolumeMapping) -> Vec<Step> {
+    let id = &mapping.id;
+    let release = vec![Conductor(Work::DisconnectVolume(id.clone())), Apply(Change::Removed(id.clone()))];
+    let plug = vec![OnFailure([unplug(id), release.clone()].concat()), Guest(Command::SyncDevices)];
+    [vec![OnFailure(release)], connect(mapping), plug, vec![complete(mapping)]].concat()
+}
+
+pub fn detach_volume(mapping: &VolumeMapping) -> Vec<Step> {
+    detach(&mapping.id, Work::DisconnectVolume(mapping.id.clone()))
+}
+
+pub fn attach_port(nic: &NicMapping) -> Vec<Step> {
+    let release = vec![Conductor(Work::ReleasePort(nic.id.clone()))];
+    let plug = [OnFailure([unplug(&nic.id), release.clone()].concat()), Guest(Command::SyncDevices)];
+    [[OnFailure(release), Conductor(Work::BindPort(nic.id.clone()))], plug].concat()
+}
+
+pub fn detach_port(nic: &NicMapping) -> Vec<Step> {
+    detach(&nic.id, Work::ReleasePort(nic.id.clone()))
+}

@@ -1,0 +1,54 @@
+//! Lists of flavors.
+
+use kodiak_service::db::{Connection, Select};
+use kodiak_service::page::{Filter, Manner, Page, Query};
+use kodiak_service::{Result, values};
+
+use super::PAGES;
+use crate::model::flavor::Flavor;
+
+const SORT_KEYS: &[Filter] = &[
+    Filter::text("description"),
+    Filter::text("flavorid").column("id"),
+    Filter::text("id"),
+    Filter::text("name"),
+    Filter::flag("is_public"),
+    Filter::number("ephemeral_gb").column("ephemeral_gib"),
+    Filter::number("memory_mb").column("memory_mib"),
+    Filter::number("root_gb").column("root_gib"),
+    Filter::number("swap").column("swap_mib"),
+    Filter::number("vcpus"),
+];
+
+/// Which flavors a list has.
+pub enum Visibility<'a> {
+    All,
+    Private,
+    /// The public ones and those that this project has access to.
+    AvailableTo(&'a str),
+}
+
+pub struct Search<'a> {
+    pub visibility: Visibility<'a>,
+    pub min_memory_mib: i64,
+    pub min_root_gib: i64,
+}
+
+pub async fn page(db: &mut Connection, search: Search<'_>, query: &Query) -> Result<Page<Flavor>> {
+    let sizes = values![search.min_memory_mib, search.min_root_gib];
+    let select = Select::<Flavor>::new().and("memory_mib >= ? AND root_gib >= ?", sizes);
+    let select = match search.visibility {
+        Visibility::All => select,
+        Visibility::Private => select.equal("is_public", false),
+        Visibility::AvailableTo(project) => {
+            let quoted = serde_json::Value::from(project).to_string();
+            select.and("is_public = 1 OR REPLACE(projects, ?, '') <> projects", values![quoted])
+        }
+    };
+    let manner = Manner { key: Some("flavorid"), down: query.get("sort_dir") == Some("desc"), ..PAGES };
+    let paging = query.pairs().filter(|(name, _)| *name != "is_public");
+    let paging = Query::new(paging.map(|(name, value)| (name.into(), value.into())).collect());
+    let Page { items, next } = paging.page_as(manner, select, SORT_KEYS, db).await?;
+    let next = next.and(items.last()).map(|last| query.continued(&last.id, items.len()));
+    Ok(Page { items, next })
+}
