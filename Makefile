@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	demo cloud-smoke cloud scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
+	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
@@ -57,7 +57,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke cloud-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients cloud swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients hypervisor cloud swift-functional tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff and mypy
 	@$(ENV) cargo fmt --all --check
@@ -84,6 +84,12 @@ smoke: dev ## Test each service briefly with real clients
 cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@scripts/packages $(CLOUD_PACKAGES)
 	@tests/cloud/run tests/cloud/test_demo.py
+
+hypervisor: dev ## Test the host's daemons and every hypervisor command with real guests
+	@scripts/packages $(CLOUD_PACKAGES) ovmf
+	@scripts/isolated "$$(scripts/test-binary kodiak_host)" --ignored
+	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \
+		scripts/isolated "$$(scripts/test-binary kodiak_compute)" --ignored --test-threads 2 hypervisor::
 
 cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
 	@scripts/packages $(CLOUD_PACKAGES)
