@@ -196,13 +196,19 @@ impl Host {
         // The firewall comes first: no device may exist without it.
         let addresses = firewall::machine_addresses().await?;
         firewall::apply(self.namespace()?, &addresses).await?;
-        for daemon in self.missing_daemons().collect::<Vec<_>>() {
+        for daemon in
+            self.missing_daemons().filter(|daemon| *daemon != Daemon::Controller).collect::<Vec<_>>()
+        {
             daemon.start(folder, self.namespace()?).await?;
         }
         if !self.0.uplink {
             process::terminate(Daemon::Uplink.process(folder).as_slice()).await?;
         }
         firewall::configure_switch(self.namespace()?).await?;
+        // ovn-controller can die if it starts before the switch has its system-id.
+        if Daemon::Controller.process(folder).is_none() {
+            Daemon::Controller.start(folder, self.namespace()?).await?;
+        }
         *self.0.configured.lock() = Some(addresses);
         self.0.started.send_replace(true);
         Ok(())
