@@ -8,7 +8,7 @@ use kodiak_service::fields::flag;
 use kodiak_service::page::{Filter, KEYSTONE, MAX_PAGE, Manner, Query};
 use kodiak_service::{Error, Result, values};
 
-use super::{Persistent, find, visible};
+use super::{OWN, Persistent, find, visible};
 use crate::model::{
     Cidr, FloatingIp, Ip, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
 };
@@ -16,6 +16,9 @@ use crate::model::{
 /// Bounds the size of a statement.
 const MAX_VALUES: usize = 1000;
 const MAX_CONDITIONS: usize = 50;
+/// Filters that match few rows.
+const SELECTIVE: &[&str] =
+    &["id", "device_id", "port_id", "fixed_ips", "security_groups", "floating_ip_address"];
 const NOT_FILTERS: &[&str] = &["fields", "limit", "marker", "page_reverse", "sort_key", "sort_dir"];
 
 #[derive(Clone, Copy)]
@@ -203,7 +206,9 @@ fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>
         select = match (name, COMMON.iter().chain(R::FIELDS).find(|field| field.name == name)) {
             (_, Some(field)) => {
                 let values = given.iter().map(|text| field.parse(text)).collect::<Result<Vec<_>>>()?;
-                select.and(&any_of(&format!("{} = ?", field.sql), values.len()), values)
+                let is_broad = is_lookup(query) && matches!(field.sql, "project_id" | "network_id");
+                let column = if is_broad { unindexed(field.sql) } else { field.sql.to_owned() };
+                select.and(&any_of(&format!("{column} = ?"), values.len()), values)
             }
             ("tags" | "tags-any" | "not-tags" | "not-tags-any", _) => by_tags(select, name, &given)?,
             ("changed_since", _) => {
@@ -215,6 +220,22 @@ fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>
         };
     }
     Ok(select)
+}
+
+fn is_lookup(query: &Query) -> bool {
+    query.pairs().any(|(name, value)| SELECTIVE.contains(&name) && !value.starts_with("ip_address_substr"))
+}
+
+/// SQLite has no statistics. To save a sort it would read a whole project or network through that index.
+fn unindexed(column: &str) -> String {
+    format!("{column} || ''")
+}
+
+fn visible_to<R: Listed>(project: Option<&str>, query: &Query) -> Select<R> {
+    match project.filter(|_| is_lookup(query) && R::VISIBLE == OWN) {
+        Some(project) => Select::new().and(&format!("{} = ?", unindexed("project_id")), values![project]),
+        None => visible(project),
+    }
 }
 
 fn is_reversed(query: &Query) -> bool {
@@ -245,7 +266,12 @@ pub async fn select<R: Listed>(
     let times = [Filter::integer("created_at"), Filter::integer("updated_at")];
     let sort_keys: Vec<Filter> = columns.map(Field::sort_key).chain(times).collect();
     order
-        .ordered(Manner { down: reversed, ..KEYSTONE }, filtered(visible(project), query)?, &sort_keys, db)
+        .ordered(
+            Manner { down: reversed, ..KEYSTONE },
+            filtered(visible_to(project, query), query)?,
+            &sort_keys,
+            db,
+        )
         .await
 }
 
@@ -270,4 +296,60 @@ pub async fn page<R: Listed>(db: &mut Connection, project: Option<&str>, query: 
         return Ok(Page { items, limit, has_next: has_marker, has_previous: has_more });
     }
     Ok(Page { items, limit, has_next: has_more, has_previous: has_marker })
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_service::testing::on_each_database;
+
+    use super::*;
+    use crate::store::MIGRATIONS;
+
+    fn query(text: &str) -> Query {
+        let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
+        Query::new(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    #[tokio::test]
+    async fn pages_and_lookups_use_their_indexes() {
+        on_each_database(async |database| {
+            database.migrate("network", MIGRATIONS).await.unwrap();
+            let mut db = database.write().await.unwrap();
+            crate::manager::bootstrap(&mut db, "p").await.unwrap();
+            let marker = page::<Port>(&mut db, Some("p"), &query("")).await.unwrap().items[0].id.clone();
+            db.commit().await.unwrap();
+            let plan = async |project, text: &str| {
+                let select = select::<Port>(&mut database.read().await.unwrap(), project, &query(text)).await;
+                select.unwrap().limit(100).plan(&database).await.unwrap()
+            };
+            for project in [None, Some("p")] {
+                for direction in ["", "&page_reverse=true"] {
+                    let plan = plan(project, &format!("marker={marker}{direction}")).await;
+                    let seeks = plan.contains("id>?") || plan.contains("id<?") || plan.contains("Index Cond");
+                    assert!(seeks && !plan.contains("TEMP B-TREE") && !plan.contains("Sort"), "{plan}");
+                }
+                // PostgreSQL chooses between indexes by statistics, which these small tables lack.
+                if plan(None, "").await.contains("cost=") {
+                    continue;
+                }
+                for (text, index) in [
+                    ("device_id=a&device_id=b", "network_ports_device"),
+                    ("id=a&id=b", "(id=?)"),
+                    ("network_id=a", "network_ports_network"),
+                    ("network_id=a&fixed_ips=ip_address=10.0.0.1", "(id=?)"),
+                    ("project_id=p&network_id=a&device_id=a&device_id=b", "network_ports_device"),
+                    ("security_groups=a", "(id=?)"),
+                ] {
+                    let plan = plan(project, text).await;
+                    assert!(plan.contains(index) && !plan.contains("SCAN"), "{text} for {project:?}: {plan}");
+                }
+                let mut db = database.read().await.unwrap();
+                let select =
+                    select::<FloatingIp>(&mut db, project, &query("port_id=a&port_id=b")).await.unwrap();
+                let plan = select.plan(&database).await.unwrap();
+                assert!(plan.contains("network_floating_ips_port"), "{plan}");
+            }
+        })
+        .await;
+    }
 }

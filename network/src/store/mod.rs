@@ -22,11 +22,13 @@ use crate::model::{
 pub const MIGRATIONS: &[Migration] =
     &[Migration { version: 1, sql: include_str!("../../migrations/0001.sql") }];
 
+const OWN: &str = "project_id = ?";
+
 /// How a resource is stored.
 #[async_trait]
 pub trait Persistent: Resource {
     /// The condition under which a project sees the resource. Each `?` is the project's id.
-    const VISIBLE: &'static str = "project_id = ?";
+    const VISIBLE: &'static str = OWN;
 
     /// The unit that the mechanism driver must apply again after a change.
     fn unit(&self) -> Option<Key>;

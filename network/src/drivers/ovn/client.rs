@@ -20,7 +20,7 @@ pub struct Client {
     frames: Frames,
     /// Bytes not yet written. They are kept here so that a cancelled wait leaves no half message.
     outgoing: Vec<u8>,
-    /// The `up` column of logical ports that changed, by row.
+    /// Whether each logical port that changed is enabled and up.
     pub link_states: HashMap<PortId, bool>,
 }
 
@@ -30,7 +30,7 @@ impl Client {
         let stream = UnixStream::connect(socket).await?;
         let mut client =
             Client { stream, frames: Frames::default(), outgoing: Vec::new(), link_states: HashMap::new() };
-        let request = json!([DATABASE, null, { "Logical_Switch_Port": { "columns": ["up"] } }]);
+        let request = json!([DATABASE, null, { "Logical_Switch_Port": { "columns": ["up", "enabled"] } }]);
         let initial = client.call("monitor", request).await?;
         client.note_updates(&initial);
         Ok(client)
@@ -97,7 +97,8 @@ impl Client {
 
     fn note_updates(&mut self, tables: &Value) {
         for (uuid, update) in tables["Logical_Switch_Port"].as_object().into_iter().flatten() {
-            self.link_states.insert(uuid.as_str().into(), update["new"]["up"] == true);
+            let row = &update["new"];
+            self.link_states.insert(uuid.as_str().into(), row["up"] == true && row["enabled"] != false);
         }
     }
 }

@@ -1,0 +1,116 @@
+//! Filters, fields, sorting and pages.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::cloud::*;
+
+fn names(items: &Value) -> String {
+    items.as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn lists_are_filtered_sorted_and_paged_in_both_directions() {
+    on_each_cloud(async |cloud| {
+        for (name, mtu, tags) in
+            [("a", 1400, "x y"), ("b", 1300, "x"), ("c", 1400, "y\"x"), ("d", 1300, "y"), ("e", 1442, "z")]
+        {
+            let network = cloud.post(ALICE, "networks", json!({"name": name, "mtu": mtu})).await.ok();
+            let tags = json!({"tags": tags.split(' ').collect::<Vec<_>>()});
+            cloud.call(ALICE, "PUT", &format!("networks/{}/tags", id(&network)), tags).await.ok();
+        }
+        for (query, expected) in [
+            ("name=b&name=d&name=x", "bd"),
+            ("mtu=1400&description=&status=ACTIVE&admin_state_up=True", "ac"),
+            ("tags=x,y", "a"),
+            ("tags-any=x,z", "abe"),
+            ("not-tags=x,y", "bcde"),
+            ("not-tags-any=x,y", "ce"),
+            ("changed_since=2999-01-01T00:00:00", ""),
+            ("sort_key=mtu", "bdace"),
+        ] {
+            let found =
+                cloud.get(ALICE, &format!("networks?tenant_id=alice&{query}&sort_key=name")).await.ok();
+            assert_eq!(names(&found), expected, "{query}");
+        }
+        for query in
+            ["colour=red", "mtu=x", "shared=maybe", "limit=-1", "sort_key=tags", "sort_key=name&sort_dir=up"]
+        {
+            cloud.get(ALICE, &format!("networks?{query}")).await.fails("400");
+        }
+        assert_eq!(
+            cloud.list(ALICE, "networks?name=e&fields=mtu&fields=nothing").await,
+            [json!({"mtu": 1442})]
+        );
+
+        let mut page =
+            cloud.get(ALICE, "networks?router:external=false&limit=2&sort_key=name&sort_dir=desc").await.ok();
+        let mut seen = vec![names(&page["networks"])];
+        for rel in ["next", "previous"] {
+            while let Some(link) =
+                page["networks_links"].as_array().unwrap().iter().find(|link| link["rel"] == rel)
+            {
+                page = cloud
+                    .get(ALICE, link["href"].as_str().unwrap().split_once("/v2.0/").unwrap().1)
+                    .await
+                    .ok();
+                seen.push(names(&page["networks"]));
+            }
+        }
+        assert_eq!(seen, ["ed", "cb", "a", "cb", "ed"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_extension_list_and_its_entries_agree() {
+    on_each_cloud(async |cloud| {
+        for extension in cloud.list(READER, "extensions").await {
+            let path = format!("extensions/{}", extension["alias"].as_str().unwrap());
+            assert_eq!(cloud.get(READER, &path).await.ok(), extension);
+        }
+        cloud.get(READER, "extensions/external-gateway-multihoming").await.fails("404");
+    })
+    .await;
+}
+
+async fn median(mut work: impl AsyncFnMut()) -> Duration {
+    let mut times = Vec::new();
+    for _ in 0..41 {
+        let began = Instant::now();
+        work().await;
+        times.push(began.elapsed());
+    }
+    times.sort();
+    times[20]
+}
+
+#[tokio::test]
+#[ignore = "a benchmark that creates 10,000 ports"]
+async fn costs_at_1000_and_10000_ports() {
+    on_each_cloud(async |cloud| {
+        cloud.put(ADMIN, "quotas", &json!({"id": "alice"}), json!({"port": -1})).await.ok();
+        let network = cloud.tenant(ALICE, "10.1.0.0/16").await.network;
+        let bulk = json!({"ports": vec![json!({"network_id": id(&network)}); 100]});
+        for (total, requests) in [(1000, 10), (10_000, 90)] {
+            for _ in 0..requests {
+                cloud.call(ALICE, "POST", "ports", bulk.clone()).await.ok();
+            }
+            let port = cloud
+                .list(ALICE, &format!("ports?network_id={}&fields=id", id(&network)))
+                .await
+                .remove(total / 2);
+            let path = format!("ports?limit=100&marker={}", id(&port));
+            let page = median(async || {
+                assert_eq!(cloud.get(ALICE, &path).await.ok()["ports"].as_array().unwrap().len(), 100)
+            })
+            .await;
+            let lookup =
+                median(async || drop(cloud.list(ALICE, "ports?device_id=a&device_id=b").await)).await;
+            let create = median(async || drop(cloud.port(ALICE, &network, json!({})).await.ok())).await;
+            println!("{total} ports: page of 100 {page:?}, lookup {lookup:?}, create {create:?}");
+        }
+    })
+    .await;
+}

@@ -1,0 +1,187 @@
+//! Real packets through OVN. A guest is a network namespace with a web server.
+
+use std::process::Stdio;
+
+use kodiak_network::Settings;
+use kodiak_service::testing::{skip, until};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::Child;
+
+use crate::cloud::*;
+use crate::ovn::with_host;
+
+/// Prints the lease and applies it.
+const DHCP_SCRIPT: &str = r#"#!/bin/sh
+[ "$1" = bound ] || exit 0
+echo "lease $ip/$mask mtu $mtu file $bootfile routes $staticroutes"
+ip address add "$ip/$mask" dev eth0
+ip route add 169.254.169.254 dev eth0
+ip route add default via "$router"
+"#;
+
+struct Guest<'a> {
+    cloud: &'a Cloud,
+    port: Value,
+    server: Child,
+    lease: String,
+}
+
+impl<'a> Guest<'a> {
+    async fn boot(cloud: &'a Cloud, token: &str, network: &Value, attributes: Value) -> Guest<'a> {
+        let port = cloud.port(token, network, attributes).await.ok();
+        let mut server = cloud.shell("exec unshare -n sh -c 'echo; exec busybox httpd -f -p 80 -h www'");
+        let mut server = server.stdout(Stdio::piped()).spawn().unwrap();
+        server.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        let (pid, name, mac) = (server.id().unwrap(), id(&port), port["mac_address"].as_str().unwrap());
+        let plug = format!(
+            "ip link add g{pid} up type veth peer name eth0 address {mac} netns {pid}
+            nsenter -t {pid} -n sh -ec 'ethtool -K eth0 tx off; ip link set eth0 up'
+            ovs-vsctl add-port br-int g{pid} -- set interface g{pid} external_ids:iface-id={name}"
+        );
+        cloud.run(&plug).await;
+        let mut guest = Guest { cloud, port, server, lease: String::new() };
+        guest.wait_for_status("ACTIVE").await;
+        guest.lease =
+            guest.eventually("busybox udhcpc -i eth0 -nq -t1 -T1 -O 121 -O 26 -O 67 -s ./dhcp").await;
+        guest
+    }
+
+    async fn wait_for_status(&self, status: &str) {
+        let path = format!("ports/{}", id(&self.port));
+        until(async || self.cloud.get(ADMIN, &path).await.ok(), |port| port["status"] == status).await;
+    }
+
+    fn inside(&self, command: &str) -> String {
+        format!("exec nsenter -t {} -n {command}", self.server.id().unwrap())
+    }
+
+    /// Repeats a command until it succeeds, and returns its output.
+    async fn eventually(&self, command: &str) -> String {
+        let output =
+            until(async || self.cloud.attempt(&self.inside(command)).await, |output| output.status.success());
+        String::from_utf8(output.await.stdout).unwrap()
+    }
+
+    async fn cannot(&self, command: &str) {
+        let output = self.cloud.attempt(&self.inside(command)).await;
+        assert!(!output.status.success(), "{command}: {output:?}");
+    }
+}
+
+fn ping(target: &str) -> String {
+    format!("busybox ping -c1 -W1 {target}")
+}
+
+fn fetch(target: &str) -> String {
+    format!("timeout 1 busybox wget -Y off -qO- http://{target}/")
+}
+
+async fn with_guests(test: impl AsyncFnOnce(&Cloud)) {
+    if std::process::Command::new("busybox").output().is_err() {
+        return skip("busybox is not installed");
+    }
+    with_host(Settings::default(), async |cloud| {
+        let _driver = cloud.driver();
+        std::fs::write(cloud.folder.path().join("dhcp"), DHCP_SCRIPT).unwrap();
+        cloud.run("chmod +x dhcp; mkdir www; echo hello > www/index.html").await;
+        test(cloud).await;
+    })
+    .await;
+}
+
+async fn allow(cloud: &Cloud, group: &Value, mut rule: Value) -> Value {
+    (rule["security_group_id"], rule["direction"]) = (id(group).into(), "ingress".into());
+    let rule = cloud.post(ALICE, "security-group-rules", rule).await.ok();
+    cloud.installed().await;
+    rule
+}
+
+#[tokio::test]
+async fn security_groups_and_port_security_filter_traffic() {
+    with_guests(async |cloud| {
+        let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
+        let group = cloud.post(ALICE, "security-groups", json!({"name": "web || 1"})).await.ok();
+        let at = |address: &str| json!([{"ip_address": address}]);
+        let client = Guest::boot(cloud, ALICE, &network, json!({"fixed_ips": at("10.1.0.5")})).await;
+        let web = json!({"fixed_ips": at("10.1.0.6"), "security_groups": [id(&group)]});
+        let web = Guest::boot(cloud, ALICE, &network, web).await;
+        cloud.installed().await;
+        web.eventually(&ping("10.1.0.1")).await;
+        client.eventually("ip address add 10.1.0.99/24 dev eth0").await;
+        let (http, icmp, spoofed) = (fetch("10.1.0.6"), ping("10.1.0.6"), ping("-I 10.1.0.99 10.1.0.1"));
+        tokio::join!(client.cannot(&http), client.cannot(&icmp), client.cannot(&spoofed));
+
+        let remote = &client.port["security_groups"][0];
+        let rule =
+            json!({"protocol": "tcp", "port_range_min": 79, "port_range_max": 81, "remote_group_id": remote});
+        let rule = allow(cloud, &group, rule).await;
+        allow(cloud, &group, json!({"protocol": "icmp", "remote_ip_prefix": "10.1.0.4"})).await;
+        assert_eq!(client.eventually(&http).await, "hello\n");
+        client.cannot(&icmp).await;
+
+        cloud.delete(ALICE, "security-group-rules", &rule).await.ok();
+        cloud
+            .put(ALICE, "ports", &client.port, json!({"allowed_address_pairs": at("10.1.0.96/30")}))
+            .await
+            .ok();
+        allow(cloud, &group, json!({"protocol": 1, "port_range_min": 8, "port_range_max": 0})).await;
+        client.eventually(&icmp).await;
+        client.eventually(&spoofed).await;
+        client.cannot(&http).await;
+
+        cloud.put(ALICE, "ports", &web.port, json!({"admin_state_up": false})).await.ok();
+        web.wait_for_status("DOWN").await;
+        cloud.run(&format!("ovs-vsctl del-port g{}", client.server.id().unwrap())).await;
+        client.wait_for_status("DOWN").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn guests_get_leases_metadata_snat_and_floating_ips() {
+    with_guests(async |cloud| {
+        let Tenant { network, router, .. } = cloud.tenant(ALICE, "10.1.0.0/24").await;
+        let options = json!([{"opt_name": "bootfile-name", "opt_value": "a, b}"}]);
+        let closed = json!({"security_groups": [], "extra_dhcp_opts": options});
+        let guest = Guest::boot(cloud, ALICE, &network, closed).await;
+        let routes = "169.254.169.254/32 0.0.0.0 0.0.0.0/0 10.1.0.1";
+        assert_eq!(
+            guest.lease,
+            format!("lease {}/24 mtu 1442 file a, b}} routes {routes}\n", address(&guest.port))
+        );
+
+        let listener = cloud.host.metadata_listener(id(&network)).await.unwrap();
+        let mut server = tokio::task::JoinSet::new();
+        server.spawn(async move {
+            while let Ok((mut stream, peer)) = listener.accept().await {
+                let _ = stream.read(&mut [0; 1024]).await;
+                let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{}", peer.ip()).as_bytes()).await;
+            }
+        });
+        assert_eq!(guest.eventually(&fetch("169.254.169.254")).await, address(&guest.port));
+
+        let group = cloud.post(ALICE, "security-groups", json!({})).await.ok();
+        cloud.put(ALICE, "ports", &guest.port, json!({"security_groups": [id(&group)]})).await.ok();
+        guest.eventually(&ping("203.0.113.1")).await;
+        allow(cloud, &group, json!({"protocol": "tcp", "port_range_min": 80, "port_range_max": 80})).await;
+        let floating = json!({"floating_network_id": id(&cloud.public().await), "port_id": id(&guest.port)});
+        let floating = cloud.post(ALICE, "floatingips", floating).await.ok();
+        let from_outside = fetch(floating["floating_ip_address"].as_str().unwrap());
+        until(async || cloud.attempt(&from_outside).await, |output| output.stdout == b"hello\n").await;
+
+        // Another project with the same prefix reaches the floating IP, but not the fixed one.
+        let other = cloud.tenant(BOB, "10.1.0.0/16").await.network;
+        let other = Guest::boot(cloud, BOB, &other, json!({"fixed_ips": [{"ip_address": "10.1.1.1"}]})).await;
+        other.eventually(&from_outside).await;
+        other.cannot(&fetch(address(&guest.port))).await;
+
+        let slaac = json!({"network_id": id(&network), "cidr": "fd00::/64", "ipv6_ra_mode": "slaac"});
+        let slaac = cloud.post(ALICE, "subnets", slaac).await.ok();
+        cloud.interface(ALICE, "add", &router, json!({"subnet_id": id(&slaac)})).await.ok();
+        cloud.installed().await;
+        guest.eventually("sh -ec 'ip link set eth0 down; ip link set eth0 up'").await;
+        guest.eventually(&ping("fd00::1")).await;
+    })
+    .await;
+}
