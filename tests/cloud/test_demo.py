@@ -58,6 +58,7 @@ def test_a_server_boots_from_the_store_and_is_usable(cloud, demo):
 
     url = next(line for line in output.splitlines() if line.startswith(cloud.endpoints["console"]))
     assert b"noVNC" in urllib.request.urlopen(url).read()
+    assert b"class RFB" in urllib.request.urlopen(cloud.endpoints["console"] + "/novnc/core/rfb.js").read()
     assert open_console(url) == (101, b"RFB 003.008\n")
     assert open_console(url)[0] in (401, 403, 404)
 
