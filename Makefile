@@ -2,6 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
+	dashboard-smoke dashboard bench-dashboard \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -54,16 +55,17 @@ down: ## Stop Kodiak and its servers
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
 
 test: dev ## Run the gate, as CI does
-	@scripts/suites lint unit compatibility smoke cloud-smoke
+	@scripts/suites lint unit compatibility smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients hypervisor cloud swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
 
-lint: dev ## Run rustfmt, clippy, rustdoc, ruff and mypy
+lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
 	@$(ENV) cargo clippy --workspace --all-targets --locked -- -D warnings
 	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 	@scripts/lint-python
+	@scripts/lint-dashboard
 
 licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0
@@ -94,6 +96,13 @@ hypervisor: dev ## Test the host's daemons and every hypervisor command with rea
 cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
 	@scripts/packages $(CLOUD_PACKAGES)
 	@tests/cloud/run --debian tests/cloud
+
+dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromium
+	@tests/dashboard/run tests/dashboard/test_smoke.py
+
+dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
+	@scripts/packages $(CLOUD_PACKAGES)
+	@tests/dashboard/run --guest --horizon tests/dashboard
 
 soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
@@ -147,6 +156,9 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/identity/timing "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
+
+bench-dashboard: build ## Measure the dashboard's page times, first load and upload memory
+	@$(ENV) bench/dashboard/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2

@@ -1,1 +1,27 @@
 //! The web dashboard, a client of the public APIs.
+//!
+//! It has no database and no credentials of its own: every call carries the token of the user who is logged in.
+//! A request passes through these modules:
+//!
+//! - `server` routes it, refuses cross-origin writes and adds the security headers.
+//! - `context` finds the `session` and checks the CSRF token.
+//! - `pages` has one file for each resource. Most are a `resource::Kind`: a table of API paths, columns and actions.
+//! - `api` calls the services.
+//! - `ui` has the components that every page is built from, and `i18n` translates their text.
+
+mod api;
+mod assets;
+mod context;
+mod error;
+mod i18n;
+mod navigation;
+mod pages;
+mod resource;
+mod server;
+mod session;
+mod settings;
+pub mod status;
+mod ui;
+
+pub use server::{Upstream, router};
+pub use settings::Settings;

@@ -29,6 +29,9 @@ pub struct Settings {
     pub key_life: u64,
     /// Name of the project of the domain `default` whose administrators administrate the cloud. Default `admin`.
     pub admin_project: String,
+    /// Gives that project the storage account `AUTH_NAME` instead of `AUTH_PROJECT-ID`, to share it with a static user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_account: Option<String>,
     /// What a password costs.
     pub passwords: PasswordSettings,
     /// Domains whose users and groups are in LDAP directories, by their ids. A domain that does not exist is made.
@@ -55,6 +58,7 @@ impl Default for Settings {
             token_life: 3_600,
             key_life: 86_400,
             admin_project: "admin".into(),
+            admin_account: None,
             passwords: PasswordSettings::default(),
             directories: BTreeMap::new(),
             openid: BTreeMap::new(),

@@ -76,7 +76,10 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     let device = |name: &String| DeviceSettings { name: name.clone(), path: name.into() };
     let devices = names.iter().map(device).collect();
     let mut settings = settings(cluster, devices, (shape.listen, shape.metrics), vec![administrator()]);
-    settings.identity = Some(kodiak_identity::Settings { listen: shape.identity, ..Default::default() });
+    // The printed Swift and S3 keys and the identity administrator then list the same buckets.
+    let admin_account = settings.users.first().map(|user| user.account.clone());
+    settings.identity =
+        Some(kodiak_identity::Settings { listen: shape.identity, admin_account, ..Default::default() });
     let mut notes = Vec::new();
     for service in SERVICES {
         let given = shape.services.0.get(service.name).copied();
@@ -165,6 +168,7 @@ pub fn settings(
         queue: Default::default(),
         chunks: Default::default(),
         identity: None,
+        dashboard: None,
         image: None,
         volume: None,
         network: None,

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::control_plane::descriptor::SERVICES;
+use crate::control_plane::dashboard;
+use crate::control_plane::descriptor::{Descriptor, SERVICES};
 use crate::control_plane::identity::Login;
 
 /// Name of the file in the data folder.
@@ -87,13 +88,13 @@ impl Endpoints {
     pub fn describe(&self) -> String {
         let Endpoints { swift, s3, identity, services, metrics, .. } = self;
         let identity = identity.as_ref().map(|login| login.describe() + "\n\n").unwrap_or_default();
-        let hints: String = SERVICES
-            .iter()
-            .filter_map(|service| Some((service.hint)(services.get(service.name)?, self) + "\n\n"))
-            .collect();
+        let hint = |service: &Descriptor| Some((service.hint)(services.get(service.name)?, self) + "\n\n");
+        let first = hint(&dashboard::SERVICE).unwrap_or_default();
+        let others = SERVICES.iter().filter(|service| service.name != dashboard::SERVICE.name);
+        let hints: String = others.filter_map(|service| hint(service)).collect();
         let host = s3.url.trim_start_matches("http://");
         format!(
-            "Swift  {auth}
+            "{first}Swift  {auth}
   export ST_AUTH={auth} ST_USER={user} ST_KEY={key}
   swift upload photos *.jpg && swift list photos
 

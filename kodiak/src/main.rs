@@ -3,6 +3,7 @@
 // They panic where nobody reads: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod admin;
 mod commands;
 mod control_plane;
 mod data;

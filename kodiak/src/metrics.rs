@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use crate::object_plane::readiness::Probe;
 
 /// Upper bounds of the latency histograms, seconds.
-const LATENCIES: [f64; 14] =
+pub const LATENCIES: [f64; 14] =
     [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0];
 /// Upper bounds of the histogram of writes in a group.
 const GROUPS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
@@ -29,11 +29,14 @@ const HEAD: Duration = Duration::from_secs(10);
 
 /// Makes the process's metrics available.
 pub fn install() -> Result<PrometheusHandle> {
-    PrometheusBuilder::new()
+    builder()?.install_recorder().context("cannot install the metrics recorder")
+}
+
+/// A recorder's configuration, with the buckets of the histograms.
+pub fn builder() -> Result<PrometheusBuilder> {
+    Ok(PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &LATENCIES)?
-        .set_buckets_for_metric(Matcher::Suffix("_group_size".into()), &GROUPS)?
-        .install_recorder()
-        .context("cannot install the metrics recorder")
+        .set_buckets_for_metric(Matcher::Suffix("_group_size".into()), &GROUPS)?)
 }
 
 /// What the metrics listener reports on.
@@ -45,9 +48,8 @@ pub struct Sources {
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
-pub async fn serve(listener: TcpListener, sources: Sources) {
+pub async fn serve(listener: TcpListener, sources: Arc<Sources>) {
     let upkeep = sources.recorder.clone();
-    let sources = Arc::new(sources);
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(UPKEEP);
         loop {

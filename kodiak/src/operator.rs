@@ -42,11 +42,17 @@ impl Operator {
                 folder.display()
             );
         };
-        let opened = Home::new(home).open(&settings.cluster.node)?;
+        let address = Endpoints::load(folder).filter(Endpoints::alive).and_then(|e| e.cluster);
+        Operator::at(home, &settings.cluster.node, address)
+    }
+
+    /// Uses the certificate and the map in a node's `cluster.folder`. `address` is where the node listens now, if known.
+    pub fn at(home: &Path, node: &str, address: Option<std::net::SocketAddr>) -> Result<Operator> {
+        let opened = Home::new(home).open(node)?;
         let mut map = opened.stored.register().map().clone();
-        if let Some(address) = Endpoints::load(folder).filter(Endpoints::alive).and_then(|e| e.cluster) {
+        if let Some(address) = address {
             // The map learns of a new address a moment later.
-            let own = |member: &&mut kodiak_cluster::Member| member.name == settings.cluster.node;
+            let own = |member: &&mut kodiak_cluster::Member| member.name == node;
             Arc::make_mut(&mut map)
                 .members
                 .iter_mut()
@@ -58,7 +64,7 @@ impl Operator {
             peers: TlsPeers::new(map.cluster, opened.credentials.client()?),
             map,
             authority: opened.authority.fingerprint(),
-            node: settings.cluster.node,
+            node: node.to_owned(),
         })
     }
 

@@ -31,7 +31,7 @@ use crate::endpoints::{Endpoints, S3, Swift};
 use crate::metrics;
 use crate::object_plane::member::{self, Enlisted, Machine, Serving};
 use crate::object_plane::readiness::Probe;
-use crate::object_plane::users::Users;
+use crate::object_plane::users::{Users, admin_account};
 use crate::object_plane::{standalone, standalone_rings};
 use crate::settings::Settings;
 
@@ -64,16 +64,17 @@ pub fn serve(
         let listener = bind("proxy", settings.proxy.listen).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
         (endpoints.cluster, endpoints.data) = (address, folder.map(Path::to_owned));
+        let probe = Probe::new(store.clone(), opened.clone());
+        let sources =
+            Arc::new(metrics::Sources { recorder, node: opened.clone(), jobs: jobs.clone(), probe });
         if let Some(address) = settings.metrics.listen {
             let listener = bind("metrics", address).await?;
             endpoints.metrics = Some(format!("http://{}/metrics", listener.local_addr()?));
-            let probe = Probe::new(store.clone(), opened.clone());
-            let sources = metrics::Sources { recorder, node: opened.clone(), jobs: jobs.clone(), probe };
-            tokio::spawn(metrics::serve(listener, sources));
+            tokio::spawn(metrics::serve(listener, sources.clone()));
         }
         let mut control = Control::start(&settings, (&store, log), &stopped).await?;
         let services =
-            services::start(&settings, (folder, control.as_ref()), &mut endpoints, &stopped).await?;
+            services::start(&settings, (folder, control.as_ref()), sources, &mut endpoints, &stopped).await?;
         if let Some(control) = &mut control {
             control.keep_copies((&settings, folder), &store, &stopped);
         }
@@ -154,7 +155,12 @@ pub fn offline<T>(settings: &Settings, work: impl AsyncFnOnce(Arc<Store>) -> Res
 fn users(settings: &Settings, keystone: Option<Arc<dyn Verifier>>) -> Result<Arc<Users>> {
     let life = TokenLife(Duration::from_secs(settings.proxy.token_life));
     let fixed = FixedUsers::new(&settings.users, life, &ClusterSecret::new(key_bytes(settings)?));
-    Ok(Arc::new(Users { fixed, keystone, roles: settings.proxy.roles.clone() }))
+    Ok(Arc::new(Users {
+        fixed,
+        keystone,
+        roles: settings.proxy.roles.clone(),
+        admin_account: admin_account(settings),
+    }))
 }
 
 /// Starts what the store does by itself.

@@ -58,6 +58,9 @@ pub struct Settings {
     /// Nova, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compute: Option<kodiak_compute::Settings>,
+    /// The web dashboard, which is served if this section is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<kodiak_dashboard::Settings>,
     /// The private libvirt and OVN, which compute and network start when they first need them.
     #[serde(default)]
     pub host: kodiak_host::Settings,

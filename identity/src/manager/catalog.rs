@@ -161,6 +161,12 @@ impl Identity {
             _ => Vec::new(),
         };
         let mut services = cached.services.clone();
+        let is_admin_project = matches!(asker.scope, Scope::Project { is_admin_project: true, .. });
+        if let Some(account) = self.settings.admin_account.as_ref().filter(|_| is_admin_project) {
+            for endpoint in services.iter_mut().flat_map(|service| &mut service.endpoints) {
+                endpoint.url = endpoint.url.replace("/AUTH_$(project_id)s", &format!("/AUTH_{account}"));
+            }
+        }
         for service in &mut services {
             service.endpoints.retain_mut(|endpoint| match addressed(&endpoint.url, value) {
                 _ if !given.is_empty() && !given.contains(&endpoint.id) => false,

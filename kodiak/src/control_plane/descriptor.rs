@@ -9,13 +9,13 @@ use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
 
 use crate::control_plane::wiring::{Bound, Wiring};
-use crate::control_plane::{compute, image, network, volume};
+use crate::control_plane::{compute, dashboard, image, network, volume};
 use crate::endpoints::Endpoints;
 use crate::settings::Settings;
 
 /// All services, in the order in which they start.
 pub const SERVICES: &[&Descriptor] =
-    &[&image::SERVICE, &volume::SERVICE, &network::SERVICE, &compute::SERVICE];
+    &[&image::SERVICE, &volume::SERVICE, &network::SERVICE, &compute::SERVICE, &dashboard::SERVICE];
 
 /// One service.
 pub struct Descriptor {

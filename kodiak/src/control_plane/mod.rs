@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod compute;
 pub(crate) mod containers;
 pub(crate) mod control;
+pub(crate) mod dashboard;
 pub(crate) mod descriptor;
 pub(crate) mod identity;
 pub(crate) mod image;

@@ -15,6 +15,7 @@ use crate::control_plane::insiders::Insiders;
 use crate::control_plane::wiring::{Bound, Wiring, local_url};
 use crate::control_plane::{descriptor, identity};
 use crate::endpoints::Endpoints;
+use crate::metrics::Sources;
 use crate::settings::Settings;
 
 /// Services while they serve.
@@ -31,6 +32,7 @@ pub struct Services {
 pub async fn start(
     settings: &Settings,
     (folder, control): (Option<&Path>, Option<&Control>),
+    sources: Arc<Sources>,
     endpoints: &mut Endpoints,
     stopped: &watch::Receiver<bool>,
 ) -> Result<Services> {
@@ -55,6 +57,7 @@ pub async fn start(
     let mut wiring = Wiring {
         settings,
         control,
+        sources,
         stopped,
         token: insiders.token(),
         verifier: Arc::new(insiders),

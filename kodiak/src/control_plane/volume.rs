@@ -12,6 +12,7 @@ use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, image};
+use crate::object_plane::users::admin_account;
 use crate::operator;
 use crate::settings::Settings;
 
@@ -63,7 +64,8 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let server = own.server.clone();
     let Control { database, queue, chunks, log, store, .. } = wiring.control;
     let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
-    let containers = Arc::new(Accounts(store.clone()));
+    let admin = wiring.admin_project.clone().zip(admin_account(wiring.settings));
+    let containers = Arc::new(Accounts { store: store.clone(), admin });
     let images = wiring.peer(&image::SERVICE)?.map(Glance::from);
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
     let volumes = kodiak_volume::open(own, dependencies).await?;

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor};
 use crate::endpoints::Endpoints;
+use crate::metrics::Sources;
 use crate::settings::Settings;
 
 /// A listener that is bound before any service starts, because the catalog and the peers need its address.
@@ -48,6 +49,8 @@ pub struct Wiring<'a> {
     pub settings: &'a Settings,
     /// The database, the job queue and the chunk store.
     pub control: &'a Control,
+    /// The metrics, devices and background jobs of this node.
+    pub sources: Arc<Sources>,
     /// Becomes true when the server stops.
     pub stopped: &'a watch::Receiver<bool>,
     /// Accepts users' tokens and `token`.

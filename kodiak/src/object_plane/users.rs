@@ -10,6 +10,8 @@ use kodiak_service::Error;
 use kodiak_service::context::{Asker, Scope, Verifier};
 use serde::{Deserialize, Serialize};
 
+use crate::settings::Settings;
+
 /// Names are unique in this domain, so access lists may have them.
 const DEFAULT_DOMAIN: &str = "default";
 /// What access rules call the store.
@@ -50,6 +52,8 @@ pub struct Users {
     pub keystone: Option<Arc<dyn Verifier>>,
     /// What these may do.
     pub roles: RoleSettings,
+    /// See [`admin_account`].
+    pub admin_account: Option<String>,
 }
 
 impl Users {
@@ -69,7 +73,11 @@ impl Users {
         let administrates = *is_admin_project && asker.roles.iter().any(|role| role.name == "admin");
         Ok(Principal {
             user: format!("{}:{}", project.id, asker.user.id),
-            account: account(&project.id),
+            account: self
+                .admin_account
+                .clone()
+                .filter(|_| *is_admin_project)
+                .unwrap_or_else(|| account(&project.id)),
             owner: has(&self.roles.owner),
             reader: has(&self.roles.reader),
             reseller_admin: administrates || has(&self.roles.reseller_admin),
@@ -82,6 +90,12 @@ impl Users {
 /// The account of a project.
 pub fn account(project: &str) -> String {
     format!("AUTH_{project}")
+}
+
+/// The account of the administrators' project, if `identity.admin_account` replaces the usual one.
+pub fn admin_account(settings: &Settings) -> Option<String> {
+    let identity = settings.identity.as_ref().filter(|_| settings.proxy.keystone.is_none())?;
+    identity.admin_account.as_deref().map(account)
 }
 
 fn refusal(error: Error) -> AuthError {

@@ -1,0 +1,89 @@
+// Builds the shell command that is equivalent to a form. A template is a list of words with placeholders:
+//
+//   {name}         The field's value. If it is empty, the word is dropped, and so is the option before it.
+//                  With several values, both are repeated.
+//   {name?a:b}     a if the field is checked or not empty, otherwise b.
+//   {name~x?a:b}   a if the value contains x, otherwise b.
+//   {a,b|none}     a=1,b=2 for the fields that have a value, or the fallback.
+//   {<name}        A file with the value as its content, by process substitution.
+//   &&             Starts another command. `&&?name` starts it only if that field has a value.
+
+/** @typedef {Record<string, string[]>} Values The non-empty values of each field that the form has. */
+
+/**
+ * Quotes a word for a POSIX shell.
+ * @param {string} word
+ */
+export function quote(word) {
+  return /^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}
+
+/**
+ * @param {string} placeholder
+ * @param {Values} values
+ */
+function evaluate(placeholder, values) {
+  const [, name = "", part, yes, no] = /^(\w+)(?:~(.))?\?([^:]*):(.*)$/.exec(placeholder) ?? [];
+  if (name) {
+    const holds = values[name]?.some((value) => value.includes(part ?? ""));
+    return holds === undefined ? "" : ((holds ? yes : no) ?? "");
+  }
+  const [names = "", fallback] = placeholder.split("|");
+  if (fallback === undefined) return values[names]?.[0] ?? "";
+  const pairs = names.split(",").flatMap((key) => (values[key] ?? []).map((value) => `${key}=${value}`));
+  return pairs.join(",") || fallback;
+}
+
+/**
+ * The unquoted words that one word of the template stands for.
+ * @param {string} word
+ * @param {Values} values
+ */
+function expand(word, values) {
+  const [, name] = /^\{<?(\w+)\}$/.exec(word) ?? [];
+  if (name) return values[name] ?? [];
+  const text = word.replace(/\{([^}]+)\}/g, (_, placeholder) => evaluate(placeholder, values));
+  return text ? [text] : [];
+}
+
+/**
+ * @param {string[]} words
+ * @param {Values} values
+ */
+function single(words, values) {
+  const output = [];
+  let hasEndedOptions = false;
+  for (let index = 0; index < words.length; index++) {
+    const word = words[index] ?? "";
+    const next = words[index + 1] ?? "";
+    // An option takes the next word as its value, unless that is the command's last word or a choice of options.
+    const isLast = index + 2 === words.length && words[0] === "openstack";
+    if (/^--[\w-]+$/.test(word) && next.startsWith("{") && !/[?:]--/.test(next) && !isLast) {
+      for (const value of expand(next, values)) {
+        if (next.startsWith("{<")) output.push(word, `<(printf %s ${quote(value)})`);
+        else output.push(value.startsWith("-") ? quote(`${word}=${value}`) : `${word} ${quote(value)}`);
+      }
+      index++;
+      continue;
+    }
+    for (const value of expand(word, values)) {
+      if (/^\{\w+\}$/.test(word) && value.startsWith("-") && !hasEndedOptions) {
+        output.push("--");
+        hasEndedOptions = true;
+      }
+      output.push(quote(value));
+    }
+  }
+  return output.join(" ");
+}
+
+/**
+ * @param {string} template
+ * @param {Values} values
+ */
+export function command(template, values) {
+  const commands = template.trim().split(/\s+&&/).map((text) => text.trim().split(/\s+/));
+  const isWanted = (/** @type {string[]} */ [first = ""]) => !first.startsWith("?") || values[first.slice(1)]?.length;
+  const words = commands.filter(isWanted).map((all) => all.filter((word) => !word.startsWith("?")));
+  return words.map((each) => single(each, values)).join(" &&\n");
+}

@@ -1,0 +1,122 @@
+// Forms in the dialog, and menus.
+
+import { command } from "./command.js";
+import { Failure, find, on, request, showError, toast } from "./dom.js";
+import { refresh, visit } from "./navigate.js";
+import { uploadTo } from "./upload.js";
+
+/** @typedef {{message: string, redirect: string | null, dialog: string | null, upload: string | null}} Done */
+
+function dialog() {
+  return /** @type {HTMLDialogElement} */ (find("#dialog"));
+}
+
+/** @param {HTMLFormElement} form */
+function fields(form) {
+  const values = new URLSearchParams();
+  for (const [name, value] of new FormData(form)) values.append(name, value instanceof File ? value.name : value);
+  return values;
+}
+
+/** @param {HTMLFormElement} form */
+function showCommand(form) {
+  const output = form.querySelector(".command code");
+  if (!output) return;
+  /** @type {import("./command.js").Values} */
+  const values = {};
+  for (const [name, value] of Object.entries(JSON.parse(form.dataset.bound ?? "{}"))) values[name] = value ? [value] : [];
+  const entered = fields(form);
+  for (const control of form.querySelectorAll("[name]:not([type=password])")) {
+    const name = control.getAttribute("name") ?? "";
+    values[name] = entered.getAll(name).filter(Boolean);
+  }
+  output.textContent = command(form.dataset.command ?? "", values);
+}
+
+/** @param {string} url */
+async function open(url) {
+  try {
+    dialog().innerHTML = await (await request("GET", url)).text();
+  } catch (error) {
+    if (error instanceof Failure && error.status === 401) return refresh();
+    throw error;
+  }
+  const form = /** @type {HTMLFormElement} */ (find("form", dialog()));
+  form.setAttribute("action", url);
+  showCommand(form);
+  dialog().showModal();
+  // Without fields, the first control would be the command's copy button.
+  if (!form.querySelector(".field, [autofocus]")) find("footer > :last-child", form).focus();
+}
+
+/** @param {HTMLFormElement} form */
+async function submit(form) {
+  const button = /** @type {HTMLButtonElement} */ (find(".primary", form));
+  const file = [...new FormData(form).values()].find((value) => value instanceof File);
+  button.disabled = true;
+  /** @type {Done} */
+  let done;
+  try {
+    done = await (await request("POST", form.getAttribute("action") ?? "", fields(form))).json();
+  } catch (error) {
+    button.disabled = false;
+    return showError(error, find(".problem", form));
+  }
+  if (done.upload && file) uploadTo(done.upload, file);
+  if (done.dialog) {
+    dialog().innerHTML = done.dialog;
+    if (!dialog().open) dialog().showModal();
+    find("[autofocus]", dialog()).focus();
+  } else if (!done.upload) {
+    toast(done.message);
+  }
+  // The page changes first, so that the dialog does not close onto stale content.
+  await (done.redirect ? visit(done.redirect) : refresh());
+  if (!done.dialog && form.isConnected) dialog().close();
+}
+
+/**
+ * Suggests an image's name and format from its file.
+ * @param {HTMLInputElement} input
+ */
+async function describeFile(input) {
+  const [file, form] = [input.files?.[0], input.form];
+  const [name, format] = [form?.elements.namedItem("name"), form?.elements.namedItem("disk_format")];
+  if (!file || !form || !(name instanceof HTMLInputElement) || !(format instanceof HTMLSelectElement)) return;
+  name.value ||= file.name.replace(/\.\w+$/, "");
+  const extension = file.name.split(".").pop()?.toLowerCase() ?? "";
+  const isQcow2 = (await file.slice(0, 3).text()) === "QFI";
+  const isKnown = extension !== "qcow2" && [...format.options].some((option) => option.value === extension);
+  format.value = isQcow2 ? "qcow2" : isKnown ? extension : "raw";
+  showCommand(form);
+}
+
+/** @param {HTMLElement} button */
+function openMenu(button) {
+  const menu = /** @type {HTMLElement} */ (button.nextElementSibling);
+  menu.showPopover();
+  const [anchor, size] = [button.getBoundingClientRect(), menu.getBoundingClientRect()];
+  menu.style.left = `${Math.max(8, anchor.right - size.width)}px`;
+  menu.style.top = `${Math.max(8, Math.min(anchor.bottom + 4, innerHeight - size.height - 8))}px`;
+  find(".item", menu).focus();
+}
+
+export function startDialogs() {
+  on("click", ".menu .item", (item) => item.parentElement?.hidePopover());
+  on("click", "[data-menu]", openMenu);
+  on("keydown", ".menu .item", (item, event) => {
+    const neighbour = { ArrowDown: item.nextElementSibling, ArrowUp: item.previousElementSibling }[event.key];
+    if (neighbour !== undefined) event.preventDefault();
+    if (neighbour instanceof HTMLElement) neighbour.focus();
+  });
+  on("click", "[data-form]", (button) => open(button.dataset.form ?? ""));
+  on("click", "[data-close]", () => dialog().close());
+  on("input", "dialog form", (form) => showCommand(/** @type {HTMLFormElement} */ (form)));
+  on("change", "dialog [type=file]", (input) => describeFile(/** @type {HTMLInputElement} */ (input)));
+  on("submit", "dialog form", (form, event) => {
+    event.preventDefault();
+    return submit(/** @type {HTMLFormElement} */ (form));
+  });
+  // A closed dialog must not keep a secret in the page.
+  dialog().addEventListener("close", () => dialog().open || dialog().replaceChildren());
+}

@@ -1,0 +1,125 @@
+//! What a handler knows about its request: the session and the parameters.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, Query, RawPathParams};
+use axum::response::{IntoResponse, Redirect, Response};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use kodiak_auth::Secret;
+use serde::de::DeserializeOwned;
+
+use crate::api::{self, Call, Id, Service};
+use crate::error::{Error, Result};
+use crate::i18n::t;
+use crate::server::App;
+use crate::session::{Session, cookie};
+
+const CSRF_HEADER: &str = "x-csrf-token";
+
+/// An authenticated request. Extracting it also checks the CSRF token of anything but a read.
+#[derive(Clone)]
+pub struct Context {
+    pub app: Arc<App>,
+    pub session: Arc<Session>,
+    pub path: Arc<str>,
+    pub theme: &'static str,
+    /// Path parameters, then query parameters.
+    params: Arc<[(String, String)]>,
+}
+
+impl Context {
+    /// A parameter, or "" if it is missing.
+    pub fn param(&self, name: &str) -> &str {
+        self.params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+    }
+
+    pub fn params(&self, name: &str) -> Vec<&str> {
+        self.params.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str()).collect()
+    }
+
+    /// The id of the resource that the request is about.
+    pub fn id(&self) -> Id {
+        Id(self.param("id").to_owned())
+    }
+
+    pub fn project(&self) -> &Id {
+        &self.session.project.id
+    }
+
+    /// Whether to offer changes to a resource of this project. The service makes the real decision.
+    pub fn may_change(&self, owner: Option<&Id>) -> bool {
+        self.session.is_admin || owner == Some(self.project())
+    }
+
+    pub fn has(&self, service: Service) -> bool {
+        self.session.endpoints.contains_key(&service)
+    }
+
+    pub fn public_url(&self, service: Service) -> &str {
+        self.session.endpoints.get(&service).map_or("", |endpoint| &endpoint.public)
+    }
+
+    /// Makes a call with the user's token. An error status becomes an error.
+    pub async fn send(&self, call: Call) -> Result<reqwest::Response> {
+        let missing = || Error::new(StatusCode::NOT_FOUND, t("This service is not running."));
+        let endpoint = self.session.endpoints.get(&call.service).ok_or_else(missing)?;
+        let call = call.header("x-auth-token", self.session.token.expose());
+        api::successful(call.send(&self.app.client, &endpoint.internal).await?).await
+    }
+
+    /// Makes a call and parses the member `key` of its response.
+    pub async fn fetch<T: DeserializeOwned>(&self, call: Call, key: &str) -> Result<T> {
+        api::body(self.send(call).await?, key).await
+    }
+}
+
+/// The colour scheme that the user has chosen.
+pub fn theme(headers: &http::HeaderMap) -> &'static str {
+    match cookie(headers, "kodiak_theme") {
+        Some("light") => "light",
+        Some("dark") => "dark",
+        _ => "system",
+    }
+}
+
+/// Sends the browser to the login page, and from there back to `next`.
+pub fn to_login(next: &str, has_expired: bool) -> Response {
+    let next = if next == "/" { "" } else { next };
+    let query = [("next", next), ("expired", if has_expired { "1" } else { "" })];
+    Redirect::to(&api::url("/login", &query)).into_response()
+}
+
+impl FromRequestParts<Arc<App>> for Context {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Context, Response> {
+        let is_read = matches!(parts.method, Method::GET | Method::HEAD);
+        let id = cookie(&parts.headers, &app.cookie_name);
+        let Some(session) = id.and_then(|id| app.sessions.get(id)) else {
+            let is_page = is_read && !parts.uri.path().starts_with("/forms/");
+            let next = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+            return Err(if is_page {
+                to_login(next, id.is_some())
+            } else {
+                Error::expired().into_response()
+            });
+        };
+        if !is_read && Secret::new(api::header(&parts.headers, CSRF_HEADER)) != session.csrf {
+            let message = t("This page belongs to an earlier login or another project. Reload it.");
+            return Err(Error::new(StatusCode::FORBIDDEN, message).into_response());
+        }
+        let not_found = || Error::not_found().into_response();
+        let in_path = RawPathParams::from_request_parts(parts, app).await.map_err(|_| not_found())?;
+        let Query(in_query) =
+            Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(|_| not_found())?;
+        let in_path = in_path.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Ok(Context {
+            app: app.clone(),
+            session,
+            path: parts.uri.path().into(),
+            theme: theme(&parts.headers),
+            params: in_path.chain(in_query).collect(),
+        })
+    }
+}

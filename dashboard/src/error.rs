@@ -1,0 +1,109 @@
+//! Failures, as the user sees them.
+
+use askama::Template;
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use serde_json::Value;
+
+use crate::i18n::t;
+use crate::ui::Html;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Characters of a service's error message that are shown.
+const MAX_MESSAGE: usize = 600;
+
+/// A failure with its message. It renders as an alert.
+#[derive(Debug, Template)]
+#[template(path = "error.html")]
+pub struct Error {
+    pub status: StatusCode,
+    pub message: String,
+    /// The failed API request's id, for searching the service's log.
+    pub request_id: Option<String>,
+}
+
+impl Error {
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Error {
+        Error { status, message: message.into(), request_id: None }
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Error {
+        Error::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub fn not_found() -> Error {
+        Error::new(StatusCode::NOT_FOUND, t("This page does not exist."))
+    }
+
+    pub fn expired() -> Error {
+        Error::new(StatusCode::UNAUTHORIZED, t("Your session has expired. Log in again."))
+    }
+
+    /// A service's response could not be used.
+    pub fn unexpected(cause: impl std::fmt::Display) -> Error {
+        tracing::warn!(%cause, "unexpected API response");
+        Error::new(StatusCode::BAD_GATEWAY, t("The service sent an unexpected response: {}").with(cause))
+    }
+
+    /// Reads the message and request id of an API's error response.
+    pub async fn from_response(response: reqwest::Response) -> Error {
+        let status = response.status();
+        let id =
+            ["x-openstack-request-id", "x-trans-id"].iter().find_map(|name| response.headers().get(*name));
+        let request_id = id.and_then(|id| id.to_str().ok()).map(str::to_owned);
+        let message = message(&response.text().await.unwrap_or_default());
+        let message = if message.is_empty() { status.to_string() } else { message };
+        Error { status, message: message.chars().take(MAX_MESSAGE).collect(), request_id }
+    }
+
+    /// Replaces the message if the status is `status`.
+    pub fn explain(mut self, status: StatusCode, message: impl Into<String>) -> Error {
+        if self.status == status {
+            self.message = message.into();
+        }
+        self
+    }
+}
+
+/// OpenStack's APIs nest `message` under different keys. Swift sends text or a short HTML page.
+fn message(body: &str) -> String {
+    if let Ok(Value::Object(object)) = serde_json::from_str(body) {
+        let nested = object.values().find_map(|inner| inner.get("message"));
+        return object.get("message").or(nested).and_then(Value::as_str).unwrap_or(body).to_owned();
+    }
+    let paragraph = body.strip_prefix("<html>").and_then(|page| page.split_once("<p>")?.1.split_once("</p>"));
+    paragraph.map_or(body, |(text, _)| text).trim().to_owned()
+}
+
+/// Turns 404 into `None`.
+pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.status == StatusCode::NOT_FOUND => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        (self.status, Html::of(&self)).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::message;
+
+    #[test]
+    fn messages_are_read_from_each_apis_error_body() {
+        for body in [
+            r#"{"error": {"code": 400, "message": "no"}}"#,
+            r#"{"NeutronError": {"type": "Bad", "message": "no"}}"#,
+            r#"{"message": "no", "code": "400 Bad Request"}"#,
+            "<html><h1>Conflict</h1><p>no</p></html>",
+            "no\n",
+        ] {
+            assert_eq!(message(body), "no");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The sidebar.
+
+use crate::api::Service;
+use crate::context::Context;
+use crate::i18n::{Text, t};
+use crate::pages::*;
+use crate::resource::Kind;
+use crate::ui::Link;
+
+pub struct Section {
+    pub title: Option<Text>,
+    pub links: Vec<Link>,
+}
+
+/// The sections that the user can use. Services that are not running are left out.
+pub fn sections(cx: &Context) -> Vec<Section> {
+    let page = |service, label: Text, slug: &str, icon| {
+        let is_current = cx.path.split('/').nth(1) == Some(slug);
+        cx.has(service).then(|| Link::new(label, format!("/{slug}")).icon(icon).current(is_current))
+    };
+    let of = |kind: &Kind| page(kind.service, kind.title, kind.slug, kind.icon);
+    let section =
+        |title, links: Vec<Option<Link>>| Section { title, links: links.into_iter().flatten().collect() };
+    let mut sections = vec![
+        section(None, vec![page(Service::Identity, t("Overview"), "", "overview")]),
+        section(
+            Some(t("Compute")),
+            vec![of(&servers::SERVERS), of(&images::IMAGES), of(&keypairs::KEYPAIRS)],
+        ),
+        section(
+            Some(t("Storage")),
+            vec![
+                of(&buckets::BUCKETS),
+                of(&volumes::VOLUMES),
+                of(&backups::SNAPSHOTS),
+                of(&backups::BACKUPS),
+            ],
+        ),
+        section(
+            Some(t("Network")),
+            vec![
+                page(Service::Neutron, t("Topology"), "topology", "topology"),
+                of(&networks::NETWORKS),
+                of(&routers::ROUTERS),
+                of(&floating_ips::FLOATING_IPS),
+                of(&security_groups::SECURITY_GROUPS),
+            ],
+        ),
+        section(
+            Some(t("Access")),
+            vec![
+                of(&access::S3_KEYS),
+                of(&access::CREDENTIALS),
+                page(Service::Identity, t("Account"), "account", "user"),
+            ],
+        ),
+    ];
+    if cx.session.is_admin {
+        sections.push(section(
+            Some(t("Administration")),
+            vec![
+                page(Service::Admin, t("Health"), "health", "health"),
+                of(&projects::PROJECTS),
+                of(&users::USERS),
+                of(&groups::GROUPS),
+                of(&groups::ROLES),
+                of(&flavors::FLAVORS),
+                of(&flavors::HYPERVISORS),
+            ],
+        ));
+    }
+    sections.retain(|section| !section.links.is_empty());
+    sections
+}

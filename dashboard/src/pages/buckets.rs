@@ -1,0 +1,186 @@
+//! Buckets, which the Swift API calls containers.
+
+use http::{HeaderMap, StatusCode};
+use serde::Deserialize;
+
+use super::transfer::segments_of;
+use crate::api::{Id, Named, Service, header};
+use crate::context::Context;
+use crate::error::{Error, Result, optional};
+use crate::i18n::t;
+use crate::resource::{Kind, View, action, view};
+use crate::ui::{Cell, Done, Field, Form, bytes, count};
+
+const READ_ACL: &str = "x-container-read";
+const ANYONE: &str = ".r:*";
+const VERSIONING: &str = "x-versions-enabled";
+
+pub static BUCKETS: Kind = Kind {
+    slug: "buckets",
+    title: t("Buckets"),
+    icon: "bucket",
+    empty: t("Buckets hold your files. Create one, then drop files into it or use any S3 or Swift client."),
+    service: Service::Swift,
+    search: Some("prefix"),
+    filters: &[("format", "json")],
+    view: view::<Listed>,
+    create: &[action!(create, t("Create bucket"))],
+    actions: &[
+        action!(access, t("Change access")),
+        action!(versioning, t("Versioning")),
+        action!(delete, t("Delete")),
+    ],
+    ..Kind::BASE
+};
+
+#[derive(Deserialize)]
+struct Listed {
+    name: String,
+    count: u64,
+    bytes: u64,
+    last_modified: Option<String>,
+}
+
+impl From<Listed> for View {
+    fn from(bucket: Listed) -> View {
+        View::new(Named { id: Id(bucket.name.clone()), name: bucket.name })
+            .column(t("Objects"), count(bucket.count))
+            .column(t("Size"), bytes(bucket.bytes))
+            .column(t("Modified"), Cell::time(bucket.last_modified))
+    }
+}
+
+/// The bucket that the request is about. A name with a slash would address an object.
+pub fn id(cx: &Context) -> Result<Id> {
+    Some(cx.id()).filter(|id| !id.0.is_empty() && !id.0.contains('/')).ok_or_else(Error::not_found)
+}
+
+/// A bucket's settings and totals.
+pub struct Bucket(pub HeaderMap);
+
+impl Bucket {
+    pub async fn get(cx: &Context, id: &Id) -> Result<Bucket> {
+        let response = cx.send(Service::Swift.head(format!("/{id}"))).await;
+        let missing = |error: Error| {
+            error.explain(StatusCode::NOT_FOUND, t("The bucket {} does not exist.").with(&id.0))
+        };
+        Ok(Bucket(response.map_err(missing)?.headers().clone()))
+    }
+
+    pub fn read_acl(&self) -> &str {
+        header(&self.0, READ_ACL)
+    }
+
+    pub fn is_public(&self) -> bool {
+        self.read_acl().split(',').any(|entry| entry.trim() == ANYONE)
+    }
+
+    pub fn is_versioned(&self) -> bool {
+        header(&self.0, VERSIONING).eq_ignore_ascii_case("true")
+    }
+
+    /// Whether versioning is on or has been.
+    pub fn has_versions(&self) -> bool {
+        self.0.contains_key(VERSIONING)
+    }
+
+    /// Whether a replaced or deleted object may live on, by either kind of Swift's versioning.
+    pub fn may_keep_old_objects(&self) -> bool {
+        [VERSIONING, "x-versions-location", "x-history-location"]
+            .iter()
+            .any(|name| self.0.contains_key(*name))
+    }
+}
+
+/// S3's rules for bucket names. Swift allows more, but S3 clients could not reach such a bucket.
+fn is_s3_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_plain =
+            label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+        is_plain && !label.is_empty() && !label.starts_with('-') && !label.ends_with('-')
+    };
+    (3..=63).contains(&name.len())
+        && name.split('.').all(is_label)
+        && name.parse::<std::net::Ipv4Addr>().is_err()
+}
+
+async fn create(_: Context) -> Result<Form> {
+    const RULE: crate::i18n::Text = t("Use 3 to 63 lowercase letters, digits, hyphens or dots.");
+    let form = Form::new(t("Create bucket")).field(Field::name().hint(RULE)).command("aws s3 mb s3://{name}");
+    Ok(form.run(async |cx, input| {
+        let id = input.id("name");
+        if !is_s3_name(&id.0) {
+            return Err(Error::invalid(RULE));
+        }
+        if cx.send(Service::Swift.put(format!("/{id}"))).await?.status() != StatusCode::CREATED {
+            return Err(Error::new(StatusCode::CONFLICT, t("The bucket {} already exists.").with(&id.0)));
+        }
+        Ok(Done { redirect: Some(BUCKETS.href(&id)), ..Done::default() })
+    }))
+}
+
+/// Adds or removes anonymous access. Grants to users and projects stay.
+fn with_public(acl: &str, is_public: bool) -> String {
+    let is_grant = |entry: &&str| !entry.is_empty() && !entry.starts_with(".r");
+    let grants = acl.split(',').map(str::trim).filter(is_grant);
+    grants.chain(is_public.then_some(ANYONE)).collect::<Vec<_>>().join(",")
+}
+
+async fn access(cx: Context) -> Result<Form> {
+    let id = id(&cx)?;
+    let bucket = Bucket::get(&cx, &id).await?;
+    let public = Field::check("public", t("Anyone with a link can read the objects"), bucket.is_public());
+    let form = Form::edit(t("Change access"), &id.0)
+        .field(public.hint(t("Each object's page shows its public link.")))
+        .command("aws s3api put-bucket-acl --bucket {id} --acl {public?public-read:private}");
+    Ok(form.run(async move |cx, input| {
+        // Reading a large object also needs access to its parts.
+        let segments = segments_of(&id);
+        let parts = optional(Bucket::get(&cx, &segments).await)?.map(|bucket| (segments, bucket));
+        for (id, bucket) in parts.into_iter().chain([(id, bucket)]) {
+            let acl = with_public(bucket.read_acl(), input.is_checked("public"));
+            cx.send(Service::Swift.post(format!("/{id}")).header(READ_ACL, acl)).await?;
+        }
+        Ok(Done::default())
+    }))
+}
+
+async fn versioning(cx: Context) -> Result<Form> {
+    let id = id(&cx)?;
+    let is_versioned = Bucket::get(&cx, &id).await?.is_versioned();
+    let enabled = Field::check("enabled", t("Keep every version of each object"), is_versioned);
+    Ok(Form::edit(t("Versioning"), &id.0)
+        .field(enabled.hint(t("Turning it off keeps the existing versions.")))
+        .command("aws s3api put-bucket-versioning --bucket {id} --versioning-configuration Status={enabled?Enabled:Suspended}")
+        .request(move |input| Service::Swift.post(format!("/{id}")).header(VERSIONING, input.is_checked("enabled").to_string())))
+}
+
+async fn delete(cx: Context) -> Result<Form> {
+    let id = id(&cx)?;
+    Ok(Form::delete(&id.0).command("aws s3 rb s3://{id}").run(async move |cx, _| {
+        let not_empty = t("The bucket is not empty. Delete its objects and their versions first.");
+        let deleted = cx.send(Service::Swift.delete(format!("/{id}"))).await;
+        deleted.map_err(|error| error.explain(StatusCode::CONFLICT, not_empty))?;
+        // This succeeds only for an empty container of parts. Any other stays in the list of buckets.
+        let _ = cx.send(Service::Swift.delete(format!("/{}", segments_of(&id)))).await;
+        Ok(Done::default())
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changing_public_access_keeps_other_grants() {
+        assert_eq!(with_public("lab:ada, .r:*,.rlistings", false), "lab:ada");
+        assert_eq!(with_public("lab:ada", true), "lab:ada,.r:*");
+        assert_eq!(with_public("", false), "");
+    }
+
+    #[test]
+    fn bucket_names_follow_s3s_rules() {
+        assert!(["abc", "my-logs.2026"].into_iter().all(is_s3_name));
+        assert!(!["ab", "Abc", "a/bc", "a..b", "-ab", "a_b", "192.0.2.1"].into_iter().any(is_s3_name));
+    }
+}

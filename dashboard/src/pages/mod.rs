@@ -1,0 +1,67 @@
+//! One module for each resource or page.
+
+pub mod access;
+pub mod backups;
+pub mod buckets;
+mod chart;
+pub mod flavors;
+pub mod floating_ips;
+pub mod groups;
+pub mod health;
+pub mod images;
+pub mod keypairs;
+mod launch;
+pub mod login;
+pub mod networks;
+mod object_actions;
+pub mod objects;
+pub mod overview;
+pub mod projects;
+mod quotas;
+pub mod routers;
+pub mod security_groups;
+mod server_actions;
+pub mod servers;
+pub mod topology;
+pub mod transfer;
+pub mod users;
+pub mod volumes;
+
+use crate::api::Service;
+use crate::context::Context;
+use crate::resource::Kind;
+
+pub static KINDS: &[&Kind] = &[
+    &access::ACCOUNT,
+    &access::CREDENTIALS,
+    &access::S3_KEYS,
+    &backups::BACKUPS,
+    &backups::SNAPSHOTS,
+    &buckets::BUCKETS,
+    &flavors::FLAVORS,
+    &flavors::HYPERVISORS,
+    &floating_ips::FLOATING_IPS,
+    &groups::GROUPS,
+    &groups::ROLES,
+    &images::IMAGES,
+    &keypairs::KEYPAIRS,
+    &networks::NETWORKS,
+    &networks::SUBNETS,
+    &object_actions::OBJECTS,
+    &projects::PROJECTS,
+    &routers::ROUTERS,
+    &security_groups::SECURITY_GROUPS,
+    &servers::SERVERS,
+    &users::USERS,
+    &volumes::VOLUMES,
+];
+
+/// Whether the services that an action needs, besides its resource's own, are running.
+pub fn is_available(cx: &Context, kind: &Kind, action: &str) -> bool {
+    match (kind.slug, action) {
+        ("images", "launch") | ("volumes", "attach" | "detach") => cx.has(Service::Nova),
+        ("images", "create_volume") | ("servers", "attach_volume") => cx.has(Service::Cinder),
+        ("servers", "add_floating_ip") => cx.has(Service::Neutron),
+        _ => true,
+    }
+}

@@ -1,0 +1,159 @@
+//! Forms that act on objects and folders.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hmac::{Hmac, KeyInit, Mac};
+use http::Method;
+use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+use sha2::Sha256;
+use time::OffsetDateTime;
+
+use super::buckets::{self, Bucket};
+use super::objects::{Object, folder_href};
+use super::transfer::Parts;
+use crate::api::{Id, Service, header};
+use crate::context::Context;
+use crate::error::{Error, Result, optional};
+use crate::i18n::t;
+use crate::resource::{Kind, action};
+use crate::session::random_secret;
+use crate::ui::{Choice, Code, Done, Field, Form, Reveal};
+
+const SIGNING_KEY: &str = "x-account-meta-temp-url-key";
+const LISTING_BATCH: usize = 1000;
+const CONCURRENT_DELETES: usize = 16;
+
+/// Objects have pages of their own. This kind only holds their forms.
+pub static OBJECTS: Kind = Kind {
+    slug: "objects",
+    actions: &[
+        action!(create_folder, t("Create folder")),
+        action!(share, t("Share link")),
+        action!(restore, t("Restore")),
+        action!(delete, t("Delete")),
+        action!(delete_folder, t("Delete")),
+    ],
+    ..Kind::BASE
+};
+
+async fn create_folder(cx: Context) -> Result<Form> {
+    let (bucket, prefix) = (buckets::id(&cx)?, cx.param("prefix").to_owned());
+    let form = Form::new(t("Create folder")).field(Field::name()).bind("prefix", &prefix);
+    Ok(form.command("aws s3api put-object --bucket {id} --key {prefix}{name}/").request(move |input| {
+        let key = format!("{prefix}{}/", input.text("name").trim_end_matches('/'));
+        let call = Object { bucket, key, version: String::new() }.call(Method::PUT);
+        call.header("content-type", "application/directory").header("content-length", "0")
+    }))
+}
+
+async fn share(cx: Context) -> Result<Form> {
+    let object = Object::of(&cx)?;
+    let lifetimes = [("3600", t("1 hour")), ("86400", t("1 day")), ("604800", t("7 days"))];
+    let lifetimes = lifetimes.map(|(seconds, label)| Choice::new(seconds, label));
+    let form = Form::about(t("Share link"), &object.key)
+        .note(t("Anyone with the link can download this object until the link expires."))
+        .field(Field::select("seconds", t("Expires in"), lifetimes).value("86400"))
+        .command("aws s3 presign s3://{id}/{key} --expires-in {seconds}")
+        .bind("key", &object.key);
+    Ok(form.run(async move |cx, input| {
+        let expires = OffsetDateTime::now_utc().unix_timestamp() + input.text("seconds").parse().unwrap_or(0);
+        let url = format!("{}{}", cx.public_url(Service::Swift), object.path());
+        let path = percent_decode_str(&url[url.find("/v1/").unwrap_or(0)..]).decode_utf8_lossy();
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(signing_key(&cx).await?.as_bytes()).map_err(Error::unexpected)?;
+        mac.update(format!("GET\n{expires}\n{path}").as_bytes());
+        let link = format!(
+            "{url}?temp_url_sig={}&temp_url_expires={expires}",
+            hex::encode(mac.finalize().into_bytes())
+        );
+        let note = t("Anyone with the link can download this object until the link expires.");
+        Ok(Reveal { title: t("Share link"), note, values: vec![Code::new(t("Link"), link)] }.into())
+    }))
+}
+
+/// The account's key for temporary URLs, created on first use. A bucket's key would not cover a large object's parts.
+async fn signing_key(cx: &Context) -> Result<String> {
+    let stored = async || {
+        Ok::<_, Error>(header(cx.send(Service::Swift.head("")).await?.headers(), SIGNING_KEY).to_owned())
+    };
+    let mut key = stored().await?;
+    if key.is_empty() {
+        cx.send(Service::Swift.post("").header(SIGNING_KEY, random_secret().expose())).await?;
+        // A concurrent request may have stored another key.
+        key = stored().await?;
+    }
+    Ok(key)
+}
+
+async fn restore(cx: Context) -> Result<Form> {
+    let object = Object::of(&cx)?;
+    if object.version.is_empty() {
+        return Err(Error::not_found());
+    }
+    Ok(Form::about(t("Restore"), &object.key)
+        .note(t("This version becomes the current one. The other versions are kept."))
+        .command(
+            "aws s3api copy-object --bucket {id} --key {key} --copy-source {id}/{key}?versionId={version}",
+        )
+        .bind("key", &object.key)
+        .bind("version", &object.version)
+        .call(object.call(Method::PUT).header("content-length", "0")))
+}
+
+async fn delete(cx: Context) -> Result<Form> {
+    let object = Object::of(&cx)?;
+    let mut form = Form::delete(&object.key).bind("key", &object.key).bind("version", &object.version);
+    if object.version.is_empty() && Bucket::get(&cx, &object.bucket).await?.is_versioned() {
+        form = form.warning(t("Its versions are kept, and you can restore them."));
+    }
+    if cx.param("then") == "folder" {
+        form = form.then(folder_href(&object.bucket, object.folder()));
+    }
+    let form = form.command("aws s3api delete-object --bucket {id} --key {key} --version-id {version}");
+    Ok(form.run(async move |cx, _| remove(&cx, object).await.map(|()| Done::default())))
+}
+
+async fn remove(cx: &Context, object: Object) -> Result<()> {
+    let parts = Parts::only_used_by(cx, &object).await?;
+    optional(cx.send(object.call(Method::DELETE)).await)?;
+    match parts {
+        Some(parts) => parts.delete(cx).await,
+        None => Ok(()),
+    }
+}
+
+async fn delete_folder(cx: Context) -> Result<Form> {
+    let folder = Object::of(&cx)?;
+    if !folder.key.ends_with('/') {
+        return Err(Error::not_found());
+    }
+    let form = Form::delete(&folder.key)
+        .warning(t("This deletes the folder and every object in it."))
+        .command("aws s3 rm --recursive s3://{id}/{key}")
+        .bind("key", &folder.key);
+    Ok(form.run(async move |cx, _| {
+        let mut marker = String::new();
+        loop {
+            let objects = objects_under(&cx, &folder.bucket, &folder.key, &marker).await?;
+            let Some(last) = objects.last() else { return Ok(Done::default()) };
+            marker.clone_from(&last.key);
+            let deletes: Vec<_> = objects.into_iter().map(|object| remove(&cx, object)).collect();
+            stream::iter(deletes).buffer_unordered(CONCURRENT_DELETES).try_collect::<()>().await?;
+        }
+    }))
+}
+
+/// Lists up to 1,000 objects with a prefix, after `marker`.
+pub async fn objects_under(cx: &Context, bucket: &Id, prefix: &str, marker: &str) -> Result<Vec<Object>> {
+    #[derive(Deserialize)]
+    struct Entry {
+        name: String,
+    }
+    let call = Service::Swift.get(format!("/{bucket}")).query("format", "json").query("prefix", prefix);
+    let entries: Vec<Entry> =
+        cx.fetch(call.query("marker", marker).query("limit", LISTING_BATCH.to_string()), "").await?;
+    Ok(entries
+        .into_iter()
+        .map(|entry| Object { bucket: bucket.clone(), key: entry.name, version: String::new() })
+        .collect())
+}

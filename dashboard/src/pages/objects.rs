@@ -1,0 +1,314 @@
+//! The object browser and the page of one object.
+
+use askama::Template;
+use http::{HeaderMap, Method, StatusCode};
+use serde::Deserialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::{Rfc2822, Rfc3339};
+
+use super::buckets::{self, BUCKETS, Bucket};
+use super::object_actions::OBJECTS;
+use super::transfer::Preview;
+use crate::api::{self, Call, Id, Service, encode, header};
+use crate::context::Context;
+use crate::error::{Error, Result, optional};
+use crate::i18n::t;
+use crate::ui::{
+    Badge, Button, Cell, Code, Facts, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, bytes,
+};
+
+/// Bytes of a text object that its page shows.
+const MAX_TEXT_PREVIEW: usize = 64 << 10;
+const DELETE_MARKER: &str = "application/x-deleted";
+
+/// An object, or one version of it.
+#[derive(Clone)]
+pub struct Object {
+    pub bucket: Id,
+    pub key: String,
+    pub version: String,
+}
+
+impl Object {
+    pub fn of(cx: &Context) -> Result<Object> {
+        let key = Some(cx.param("key")).filter(|key| !key.is_empty()).ok_or_else(Error::not_found)?;
+        Ok(Object { bucket: buckets::id(cx)?, key: key.to_owned(), version: cx.param("version").to_owned() })
+    }
+
+    /// The path below the account. URL parsers resolve `.` and `..`, so such a key is sent as one segment.
+    pub fn path(&self) -> String {
+        let is_plain = self.key.split('/').all(|segment| !matches!(segment, "" | "." | ".."));
+        let path = format!("{}%2F{}", self.bucket, encode(&self.key));
+        format!("/{}", if is_plain { path.replace("%2F", "/") } else { path })
+    }
+
+    pub fn call(&self, method: Method) -> Call {
+        Service::Swift.call(method, self.path()).query("version-id", &self.version)
+    }
+
+    pub async fn head(&self, cx: &Context) -> Result<Option<HeaderMap>> {
+        Ok(optional(cx.send(self.call(Method::HEAD)).await)?.map(|response| response.headers().clone()))
+    }
+
+    fn href(&self, page: &str) -> String {
+        api::url(
+            &format!("/buckets/{}/{page}", self.bucket),
+            &[("key", &self.key), ("version", &self.version)],
+        )
+    }
+
+    fn button(&self, action: &str, then: &str) -> Button {
+        OBJECTS.button(
+            action,
+            &[("id", &self.bucket.0), ("key", &self.key), ("version", &self.version), ("then", then)],
+        )
+    }
+
+    /// The prefix of the folder that the object is in.
+    pub fn folder(&self) -> &str {
+        parent(&self.key)
+    }
+}
+
+fn parent(key: &str) -> &str {
+    key.strip_suffix('/').unwrap_or(key).rfind('/').map_or("", |slash| &key[..=slash])
+}
+
+pub fn folder_href(bucket: &Id, prefix: &str) -> String {
+    api::url(&BUCKETS.href(bucket), &[("prefix", prefix)])
+}
+
+/// A page titled with the last part of `key`, with links to the folders above it.
+fn page_in(bucket: &Id, key: &str) -> Page {
+    let folder = parent(key);
+    let mut page = Page::new(if key.is_empty() { &bucket.0 } else { &key[folder.len()..] });
+    page.crumbs.push(BUCKETS.crumb());
+    page.crumbs.extend((!key.is_empty()).then(|| Link::new(&bucket.0, BUCKETS.href(bucket))));
+    let mut prefix = String::new();
+    for name in folder.split_inclusive('/') {
+        prefix.push_str(name);
+        page.crumbs.push(Link::new(
+            name.strip_suffix('/').filter(|name| !name.is_empty()).unwrap_or(name),
+            folder_href(bucket, &prefix),
+        ));
+    }
+    page
+}
+
+/// An entry of a listing: an object, a version, or a folder.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Entry {
+    name: String,
+    subdir: Option<String>,
+    bytes: u64,
+    content_type: String,
+    last_modified: Option<String>,
+    version_id: String,
+    is_latest: bool,
+}
+
+impl Entry {
+    fn key(&self) -> &str {
+        self.subdir.as_deref().unwrap_or(&self.name)
+    }
+
+    /// Orders a listing of versions. Version ids contain no slash.
+    fn version_marker(&self) -> String {
+        format!("{}/{}", self.version_id, self.key())
+    }
+
+    fn row(self, bucket: &Id, prefix: &str) -> Row {
+        let label =
+            self.key().strip_prefix(prefix).filter(|rest| !rest.is_empty()).unwrap_or(self.key()).to_owned();
+        if let Some(folder) = &self.subdir {
+            let link = Link::new(&label, folder_href(bucket, folder)).icon("folder");
+            let delete = OBJECTS.button("delete_folder", &[("id", &bucket.0), ("key", folder)]);
+            return Row::new(label, [Cell::Link(link), Cell::Empty, t("Folder").into(), Cell::Empty])
+                .menu(vec![delete]);
+        }
+        let object = Object { bucket: bucket.clone(), key: self.name, version: self.version_id };
+        let current = Object { version: String::new(), ..object.clone() };
+        let link = Cell::Link(Link::new(&label, current.href("object")).icon("file"));
+        let time = Cell::time(self.last_modified);
+        if self.content_type.starts_with(DELETE_MARKER) {
+            let cells = [link, Cell::Empty, Cell::Badge(Badge::new(t("Delete marker"), Tone::Neutral)), time];
+            return Row::new(label, cells).menu(vec![object.button("delete", "")]);
+        }
+        let (kind, first_action) = match (object.version.as_str(), self.is_latest) {
+            ("", _) => (self.content_type.into(), Some("share")),
+            (_, true) => (Cell::Badge(Badge::new(t("Current version"), Tone::Good)), None),
+            (version, false) => (t("Earlier version").into(), (version != "null").then_some("restore")),
+        };
+        let menu =
+            first_action.into_iter().chain(["delete"]).map(|action| object.button(action, "")).collect();
+        Row::new(label, [link, bytes(self.bytes).into(), kind, time]).download(object.href("data")).menu(menu)
+    }
+}
+
+/// Fetches one entry more than a page, and one for the folder's own marker object.
+async fn list(cx: &Context, bucket: &Id, prefix: &str, with_versions: bool) -> Result<Vec<Entry>> {
+    let call = Service::Swift.get(format!("/{bucket}")).query("format", "json").query("delimiter", "/");
+    let call = call.query("prefix", prefix).query("limit", (PAGE_SIZE + 2).to_string());
+    let call = if with_versions {
+        let (version, key) = Pager::marker(cx).split_once('/').unwrap_or_default();
+        call.query("versions", "true").query("marker", key).query("version_marker", version)
+    } else {
+        call.query("marker", Pager::marker(cx))
+    };
+    cx.fetch(call, "").await
+}
+
+fn table(cx: &Context, bucket: &Id, prefix: &str, mut entries: Vec<Entry>) -> Table {
+    let marker = |entry: &Entry| {
+        if cx.param("tab") == "versions" || !entry.version_id.is_empty() {
+            entry.version_marker()
+        } else {
+            entry.key().to_owned()
+        }
+    };
+    let pager = Pager::cut(cx, &mut entries, marker);
+    let table = Table::new(t("Objects"), [t("Name"), t("Size"), t("Type"), t("Modified")]);
+    let mut table = table.rows(entries.into_iter().map(|entry| entry.row(bucket, prefix)));
+    table.pager = pager;
+    table
+}
+
+pub async fn browse(cx: Context) -> Result<Page> {
+    let (id, prefix, with_versions) = (buckets::id(&cx)?, cx.param("prefix"), cx.param("tab") == "versions");
+    let searched = format!("{prefix}{}", cx.param("q"));
+    let (bucket, entries) = tokio::join!(Bucket::get(&cx, &id), list(&cx, &id, &searched, with_versions));
+    let (bucket, mut entries) = (bucket?, entries?);
+    entries.retain(|entry| with_versions || entry.key() != prefix || entry.bytes > 0);
+    let table = match cx.param("q") {
+        "" => table(&cx, &id, prefix, entries)
+            .empty("upload", t("No objects here yet. Drop files on this page, or choose Upload.")),
+        _ => table(&cx, &id, prefix, entries).empty("search", t("Nothing matches your search.")),
+    };
+    let mut page = page_in(&id, prefix).block(&table);
+    page.status = Some(if bucket.is_public() {
+        Badge::new(t("Public"), Tone::Warning)
+    } else {
+        Badge::new(t("Private"), Tone::Neutral)
+    });
+    page.search = Some(t("Search by prefix"));
+    page.upload = Some(BUCKETS.href(&id));
+    page.buttons = vec![OBJECTS.button("create_folder", &[("id", &id.0), ("prefix", prefix)])];
+    if prefix.is_empty() {
+        page.menu = BUCKETS
+            .actions
+            .iter()
+            .map(|it| BUCKETS.button(it.slug, &[("id", &id.0), ("then", "list")]))
+            .collect();
+    }
+    if bucket.has_versions() {
+        let href = |tab| api::url(&BUCKETS.href(&id), &[("prefix", prefix), ("tab", tab)]);
+        page.tabs.push(Link::new(t("Objects"), href("")).current(!with_versions));
+        page.tabs.push(Link::new(t("Versions"), href("versions")).current(with_versions));
+    }
+    Ok(page)
+}
+
+#[derive(Template)]
+#[template(path = "preview.html")]
+struct Media<'a> {
+    preview: Preview,
+    href: String,
+    name: &'a str,
+}
+
+pub async fn show(cx: Context) -> Result<Page> {
+    let object = Object { version: String::new(), ..Object::of(&cx)? };
+    let (bucket, headers) = tokio::try_join!(Bucket::get(&cx, &object.bucket), object.head(&cx))?;
+    let mut versions = Vec::new();
+    if bucket.has_versions() {
+        versions = list(&cx, &object.bucket, &object.key, true).await?;
+        versions.retain(|entry| entry.name == object.key);
+    }
+    let mut page = page_in(&object.bucket, &object.key);
+    match headers {
+        Some(headers) => page = describe(&cx, page, &object, &headers, bucket.is_public()).await?,
+        None if versions.is_empty() => {
+            return Err(Error::new(
+                StatusCode::NOT_FOUND,
+                t("The object {} does not exist.").with(&object.key),
+            ));
+        }
+        None => {
+            page = page.block(&Notice {
+                tone: Tone::Warning,
+                text: t("This object is deleted. You can restore an earlier version.").into(),
+            })
+        }
+    }
+    if !versions.is_empty() {
+        let mut table = table(&cx, &object.bucket, object.folder(), versions).section([]);
+        table.title = t("Versions");
+        page = page.block(&table);
+    }
+    Ok(page)
+}
+
+async fn describe(
+    cx: &Context,
+    mut page: Page,
+    object: &Object,
+    headers: &HeaderMap,
+    is_public: bool,
+) -> Result<Page> {
+    let modified = OffsetDateTime::parse(header(headers, "last-modified"), &Rfc2822).ok();
+    let size = header(headers, "content-length").parse().unwrap_or(0);
+    let content_type = header(headers, "content-type");
+    page.download = Some(object.href("data"));
+    page.menu = vec![object.button("share", ""), object.button("delete", "folder")];
+    page = page.block(&Facts::new(
+        t("Details"),
+        [
+            (t("Size"), bytes(size).into()),
+            (t("Type"), content_type.to_owned().into()),
+            (t("Modified"), Cell::time(modified.and_then(|time| time.format(&Rfc3339).ok()))),
+            (t("ETag"), Cell::code(header(headers, "etag").trim_matches('"'))),
+            (t("S3 URI"), Cell::code(format!("s3://{}/{}", object.bucket.0, object.key))),
+        ],
+    ));
+    let pair = |name: &http::HeaderName| {
+        Some((
+            name.as_str().strip_prefix("x-object-meta-")?.to_owned(),
+            header(headers, name.as_str()).to_owned().into(),
+        ))
+    };
+    let metadata: Vec<(String, Cell)> = headers.keys().filter_map(pair).collect();
+    if !metadata.is_empty() {
+        page = page.block(&Facts::new(t("Metadata"), metadata));
+    }
+    if is_public {
+        page = page.block(&Code::new(
+            t("Public link"),
+            format!("{}{}", cx.public_url(Service::Swift), object.path()),
+        ));
+    }
+    Ok(match Preview::of(content_type).filter(|_| size > 0 && !headers.contains_key("content-encoding")) {
+        Some(Preview::Text) => {
+            let title =
+                if size > MAX_TEXT_PREVIEW as u64 { t("Preview of the first 64 KiB") } else { t("Preview") };
+            page.block(&Code::new(title, beginning(cx, object).await?))
+        }
+        Some(preview) => {
+            page.block(&Media { preview, href: object.href("data") + "&inline=1", name: &object.key })
+        }
+        None => page,
+    })
+}
+
+async fn beginning(cx: &Context, object: &Object) -> Result<String> {
+    let range = format!("bytes=0-{}", MAX_TEXT_PREVIEW - 1);
+    let mut response = cx.send(object.call(Method::GET).header("range", range)).await?;
+    let mut text = Vec::new();
+    // A server may ignore the range.
+    while text.len() < MAX_TEXT_PREVIEW
+        && let Some(chunk) = response.chunk().await.map_err(Error::unexpected)?
+    {
+        text.extend_from_slice(&chunk);
+    }
+    Ok(String::from_utf8_lossy(&text[..text.len().min(MAX_TEXT_PREVIEW)]).into_owned())
+}

@@ -1,0 +1,148 @@
+//! A project's quotas in each service.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::projects::PROJECTS;
+use crate::api::{Call, Named, Service, header};
+use crate::context::Context;
+use crate::error::{Error, Result, optional};
+use crate::i18n::{Text, t};
+use crate::ui::{Field, Form, Html, Row, Table, count};
+
+/// The Swift account header with the limit on stored bytes.
+pub const BYTES_QUOTA: &str = "x-account-meta-quota-bytes";
+
+/// The quotas of one service.
+struct QuotaSet {
+    service: Service,
+    title: Text,
+    path: &'static str,
+    key: &'static str,
+    quotas: &'static [(&'static str, Text)],
+    command: &'static str,
+}
+
+static SETS: [QuotaSet; 4] = [
+    QuotaSet {
+        service: Service::Nova,
+        title: t("Compute"),
+        path: "/os-quota-sets",
+        key: "quota_set",
+        quotas: &[("instances", t("Servers")), ("cores", t("vCPUs")), ("ram", t("Memory (MiB)"))],
+        command: "openstack quota set --instances {instances} --cores {cores} --ram {ram} {id}",
+    },
+    QuotaSet {
+        service: Service::Cinder,
+        title: t("Volumes"),
+        path: "/os-quota-sets",
+        key: "quota_set",
+        quotas: &[
+            ("volumes", t("Volumes")),
+            ("gigabytes", t("Size (GiB)")),
+            ("snapshots", t("Snapshots")),
+            ("backups", t("Backups")),
+        ],
+        command: "openstack quota set --volumes {volumes} --gigabytes {gigabytes} --snapshots {snapshots} --backups {backups} {id}",
+    },
+    QuotaSet {
+        service: Service::Neutron,
+        title: t("Network"),
+        path: "/quotas",
+        key: "quota",
+        quotas: &[
+            ("network", t("Networks")),
+            ("router", t("Routers")),
+            ("floatingip", t("Floating IPs")),
+            ("security_group", t("Security groups")),
+        ],
+        command: "openstack quota set --networks {network} --routers {router} --floating-ips {floatingip} \
+                  --secgroups {security_group} {id}",
+    },
+    QuotaSet {
+        service: Service::Swift,
+        title: t("Objects"),
+        path: "",
+        key: "",
+        quotas: &[("bytes", t("Size (bytes)"))],
+        command: "swift --os-storage-url {url} post --meta quota-bytes:{bytes}",
+    },
+];
+
+impl QuotaSet {
+    fn call(&self, cx: &Context, method: http::Method) -> Call {
+        match self.service {
+            // The catalog knows the own project's account, which need not be named after the project.
+            Service::Swift if cx.id() == *cx.project() => Service::Swift.call(method, ""),
+            Service::Swift => Service::SwiftRoot.call(method, format!("/AUTH_{}", cx.id())),
+            service => service.call(method, format!("{}/{}", self.path, cx.id())),
+        }
+    }
+
+    /// The limits in the order of `quotas`. -1 means none.
+    async fn limits(&self, cx: &Context) -> Result<Vec<i64>> {
+        if self.service == Service::Swift {
+            let account = optional(cx.send(self.call(cx, http::Method::HEAD)).await)?;
+            return Ok(vec![
+                account.and_then(|it| header(it.headers(), BYTES_QUOTA).parse().ok()).unwrap_or(-1),
+            ]);
+        }
+        let limits: HashMap<String, Value> = cx.fetch(self.call(cx, http::Method::GET), self.key).await?;
+        Ok(self
+            .quotas
+            .iter()
+            .map(|(name, _)| limits.get(*name).and_then(Value::as_i64).unwrap_or(-1))
+            .collect())
+    }
+}
+
+pub async fn tab(cx: Context) -> Result<Vec<Html>> {
+    let mut tables = Vec::new();
+    for index in (0..SETS.len()).filter(|index| cx.has(SETS[*index].service)).collect::<Vec<_>>() {
+        let set = &SETS[index];
+        let limits = set.limits(&cx).await?;
+        let edit = PROJECTS.button("quotas", &[("id", cx.param("id")), ("set", &index.to_string())]);
+        let cells =
+            limits.into_iter().map(|limit| u64::try_from(limit).map_or(t("Unlimited").into(), count).into());
+        let table =
+            Table::new(set.title, set.quotas.iter().map(|(_, label)| *label)).rows([Row::new("", cells)]);
+        tables.push(Html::of(&table.section(cx.session.is_admin.then_some(edit))));
+    }
+    Ok(tables)
+}
+
+pub async fn quotas(cx: Context) -> Result<Form> {
+    let set =
+        cx.param("set").parse().ok().and_then(|index: usize| SETS.get(index)).ok_or_else(Error::not_found)?;
+    let (project, limits) = tokio::try_join!(PROJECTS.get::<Named>(&cx), set.limits(&cx))?;
+    let fields = set
+        .quotas
+        .iter()
+        .zip(limits)
+        .map(|((name, label), limit)| Field::number(name, *label, -1).value(limit));
+    let form = Form::edit(t("Quotas"), project.label())
+        .note(t("-1 means no limit."))
+        .fields(fields)
+        .command(set.command);
+    if set.service != Service::Swift {
+        return Ok(form.send(set.call(&cx, http::Method::PUT), set.key));
+    }
+    let form = form
+        .note(t("-1 means no limit. This quota applies to Swift and the dashboard, but not to S3 uploads."));
+    let call = set.call(&cx, http::Method::POST);
+    let url = match project.id == *cx.project() {
+        true => cx.public_url(Service::Swift).to_owned(),
+        false => format!("{}/AUTH_{}", cx.public_url(Service::SwiftRoot), project.id),
+    };
+    Ok(form.bind("url", &url).request(|input| {
+        call.header(
+            BYTES_QUOTA,
+            input
+                .number("bytes")
+                .filter(|limit| *limit >= 0)
+                .map(|limit| limit.to_string())
+                .unwrap_or_default(),
+        )
+    }))
+}

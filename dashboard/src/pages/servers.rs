@@ -1,0 +1,275 @@
+//! Servers (Nova): the list, the detail page and its tabs.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::images::IMAGES;
+use super::keypairs::KEYPAIRS;
+use super::server_actions::*;
+use super::volumes::VOLUMES;
+use crate::api::Service::{Cinder, Nova};
+use crate::api::{Id, Named};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::i18n::t;
+use crate::resource::{Kind, Tab, View, action, detail_frame, handler, view};
+use crate::ui::{
+    Badge, Cell, Code, Form, Html, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, gibibytes,
+    mebibytes,
+};
+
+const LOG_LINES: u32 = 500;
+
+pub static SERVERS: Kind = Kind {
+    slug: "servers",
+    title: t("Servers"),
+    icon: "server",
+    empty: t("No servers yet. Launch one from an image."),
+    service: Nova,
+    path: "/servers",
+    list_suffix: "/detail",
+    one: "server",
+    many: "servers",
+    search: Some("name"),
+    view: view::<Server>,
+    create: &[action!(launch, t("Launch server"))],
+    actions: &[
+        action!(confirm_resize, t("Confirm resize")),
+        action!(revert_resize, t("Revert resize")),
+        action!(start, t("Start")),
+        action!(stop, t("Stop")),
+        action!(reboot, t("Reboot")),
+        action!(pause, t("Pause")),
+        action!(unpause, t("Resume")),
+        action!(resume, t("Resume")),
+        action!(shelve, t("Shelve")),
+        action!(unshelve, t("Unshelve")),
+        action!(add_floating_ip, t("Add floating IP")),
+        action!(attach_volume, t("Attach volume")),
+        action!(snapshot, t("Take snapshot")),
+        action!(resize, t("Resize")),
+        action!(rebuild, t("Rebuild")),
+        action!(rename, t("Rename")),
+        action!(lock, t("Lock")),
+        action!(unlock, t("Unlock")),
+    ],
+    delete: Some("openstack server delete {id}"),
+    related: Some(handler!(volumes)),
+    tabs: &[
+        Tab { slug: "log", label: t("Log"), content: handler!(log) },
+        Tab { slug: "history", label: t("History"), content: handler!(history) },
+    ],
+    ..Kind::BASE
+};
+
+#[derive(Deserialize)]
+pub struct Server {
+    #[serde(flatten)]
+    pub named: Named,
+    pub status: String,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task: Option<String>,
+    pub flavor: Flavor,
+    /// An object with an id, or "" for a server that boots from a volume.
+    #[serde(default)]
+    image: Value,
+    #[serde(default)]
+    addresses: BTreeMap<String, Vec<Address>>,
+    key_name: Option<Id>,
+    #[serde(default)]
+    locked: bool,
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+    #[serde(default)]
+    security_groups: Vec<Group>,
+    #[serde(default, rename = "os-extended-volumes:volumes_attached")]
+    volumes: Vec<Named>,
+    #[serde(rename = "OS-EXT-AZ:availability_zone")]
+    zone: Option<String>,
+    #[serde(rename = "OS-EXT-SRV-ATTR:host")]
+    host: Option<String>,
+    fault: Option<Fault>,
+    created: String,
+}
+
+#[derive(Deserialize)]
+pub struct Flavor {
+    pub original_name: String,
+    vcpus: u64,
+    ram: u64,
+    disk: u64,
+}
+
+#[derive(Deserialize)]
+struct Address {
+    addr: String,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Fault {
+    message: String,
+}
+
+impl Server {
+    pub fn image(&self) -> Option<Id> {
+        self.image["id"].as_str().map(|id| Id(id.to_owned()))
+    }
+}
+
+impl From<Server> for View {
+    fn from(server: Server) -> View {
+        let is = |states: &[&str]| {
+            server.task.is_none() && !server.locked && states.contains(&server.status.as_str())
+        };
+        let is_transitional = Badge::of(&server.status).tone == Tone::Busy;
+        let shown = server
+            .task
+            .as_ref()
+            .filter(|task| !is_transitional || *task == "deleting")
+            .unwrap_or(&server.status);
+        let addresses = server.addresses.values().flatten().map(|address| address.addr.clone());
+        let groups: Vec<&str> = server.security_groups.iter().map(|group| group.name.as_str()).collect();
+        View::new(server.named.clone())
+            .status(shown)
+            .column(t("Addresses"), Cell::lines(addresses))
+            .column(t("Flavor"), server.flavor.original_name.clone())
+            .column(t("Image"), Cell::reference(&IMAGES, server.image()))
+            .column(t("Created"), Cell::time(server.created.clone()))
+            .fact(t("Error"), server.fault.as_ref().map(|fault| fault.message.clone()))
+            .fact(t("vCPUs"), server.flavor.vcpus.to_string())
+            .fact(t("Memory"), mebibytes(server.flavor.ram))
+            .fact(t("Disk"), gibibytes(server.flavor.disk))
+            .fact(t("Key pair"), Cell::reference(&KEYPAIRS, server.key_name.clone()))
+            .fact(t("Security groups"), groups.join(", "))
+            .fact(t("Zone"), server.zone.clone())
+            .fact(t("Host"), server.host.clone())
+            .fact(t("Locked"), server.locked)
+            .link(Link::new(t("Console"), SERVERS.href(&server.named.id) + "/console"))
+            .only_if(is(&["VERIFY_RESIZE"]), &["confirm_resize", "revert_resize"])
+            .only_if(is(&["SHUTOFF"]), &["start"])
+            .only_if(is(&["ACTIVE"]), &["stop", "pause"])
+            .only_if(is(&["ACTIVE", "ERROR"]), &["reboot"])
+            .only_if(is(&["PAUSED"]), &["unpause"])
+            .only_if(is(&["SUSPENDED"]), &["resume"])
+            .only_if(is(&["SHELVED", "SHELVED_OFFLOADED"]), &["unshelve"])
+            .only_if(
+                is(&["ACTIVE", "SHUTOFF"]),
+                &["shelve", "snapshot", "resize", "rebuild", "attach_volume", "add_floating_ip"],
+            )
+            .only_if(!server.locked, &["lock", "delete"])
+            .only_if(server.locked, &["unlock"])
+            .metadata(server.metadata)
+    }
+}
+
+async fn launch(cx: Context) -> Result<Form> {
+    super::launch::form(&cx, &Id::default()).await
+}
+
+async fn volumes(cx: Context) -> Result<Vec<Html>> {
+    if !cx.has(Cinder) {
+        return Ok(Vec::new());
+    }
+    let server: Server = SERVERS.get(&cx).await?;
+    let views = futures_util::future::join_all(
+        server.volumes.iter().map(|volume| VOLUMES.view_of(&cx, &volume.id)).collect::<Vec<_>>(),
+    );
+    let table = VOLUMES.table_of(&cx, views.await.into_iter().collect::<Result<_>>()?).await;
+    let table = table.empty("", t("No volumes are attached."));
+    Ok(vec![Html::of(&table.section([SERVERS.button("attach_volume", &[("id", cx.param("id"))])]))])
+}
+
+async fn log(cx: Context) -> Result<Vec<Html>> {
+    let call = action_call(&cx).json(json!({ "os-getConsoleOutput": { "length": LOG_LINES } }));
+    let output: String = cx.fetch(call, "output").await?;
+    if output.is_empty() {
+        return Ok(vec![Html::of(&Notice {
+            tone: Tone::Neutral,
+            text: t("The server has not written to its serial console yet.").into(),
+        })]);
+    }
+    Ok(vec![Html::of(&Code::new(t("Last 500 lines of the serial console"), without_escapes(&output)))])
+}
+
+/// Removes a terminal's colour and cursor sequences.
+fn without_escapes(output: &str) -> String {
+    let mut pieces = output.split("\x1b[");
+    let first = pieces.next().unwrap_or_default();
+    let rest =
+        pieces.map(|piece| piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, text)| text));
+    std::iter::once(first)
+        .chain(rest)
+        .flat_map(str::chars)
+        .filter(|c| !c.is_control() || matches!(c, '\n' | '\t'))
+        .collect()
+}
+
+#[derive(Deserialize)]
+struct PastAction {
+    action: String,
+    request_id: String,
+    start_time: String,
+    message: Option<String>,
+}
+
+async fn history(cx: Context) -> Result<Vec<Html>> {
+    let call = Nova.get(format!("/servers/{}/os-instance-actions", cx.id()));
+    let call = call.query("limit", (PAGE_SIZE + 1).to_string()).query("marker", Pager::marker(&cx));
+    let mut actions: Vec<PastAction> = cx.fetch(call, "instanceActions").await?;
+    let mut table = Table::new(t("History"), [t("Action"), t("Time"), t("Error"), t("Request ID")]);
+    table.pager = Pager::cut(&cx, &mut actions, |action| action.request_id.clone());
+    let row = |it: PastAction| {
+        Row::new(
+            "",
+            [it.action.into(), Cell::time(it.start_time), it.message.into(), Cell::code(it.request_id)],
+        )
+    };
+    Ok(vec![Html::of(&table.rows(actions.into_iter().map(row)))])
+}
+
+/// The compute service's noVNC page. It runs in a frame of its own origin, without access to the session.
+#[derive(Template)]
+#[template(path = "console.html")]
+struct Console {
+    url: String,
+}
+
+#[derive(Deserialize)]
+struct RemoteConsole {
+    url: String,
+}
+
+pub async fn console(cx: Context) -> Result<Page> {
+    let mut page = detail_frame(&cx, &SERVERS, &SERVERS.view_of(&cx, &cx.id()).await?);
+    let call = Nova.post(format!("/servers/{}/remote-consoles", cx.id()));
+    let call = call.json(json!({ "remote_console": { "protocol": "vnc", "type": "novnc" } }));
+    let url =
+        match cx.fetch::<RemoteConsole>(call, "remote_console").await {
+            Ok(console) => reqwest::Url::parse(&console.url).map_err(Error::unexpected)?,
+            Err(error) => {
+                return Ok(page.block(&error.explain(
+                    StatusCode::CONFLICT,
+                    t("The console is available while the server is running."),
+                )));
+            }
+        };
+    page.frame_origin = Some(url.origin().ascii_serialization());
+    Ok(page.block(&Console { url: url.into() }))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_log_loses_terminal_sequences() {
+        assert_eq!(super::without_escapes("[\x1b[0;32m OK \x1b[0m] up\r\n\x1b["), "[ OK ] up\n");
+    }
+}

@@ -1,0 +1,167 @@
+//! Routes, and the checks and headers that apply to all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post, put};
+use axum::{Form, Json, Router};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+
+use crate::api::header;
+use crate::context::{Context, to_login};
+use crate::error::{Error, Result};
+use crate::i18n::{LANGUAGE, Language, t};
+use crate::pages::{access, health, images, login, objects, overview, servers, topology, transfer};
+use crate::resource::{self, Handler, handler};
+use crate::session::Sessions;
+use crate::ui::{Done, Html, Page};
+use crate::{Settings, assets};
+
+pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// Sent with every response that does not set them itself.
+const HEADERS: [(&str, &str); 6] = [
+    ("content-security-policy", CONTENT_SECURITY_POLICY),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+    ("cache-control", "no-store"),
+];
+
+/// Where the dashboard reaches the APIs that it does not look up in the service catalog.
+#[derive(Clone, Debug)]
+pub struct Upstream {
+    /// Keystone, with `/v3`.
+    pub identity: String,
+    /// The certificate authorities to trust instead of the system's.
+    pub ca_file: Option<std::path::PathBuf>,
+    /// The admin API, which serves [`crate::status::Status`] at `/status`.
+    pub admin: String,
+    /// The region that S3 clients sign their requests for.
+    pub s3_region: String,
+}
+
+pub struct App {
+    pub settings: Settings,
+    pub upstream: Upstream,
+    pub client: reqwest::Client,
+    pub sessions: Sessions,
+    pub cookie_name: String,
+    public_origin: Option<String>,
+}
+
+impl App {
+    /// The `Set-Cookie` value for a session. An empty id removes the cookie.
+    pub fn session_cookie(&self, id: &str) -> String {
+        let secure = if self.cookie_name.starts_with("__Host-") { "; Secure" } else { "" };
+        let age = if id.is_empty() { "; Max-Age=0" } else { "" };
+        format!("{}={id}; Path=/; HttpOnly; SameSite=Lax{secure}{age}", self.cookie_name)
+    }
+
+    /// SameSite cookies are also sent by pages on other ports, such as HTML objects. `Origin` includes the port.
+    fn is_same_origin(&self, headers: &HeaderMap) -> bool {
+        let origin = header(headers, "origin");
+        self.public_origin.as_deref() == Some(origin)
+            || origin.strip_prefix("http://").is_some_and(|host| host == header(headers, "host"))
+    }
+}
+
+/// Builds the dashboard. `settings.listen` must have the port that the listener is bound to.
+pub fn router(settings: Settings, upstream: Upstream) -> Result<Router, String> {
+    settings.check()?;
+    let public_origin = settings.public_origin();
+    let is_https = public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"));
+    // The port keeps the sessions of two dashboards on one host apart.
+    let cookie_name =
+        format!("{}kodiak_session_{}", if is_https { "__Host-" } else { "" }, settings.listen.port());
+    let body_limit = DefaultBodyLimit::max(settings.server.max_body);
+    let client = kodiak_service::client::client(upstream.ca_file.as_deref())
+        .map_err(|error| format!("cannot create the HTTP client: {error:?}"))?;
+    let app = Arc::new(App {
+        settings,
+        upstream,
+        client,
+        sessions: Sessions::default(),
+        cookie_name,
+        public_origin,
+    });
+    let routes = Router::new()
+        .route("/assets/{version}/{name}", get(assets::serve))
+        .route("/login", get(login::show).post(login::submit))
+        .route("/logout", post(login::logout))
+        .route("/switch", post(login::switch_project))
+        .route("/", page(handler!(overview::page)))
+        .route("/buckets/{id}", page(handler!(objects::browse)))
+        .route("/buckets/{id}/object", page(handler!(objects::show)))
+        .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
+        .route(
+            "/buckets/{id}/parts",
+            put(transfer::upload_part).post(transfer::complete).delete(transfer::abort),
+        )
+        .route("/images/{id}/data", put(images::upload_data))
+        .route("/servers/{id}/console", page(handler!(servers::console)))
+        .route("/topology", page(handler!(topology::page)))
+        .route("/account", page(handler!(access::page)))
+        .route("/account/{file}", get(access::download))
+        .route("/health", page(handler!(health::page)))
+        .route("/forms/{kind}/{action}", get(open_form).post(submit_form))
+        .route("/{kind}", page(handler!(resource::list_page)))
+        .route("/{kind}/{id}", page(handler!(resource::detail_page)))
+        .fallback(async || Error::not_found());
+    Ok(routes.layer(body_limit).layer(middleware::from_fn_with_state(app.clone(), protect)).with_state(app))
+}
+
+async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let is_allowed = is_read || app.is_same_origin(request.headers());
+    let language = Language::of(request.headers());
+    // A user's upload or change runs to its end, however long that takes.
+    let has_timeout = is_read || request.uri().path() == "/login";
+    let timeout =
+        if has_timeout { Duration::from_secs(app.settings.server.request_timeout) } else { Duration::MAX };
+    let respond = async {
+        if is_allowed {
+            let late = |_| {
+                Error::new(StatusCode::SERVICE_UNAVAILABLE, t("The request timed out. Try again."))
+                    .into_response()
+            };
+            return tokio::time::timeout(timeout, next.run(request)).await.unwrap_or_else(late);
+        }
+        let message =
+            t("The request came from another site. Behind a reverse proxy, set dashboard.public_url.");
+        Error::new(StatusCode::FORBIDDEN, message).into_response()
+    };
+    let mut response = LANGUAGE.scope(language, respond).await;
+    for (name, value) in HEADERS {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Serves a page inside the layout. An error takes the page's place.
+fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
+    get(move |cx: Context| async move {
+        match build(cx.clone()).await {
+            Ok(page) => page.respond(&cx),
+            Err(error) if error.status == StatusCode::UNAUTHORIZED => {
+                cx.app.sessions.remove(&cx.session);
+                to_login(&cx.path, true)
+            }
+            Err(error) => (error.status, Page::of_error(&error).respond(&cx)).into_response(),
+        }
+    })
+}
+
+async fn open_form(cx: Context) -> Result<Html> {
+    Ok(Html::of(&resource::form(cx).await?))
+}
+
+/// The form is built again, so its fields and its target never come from the browser.
+async fn submit_form(cx: Context, Form(values): Form<Vec<(String, String)>>) -> Result<Json<Done>> {
+    resource::form(cx.clone()).await?.submit(cx, &values).await.map(Json)
+}

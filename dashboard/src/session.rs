@@ -1,0 +1,131 @@
+//! Sessions, kept in memory. The browser gets a random id and never sees a Keystone token.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use http::header::COOKIE;
+use kodiak_auth::Secret;
+use parking_lot::Mutex;
+use time::OffsetDateTime;
+
+use crate::api::{Named, Service};
+
+/// One more login ends the user's oldest session.
+const MAX_PER_USER: usize = 32;
+/// One more login ends the session that is closest to expiry.
+const MAX_SESSIONS: usize = 20_000;
+
+/// A user's login to one project. Switching the project makes a new session.
+pub struct Session {
+    pub id: Secret,
+    pub csrf: Secret,
+    /// A value that the login page also put in the browser's local storage. Unlike cookies, local storage is
+    /// separate for each port, so the script can detect a cookie that a page on another port has planted.
+    pub binding: String,
+    /// The unscoped token, for switching projects.
+    pub login_token: Secret,
+    pub token: Secret,
+    pub expires: OffsetDateTime,
+    pub user: Named,
+    pub user_domain: Named,
+    pub project: Named,
+    pub is_admin: bool,
+    pub region: String,
+    pub endpoints: HashMap<Service, Endpoint>,
+}
+
+pub struct Endpoint {
+    /// For the dashboard's own calls.
+    pub internal: String,
+    /// For links and client configuration.
+    pub public: String,
+}
+
+#[derive(Default)]
+pub struct Sessions(Mutex<HashMap<blake3::Hash, Arc<Session>>>);
+
+fn key(id: &str) -> blake3::Hash {
+    blake3::hash(id.as_bytes())
+}
+
+impl Sessions {
+    pub fn get(&self, id: &str) -> Option<Arc<Session>> {
+        self.0.lock().get(&key(id)).filter(|session| session.expires > OffsetDateTime::now_utc()).cloned()
+    }
+
+    pub fn insert(&self, session: Arc<Session>) {
+        let now = OffsetDateTime::now_utc();
+        let mut sessions = self.0.lock();
+        sessions.retain(|_, other| other.expires > now);
+        let is_own = |other: &Session| other.user.id == session.user.id;
+        let is_user_full = sessions.values().filter(|other| is_own(other)).count() >= MAX_PER_USER;
+        if is_user_full || sessions.len() >= MAX_SESSIONS {
+            let candidates = sessions.iter().filter(|(_, other)| !is_user_full || is_own(other));
+            if let Some(oldest) = candidates.min_by_key(|(_, other)| other.expires).map(|(key, _)| *key) {
+                sessions.remove(&oldest);
+            }
+        }
+        sessions.insert(key(session.id.expose()), session);
+    }
+
+    pub fn remove(&self, session: &Session) {
+        self.0.lock().remove(&key(session.id.expose()));
+    }
+}
+
+/// 256 random bits in hex.
+pub fn random_secret() -> Secret {
+    Secret::new(hex::encode(rand::random::<[u8; 32]>()))
+}
+
+/// A cookie's value. A cookie that is sent twice counts as missing: a page on another port may have set one of them.
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut values =
+        pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
+    values.next().filter(|_| values.next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Id;
+
+    fn session(user: &str, seconds: i64) -> Arc<Session> {
+        Arc::new(Session {
+            id: random_secret(),
+            csrf: random_secret(),
+            binding: String::new(),
+            login_token: random_secret(),
+            token: random_secret(),
+            expires: OffsetDateTime::now_utc() + time::Duration::seconds(seconds),
+            user: Named { id: Id(user.into()), name: user.into() },
+            user_domain: Named::default(),
+            project: Named::default(),
+            is_admin: false,
+            region: String::new(),
+            endpoints: HashMap::new(),
+        })
+    }
+
+    #[test]
+    fn a_users_logins_evict_only_their_own_oldest_session() {
+        let sessions = Sessions::default();
+        let (other, oldest, expired) = (session("bob", 50), session("ada", 100), session("eve", -1));
+        let newer = (0..MAX_PER_USER).map(|_| session("ada", 200));
+        for session in [other.clone(), oldest.clone()].into_iter().chain(newer).chain([expired.clone()]) {
+            sessions.insert(session);
+        }
+        assert!(sessions.get(other.id.expose()).is_some());
+        assert!(sessions.get(oldest.id.expose()).is_none());
+        assert!(sessions.get(expired.id.expose()).is_none());
+    }
+
+    #[test]
+    fn a_repeated_cookie_is_ignored() {
+        let mut headers = HeaderMap::new();
+        headers.insert(COOKIE, "ab=0; a=1; b=2; b=3".parse().unwrap());
+        assert_eq!((cookie(&headers, "a"), cookie(&headers, "b")), (Some("1"), None));
+    }
+}

@@ -1,0 +1,115 @@
+//! The response of the admin API's `GET /admin/v1/status`, which the health page shows.
+
+use serde::{Deserialize, Serialize};
+
+/// The health of the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// Partitions without a quorum.
+    pub unavailable_partitions: u64,
+    /// All nodes of the cluster, or the standalone node.
+    pub nodes: Vec<Node>,
+    /// The account ring, the container ring and one ring for each storage policy.
+    pub rings: Vec<Ring>,
+    /// The newest control plane jobs that failed permanently.
+    pub failed_jobs: Vec<FailedJob>,
+    /// Requests to the responding node during the last hour, oldest first.
+    pub traffic: Vec<Sample>,
+}
+
+/// A storage node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Node {
+    /// Its name in the rings.
+    pub name: String,
+    /// Why it did not respond, if it did not.
+    pub problem: Option<String>,
+    /// The version of Kodiak that it runs.
+    pub version: Option<String>,
+    /// Its devices.
+    pub devices: Vec<Device>,
+    /// Its background jobs, such as replication and auditing.
+    pub jobs: Vec<Job>,
+}
+
+/// A disk or folder that stores data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Device {
+    /// Its name on the node.
+    pub name: String,
+    /// Whether it has been taken out of service.
+    pub failed: bool,
+    /// The size of its file system.
+    pub size_bytes: u64,
+    /// Free space on its file system.
+    pub available_bytes: u64,
+    /// Partitions waiting for backfill.
+    pub missing_partitions: u64,
+}
+
+/// One background job on one device.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Job {
+    /// What it does.
+    pub name: String,
+    /// The device that it works on.
+    pub device: String,
+    /// The progress of the running pass.
+    pub running: Option<Progress>,
+    /// Completed passes since the node started.
+    pub passes: u64,
+    /// Why the last pass failed, if it did.
+    pub error: Option<String>,
+}
+
+/// How far a pass has come.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// Units of work done.
+    pub done: u64,
+    /// Units of work in all, if known.
+    pub total: Option<u64>,
+}
+
+/// The state of a ring.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Ring {
+    /// `account`, `container`, or the name of a storage policy's ring.
+    pub name: String,
+    /// Replicas of each partition.
+    pub replicas: f64,
+    /// The number of partitions.
+    pub partitions: u64,
+    /// The largest deviation of a device from its share, in percent.
+    pub balance: f64,
+    /// Replicas that share a failure domain although they need not, in percent.
+    pub dispersion: f64,
+}
+
+/// An entry of `kodiak queue list`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailedJob {
+    /// The id for `kodiak queue retry`.
+    pub id: String,
+    /// The type of task.
+    pub task: String,
+    /// Why it failed.
+    pub error: String,
+    /// When it was enqueued, in RFC 3339.
+    pub created_at: String,
+}
+
+/// The requests of one interval, over all APIs.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Sample {
+    /// The interval's end, in seconds since 1970.
+    pub time: i64,
+    /// Requests a second.
+    pub requests: f64,
+    /// Responses with a 5xx status a second.
+    pub errors: f64,
+    /// The median latency in seconds, estimated from a histogram. It is 0 without requests.
+    pub p50: f64,
+    /// The 99th percentile, likewise.
+    pub p99: f64,
+}

@@ -1,0 +1,124 @@
+//! The table and its pagination.
+
+use askama::Template;
+
+use super::{Button, Cell, Link, icon};
+use crate::api;
+use crate::context::Context;
+use crate::i18n::{Text, t};
+
+pub const PAGE_SIZE: usize = 25;
+/// Markers of earlier pages that a URL keeps. From the oldest, "Previous" returns to the first page.
+const MAX_TRAIL: usize = 10;
+
+#[derive(Template)]
+#[template(path = "table.html")]
+pub struct Table {
+    pub title: Text,
+    /// Whether the title is shown. A page's only table has the page's title.
+    has_heading: bool,
+    columns: Vec<Text>,
+    pub rows: Vec<Row>,
+    buttons: Vec<Button>,
+    icon: &'static str,
+    pub empty: Text,
+    /// Offered when the table is empty.
+    pub first_step: Option<Button>,
+    pub pager: Pager,
+}
+
+pub struct Row {
+    /// Names the row's menu for screen readers.
+    name: String,
+    cells: Vec<Cell>,
+    download: Option<Link>,
+    menu: Vec<Button>,
+}
+
+impl Table {
+    pub fn new(title: Text, columns: impl IntoIterator<Item = Text>) -> Table {
+        Table {
+            title,
+            has_heading: false,
+            columns: columns.into_iter().collect(),
+            rows: Vec::new(),
+            buttons: Vec::new(),
+            icon: "",
+            empty: t("Nothing here yet."),
+            first_step: None,
+            pager: Pager::default(),
+        }
+    }
+
+    pub fn empty(self, icon: &'static str, empty: Text) -> Table {
+        Table { icon, empty, ..self }
+    }
+
+    /// Makes it one of several sections of a page, with a heading and buttons of its own.
+    pub fn section(self, buttons: impl IntoIterator<Item = Button>) -> Table {
+        Table { has_heading: true, icon: "", buttons: buttons.into_iter().collect(), ..self }
+    }
+
+    pub fn rows(self, rows: impl IntoIterator<Item = Row>) -> Table {
+        Table { rows: rows.into_iter().collect(), ..self }
+    }
+
+    pub fn cells(&mut self) -> Vec<&mut Cell> {
+        self.rows.iter_mut().flat_map(|row| &mut row.cells).collect()
+    }
+
+    fn has_menus(&self) -> bool {
+        self.rows.iter().any(|row| !row.menu.is_empty())
+    }
+}
+
+impl Row {
+    pub fn new(name: impl Into<String>, cells: impl IntoIterator<Item = Cell>) -> Row {
+        Row { name: name.into(), cells: cells.into_iter().collect(), download: None, menu: Vec::new() }
+    }
+
+    pub fn menu(self, menu: Vec<Button>) -> Row {
+        Row { menu, ..self }
+    }
+
+    pub fn download(self, href: String) -> Row {
+        Row { download: Some(Link::new(t("Download"), href)), ..self }
+    }
+}
+
+/// Links to the neighbouring pages. The APIs only page forwards, so the URL lists the markers that led here.
+#[derive(Default)]
+pub struct Pager {
+    previous: Option<String>,
+    next: Option<String>,
+}
+
+impl Pager {
+    /// The current page starts after this marker.
+    pub fn marker(cx: &Context) -> &str {
+        cx.params("after").pop().unwrap_or_default()
+    }
+
+    /// Cuts the current page out of a complete list.
+    pub fn cut_whole<T>(cx: &Context, items: &mut Vec<T>, marker: impl Fn(&T) -> String) -> Pager {
+        items.drain(..items.iter().position(|item| marker(item) == Pager::marker(cx)).map_or(0, |at| at + 1));
+        Pager::cut(cx, items, marker)
+    }
+
+    /// Truncates `items` to a page. The caller fetches one item more, to tell whether there is a next page.
+    pub fn cut<T>(cx: &Context, items: &mut Vec<T>, marker: impl Fn(&T) -> String) -> Pager {
+        let href = |markers: &[&str]| {
+            let kept = ["tab", "prefix", "q", "key"].map(|name| (name, cx.param(name)));
+            let recent =
+                markers[markers.len().saturating_sub(MAX_TRAIL)..].iter().map(|marker| ("after", *marker));
+            api::url(&cx.path, &kept.into_iter().chain(recent).collect::<Vec<_>>())
+        };
+        let trail = cx.params("after");
+        let last = (items.len() > PAGE_SIZE).then(|| marker(&items[PAGE_SIZE - 1]));
+        items.truncate(PAGE_SIZE);
+        Pager {
+            previous: trail.split_last().map(|(_, earlier)| href(earlier)),
+            next: last.map(|last| href(&[&trail[..], &[&last]].concat())),
+        }
+    }
+}

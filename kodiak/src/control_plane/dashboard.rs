@@ -1,0 +1,55 @@
+//! Wires the dashboard, and the admin API that shares its listener.
+
+use anyhow::{Context, Result};
+use axum::routing::any_service;
+use kodiak_dashboard::Upstream;
+use kodiak_service::serve;
+
+use crate::admin;
+use crate::control_plane::descriptor::{Address, Descriptor};
+use crate::control_plane::wiring::{Bound, Wiring, local_url};
+use crate::endpoints::Endpoints;
+
+/// The web dashboard.
+pub const SERVICE: Descriptor = Descriptor {
+    name: "dashboard",
+    help: "Listen address for the web dashboard. Default on first start: the --listen IP, port 8088",
+    port: 8088,
+    catalog: &[],
+    address: |settings| settings.dashboard.as_ref().map(|own| Address::new(own.listen, &own.public_url)),
+    set_listen: |settings, listen| settings.dashboard.iter_mut().for_each(|own| own.listen = listen),
+    enable: |settings, new| {
+        settings.dashboard = Some(kodiak_dashboard::Settings { listen: new.listen, ..Default::default() });
+        Ok(None)
+    },
+    resolve_paths: |_, _| {},
+    hint,
+    start: |bound, wiring| Box::pin(start(bound, wiring)),
+};
+
+fn hint(url: &str, endpoints: &Endpoints) -> String {
+    match &endpoints.identity {
+        Some(login) => {
+            format!("Dashboard  {url}\n  Log in as {} with the password {}", login.user, login.password)
+        }
+        None => format!("Dashboard  {url}\n  Log in with a Keystone user name and password"),
+    }
+}
+
+async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let mut own =
+        wiring.settings.dashboard.clone().context("the configuration has no section [dashboard]")?;
+    own.listen = bound.listener.local_addr()?;
+    let (identity, ca_file) = match (&wiring.settings.proxy.keystone, wiring.local_urls.get("identity")) {
+        (Some(external), _) => (external.url.trim_end_matches('/').to_owned(), external.ca_file.clone()),
+        (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
+    };
+    let admin = format!("{}{}", local_url(own.listen), admin::PREFIX);
+    let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
+    let server = own.server.clone();
+    let pages = kodiak_dashboard::router(own, upstream).map_err(anyhow::Error::msg)?;
+    let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
+    let stop = wiring.stopped.clone();
+    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    Ok(())
+}

@@ -1,0 +1,149 @@
+"""Administration, and the admin API."""
+
+import shutil
+
+import requests
+from cloud import MARKUP, User, until
+from playwright.sync_api import expect
+
+
+def status(cloud, token):
+    return requests.get(cloud.url + "/admin/v1/status", headers={"X-Auth-Token": token})
+
+
+def test_a_project_gets_users_groups_and_roles(cloud, log_in):
+    ui, admin = log_in(cloud.admin), cloud.admin
+    project, name, group, role = (f"{kind} {MARKUP}" for kind in ("lab", "ada", "staff", "auditor"))
+
+    def roles():
+        return {it["name"] for it in ada.authenticate().json().get("token", {}).get("roles", [])}
+
+    ui.section("Projects")
+    ui.press("Create project")
+    ui.submit({"Name": project, "Description": MARKUP})
+    project_page = ui.page.url
+    ui.section("Users")
+    ui.press("Create user")
+    ui.submit({"Name": name, "Password": "lovelace", "Project": project, "Role": "reader"}, check="user-create")
+    ada = User(cloud, name, "lovelace", project)
+    assert roles() == {"reader"}
+    ui.check("user")
+    ui.section("Roles")
+    ui.press("Create role")
+    ui.submit({"Name": role})
+    ui.check("roles")
+    ui.section("Groups")
+    ui.check("groups-empty")
+    ui.press("Create group")
+    ui.submit({"Name": group})
+    ui.choose("Add user", group)
+    ui.submit({"User": name})
+
+    ui.page.goto(project_page)
+    ui.press("Add group")
+    ui.submit({"Group": group, "Role": role})
+    ui.check("project")
+    ui.choose("Remove", name)
+    ui.submit()
+    assert roles() == {role}
+    ui.press("Add user")
+    ui.submit({"User": name})
+    ui.follow(group)
+    ui.check("group")
+    ui.choose("Remove", name)
+    ui.submit()
+    assert roles() == {"member", "reader"}
+
+    ui.goto(f"/users/{ada.id}")
+    ui.choose("Set password")
+    ui.submit({"New password": "changed"})
+    assert ada.authenticate("changed").ok
+    ui.choose("Edit")
+    ui.submit({"Enabled": False})
+    assert not ada.authenticate("changed").ok
+    for kind, doomed in (("users", name), ("groups", group), ("roles", role), ("projects", project)):
+        ui.goto(f"/{kind}/{admin.find('identity', kind, doomed)['id']}")
+        ui.choose("Delete")
+        ui.submit()
+        ui.at(kind.title())
+        ui.check(kind)
+        assert not admin.find("identity", kind, doomed)
+
+
+def test_quotas_are_set_in_each_service(cloud, log_in, user):
+    ui = log_in(cloud.admin)
+    ui.goto(f"/projects/{user.project_id}?tab=quotas")
+    changes = {"Compute": "vCPUs", "Volumes": "Snapshots", "Network": "Routers", "Objects": "Size (bytes)"}
+    for section, label in changes.items():
+        ui.main.get_by_role("region", name=section).get_by_role("button", name="Edit").click()
+        ui.submit({label: 3})
+    ui.check("quotas")
+    assert user.get("compute", "/limits")["limits"]["absolute"]["maxTotalCores"] == 3
+    assert user.get("block-storage", "/limits")["limits"]["absolute"]["maxTotalSnapshots"] == 3
+    assert user.get("network", f"/quotas/{user.project_id}")["quota"]["router"] == 3
+    user.call("PUT", "object-store", "/files")
+    assert user.call("PUT", "object-store", "/files/four", data=b"four", check=False).status_code == 413
+
+
+def test_flavors_and_hypervisors(cloud, log_in):
+    ui = log_in(cloud.admin)
+    ui.section("Flavors")
+    ui.press("Create flavor")
+    ui.submit({"Name": "custom", "vCPUs": 3, "Memory (MiB)": 768})
+    assert cloud.admin.find("compute", "flavors", "custom")["ram"] == 768
+    ui.check("flavors")
+    ui.choose("Delete", "custom")
+    ui.submit()
+    assert not cloud.admin.find("compute", "flavors", "custom")
+    ui.section("Hypervisors")
+    [host] = cloud.admin.get("compute", "/os-hypervisors/detail")["hypervisors"]
+    expect(ui.row(host["hypervisor_hostname"])).to_contain_text("Up")
+    ui.check("hypervisors")
+
+
+def test_the_health_page_shows_devices_rings_and_traffic(cloud, log_in):
+    ui = log_in(cloud.admin)
+    until(lambda: any(it["requests"] > 0 for it in status(cloud, cloud.admin.token).json()["traffic"]), "a sample")
+    ui.section("Health")
+    expect(ui.page.locator(".title .badge")).to_have_text("Healthy")
+    expect(ui.main.get_by_role("region", name="Nodes and devices").locator("tbody tr")).to_have_count(3)
+    expect(ui.row("account")).to_contain_text("1,024")
+    assert ui.main.locator("polyline").last.get_attribute("points")
+    ui.check("health")
+
+
+def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
+    cloud = start_cloud()
+    cloud.down()
+    shutil.rmtree(cloud.data / "d2")
+    cloud.up()
+    ui = open_browser(cloud).log_in(cloud.admin)
+    ui.section("Health")
+    expect(ui.page.locator(".title .badge")).to_have_text("Data unavailable")
+    expect(ui.row("d2").first).to_contain_text("Error")
+    ui.check("health-failed")
+
+
+def test_only_cloud_administrators_use_the_admin_api(cloud):
+    system = cloud.admin.authenticate(scope={"system": {"all": True}}).headers["X-Subject-Token"]
+    unscoped = cloud.admin.authenticate(scope="unscoped").headers["X-Subject-Token"]
+    colleague = cloud.member()
+    cloud.grant(colleague.name, "admin", "member")
+    tokens = {
+        "administrator": (cloud.admin.token, 200),
+        "system administrator": (system, 200),
+        "unscoped administrator": (unscoped, 403),
+        "administrator of another project": (cloud.member("admin").token, 403),
+        "member of the admin project": (User(cloud, colleague.name, colleague.password, "admin").token, 403),
+        "invalid token": ("invalid", 401),
+        "no token": (None, 401),
+    }
+    for who, (token, expected) in tokens.items():
+        assert status(cloud, token).status_code == expected, who
+
+
+def test_members_get_no_administration(ui):
+    expect(ui.page.locator(".sidebar")).not_to_contain_text("Administration")
+    for path in ("/health", "/users", "/projects", "/groups", "/hypervisors"):
+        assert ui.goto(path).status == 403, path
+    ui.check("denied")

@@ -1,0 +1,216 @@
+"""Buckets and objects."""
+
+import base64
+import random
+from urllib.parse import quote
+
+import pytest
+import requests
+from cloud import MARKUP, until
+from playwright.sync_api import expect
+
+PIXEL = base64.b64decode(
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg=="
+)
+DROP = """([name, text]) => {
+    const dataTransfer = new DataTransfer();
+    dataTransfer.items.add(new File([text], name, {type: "text/plain"}));
+    document.querySelector("#main").dispatchEvent(new DragEvent("drop", {dataTransfer, bubbles: true}));
+}"""
+
+
+@pytest.fixture
+def s3(user):
+    """A client, after the bucket `files` was made with it."""
+    client = user.s3()
+    client.create_bucket(Bucket="files")
+    return client
+
+
+def read(s3, key):
+    return s3.get_object(Bucket="files", Key=key)["Body"].read()
+
+
+def keys(user, bucket="files"):
+    return [entry["name"] for entry in user.get("object-store", f"/{bucket}", format="json")]
+
+
+def share(ui, row):
+    ui.choose("Share link", row)
+    ui.send({"Expires in": "1 hour"})
+    link = ui.revealed("Link")
+    ui.close()
+    return link
+
+
+def test_a_bucket_is_created_filled_and_deleted(ui, user):
+    ui.section("Buckets")
+    ui.check("buckets-empty")
+    ui.press("Create bucket")
+    ui.refused({"Name": "Not Valid"}, "lowercase")
+    ui.submit({"Name": "files"})
+    ui.at("files")
+    ui.check("objects-empty")
+    ui.press("Create folder")
+    ui.submit({"Name": MARKUP})
+    ui.follow(f"{MARKUP}/")
+    ui.page.evaluate(DROP, [f"메모 {MARKUP}", f"dropped {MARKUP}"])
+    ui.follow(f"메모 {MARKUP}")
+    expect(ui.main.locator("pre")).to_have_text(f"dropped {MARKUP}")
+    assert read(user.s3(), f"{MARKUP}/메모 {MARKUP}") == f"dropped {MARKUP}".encode()
+    with ui.page.expect_download() as download:
+        ui.main.get_by_role("link", name="Download").click()
+    assert download.value.path().read_text() == f"dropped {MARKUP}"
+    ui.follow("files")
+    ui.choose("Delete")
+    ui.refused({}, "not empty")
+    ui.check("delete-refused")
+    ui.close()
+    ui.choose("Delete", MARKUP)
+    ui.submit()
+    assert keys(user) == []
+    ui.choose("Delete")
+    ui.submit()
+    ui.at("Buckets")
+    assert user.get("object-store", "", format="json") == []
+
+
+def test_a_listing_is_paged_and_searched_by_prefix(ui, user, s3):
+    for key in [f"log-{number:02}" for number in range(58)] + ["a/1", "a/2", "z/1"]:
+        user.call("PUT", "object-store", f"/files/{key}", data=b"x")
+    ui.goto("/buckets/files")
+    seen = []
+    for first in ("a/", "log-24", "log-49"):
+        if seen:
+            ui.main.get_by_role("link", name="Next").click()
+        expect(ui.main.locator("tbody .name").first).to_have_text(first)
+        seen += ui.main.locator("tbody .name").all_text_contents()
+    assert seen == ["a/", *(f"log-{number:02}" for number in range(58)), "z/"]
+    ui.main.get_by_role("link", name="Previous").click()
+    expect(ui.main.locator("tbody .name").first).to_have_text("log-24")
+    ui.page.get_by_role("searchbox").fill("log-5")
+    ui.page.keyboard.press("Enter")
+    expect(ui.main.locator("tbody tr")).to_have_count(8)
+
+
+def test_a_large_file_goes_in_parts_that_end_with_the_object(ui, user, s3, tmp_path):
+    file = tmp_path / "large.bin"
+    ui.goto("/buckets/files")
+    ui.page.on("dialog", lambda question: question.accept())
+    for seed in (1, 2):
+        file.write_bytes(random.Random(seed).randbytes((3 << 20) + 1))
+        ui.upload(file)
+        assert read(s3, "large.bin") == file.read_bytes()
+        parts = keys(user, "files_segments")
+        assert len(parts) == 4
+        assert not any(
+            "X-Delete-At" in user.call("HEAD", "object-store", f"/files_segments/{it}").headers for it in parts
+        )
+    assert requests.get(share(ui, "large.bin")).content == file.read_bytes()
+    ui.choose("Change access")
+    ui.submit({"Anyone with a link can read the objects": True})
+    assert requests.get(user.urls["object-store"] + "/files/large.bin").content == file.read_bytes()
+    user.call("COPY", "object-store", "/files/large.bin", headers={"Destination": "files/copy"})
+    ui.choose("Delete", "copy")
+    ui.submit()
+    assert read(s3, "large.bin") == file.read_bytes()
+    ui.choose("Delete", "large.bin")
+    ui.submit()
+    assert keys(user) == keys(user, "files_segments") == []
+
+
+def test_a_cancelled_upload_leaves_nothing(ui, user, s3, tmp_path):
+    (tmp_path / "large.bin").write_bytes(bytes(3 << 20))
+    ui.goto("/buckets/files")
+    ui.page.route("**/parts?*part=1", lambda route: None)
+    with ui.page.expect_request("**/parts?*part=1"):
+        ui.page.locator("#files").set_input_files(tmp_path / "large.bin")
+    expect(ui.page.locator(".upload")).to_contain_text("33%")
+    [part] = keys(user, "files_segments")
+    assert "X-Delete-At" in user.call("HEAD", "object-store", f"/files_segments/{part}").headers
+    ui.section("Buckets")
+    ui.check("uploading")
+    with ui.page.expect_response(lambda response: response.request.method == "DELETE"):
+        ui.page.locator(".upload").get_by_role("button", name="Cancel").click()
+    assert keys(user) == keys(user, "files_segments") == []
+
+
+def test_replacing_an_object_asks_first(ui, s3, tmp_path):
+    s3.put_object(Bucket="files", Key="notes.txt", Body=b"old")
+    (tmp_path / "notes.txt").write_text("new")
+    ui.goto("/buckets/files")
+    with ui.page.expect_event("dialog") as asked:
+        ui.page.locator("#files").set_input_files(tmp_path / "notes.txt")
+    assert "notes.txt already exists" in asked.value.message
+    asked.value.dismiss()
+    expect(ui.page.locator(".upload")).to_have_count(0)
+    assert read(s3, "notes.txt") == b"old"
+
+
+def test_versions_are_listed_restored_and_deleted(ui, user, s3, tmp_path):
+    ui.goto("/buckets/files")
+    ui.choose("Versioning")
+    ui.submit({"Keep every version of each object": True})
+    large = random.Random(3).randbytes(2 << 20)
+    (tmp_path / "report").write_bytes(large)
+    ui.upload(tmp_path / "report")
+    s3.put_object(Bucket="files", Key="report", Body=b"second")
+    ui.choose("Delete", "report")
+    ui.submit()
+    assert keys(user) == []
+    ui.tab("Versions")
+    expect(ui.row("report")).to_have_count(3)
+    ui.follow("report")
+    ui.check("versions")
+    ui.choose("Restore", "2 MiB")
+    ui.submit()
+    assert read(s3, "report") == large
+    ui.choose("Delete", "6 B")
+    ui.submit()
+    assert 6 not in [it["Size"] for it in s3.list_object_versions(Bucket="files")["Versions"]]
+    assert read(s3, "report") == large
+    ui.choose("Delete", "Current version")
+    ui.submit()
+    assert keys(user, "files_segments") == []
+
+
+def test_parts_outlive_an_object_that_legacy_versioning_archives(ui, user, s3, tmp_path):
+    user.call("PUT", "object-store", "/archive")
+    user.call("POST", "object-store", "/files", headers={"X-History-Location": "archive"})
+    (tmp_path / "large.bin").write_bytes(bytes(2 << 20))
+    ui.goto("/buckets/files")
+    ui.upload(tmp_path / "large.bin")
+    ui.choose("Delete", "large.bin")
+    ui.submit()
+    assert keys(user) == [] and len(keys(user, "files_segments")) == 2
+
+
+def test_links_are_public_or_signed(ui, user, s3):
+    key = f"a b/사진 {MARKUP}%2F+?#.png"
+    s3.put_object(Bucket="files", Key=key, Body=PIXEL, ContentType="image/png", Metadata={"note": MARKUP})
+    ui.goto(f"/buckets/files/object?key={quote(key, safe='')}")
+    until(lambda: ui.main.locator(".preview img").evaluate("image => image.naturalWidth"), "the preview")
+    link = share(ui, None)
+    plain = link.split("?")[0]
+    assert requests.get(link).content == PIXEL
+    assert requests.get(link.replace("expires=", "expires=1")).status_code == 401
+    for is_public, status in ((True, 200), (False, 401)):
+        ui.goto("/buckets/files")
+        ui.choose("Change access")
+        ui.submit({"Anyone with a link can read the objects": is_public})
+        assert requests.get(plain).status_code == status
+        ui.goto(f"/buckets/files/object?key={quote(key, safe='')}")
+        expect(ui.main.get_by_text(plain)).to_have_count(int(is_public))
+    ui.check("object")
+
+
+@pytest.mark.parametrize("key", ["..", "a/../victim", "a//b", "./victim", "victim/"])
+def test_a_key_with_dots_or_slashes_addresses_only_itself(ui, user, s3, key):
+    for name in (key, "victim"):
+        s3.put_object(Bucket="files", Key=name, Body=name.encode(), ContentType="text/plain")
+    ui.goto(f"/buckets/files/object?key={quote(key, safe='')}")
+    expect(ui.main.locator("pre")).to_have_text(key)
+    assert requests.get(share(ui, None)).text == key
+    ui.choose("Delete")
+    ui.submit()
+    assert keys(user) == ["victim"]

@@ -1,0 +1,164 @@
+"""Cookies, CSRF, the Content-Security-Policy, and isolation between projects."""
+
+import re
+
+import requests
+from cloud import MARKUP
+from playwright.sync_api import expect
+
+WRITES = [
+    ("POST", "/forms/buckets/create"),
+    ("POST", "/logout"),
+    ("POST", "/switch?id=x"),
+    ("PUT", "/buckets/files/data?key=x"),
+    ("PUT", "/buckets/files/parts?key=x"),
+    ("POST", "/buckets/files/parts?key=x"),
+    ("DELETE", "/buckets/files/parts?key=x"),
+    ("PUT", "/images/x/data"),
+]
+READS = [
+    "/",
+    "/account/openrc",
+    "/buckets/files/data?key=x",
+    "/health",
+    "/servers/x/console",
+    "/topology",
+    "/volumes/x",
+]
+
+
+def session_cookie(ui):
+    [cookie] = [it for it in ui.page.context.cookies() if it["name"].startswith("kodiak_session")]
+    return cookie
+
+
+def send(ui, method, path, **headers):
+    """A request in the browser's session, with any headers."""
+    cookie = session_cookie(ui)
+    headers = {"Origin": ui.cloud.url, "X-CSRF-Token": ui.page.locator("#shell").get_attribute("data-csrf"), **headers}
+    cookies, data = {cookie["name"]: cookie["value"]}, {"name": "forged"}
+    return requests.request(method, ui.cloud.url + path, headers=headers, cookies=cookies, data=data)
+
+
+def test_nothing_is_served_without_a_session(cloud):
+    for path in READS:
+        assert requests.get(cloud.url + path, allow_redirects=False).headers["Location"].startswith("/login"), path
+    for method, path in [*WRITES, ("GET", "/forms/buckets/create")]:
+        assert requests.request(method, cloud.url + path, headers={"Origin": cloud.url}).status_code == 401, path
+
+
+def test_every_write_needs_the_token_and_the_origin(ui, user):
+    for method, path in WRITES:
+        for header, value in [
+            ("X-CSRF-Token", None),
+            ("X-CSRF-Token", "0" * 64),
+            ("Origin", None),
+            ("Origin", user.urls["s3"]),
+        ]:
+            assert send(ui, method, path, **{header: value}).status_code == 403, (path, header, value)
+    assert send(ui, "POST", "/login", Origin=user.urls["s3"]).status_code == 403
+    assert user.get("object-store", "", format="json") == []
+    assert send(ui, *WRITES[0]).ok
+
+
+def test_cookies_and_headers_are_strict_and_nothing_loads_from_elsewhere(ui):
+    cookie = session_cookie(ui)
+    assert cookie["httpOnly"] and cookie["sameSite"] == "Lax" and re.fullmatch("[0-9a-f]{64}", cookie["value"])
+    loaded = []
+    ui.page.on("request", lambda request: loaded.append(request.url))
+    policy = ui.goto("/").headers["content-security-policy"]
+    assert "default-src 'none'" in policy and "frame-ancestors 'none'" in policy and "unsafe" not in policy
+    assert len(loaded) > 5 and all(url.startswith(ui.cloud.url + "/") for url in loaded)
+    with ui.page.expect_console_message(lambda message: "Content Security Policy" in message.text):
+        ui.page.evaluate(
+            "document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'}))"
+        )
+    assert ui.page.evaluate("window.ran") is None
+    ui.errors.clear()
+
+
+def test_behind_https_the_cookie_is_secure(start_cloud):
+    origin = "https://cloud.example.net"
+    cloud = start_cloud({"dashboard": {"public_url": origin, "listen": "127.0.0.1:18088"}})
+    form = {"user": "admin", "password": cloud.admin.password}
+    response = requests.post("http://127.0.0.1:18088/login", form, headers={"Origin": origin}, allow_redirects=False)
+    assert re.match("__Host-kodiak_session[^,]*; Secure", response.headers["Set-Cookie"])
+
+
+def publish(user, html):
+    """Stores a page that the proxy serves to anyone, on the dashboard's host. Returns its URL."""
+    user.call("PUT", "object-store", "/site", headers={"X-Container-Read": ".r:*"})
+    user.call("PUT", "object-store", "/site/page.html", data=html, headers={"Content-Type": "text/html"})
+    return user.urls["object-store"] + "/site/page.html"
+
+
+def test_an_html_object_cannot_act_on_the_dashboard(cloud, ui, user):
+    url = publish(user, "<title>object</title><script>document.title = 'ran'</script>")
+    ui.goto("/buckets/site/object?key=page.html")
+    expect(ui.main.locator("pre")).to_contain_text("<script>")
+    served = ui.page.request.get(cloud.url + "/buckets/site/data?key=page.html&inline=1").headers
+    assert served["content-type"] == "application/octet-stream" and "sandbox" in served["content-security-policy"]
+
+    # Even a page that has learnt the CSRF token gets nowhere.
+    token = ui.page.locator("#shell").get_attribute("data-csrf")
+    tab = ui.page.context.new_page()
+    tab.goto(url)
+    assert tab.title() == "ran" and "kodiak_session" not in tab.evaluate("document.cookie")
+    attempts = """([url, token]) => {
+        const post = {method: "POST", credentials: "include", body: new URLSearchParams({name: "forged"})};
+        return Promise.allSettled([
+            fetch(url + "/account", {credentials: "include"}),
+            fetch(url + "/forms/buckets/create", {...post, mode: "no-cors"}),
+            fetch(url + "/forms/buckets/create", {...post, headers: {"x-csrf-token": token}}),
+        ]).then(results => results.map(result => result.status));
+    }"""
+    assert tab.evaluate(attempts, [cloud.url, token]) == ["rejected"] * 3
+    assert [it["name"] for it in user.get("object-store", "", format="json")] == ["site"]
+
+
+def test_a_session_cookie_planted_from_another_port_is_not_used(cloud, log_in, open_browser, user):
+    planted = session_cookie(log_in(user))
+    victim = open_browser(cloud)
+    victim.page.goto(
+        publish(user, f"<script>document.cookie = '{planted['name']}={planted['value']}; path=/'</script>")
+    )
+    assert session_cookie(victim)["value"] == planted["value"]
+    victim.page.goto(cloud.url + "/buckets/site", wait_until="commit")
+    victim.at("Log in")
+
+
+def test_another_projects_ids_are_refused(cloud, ui):
+    owner = cloud.member()
+    name = f"theirs {MARKUP}"
+    volume = owner.post("block-storage", "/volumes", volume={"size": 1, "name": name})["volume"]["id"]
+    owner.wait("block-storage", "volumes", name, status="available")
+    copy = {"volume_id": volume, "name": name}
+    image = owner.image(name)
+    server = {
+        "name": name,
+        "imageRef": image,
+        "flavorRef": owner.find("compute", "flavors", "m1.tiny")["id"],
+        "networks": "none",
+    }
+    ids = {
+        "volumes": volume,
+        "snapshots": owner.post("block-storage", "/snapshots", snapshot=copy)["snapshot"]["id"],
+        "images": image,
+        "servers": owner.post("compute", "/servers", server=server)["server"]["id"],
+        "networks": owner.post("network", "/networks", network={"name": name})["network"]["id"],
+        "routers": owner.post("network", "/routers", router={"name": name})["router"]["id"],
+        "security-groups": owner.post("network", "/security-groups", security_group={"name": name})["security_group"][
+            "id"
+        ],
+        "s3-keys": owner.key()[0],
+        "projects": owner.project_id,
+        "users": owner.id,
+    }
+    paths = [f"/servers/{ids['servers']}/console", f"/buckets/..%2FAUTH_{owner.project_id}"]
+    requests_made = [("GET", path) for path in paths] + [("PUT", f"/images/{image}/data")]
+    for kind, theirs in ids.items():
+        requests_made += [("GET", f"/{kind}/{theirs}"), ("POST", f"/forms/{kind}/delete?id={theirs}")]
+    for method, path in requests_made:
+        response = send(ui, method, path)
+        assert response.status_code in (403, 404) and "theirs" not in response.text, (method, path)
+    assert owner.find("block-storage", "volumes", name) and owner.find("compute", "servers", name)
