@@ -90,8 +90,9 @@ async fn change_routes<const ADD: bool>(
     if ADD {
         routes.extend(given);
     }
-    routers::set_routes(&mut db, &mut router, routes).await?;
-    let response = respond(&mut db, &Actor::of(&caller)?, router, &caller.query).await?;
+    let actor = Actor::of(&caller)?;
+    routers::set_routes(&mut db, &actor, &mut router, routes).await?;
+    let response = respond(&mut db, &actor, router, &caller.query).await?;
     service.commit(db).await?;
     Ok(response)
 }

@@ -407,7 +407,8 @@ pub struct SecurityRuleView {
     protocol: Option<Protocol>,
     port_range_min: Option<i64>,
     port_range_max: Option<i64>,
-    remote_ip_prefix: Option<Cidr>,
+    remote_ip_prefix: Option<AddressOrCidr>,
+    normalized_cidr: Option<Cidr>,
     remote_group_id: Option<SecurityGroupId>,
 }
 
@@ -417,6 +418,7 @@ impl Viewed for SecurityRule {
 
     async fn views(_: &mut Connection, _: &Actor, items: Vec<Self>) -> Result<Vec<SecurityRuleView>> {
         let view = |rule: SecurityRule| SecurityRuleView {
+            normalized_cidr: rule.remote_cidr(),
             standard: Standard::unnamed(&rule.id, rule.meta),
             security_group_id: rule.security_group_id,
             direction: rule.direction,

@@ -18,7 +18,6 @@ use crate::store;
 
 const MAX_ADDRESS_PAIRS: usize = 10;
 const MAX_SECURITY_GROUPS: usize = 50;
-const MAX_DHCP_OPTIONS: usize = 20;
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -242,7 +241,7 @@ fn merge_dhcp_options(port: &mut Port, requests: Vec<OptionRequest>) -> Result<(
             option.opt_value, option.opt_name
         )));
     }
-    check_list("extra_dhcp_opts", &port.extra_dhcp_opts, MAX_DHCP_OPTIONS)
+    Ok(())
 }
 
 async fn check_security(db: &mut Write, actor: &Actor, before: &Port, port: &mut Port) -> Result<()> {

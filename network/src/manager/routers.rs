@@ -68,7 +68,7 @@ impl Managed for Router {
         &mut self,
         db: &mut Write,
         actor: &Actor,
-        _: &Router,
+        before: &Router,
         request: RouterRequest,
     ) -> Result<()> {
         set_flag(&mut self.admin_state_up, request.admin_state_up);
@@ -78,7 +78,7 @@ impl Managed for Router {
         }
         let links = store::links(db, &self.id).await?;
         check_overlaps(&links)?;
-        check_routes(self, &links)
+        check_routes(actor, self, &before.routes, &links)
     }
 
     async fn release(&self, db: &mut Write) -> Result<()> {
@@ -168,9 +168,17 @@ fn is_connected(route: &Route, links: &[Link]) -> bool {
     links.iter().any(|link| link.subnet.cidr.contains(route.nexthop))
 }
 
-fn check_routes(router: &Router, links: &[Link]) -> Result<()> {
+fn check_routes(actor: &Actor, router: &Router, old: &[Route], links: &[Link]) -> Result<()> {
     check_list("routes", &router.routes, MAX_ROUTES)?;
     for route in router.routes.iter() {
+        // A route through another project's router would reach servers that have no floating IP.
+        let is_neighbour = |link: &Link| {
+            link.is_gateway
+                && link.subnet.cidr.contains(route.nexthop)
+                && link.subnet.gateway_ip != Some(route.nexthop)
+        };
+        let is_restricted = !old.contains(route) && links.iter().any(is_neighbour);
+        actor.require_if(is_restricted, "update_router:routes:external_nexthop", router.project())?;
         let problem = match () {
             () if route.destination.version() != route.nexthop.version() => "has another IP version",
             () if !is_connected(route, links) => "is not in a subnet of the router",
@@ -290,8 +298,13 @@ pub async fn remove_interface(
 }
 
 /// Replaces the static routes.
-pub async fn set_routes(db: &mut Write, router: &mut Router, routes: Vec<Route>) -> Result<()> {
-    router.routes = Stored(routes);
-    check_routes(router, &store::links(db, &router.id).await?)?;
+pub async fn set_routes(
+    db: &mut Write,
+    actor: &Actor,
+    router: &mut Router,
+    routes: Vec<Route>,
+) -> Result<()> {
+    let old = std::mem::replace(&mut router.routes.0, routes);
+    check_routes(actor, router, &old, &store::links(db, &router.id).await?)?;
     store::save(db, router).await
 }

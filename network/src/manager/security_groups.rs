@@ -155,7 +155,7 @@ impl Managed for SecurityRule {
             protocol: parse_protocol(request.protocol)?,
             port_range_min: request.port_range_min.map(|port| port.0),
             port_range_max: request.port_range_max.map(|port| port.0),
-            remote_ip_prefix: request.remote_ip_prefix.map(AddressOrCidr::cidr),
+            remote_ip_prefix: request.remote_ip_prefix,
             remote_group_id: request.remote_group_id,
         };
         check_remote(&rule)?;
@@ -198,8 +198,7 @@ fn check_remote(rule: &SecurityRule) -> Result<()> {
         let message = "remote_ip_prefix and remote_group_id cannot be used together.".into();
         return Err(bad_request("SecurityGroupMultipleRemoteEntites", message));
     }
-    if let Some(prefix) = rule.remote_ip_prefix.filter(|prefix| prefix.version() != rule.ethertype.version())
-    {
+    if let Some(prefix) = rule.remote_cidr().filter(|prefix| prefix.version() != rule.ethertype.version()) {
         let message = format!("Conflicting value ethertype {ethertype} for CIDR {prefix}.");
         return Err(bad_request("SecurityGroupRuleParameterConflict", message));
     }
@@ -245,7 +244,7 @@ fn check_ports(rule: &SecurityRule) -> Result<()> {
 /// Whether two rules match the same packets, however they are written.
 fn is_same(a: &SecurityRule, b: &SecurityRule) -> bool {
     let protocol = |rule: &SecurityRule| rule.protocol.map(|protocol| protocol.number(rule.ethertype));
-    let prefix = |rule: &SecurityRule| rule.remote_ip_prefix.filter(|prefix| prefix.length() > 0);
+    let prefix = |rule: &SecurityRule| rule.remote_cidr().filter(|prefix| prefix.length() > 0);
     (a.direction, a.ethertype, protocol(a), prefix(a)) == (b.direction, b.ethertype, protocol(b), prefix(b))
         && (a.port_range_min, a.port_range_max) == (b.port_range_min, b.port_range_max)
         && a.remote_group_id == b.remote_group_id

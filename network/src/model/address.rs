@@ -108,17 +108,26 @@ impl fmt::Display for Cidr {
     }
 }
 
+/// An address or a prefix. It prints as the client wrote it, with its host bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AddressOrCidr {
     Address(Ip),
-    Cidr(Cidr),
+    Cidr(Ip, Cidr),
 }
 
 impl AddressOrCidr {
     pub fn cidr(self) -> Cidr {
         match self {
             AddressOrCidr::Address(address) => Cidr(address.0.into()),
-            AddressOrCidr::Cidr(cidr) => cidr,
+            AddressOrCidr::Cidr(_, cidr) => cidr,
+        }
+    }
+
+    /// The same addresses, without host bits.
+    pub fn normalized(self) -> AddressOrCidr {
+        match self {
+            AddressOrCidr::Address(_) => self,
+            AddressOrCidr::Cidr(_, cidr) => AddressOrCidr::Cidr(cidr.first(), cidr),
         }
     }
 }
@@ -127,7 +136,10 @@ impl FromStr for AddressOrCidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<AddressOrCidr, String> {
-        if text.contains('/') { text.parse().map(Self::Cidr) } else { text.parse().map(Self::Address) }
+        match text.split_once('/') {
+            Some((address, _)) => Ok(AddressOrCidr::Cidr(address.parse()?, text.parse()?)),
+            None => text.parse().map(AddressOrCidr::Address),
+        }
     }
 }
 
@@ -135,7 +147,7 @@ impl fmt::Display for AddressOrCidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AddressOrCidr::Address(address) => address.fmt(f),
-            AddressOrCidr::Cidr(cidr) => cidr.fmt(f),
+            AddressOrCidr::Cidr(address, cidr) => write!(f, "{address}/{}", cidr.length()),
         }
     }
 }

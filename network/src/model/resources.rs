@@ -287,8 +287,14 @@ resource! {
         port_range_min: Option<i64>,
         /// The code in an ICMP rule.
         port_range_max: Option<i64>,
-        remote_ip_prefix: Option<Cidr>,
+        remote_ip_prefix: Option<AddressOrCidr>,
         remote_group_id: Option<SecurityGroupId>,
+    }
+}
+
+impl SecurityRule {
+    pub fn remote_cidr(&self) -> Option<Cidr> {
+        self.remote_ip_prefix.map(AddressOrCidr::cidr)
     }
 }
 

@@ -10,7 +10,7 @@ use kodiak_service::{Error, Result, values};
 
 use super::{OWN, Persistent, find, visible};
 use crate::model::{
-    Cidr, FloatingIp, Ip, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+    AddressOrCidr, FloatingIp, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
 };
 
 /// Bounds the size of a statement.
@@ -150,10 +150,9 @@ fn any_of(condition: &str, count: usize) -> String {
 }
 
 fn canonical(text: &str) -> String {
-    let ip = text.parse::<Ip>().map(|ip| ip.to_string());
-    let cidr = |_| text.parse::<Cidr>().map(|cidr| cidr.to_string());
+    let ip = text.parse::<AddressOrCidr>().map(|ip| ip.to_string());
     let mac = |_| text.parse::<Mac>().map(|mac| mac.to_string());
-    ip.or_else(cidr).or_else(mac).unwrap_or_else(|_| text.to_owned())
+    ip.or_else(mac).unwrap_or_else(|_| text.to_owned())
 }
 
 fn unknown_filter(name: &str) -> Error {

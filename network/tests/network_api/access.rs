@@ -161,6 +161,23 @@ async fn privileged_attributes_need_an_administrator_or_the_networks_owner() {
 }
 
 #[tokio::test]
+async fn a_member_cannot_route_through_another_projects_router() {
+    on_each_cloud(async |cloud| {
+        let theirs = cloud.tenant(BOB, "10.2.0.0/24").await.router;
+        let theirs = &theirs["external_gateway_info"]["external_fixed_ips"][0]["ip_address"];
+        let router = cloud.tenant(ALICE, "10.1.0.0/24").await.router;
+        let via = |nexthop: &Value| json!({"routes": [{"destination": "10.2.0.0/24", "nexthop": nexthop}]});
+        let path = format!("routers/{}/add_extraroutes", id(&router));
+        cloud.put(ALICE, "routers", &router, via(theirs)).await.fails("403");
+        cloud.call(ALICE, "PUT", &path, json!({"router": via(theirs)})).await.fails("403");
+        cloud.put(ADMIN, "routers", &router, via(theirs)).await.ok();
+        let router = cloud.call(ALICE, "PUT", &path, json!({"router": via(&json!("10.1.0.9"))})).await.ok();
+        assert_eq!(router["routes"].as_array().unwrap().len(), 2);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn only_a_service_binds_and_unbinds_ports() {
     on_each_cloud(async |cloud| {
         let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;

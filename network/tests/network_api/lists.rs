@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use kodiak_network::Settings;
 use serde_json::{Value, json};
 
 use crate::cloud::*;
+use crate::ovn::with_host;
 
 fn names(items: &Value) -> String {
     items.as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap()).collect()
@@ -89,7 +91,9 @@ async fn median(mut work: impl AsyncFnMut()) -> Duration {
 #[tokio::test]
 #[ignore = "a benchmark that creates 10,000 ports"]
 async fn costs_at_1000_and_10000_ports() {
-    on_each_cloud(async |cloud| {
+    with_host(Settings::default(), async |cloud| {
+        // This measures the service and the northbound database, without OVN's own recomputation.
+        cloud.run("kill -9 $(head -n1 host/pids/ovn-northd | cut -d' ' -f1)").await;
         cloud.put(ADMIN, "quotas", &json!({"id": "alice"}), json!({"port": -1})).await.ok();
         let network = cloud.tenant(ALICE, "10.1.0.0/16").await.network;
         let bulk = json!({"ports": vec![json!({"network_id": id(&network)}); 100]});
@@ -109,7 +113,16 @@ async fn costs_at_1000_and_10000_ports() {
             let lookup =
                 median(async || drop(cloud.list(ALICE, "ports?device_id=a&device_id=b").await)).await;
             let create = median(async || drop(cloud.port(ALICE, &network, json!({})).await.ok())).await;
+            let (began, _driver) = (Instant::now(), cloud.driver());
+            cloud.applied().await;
+            let catch_up = began.elapsed();
+            let applied = median(async || {
+                cloud.port(ALICE, &network, json!({})).await.ok();
+                cloud.applied().await;
+            });
+            let applied = applied.await;
             println!("{total} ports: page of 100 {page:?}, lookup {lookup:?}, create {create:?}");
+            println!("  create and apply to OVN {applied:?}, first synchronization {catch_up:?}");
         }
     })
     .await;

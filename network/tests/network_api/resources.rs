@@ -175,6 +175,24 @@ async fn resources_in_use_cannot_be_removed() {
 }
 
 #[tokio::test]
+async fn a_rule_keeps_its_spelling_and_is_compared_by_meaning() {
+    on_each_cloud(async |cloud| {
+        let group = cloud.post(ALICE, "security-groups", json!({})).await.ok();
+        let add = async |protocol: Value, prefix: &str| {
+            let rule = json!({"security_group_id": id(&group), "direction": "ingress", "protocol": protocol,
+                "remote_ip_prefix": prefix});
+            cloud.post(ALICE, "security-group-rules", rule).await
+        };
+        let rule = add(json!("tcp"), "10.2.3.124/24").await.ok();
+        assert_eq!([&rule["remote_ip_prefix"], &rule["normalized_cidr"]], ["10.2.3.124/24", "10.2.3.0/24"]);
+        add(json!(6), "10.2.3.0/24").await.fails("409 SecurityGroupRuleExists");
+        add(json!("tcp || 1"), "10.2.3.0/24").await.fails("400 SecurityGroupRuleInvalidProtocol");
+        add(json!("udp"), "10.2.3.0/24 || 1").await.fails("400");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_subnet_pool_hands_out_disjoint_prefixes_within_its_quota() {
     on_each_cloud(async |cloud| {
         let pool = json!({"prefixes": ["10.8.0.0/24", "10.8.1.0/24"], "default_prefixlen": 25, "default_quota": 384,

@@ -122,7 +122,7 @@ async fn security_groups_and_port_security_filter_traffic() {
 
         cloud.delete(ALICE, "security-group-rules", &rule).await.ok();
         cloud
-            .put(ALICE, "ports", &client.port, json!({"allowed_address_pairs": at("10.1.0.96/30")}))
+            .put(ALICE, "ports", &client.port, json!({"allowed_address_pairs": at("10.1.0.97/30")}))
             .await
             .ok();
         allow(cloud, &group, json!({"protocol": 1, "port_range_min": 8, "port_range_max": 0})).await;

@@ -65,9 +65,7 @@ fn condition(rule: &SecurityRule) -> String {
     let remote = format!("ip{version}.{}", if rule.direction == Direction::Ingress { "src" } else { "dst" });
     let mut terms = vec![format!("ip{version}")];
     terms.extend(
-        rule.remote_ip_prefix
-            .filter(|prefix| prefix.length() > 0)
-            .map(|prefix| format!("{remote} == {prefix}")),
+        rule.remote_cidr().filter(|prefix| prefix.length() > 0).map(|prefix| format!("{remote} == {prefix}")),
     );
     // OVN keeps an address set with the addresses of each port group.
     terms.extend(

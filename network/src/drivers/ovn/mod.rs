@@ -16,6 +16,7 @@ use std::path::Path;
 use async_trait::async_trait;
 use kodiak_service::{Error, Result};
 use serde_json::{Value, json};
+use tokio::task::coop::consume_budget;
 
 use self::client::Client;
 use self::rows::{Row, RowId, State, Table, elements};
@@ -45,6 +46,7 @@ impl Ovn {
         let mut links = Vec::new();
         for (table, result) in Table::ALL.into_iter().zip(results) {
             for row in result["rows"].as_array().into_iter().flatten() {
+                consume_budget().await;
                 let Some(columns) = row.as_object() else { continue };
                 let parent = id(table, &row["_uuid"]);
                 rows.insert(parent, State::new(table, columns, BTreeSet::new()));
@@ -97,8 +99,10 @@ impl Mechanism for Ovn {
         let mut actual = self.read().await?;
         (self.rows, self.units) = Default::default();
         let mut plan = Plan::default();
-        let translated = units.iter().map(|unit| (Some(unit.key()), translate::rows(unit)));
-        for (key, rows) in [(None, firewall::baseline())].into_iter().chain(translated) {
+        for unit in [None].into_iter().chain(units.iter().map(Some)) {
+            let (key, rows) = (unit.map(Unit::key), unit.map_or_else(firewall::baseline, translate::rows));
+            // A large cloud must not hold up the other tasks of this thread.
+            consume_budget().await;
             self.units.extend(key.map(|key| (key, rows.iter().map(|row| row.id).collect())));
             // A unit that changed while the units were read stays as it is. The change log has it.
             if !self.can_write(&rows) {

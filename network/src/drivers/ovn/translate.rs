@@ -7,7 +7,8 @@ use kodiak_host::{CHASSIS, METADATA_ADDRESS, METADATA_MAC, metadata_port};
 use super::rows::{Options, Row, Table};
 use super::{dhcp, firewall};
 use crate::model::{
-    FLOATING_IP, FloatingIp, Ipv6Mode, Link, Mac, Port, ROUTER_GATEWAY, Router, Segment, Subnet, Unit,
+    FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, ROUTER_GATEWAY, Router, Segment, Subnet,
+    Unit,
 };
 
 pub fn rows(unit: &Unit) -> Vec<Row> {
@@ -58,7 +59,7 @@ fn guest_port(port: &Port, segment: &Segment) -> Vec<Row> {
     if port.port_security_enabled {
         let mut allowed: BTreeMap<Mac, String> = [(port.mac_address, own)].into();
         for pair in port.allowed_address_pairs.iter() {
-            *allowed.entry(pair.mac_address).or_default() += &format!(" {}", pair.ip_address);
+            *allowed.entry(pair.mac_address).or_default() += &format!(" {}", pair.ip_address.normalized());
         }
         addresses.extend(allowed.keys().filter(|mac| **mac != port.mac_address).map(Mac::to_string));
         // OVN lets a MAC address without IP addresses use any. The link-local address is one that it allows anyway.
@@ -88,7 +89,7 @@ fn subnets<'a>(port: &'a Port, segment: &'a Segment) -> impl Iterator<Item = &'a
 }
 
 fn router_port(port: &Port, segment: &Segment) -> Vec<Row> {
-    let with_length = |fixed: &crate::model::FixedIp| {
+    let with_length = |fixed: &FixedIp| {
         Some(format!("{}/{}", fixed.ip_address, segment.subnet(&fixed.subnet_id)?.cidr.length()))
     };
     let networks: Vec<String> = port.fixed_ips.iter().filter_map(with_length).collect();
