@@ -72,9 +72,11 @@ licenses: ## Check the licences and sources of all dependencies
 	@$(ENV) cargo deny --locked check licenses sources
 
 unit: dev ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
+	@scripts/packages $(SERVER_PACKAGES) busybox-static
 	@scripts/nextest default $(ARGS)
 
 unit-all: dev ## Run all Rust tests, with every simulation seed and crash round
+	@scripts/packages $(SERVER_PACKAGES) busybox-static
 	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
 
 compatibility: dev ## Check that released data, commands and routes still work
