@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use kodiak_host::{METADATA_ADDRESS, METADATA_MAC};
+use kodiak_host::{EXTERNAL_DNS, METADATA_ADDRESS, METADATA_MAC};
 
 use super::rows::{Options, Row, RowId, Table};
 use crate::model::dhcp::Value;
@@ -47,6 +47,9 @@ fn options(network: &Network, subnet: &Subnet) -> Options {
     let mut options = Options::new();
     if !subnet.dns_nameservers.is_empty() {
         options.insert("dns_server", list(subnet.dns_nameservers.iter()));
+    } else if subnet.ip_version == 4 {
+        // As in Neutron's OVN driver, guests fall back to the machine's resolver.
+        options.insert("dns_server", list([EXTERNAL_DNS]));
     }
     if subnet.ip_version == 6 {
         options.insert("server_id", METADATA_MAC.into());
