@@ -20,7 +20,7 @@ use crate::Compute;
 use crate::manager::workflow::OneStep;
 use crate::store::credentials::Authority;
 
-const TOPIC: &str = "compute.cert";
+pub const TOPIC: &str = "compute.cert";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const AUTHORITY_DAYS: i64 = 7300;
 const USER_DAYS: i64 = 365;

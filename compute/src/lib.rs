@@ -24,6 +24,8 @@ mod model;
 mod scheduler;
 mod settings;
 mod store;
+#[cfg(all(test, feature = "libvirt"))]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

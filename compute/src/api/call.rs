@@ -13,6 +13,8 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::fields::flag;
 use kodiak_service::frame::LastSlash;
 use kodiak_service::microversion::{API_VERSION, Microversion};
+use kodiak_service::request::REQUEST_ID;
+use kodiak_service::routes::AskedPath;
 use kodiak_service::{Error, Result};
 use serde::Serialize;
 
@@ -26,12 +28,29 @@ use crate::{Compute, store};
 
 /// The header that clients used before `OpenStack-API-Version`.
 const NOVA_VERSION: HeaderName = HeaderName::from_static("x-openstack-nova-api-version");
+const NOVA_REQUEST_ID: HeaderName = HeaderName::from_static("x-compute-request-id");
 /// The most entries of a page.
 const MAX_PAGE: i64 = 1000;
 
-/// Removes a project id from the path, and translates between the two microversion headers.
+/// The legacy API at `/v2` is the first microversion.
+fn upgrade_legacy(request: &mut Request) {
+    let rest = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix("/v2/"));
+    if let Some(Ok(uri)) = rest.map(|rest| format!("/v2.1/{rest}").parse()) {
+        *request.uri_mut() = uri;
+    }
+    request.headers_mut().remove(API_VERSION);
+    request.headers_mut().remove(NOVA_VERSION);
+}
+
+/// Reduces the forms of a path to one, and adds Nova's older names for the version and request id headers.
 pub async fn normalize(mut request: Request, next: Next) -> Response {
+    let asked = AskedPath(request.uri().path().into());
+    if asked.0.starts_with("/v2/") {
+        upgrade_legacy(&mut request);
+    }
     strip_project(&mut request, "/v2.1");
+    request.extensions_mut().insert(asked);
+    let request_id = request.headers().get(REQUEST_ID).cloned();
     // Clients build such a path from an empty id. It must not be taken for the collection.
     let is_below_root = request.uri().path().matches('/').count() > 1;
     let is_for_item = request.method() != Method::GET || request.uri().path().ends_with("usage");
@@ -43,6 +62,7 @@ pub async fn normalize(mut request: Request, next: Next) -> Response {
         request.headers_mut().append(API_VERSION, version);
     }
     let mut response = next.run(request).await;
+    response.headers_mut().extend(request_id.map(|id| (NOVA_REQUEST_ID, id)));
     let served =
         response.headers().get(API_VERSION).and_then(|value| value.as_bytes().strip_prefix(b"compute "));
     if let Some(Ok(version)) = served.map(HeaderValue::from_bytes) {

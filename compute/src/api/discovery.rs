@@ -42,7 +42,10 @@ const EXTENSIONS: [(&str, &str); 22] = [
 
 pub fn routes() -> Routes<Compute> {
     Routes::new()
-        .open(Method::GET, "/", async |base: BaseUrl| wrap("versions", [version(&base)]))
+        .open(Method::GET, "/", async |base: BaseUrl| {
+            wrap("versions", [legacy_version(&base), version(&base)])
+        })
+        .open(Method::GET, "/v2", async |base: BaseUrl| wrap("version", legacy_version(&base)))
         .open(Method::GET, "/v2.1", async |base: BaseUrl| wrap("version", version(&base)))
         .get("/v2.1/extensions", "os_compute_api:extensions", list_extensions)
         .get("/v2.1/extensions/{alias}", "os_compute_api:extensions", show_extension)
@@ -66,6 +69,18 @@ fn version(base: &BaseUrl) -> VersionView {
         min_version: SERVED.least.to_string(),
         updated: UPDATED,
         links: [Link { rel: "self", href: format!("{}/v2.1/", base.0) }],
+    }
+}
+
+fn legacy_version(base: &BaseUrl) -> VersionView {
+    let links = [Link { rel: "self", href: format!("{}/v2/", base.0) }];
+    VersionView {
+        id: "v2.0",
+        status: "SUPPORTED",
+        version: String::new(),
+        min_version: String::new(),
+        updated: UPDATED,
+        links,
     }
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::fields::{Description, Name};
+use super::fields::Description;
 use super::servers::live_ports;
 use super::versions::NO_PROXIES;
 use super::view::{empty, wrap};
@@ -169,7 +169,7 @@ struct WrappedGroup {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GroupFields {
-    name: Option<Name>,
+    name: Option<Description>,
     description: Option<Description>,
 }
 

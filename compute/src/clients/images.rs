@@ -19,8 +19,8 @@ use crate::model::guest::{ImageId, ServerId};
 /// How long the data of an image may take to arrive.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Text attributes that Glance sets itself.
-const BUILT_IN: [&str; 9] =
-    ["checksum", "direct_url", "file", "os_hash_algo", "os_hash_value", "owner", "schema", "self", "stores"];
+const BUILT_IN: [&str; 8] =
+    ["checksum", "direct_url", "file", "os_hash_algo", "schema", "self", "stores", "visibility"];
 
 #[derive(Clone)]
 pub struct Images(pub(super) Peer);
@@ -36,6 +36,8 @@ pub struct Image {
     pub min_ram: i64,
     pub disk_format: Option<String>,
     pub container_format: Option<String>,
+    pub owner: Option<String>,
+    pub os_hash_value: Option<String>,
     pub created_at: String,
     pub updated_at: String,
     #[serde(flatten)]
@@ -43,10 +45,15 @@ pub struct Image {
 }
 
 impl Image {
+    /// Names this data of this owner. Any project can create an image with the id of a deleted one.
+    pub fn data_key(&self) -> ImageId {
+        let identity = serde_json::json!([self.owner, self.created_at, self.os_hash_value]).to_string();
+        format!("{}_{}", self.id, &blake3::hash(identity.as_bytes()).to_hex()[..32]).into()
+    }
+
     /// The properties that users have set.
     pub fn properties(&self) -> Metadata {
-        let is_own =
-            |name: &str| BUILT_IN.contains(&name) || name == "visibility" || name.starts_with("os_glance");
+        let is_own = |name: &str| BUILT_IN.contains(&name) || name.starts_with("os_glance");
         let properties = self.other.iter().filter(|(name, _)| !is_own(name));
         properties.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.into()))).collect()
     }
@@ -81,6 +88,18 @@ impl Images {
             return Ok(());
         }
         acting.sign(self.0.request(Method::POST, "/v2/images")).json(record).send().await
+    }
+
+    pub async fn set_properties(
+        &self,
+        acting: Acting<'_>,
+        id: &str,
+        properties: &[(&str, String)],
+    ) -> Result<()> {
+        let add = |(name, value): &(&str, String)| serde_json::json!({ "op": "add", "path": format!("/{name}"), "value": value });
+        let request = acting.sign(self.image(Method::PATCH, id, ""));
+        let request = request.header("content-type", "application/openstack-images-v2.1-json-patch");
+        request.json(properties.iter().map(add).collect::<Vec<_>>()).send().await
     }
 
     pub async fn delete(&self, acting: Acting<'_>, id: &str) -> Result<()> {

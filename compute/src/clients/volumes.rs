@@ -16,7 +16,7 @@ use crate::model::{AttachmentId, DeviceId, Metadata};
 
 /// The first version with `os-reimage`.
 const VERSION: &str = "volume 3.68";
-/// The metadata key by which a volume or snapshot that compute created can be found if the response was lost.
+/// The metadata key by which a volume that compute created can be found if the response was lost.
 const ORIGIN: &str = "created_for";
 
 #[derive(Clone)]
@@ -56,6 +56,10 @@ struct ConnectionInfo {
     export: String,
     access_mode: String,
     qos_specs: Option<Metadata>,
+}
+
+fn snapshot_name(image: &ImageId) -> String {
+    format!("snapshot for image {image}")
 }
 
 impl Volumes {
@@ -108,11 +112,17 @@ impl Volumes {
         volume: &VolumeId,
         image: &ImageId,
     ) -> Result<Snapshot> {
-        let name = format!("snapshot for image {image}");
+        let name = snapshot_name(image);
         let body = json!({ "snapshot": { "volume_id": volume, "name": name, "force": true } });
         let request =
             self.owned(server, Method::POST, "snapshots").idempotency_key(format!("{image}/{volume}"));
         unwrap(request.json(body), "snapshot").await
+    }
+
+    /// The snapshots that [`Volumes::create_snapshot`] made for an image.
+    pub async fn snapshots_for(&self, server: &Server, image: &ImageId) -> Result<Vec<Snapshot>> {
+        unwrap(self.owned(server, Method::GET, "snapshots").query("name", snapshot_name(image)), "snapshots")
+            .await
     }
 
     pub async fn delete_snapshot(&self, server: &Server, id: &str) -> Result<()> {

@@ -14,12 +14,12 @@ use serde_json::json;
 
 use super::Conductor;
 use crate::clients::Acting;
-use crate::clients::images::{ImageRecord, Images};
-use crate::clients::volumes::Snapshot;
+use crate::clients::images::{Image, ImageRecord, Images};
+
 use crate::hypervisor::SnapshotUpload;
 use crate::model::devices::ROOT_DEVICE;
-use crate::model::guest::ImageId;
-use crate::model::plan::NewImage;
+use crate::model::guest::{BaseImage, ImageId};
+use crate::model::plan::{Change, NewImage};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 use crate::store;
@@ -55,22 +55,25 @@ pub struct BaseImages {
 }
 
 impl BaseImages {
-    pub async fn pin(&self, image: &ImageId) -> Result<()> {
-        if self.db.group(image.clone(), |image, db| Box::pin(store::base_images::touch(db, image))).await? {
+    /// Keeps the data that `key` names. See [`Image::data_key`].
+    pub async fn pin(&self, key: &ImageId) -> Result<()> {
+        if self.db.group(key.clone(), |key, db| Box::pin(store::base_images::touch(db, key))).await? {
             return Ok(());
         }
+        let image = ImageId::from(key.split('_').next().unwrap_or_default());
         let shared = match &self.manifests {
-            Some(manifests) => manifests.manifest(image).await?,
+            Some(manifests) => manifests.manifest(&image).await?,
             None => None,
         };
         let data = match shared {
             Some(manifest) => self.chunks.copy(&manifest).await?,
-            None => self.download(image).await?,
+            None => self.download(&image).await?,
         };
+        if self.source.get(Acting::Service, &image).await?.is_none_or(|now| now.data_key() != *key) {
+            return Err(Error::Conflict(format!("Image {image} was deleted or replaced.")));
+        }
         self.db
-            .group((image.clone(), data), |(image, data), db| {
-                Box::pin(store::base_images::pin(db, image, data))
-            })
+            .group((key.clone(), data), |(key, data), db| Box::pin(store::base_images::pin(db, key, data)))
             .await
     }
 
@@ -150,30 +153,38 @@ impl Conductor {
         Ok(())
     }
 
-    /// Creates an image without data, whose `block_device_mapping` names a snapshot of each volume.
-    pub(super) async fn snapshot_volumes(&self, server: &Server, image: &NewImage) -> Result<()> {
-        let mut taken = Vec::new();
-        let result = self.take_snapshots(server, image, &mut taken).await;
-        if result.as_ref().is_err_and(|error| error.status().is_client_error()) {
-            for snapshot in taken {
-                self.await_snapshot(server, &snapshot).await.ok();
-                self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
-            }
-        }
-        result
+    /// Makes the snapshot in this image the server's root disk.
+    pub(super) async fn adopt_snapshot(&self, server: &Server, id: &ImageId) -> Result<Vec<Change>> {
+        let image = self.clients.images.get(Acting::OwnerOf(server), id).await?;
+        let image: Image = image.ok_or_else(|| Error::not_found("image", &**id))?;
+        let virtual_size = server.details.root_size(&server.details.flavor);
+        let base = BaseImage { id: image.data_key(), format: "raw".into(), virtual_size };
+        self.base_images.pin(&base.id).await?;
+        Ok(vec![Change::Root(base), Change::ShelvedImage(Some(image.id))])
     }
 
-    async fn take_snapshots(
-        &self,
-        server: &Server,
-        image: &NewImage,
-        taken: &mut Vec<Snapshot>,
-    ) -> Result<()> {
-        let mut mappings = Vec::new();
-        let mut record = record(server, image);
+    pub(super) async fn delete_shelved_image(&self, server: &Server) -> Result<Vec<Change>> {
+        if let Some(image) = &server.details.shelved_image {
+            self.delete_image(server, image).await?;
+        }
+        Ok(vec![Change::ShelvedImage(None)])
+    }
+
+    pub(super) async fn delete_snapshots(&self, server: &Server, image: &ImageId) -> Result<()> {
+        for snapshot in self.clients.volumes()?.snapshots_for(server, image).await? {
+            // One that failed can be deleted too.
+            self.await_snapshot(server, &snapshot).await.ok();
+            self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the image without data, and names a snapshot of each volume in its `block_device_mapping`.
+    pub(super) async fn snapshot_volumes(&self, server: &Server, image: &ImageId) -> Result<()> {
+        let (mut mappings, mut taken) = (Vec::new(), Vec::new());
         for mapping in &server.details.volumes {
             let Some(volume) = &mapping.volume else { continue };
-            let snapshot = self.clients.volumes()?.create_snapshot(server, volume, &image.id).await?;
+            let snapshot = self.clients.volumes()?.create_snapshot(server, volume, image).await?;
             mappings.push(json!({
                 "source_type": "snapshot",
                 "destination_type": "volume",
@@ -186,13 +197,15 @@ impl Conductor {
             }));
             taken.push(snapshot);
         }
-        for snapshot in &*taken {
+        for snapshot in &taken {
             self.await_snapshot(server, snapshot).await?;
         }
-        record.properties.insert("block_device_mapping".into(), json!(mappings).to_string());
-        record.properties.insert("bdm_v2".into(), "True".into());
-        record.properties.insert("root_device_name".into(), format!("/dev/{ROOT_DEVICE}"));
-        self.clients.images.create(Acting::OwnerOf(server), record).await?;
-        self.clients.images.upload(&image.id, stream::empty().boxed()).await
+        let properties = [
+            ("block_device_mapping", json!(mappings).to_string()),
+            ("bdm_v2", "True".into()),
+            ("root_device_name", format!("/dev/{ROOT_DEVICE}")),
+        ];
+        self.clients.images.set_properties(Acting::OwnerOf(server), image, &properties).await?;
+        self.clients.images.upload(image, stream::empty().boxed()).await
     }
 }

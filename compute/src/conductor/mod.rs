@@ -35,6 +35,9 @@ impl Conductor {
             Work::PinImage(image) => self.base_images.pin(image).await.map(no_changes),
             Work::CreateImage(image) => self.create_image(server, image).await.map(no_changes),
             Work::SnapshotVolumes(image) => self.snapshot_volumes(server, image).await.map(no_changes),
+            Work::DeleteSnapshots(image) => self.delete_snapshots(server, image).await.map(no_changes),
+            Work::AdoptSnapshot(image) => self.adopt_snapshot(server, image).await,
+            Work::DeleteShelvedImage => self.delete_shelved_image(server).await,
             Work::DeleteImage(image) => self.delete_image(server, image).await.map(no_changes),
             Work::RotateBackups { backup_type, keep } => {
                 self.rotate_backups(server, backup_type, *keep).await.map(no_changes)

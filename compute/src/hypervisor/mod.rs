@@ -224,6 +224,11 @@ impl Inner {
     }
 }
 
+/// Refuses `hw_*` image properties that no guest can have.
+pub fn check_hardware(properties: &BTreeMap<String, String>) -> Result<()> {
+    hardware::Hardware::new(properties).map(drop)
+}
+
 /// Runs file or libvirt calls off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(Error::internal)?

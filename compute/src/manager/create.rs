@@ -25,8 +25,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// Creates as many servers as the quotas allow, between the two counts. Returns the id of the first.
-    pub async fn place(&self, db: &mut Write) -> Result<ServerId> {
+    /// Creates as many servers as the quotas allow, between the two counts.
+    pub async fn place(&self, db: &mut Write) -> Result<()> {
         let count = self.affordable(db).await?;
         for index in 0..count {
             let mut server = self.server(index, count);
@@ -34,7 +34,7 @@ impl Order {
             let new = NewAction { actor: &self.actor, verb: Verb::Create, steps: plan::create(&server) };
             workflow::begin(db, &self.queue, &mut server, new).await?;
         }
-        Ok(self.template.id.clone())
+        Ok(())
     }
 
     async fn affordable(&self, db: &mut Write) -> Result<i64> {

@@ -129,16 +129,11 @@ impl Compute {
     /// Runs the roles until `stop` is set. Guests keep running after that.
     pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
         let (queue, mut tasks) = (&self.queue, JoinSet::new());
-        let conductor = Conductor {
-            db: self.db.clone(),
-            clients: self.clients.clone(),
-            base_images: self.base_images.clone(),
-        };
-        let conductor = Worker::new(queue, conductor::TOPIC, Arc::new(conductor), stop.clone());
-        let agent = Agent { hypervisor: self.hypervisor.clone(), vault: self.vault.clone() };
-        let agent = Worker::new(queue, &agent::topic(&self.settings.host), Arc::new(agent), stop.clone());
-        tasks
-            .spawn(Worker::new(queue, scheduler::TOPIC, Arc::new(()), stop.clone()).does::<Schedule>().run());
+        let conductor = Worker::new(queue, conductor::TOPIC, Arc::new(self.conductor()), stop.clone());
+        let agent =
+            Worker::new(queue, &agent::topic(&self.settings.host), Arc::new(self.agent()), stop.clone());
+        let scheduler = Worker::new(queue, scheduler::TOPIC, Arc::new(()), stop.clone());
+        tasks.spawn(scheduler.does::<Schedule>().run());
         tasks.spawn(conductor.does::<Conduct>().at_once(JOBS_AT_ONCE).run());
         tasks.spawn(agent.does::<RunCommand>().at_once(JOBS_AT_ONCE).run());
         tasks.spawn(consoleauth::worker(&self, stop.clone()).run());
@@ -146,6 +141,18 @@ impl Compute {
         tasks.spawn(self.hypervisor.clone().run(stop.clone()));
         tasks.spawn(self.reconcile(stop));
         Box::pin(async move { drop(tasks.join_all().await) })
+    }
+
+    pub(crate) fn conductor(&self) -> Conductor {
+        Conductor {
+            db: self.db.clone(),
+            clients: self.clients.clone(),
+            base_images: self.base_images.clone(),
+        }
+    }
+
+    pub(crate) fn agent(&self) -> Agent {
+        Agent { hypervisor: self.hypervisor.clone(), vault: self.vault.clone() }
     }
 
     /// Shuts every guest down before the host stops. Servers that are active start again with the service.

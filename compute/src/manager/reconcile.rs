@@ -39,11 +39,15 @@ fn repair(vm_state: VmState, power: PowerState) -> Option<Verb> {
 impl Compute {
     pub(super) async fn reconcile(self, stop: watch::Receiver<bool>) {
         tokio::join!(
-            every("compute heartbeat", INTERVAL, stop.clone(), || self.send_heartbeat()),
+            self.clone().send_heartbeats(stop.clone()),
             every("compute power states", POWER_INTERVAL, stop.clone(), || self.compare_guests()),
             every("compute lost jobs", INTERVAL, stop.clone(), || self.fail_lost_jobs()),
             every("compute clean-up", CLEAN_UP_INTERVAL, stop, || self.clean_up()),
         );
+    }
+
+    pub(crate) async fn send_heartbeats(self, stop: watch::Receiver<bool>) {
+        every("compute heartbeat", INTERVAL, stop, || self.send_heartbeat()).await;
     }
 
     pub(super) async fn send_heartbeat(&self) -> Result<()> {
@@ -58,7 +62,7 @@ impl Compute {
         self.db.group(report, |report, db| Box::pin(store::hosts::record_heartbeat(db, report))).await
     }
 
-    async fn compare_guests(&self) -> Result<()> {
+    pub(crate) async fn compare_guests(&self) -> Result<()> {
         let draining = self.draining.lock().await;
         if *draining {
             return Ok(());

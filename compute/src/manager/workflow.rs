@@ -12,7 +12,7 @@ use crate::agent::{self, RunCommand};
 use crate::conductor::{self, Conduct};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
-use crate::model::plan::{Change, Step};
+use crate::model::plan::{self, Change, Step};
 use crate::model::server::Server;
 use crate::model::state::{TaskState, Transition, Verb, VmState};
 use crate::scheduler::{self, Schedule};
@@ -69,11 +69,24 @@ pub async fn begin(
 ) -> Result<ActionId> {
     let NewAction { actor, verb, mut steps } = new;
     let transition = admit(server, verb)?;
+    // An error can interrupt a resize. The way out of the error keeps the flavor and disks that the guest has.
+    if server.vm_state == VmState::Error
+        && server.details.resize.is_some()
+        && transition.task.is_some()
+        && verb != Verb::Delete
+    {
+        steps.extend(plan::confirm_resize());
+    }
     steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
     let mut pending = store::actions::pending(db, &server.id).await?;
-    if verb == Verb::Delete {
-        abandon(db, queue, &mut pending).await?;
-    } else if pending.len() >= MAX_PENDING {
+    for action in &mut pending {
+        if verb == Verb::Delete
+            || (verb == Verb::HardReboot && action.task_state == Some(TaskState::Rebooting))
+        {
+            abandon(db, queue, action).await?;
+        }
+    }
+    if verb != Verb::Delete && pending.len() >= MAX_PENDING {
         return Err(Error::Conflict(format!("Server {} has {MAX_PENDING} actions waiting.", server.id)));
     }
     server.details.actions += 1;
@@ -101,25 +114,21 @@ pub async fn begin(
     drive(db, queue, server, pending).await.map(|()| id)
 }
 
-/// Makes way for a delete: waiting actions end, and the running one rolls back after its current job.
-async fn abandon(db: &mut Write, queue: &Queue, pending: &mut [Action]) -> Result<()> {
-    for action in pending.iter_mut().filter(|action| action.failure.is_none()) {
-        match &action.job_id {
-            Some(job) => {
-                action.progress.abandoned = true;
-                if action.progress.steps.front().is_some_and(Step::is_slow) {
-                    queue.cancel(db, job).await?;
-                }
-            }
-            None => roll_back(action, abandoned()),
-        }
-        action.update(db).await?;
+/// Makes way for a later action. A waiting action ends, and a running one rolls back after its current job.
+async fn abandon(db: &mut Write, queue: &Queue, action: &mut Action) -> Result<()> {
+    action.progress.abandoned = true;
+    match (&action.job_id, action.progress.steps.front()) {
+        _ if action.failure.is_some() => {}
+        // A command can wait for minutes. The host finishes or drops it before it takes the guest's next one.
+        (Some(job), Some(Step::Guest(_))) => drop(queue.cancel(db, job).await?),
+        (Some(_), _) => {}
+        (None, _) => roll_back(action, abandoned()),
     }
-    Ok(())
+    action.update(db).await.map(drop)
 }
 
 fn abandoned() -> Failure {
-    Failure { code: 409, message: "The server was deleted during the action.".into() }
+    Failure { code: 409, message: "The action was overtaken by a delete or a hard reboot.".into() }
 }
 
 fn roll_back(action: &mut Action, failure: Failure) {
@@ -135,31 +144,31 @@ pub async fn resume(db: &mut Write, queue: &Queue, ticket: &Ticket, outcome: Out
     let mut server: Server = store::get(db, "server", &ticket.server).await?;
     action.job_id = None;
     action.progress.jobs += 1;
-    action.progress.steps.pop_front();
+    let was_on_host = matches!(action.progress.steps.pop_front(), Some(Step::Guest(_)));
     match outcome {
         Ok(changes) => changes.into_iter().for_each(|change| change.apply(&mut server, None)),
-        Err(failure) => fail(action, failure),
+        Err(failure) => fail(action, failure, was_on_host),
     }
     drive(db, queue, &mut server, pending).await
 }
 
-fn fail(action: &mut Action, failure: Failure) {
+fn fail(action: &mut Action, failure: Failure, was_on_host: bool) {
     tracing::warn!(server = %action.server_id, action = action.name, reason = failure.message, "step failed");
     match action.failure {
+        None if action.progress.abandoned => roll_back(action, abandoned()),
         None => roll_back(action, failure),
-        // The rollback failed too, so the server is in no known state.
-        Some(_) => action.progress.steps = [Step::Apply(Change::State(VmState::Error))].into(),
+        // The rollback failed too, so the guest is in no known state.
+        Some(_) if was_on_host => action.progress.steps = [Step::Apply(Change::State(VmState::Error))].into(),
+        // The devices that are not released yet stay in the server's row, where a detach or delete finds them.
+        Some(_) => action.progress.steps.retain(|step| matches!(step, Step::Apply(Change::State(_)))),
     }
 }
 
 /// Runs the pending actions up to the next job, then saves the server.
 async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: Vec<Action>) -> Result<()> {
-    let is_deleting = pending.iter().any(|action| action.task_state == Some(TaskState::Deleting));
     for action in pending.iter_mut().take_while(|action| action.job_id.is_none()) {
-        // Clients that wait for a delete take the error state for its failure.
-        let hides_errors = is_deleting && action.task_state != Some(TaskState::Deleting);
         while action.pending && action.job_id.is_none() {
-            advance(db, queue, server, action, hides_errors)?;
+            advance(db, queue, server, action)?;
         }
         action.host = server.host.clone().or(action.host.take());
         action.updated_at = Timestamp::now();
@@ -173,13 +182,7 @@ async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: 
 }
 
 /// Takes the action's next step: applies it, enqueues its job, or ends the action if there is none.
-fn advance(
-    db: &mut Write,
-    queue: &Queue,
-    server: &mut Server,
-    action: &mut Action,
-    hides_errors: bool,
-) -> Result<()> {
+fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Action) -> Result<()> {
     let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
     let Some(step) = action.progress.steps.pop_front() else {
         (action.pending, action.progress.rollback) = (false, Vec::new());
@@ -187,7 +190,8 @@ fn advance(
     };
     let is_abandoned = action.progress.abandoned && action.failure.is_none();
     let job = match &step {
-        Step::Apply(Change::State(VmState::Error)) if hides_errors => None,
+        // Clients would take the error state for a failure of the action that overtook this one.
+        Step::Apply(Change::State(VmState::Error)) if action.progress.abandoned => None,
         Step::Apply(change) => {
             change.clone().apply(server, action.failure.as_deref());
             None
@@ -210,7 +214,7 @@ fn advance(
                 Some(queue.cast(db, &agent::topic(host), &RunCommand::new(ticket, server, command))?)
             }
             None => {
-                fail(action, Failure::new("The server has no host."));
+                fail(action, Failure::new("The server has no host."), true);
                 None
             }
         },

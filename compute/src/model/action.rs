@@ -45,7 +45,7 @@ pub struct Progress {
     pub rollback: Vec<Step>,
     /// The number of jobs that have ended.
     pub jobs: u32,
-    /// The server is being deleted: roll back when the current job ends.
+    /// A later action has overtaken this one: roll back when the current job ends.
     pub abandoned: bool,
 }
 

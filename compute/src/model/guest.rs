@@ -44,6 +44,7 @@ pub struct Guest {
 /// An image that the host can read by its id from the `images` exports.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BaseImage {
+    /// The id with a digest of the image's owner and data, because an id can be used again after a delete.
     pub id: ImageId,
     /// The image's `disk_format`, such as `raw` or `qcow2`.
     pub format: String,

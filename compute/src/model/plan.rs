@@ -4,7 +4,7 @@ use kodiak_service::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::action::Failure;
-use super::devices::{BoundPort, NicMapping, VolumeConnection, VolumeMapping};
+use super::devices::{BoundPort, NicMapping, ROOT_DEVICE, VolumeConnection, VolumeMapping};
 use super::guest::{BaseImage, Command, ImageId, PowerState, VolumeId};
 use super::server::{Fault, Server};
 use super::state::VmState;
@@ -37,7 +37,11 @@ pub enum Work {
     PinImage(ImageId),
     CreateImage(NewImage),
     /// Snapshot each volume and make the image refer to the snapshots.
-    SnapshotVolumes(NewImage),
+    SnapshotVolumes(ImageId),
+    DeleteSnapshots(ImageId),
+    /// Make a snapshot of the root disk its new base, so that the disk can leave the host.
+    AdoptSnapshot(ImageId),
+    DeleteShelvedImage,
     DeleteImage(ImageId),
     /// Delete the server's backups of this type except for the newest.
     RotateBackups {
@@ -159,14 +163,10 @@ impl Step {
     pub fn is_moot(&self, server: &Server) -> bool {
         match self {
             Step::Guest(Command::Destroy | Command::SyncDevices) => server.host.is_none(),
-            Step::Conductor(Work::RefreshPorts) => server.details.nics.is_empty(),
+            Step::Conductor(Work::RefreshPorts) => server.details.nics.iter().all(|nic| nic.port.is_none()),
+            Step::Conductor(Work::DeleteShelvedImage) => server.details.shelved_image.is_none(),
             _ => false,
         }
-    }
-
-    /// Whether the step can take minutes, so that a delete should not wait for it.
-    pub fn is_slow(&self) -> bool {
-        matches!(self, Step::Guest(Command::Snapshot { .. } | Command::Stop { timeout_seconds: 1.. }))
     }
 }
 
@@ -189,11 +189,24 @@ pub fn start() -> Vec<Step> {
     vec![Conductor(Work::RefreshPorts), Guest(Command::Start), Apply(Change::Launched)]
 }
 
-/// Starts a guest that is off.
+/// Starts a guest that is off. A root volume has no attachment after a failed rebuild.
 pub fn power_on(server: &Server) -> Vec<Step> {
-    let extended = server.details.volumes.iter().filter(|mapping| mapping.extended);
-    let reconnect = |it: &VolumeMapping| [Conductor(Work::ConnectVolume(it.id.clone())), complete(it)];
-    extended.flat_map(reconnect).chain(start()).collect()
+    let mut steps = Vec::new();
+    for mapping in &server.details.volumes {
+        if mapping.device == ROOT_DEVICE && mapping.attachment.is_none() {
+            steps.extend(connect(mapping));
+        } else if mapping.extended {
+            steps.push(Conductor(Work::ConnectVolume(mapping.id.clone())));
+        } else {
+            continue;
+        }
+        steps.push(complete(mapping));
+    }
+    [steps, start()].concat()
+}
+
+pub fn start_stopped(server: &Server) -> Vec<Step> {
+    [vec![OnFailure(vec![POWER_OFF])], power_on(server)].concat()
 }
 
 fn start_unless(stay_stopped: bool) -> Vec<Step> {
@@ -250,10 +263,17 @@ pub fn create(server: &Server) -> Vec<Step> {
     steps
 }
 
+/// A volume that is still being attached, or already being detached, is not the server's to delete.
 pub fn delete(server: &Server) -> Vec<Step> {
-    let shelved = server.details.shelved_image.clone().map(|image| Conductor(Work::DeleteImage(image)));
-    let tear_down = tear_down(server, |mapping| mapping.delete_on_termination);
-    [vec![OnFailure(vec![ERROR])], tear_down, Vec::from_iter(shelved)].concat()
+    let is_owned = |it: &VolumeMapping| (it.new.is_some() || it.attachment.is_some()) && !it.unplugged;
+    let tear_down = tear_down(server, |mapping| mapping.delete_on_termination && is_owned(mapping));
+    [vec![OnFailure(vec![ERROR])], tear_down, vec![Conductor(Work::DeleteShelvedImage)]].concat()
+}
+
+/// Shuts the guest down to boot another image. The image is checked first, and pinned again after the long wait.
+fn shut_down_for(server: &Server, image: &BaseImage, rollback: Vec<Step>) -> Vec<Step> {
+    let pin = Conductor(Work::PinImage(image.id.clone()));
+    vec![pin.clone(), OnFailure(rollback), shut_down(server), pin]
 }
 
 /// Without an image, only the guest's first-boot data is renewed.
@@ -263,12 +283,13 @@ pub fn rebuild(server: &Server, image: Option<BaseImage>) -> Vec<Step> {
     match (image, server.details.root_volume()) {
         (None, _) => steps.push(shut_down(server)),
         (Some(image), None) => {
-            let pin = Conductor(Work::PinImage(image.id.clone()));
-            steps.extend([pin, shut_down(server), Apply(Change::Root(image))]);
+            steps.extend(shut_down_for(server, &image, vec![ERROR]));
+            steps.push(Apply(Change::Root(image)));
         }
         (Some(image), Some(root)) => {
             let reimage = Work::ReimageVolume { device: root.id.clone(), image: image.id };
-            steps.extend([shut_down(server), Conductor(Work::DisconnectVolume(root.id.clone()))]);
+            let disconnect = Conductor(Work::DisconnectVolume(root.id.clone()));
+            steps.extend([shut_down(server), Guest(Command::Destroy), disconnect]);
             steps.extend([vec![Conductor(reimage)], connect(root)].concat());
             last = Some(complete(root));
         }
@@ -280,7 +301,8 @@ pub fn rebuild(server: &Server, image: Option<BaseImage>) -> Vec<Step> {
 pub fn resize(server: &Server) -> Vec<Step> {
     let stopped = server.vm_state == VmState::Stopped;
     let cancel = [confirm_resize(), start_unless(stopped)].concat();
-    let mut steps = vec![OnFailure(cancel), shut_down(server), Guest(Command::KeepDisks)];
+    let mut steps =
+        vec![OnFailure(cancel), shut_down(server), Guest(Command::DropKeptDisks), Guest(Command::KeepDisks)];
     steps.extend([Apply(Change::SwapFlavors), OnFailure(revert(stopped))]);
     [steps, start_unless(stopped)].concat()
 }
@@ -300,12 +322,16 @@ pub fn revert_resize(server: &Server) -> Vec<Step> {
 
 /// The first job creates the image, so that the API can wait for it alone.
 pub fn snapshot(server: &Server, image: NewImage) -> Vec<Step> {
-    let discard = OnFailure(vec![Conductor(Work::DeleteImage(image.id.clone()))]);
+    let id = image.id.clone();
+    let mut discard = vec![Conductor(Work::DeleteImage(id.clone()))];
     let fill = match server.details.root {
-        Some(_) => Guest(Command::Snapshot { image: image.id.clone() }),
-        None => return vec![discard, Conductor(Work::SnapshotVolumes(image))],
+        Some(_) => Guest(Command::Snapshot { image: id }),
+        None => {
+            discard.push(Conductor(Work::DeleteSnapshots(id.clone())));
+            Conductor(Work::SnapshotVolumes(id))
+        }
     };
-    vec![discard, Conductor(Work::CreateImage(image)), fill, OnFailure(Vec::new())]
+    vec![OnFailure(discard), Conductor(Work::CreateImage(image)), fill, OnFailure(Vec::new())]
 }
 
 pub fn shelve(server: &Server, image: NewImage) -> Vec<Step> {
@@ -313,19 +339,15 @@ pub fn shelve(server: &Server, image: NewImage) -> Vec<Step> {
     if server.details.root.is_none() {
         return [stop(server), offload].concat();
     }
-    let (id, details) = (image.id.clone(), &server.details);
+    let id = image.id.clone();
     let discard = Conductor(Work::DeleteImage(id.clone()));
-    let base =
-        BaseImage { id: id.clone(), format: "raw".into(), virtual_size: details.root_size(&details.flavor) };
     let store = vec![
         OnFailure(vec![discard.clone()]),
         Conductor(Work::CreateImage(image)),
         shut_down(server),
         OnFailure(vec![Apply(Change::State(VmState::Stopped)), discard]),
         Guest(Command::Snapshot { image: id.clone() }),
-        Conductor(Work::PinImage(id.clone())),
-        Apply(Change::Root(base)),
-        Apply(Change::ShelvedImage(Some(id))),
+        Conductor(Work::AdoptSnapshot(id)),
     ];
     [store, offload].concat()
 }
@@ -334,23 +356,26 @@ pub fn unshelve(server: &Server) -> Vec<Step> {
     let rollback = OnFailure(vec![Guest(Command::Destroy), Apply(Change::Unplaced)]);
     // From here on the guest may have written to its disk, which a rollback would lose.
     let running = vec![OnFailure(Vec::new()), Apply(Change::State(VmState::Active))];
-    let discard = server.details.shelved_image.clone().map(|image| Conductor(Work::DeleteImage(image)));
-    let forget = vec![Apply(Change::ShelvedImage(None))];
-    [vec![rollback, Step::Schedule], start(), running, Vec::from_iter(discard), forget].concat()
+    [vec![rollback, Step::Schedule], power_on(server), running, vec![Conductor(Work::DeleteShelvedImage)]]
+        .concat()
 }
 
 pub fn rescue(server: &Server, image: BaseImage) -> Vec<Step> {
-    let pin = Conductor(Work::PinImage(image.id.clone()));
-    let rollback = OnFailure(vec![POWER_OFF, Apply(Change::Rescue(None)), ERROR]);
-    [vec![pin, rollback, shut_down(server), Apply(Change::Rescue(Some(image)))], start()].concat()
+    let shut_down = shut_down_for(server, &image, vec![POWER_OFF, Apply(Change::Rescue(None)), ERROR]);
+    [shut_down, vec![Apply(Change::Rescue(Some(image)))], power_on(server)].concat()
 }
 
 pub fn unrescue(server: &Server) -> Vec<Step> {
     reboot(server, false)
 }
 
+/// The host waits for each NIC's port, so deleted ports are forgotten first.
+fn sync_devices() -> Vec<Step> {
+    vec![Conductor(Work::RefreshPorts), Guest(Command::SyncDevices)]
+}
+
 fn unplug(id: &DeviceId) -> Vec<Step> {
-    vec![Apply(Change::Unplugged(id.clone(), true)), Guest(Command::SyncDevices)]
+    [vec![Apply(Change::Unplugged(id.clone(), true))], sync_devices()].concat()
 }
 
 /// Until the guest has let go of the device, a failure leaves it attached.
@@ -363,8 +388,8 @@ fn detach(id: &DeviceId, release: Work) -> Vec<Step> {
 pub fn attach_volume(mapping: &VolumeMapping) -> Vec<Step> {
     let id = &mapping.id;
     let release = vec![Conductor(Work::DisconnectVolume(id.clone())), Apply(Change::Removed(id.clone()))];
-    let plug = vec![OnFailure([unplug(id), release.clone()].concat()), Guest(Command::SyncDevices)];
-    [vec![OnFailure(release)], connect(mapping), plug, vec![complete(mapping)]].concat()
+    let undo_plug = vec![OnFailure([unplug(id), release.clone()].concat())];
+    [vec![OnFailure(release)], connect(mapping), undo_plug, sync_devices(), vec![complete(mapping)]].concat()
 }
 
 pub fn detach_volume(mapping: &VolumeMapping) -> Vec<Step> {
@@ -373,8 +398,8 @@ pub fn detach_volume(mapping: &VolumeMapping) -> Vec<Step> {
 
 pub fn attach_port(nic: &NicMapping) -> Vec<Step> {
     let release = vec![Conductor(Work::ReleasePort(nic.id.clone()))];
-    let plug = [OnFailure([unplug(&nic.id), release.clone()].concat()), Guest(Command::SyncDevices)];
-    [[OnFailure(release), Conductor(Work::BindPort(nic.id.clone()))], plug].concat()
+    let undo_plug = OnFailure([unplug(&nic.id), release.clone()].concat());
+    [vec![OnFailure(release), Conductor(Work::BindPort(nic.id.clone())), undo_plug], sync_devices()].concat()
 }
 
 pub fn detach_port(nic: &NicMapping) -> Vec<Step> {

@@ -66,6 +66,8 @@ fn crates_import_only_what_they_may() -> Result<()> {
         let dependencies = package["dependencies"].as_array().context("dependencies")?;
         let ours: BTreeSet<&str> = dependencies
             .iter()
+            // Compute's tests run the services that it calls.
+            .filter(|dependency| name != "kodiak-compute" || dependency["kind"] != "dev")
             .filter_map(|dependency| dependency["name"].as_str())
             .filter(|name| name.starts_with("kodiak"))
             .collect();

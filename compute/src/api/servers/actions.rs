@@ -106,7 +106,7 @@ pub async fn act(
     call.context.permit_as(rule, &of(&server.project_id))?;
     let request = &Request { compute, call, server, parameters };
     match &*name {
-        "os-start" => request.begin(Verb::Start, plan::power_on).await,
+        "os-start" => request.begin(Verb::Start, plan::start_stopped).await,
         "os-stop" => request.begin(Verb::Stop, plan::stop).await,
         "reboot" => reboot(request).await,
         "pause" => request.begin(Verb::Pause, |_| vec![Step::Guest(Command::Pause)]).await,
@@ -199,7 +199,8 @@ struct Unshelve {
 
 async fn unshelve(request: &Request) -> Result<Response> {
     let (call, Unshelve { availability_zone, host }) = (&request.call, request.parameters()?);
-    call.accepts(UNSHELVE_ZONE, "availability_zone", &availability_zone)?;
+    // Nova defines no body for older versions, and Terraform sends the server's current zone with them.
+    let availability_zone = availability_zone.filter(|_| call.has(UNSHELVE_ZONE));
     call.accepts(UNSHELVE_HOST, "host", &host)?;
     let zone =
         availability_zone.map_or(request.server.details.placement.zone.clone(), |zone| zone.map(|it| it.0));

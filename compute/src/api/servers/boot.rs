@@ -12,6 +12,7 @@ use crate::api::fields::{Tag, last_segment};
 use crate::api::versions::{DEVICE_TAGS, VOLUME_TYPE};
 use crate::clients::images::Image;
 use crate::clients::volumes::Volume;
+use crate::hypervisor::check_hardware;
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::flavor::Flavor;
 use crate::model::guest::BaseImage;
@@ -19,8 +20,6 @@ use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 
 const MAX_DEVICES: usize = 26;
-/// The formats in which no header tells QEMU to open another file.
-const PLAIN_FORMATS: [&str; 2] = ["raw", "iso"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -110,9 +109,13 @@ pub fn base_image(image: &Image) -> Result<BaseImage> {
     let refuse =
         |why: &str| Err(Error::invalid(format!("Image {} cannot be a local disk: {why}.", image.id)));
     let format = image.disk_format.clone().unwrap_or_else(|| "raw".into());
-    let is_plain = PLAIN_FORMATS.contains(&&*format);
+    if !matches!(&*format, "raw" | "qcow2") {
+        return refuse(&format!(
+            "its format is {format}; convert it to raw or qcow2, or create a volume from it"
+        ));
+    }
     // The image service sets the virtual size when it has inspected the data, and refuses images that name other files.
-    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| is_plain)) else {
+    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| format == "raw")) else {
         return refuse(&format!("its {format} data was not inspected at upload"));
     };
     if virtual_size == 0 {
@@ -124,7 +127,7 @@ pub fn base_image(image: &Image) -> Result<BaseImage> {
     if image.properties().contains_key("cinder_encryption_key_id") {
         return refuse("it is encrypted; create a volume from it");
     }
-    Ok(BaseImage { id: image.id.clone(), format, virtual_size })
+    Ok(BaseImage { id: image.data_key(), format, virtual_size })
 }
 
 /// What a server remembers of its image.
@@ -135,8 +138,9 @@ pub fn properties(image: &Image) -> Metadata {
     properties
 }
 
-/// Refuses a flavor that is too small for an image with these properties, and for the local root disk if there is one.
+/// Refuses image properties that no host supports, and a flavor that is too small for them or for the local root disk.
 pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage>) -> Result<()> {
+    check_hardware(properties)?;
     let least = |name: &str| properties.get(name).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
     let (name, memory) = (&flavor.name, least("min_ram"));
     if flavor.memory_mib < memory {

@@ -2,11 +2,11 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::StatusCode;
 use http::header::LOCATION;
+use http::{HeaderMap, StatusCode};
 use kodiak_service::call::of;
 use kodiak_service::fields::{Flag, Pairs, Whole};
-use kodiak_service::once::{Answer, Idempotent};
+use kodiak_service::once::{Answer, IDEMPOTENCY_KEY, Idempotent};
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,6 +24,7 @@ use crate::api::versions::{REQUESTED_HOST, TAGS_AT_CREATE};
 use crate::api::view::{Envelope, Link};
 use crate::manager::create::Order;
 use crate::model::GroupId;
+use crate::model::action::Failure;
 use crate::model::guest::ServerId;
 use crate::model::project::ServerGroup;
 use crate::model::server::{Details, Placement, Server};
@@ -119,11 +120,9 @@ pub fn refuse_unsupported(name: &str, sent: &Option<Vec<Value>>, alternative: &s
     }
 }
 
-/// Keeps an `adminPass` for the server's config drive, which is the only way that it reaches the guest.
+/// Keeps an `adminPass`. It reaches the guest only on a config drive, so the server gets one.
 pub fn set_admin_password(compute: &Compute, server: &mut Server, password: Option<Password>) -> Result<()> {
-    if password.is_some() && !server.config_drive {
-        return Err(Error::invalid("adminPass needs a config drive."));
-    }
+    server.config_drive |= password.is_some();
     let encrypted = password.map(|password| compute.vault.seal(ADMIN_PASSWORD, password.0.as_bytes()));
     server.details.encrypted_admin_password = encrypted.transpose()?;
     Ok(())
@@ -132,6 +131,7 @@ pub fn set_admin_password(compute: &Compute, server: &mut Server, password: Opti
 pub async fn create(
     State(compute): State<Compute>,
     call: Call,
+    headers: HeaderMap,
     request: Idempotent<Create>,
 ) -> Result<Response> {
     call.permit()?;
@@ -144,7 +144,16 @@ pub async fn create(
         )));
     }
     let wants_reservation = new.return_reservation_id.unwrap_or_default().0;
-    let template = template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await?;
+    let template = match template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await {
+        // A repeated request finds its own ports and volumes in use, and must still get the first response.
+        Err(error) if headers.contains_key(IDEMPOTENCY_KEY) => {
+            let failure = Failure::unless_transient(error)?;
+            let first =
+                request.once.run(&compute.db, failure, |it, _| Box::pin(async { Err(it.clone().into()) }));
+            return Ok(respond(&call, first.await?));
+        }
+        template => template?,
+    };
     let body = match wants_reservation {
         true => Envelope::default().with("reservation_id", &template.reservation_id)?,
         false => {
@@ -156,11 +165,14 @@ pub async fn create(
     let max_count = max_count.min(MAX_COUNT);
     let order = Order { actor: call.actor(), queue: compute.queue.clone(), template, min_count, max_count };
     let placed = request.once.run(&compute.db, (order, body.json()), |(order, body), db| {
-        Box::pin(async move { order.place(db).await.map(|_| (StatusCode::ACCEPTED, body.clone())) })
+        Box::pin(async move { order.place(db).await.map(|()| (StatusCode::ACCEPTED, body.clone())) })
     });
-    let (status, body): Answer = placed.await?;
+    Ok(respond(&call, placed.await?))
+}
+
+fn respond(call: &Call, (status, body): Answer) -> Response {
     let location = body["server"]["id"].as_str().map(|id| [(LOCATION, call.url("servers", id))]);
-    Ok((status, location, body).into_response())
+    (status, location, body).into_response()
 }
 
 /// The server that the request describes, with everything that it refers to checked.

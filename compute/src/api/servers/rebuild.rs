@@ -29,6 +29,9 @@ use crate::model::{gibibytes, plan};
 use crate::store::quotas::QUOTAS;
 use crate::{scheduler, store};
 
+/// A rescue disk may have this size even if the server's own disk is smaller. The scheduler does not count it.
+const RESCUE_GIB: i64 = 10;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Rebuild {
@@ -157,6 +160,17 @@ pub async fn rescue(request: &Request) -> Result<Response> {
         (None, Some(root)) => root.clone(),
         (None, None) => return Err(Error::invalid("A volume-backed server needs a rescue_image_ref.")),
     };
+    let largest = server
+        .details
+        .flavor
+        .root_gib
+        .max(gibibytes(server.details.root_size(&server.details.flavor)))
+        .max(RESCUE_GIB);
+    if gibibytes(image.virtual_size) > largest {
+        return Err(Error::invalid(format!(
+            "The rescue image's disk must be at most {largest} GiB for this server."
+        )));
+    }
     let mut edit = request.edit().await?;
     set_admin_password(compute, &mut edit.server, new.admin_password)?;
     let steps = plan::rescue(&edit.server, image);

@@ -53,7 +53,7 @@ fn new_image(name: String, kind: &str, metadata: Option<Pairs>) -> Result<NewIma
     if let Some(name) = properties.keys().find(|name| RESERVED.contains(&name.as_str())) {
         return Err(Error::invalid(format!("'{name}' is an attribute of the image and cannot be metadata.")));
     }
-    properties.insert("image_type".into(), kind.into());
+    properties.entry("image_type".into()).or_insert_with(|| kind.into());
     Ok(NewImage { id: ImageId::random(), name, properties })
 }
 
@@ -84,7 +84,9 @@ pub async fn create_backup(request: &Request) -> Result<Response> {
         return Err(Error::invalid("A volume-backed server has no backups of its own. Back up its volumes."));
     }
     let mut image = new_image(name.0, "backup", metadata)?;
-    image.properties.insert("backup_type".into(), backup_type.clone());
+    image
+        .properties
+        .extend([("image_type".into(), "backup".into()), ("backup_type".into(), backup_type.clone())]);
     store(request, Verb::Backup, image, Some(Work::RotateBackups { backup_type, keep })).await
 }
 

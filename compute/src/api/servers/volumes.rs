@@ -216,7 +216,7 @@ async fn detach(
         return Err(Error::invalid("Cannot detach a root device volume."));
     }
     // A delete that overtakes the detach must not take the volume with it.
-    mapping.delete_on_termination = false;
+    mapping.unplugged = true;
     let steps = plan::detach_volume(mapping);
     edit.begin(&call.actor(), Verb::DetachVolume, steps).await?;
     empty(StatusCode::ACCEPTED)

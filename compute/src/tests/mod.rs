@@ -1,0 +1,8 @@
+//! Tests of the service through its API, with the real image, volume and network services and libvirt's test driver.
+
+mod authorization;
+mod cloud;
+mod credentials;
+mod faults;
+mod input;
+mod servers;
