@@ -64,6 +64,10 @@ def ovsdb(cloud, socket, table):
     return {name for [name] in json.loads(subprocess.check_output(command))["data"]}
 
 
+def tap(port):
+    return "tap" + port.id.replace("-", "")[:12]
+
+
 def disagreements(cloud, tenant, other_ports):
     """Compares the services with each other, with libvirt, with OVN and with the disks."""
     servers = list(tenant.api.compute.servers())
@@ -86,8 +90,8 @@ def disagreements(cloud, tenant, other_ports):
         "orphaned ports": [port.id for port in ports if port.device_id not in ids],
         "addresses": addresses ^ {entry["ip_address"] for port in ports for entry in port.fixed_ips},
         "OVN ports": switch_ports ^ {port.id for port in ports},
-        "orphaned taps": taps - {f"tap{port.id[:11]}" for port in ports},
-        "missing taps": {f"tap{port.id[:11]}" for port in ports if port.device_id in active} - taps,
+        "orphaned taps": taps - {tap(port) for port in ports},
+        "missing taps": {tap(port) for port in ports if port.device_id in active} - taps,
         "attachments": attachments ^ attached,
     }
     return {problem: items for problem, items in found.items() if items}
