@@ -27,7 +27,8 @@ def demo(cloud):
         return done.stdout
 
     quiet = {"PATH": os.environ["PATH"], "HOME": str(cloud.folder)}
-    with subprocess.Popen([sys.executable, clients / "started.py", started], env=quiet, stdout=subprocess.PIPE) as server:
+    loader = [sys.executable, clients / "started.py", started]
+    with subprocess.Popen(loader, env=quiet, stdout=subprocess.PIPE) as server:
         assert server.stdout.readline() == b"ready\n"
         yield run
         server.terminate()

@@ -12,6 +12,7 @@ use crate::agent::{self, RunCommand};
 use crate::conductor::{self, Conduct};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
+use crate::model::guest::Command;
 use crate::model::plan::{self, Change, Step};
 use crate::model::server::Server;
 use crate::model::state::{TaskState, Transition, Verb, VmState};
@@ -205,6 +206,8 @@ fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Acti
             roll_back(action, abandoned());
             None
         }
+        // A guest that is about to be destroyed is not asked to release a device, which it may never do.
+        Step::Guest(Command::SyncDevices) if hides_errors => None,
         Step::Schedule => Some(queue.cast(db, scheduler::TOPIC, &Schedule { ticket })?),
         Step::Conductor(work) => {
             Some(queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone()))?)

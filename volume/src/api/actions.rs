@@ -362,7 +362,11 @@ async fn connect(volumes: &Volumes, volume: &Volume, (name, given): (&str, Value
             let mode = mode.unwrap_or_else(|| "rw".into());
             volumes.mark_attached(volume, (instance_uuid, host_name, mountpoint, mode)).await?;
         }
-        "os-detach" | "os-force_detach" => {
+        "os-force_detach" => {
+            let Detach { attachment_id } = arguments(given)?;
+            volumes.force_detach(volume, attachment_id.as_deref()).await?;
+        }
+        "os-detach" => {
             let Detach { attachment_id } = arguments(given)?;
             volumes.mark_detached(volume, attachment_id.as_deref()).await?;
         }

@@ -239,7 +239,7 @@ impl Volumes {
         Ok(db.commit().await?)
     }
 
-    /// `os-detach`, and `os-force_detach`: they do not use it any more.
+    /// `os-detach`: they do not use it any more.
     pub async fn mark_detached(&self, volume: &Volume, attachment: Option<&str>) -> Result<()> {
         let found = attachments(&mut *self.db.read().await?, &volume.id).await?;
         let id = match (attachment, found.as_slice()) {
@@ -257,6 +257,16 @@ impl Volumes {
             }
         };
         self.part(volume, Some(id)).await
+    }
+
+    /// `os-force_detach`. As in Cinder, it also clears the `error` status of a volume that was attached.
+    pub async fn force_detach(&self, volume: &Volume, attachment: Option<&str>) -> Result<()> {
+        let was_attached = !attachments(&mut *self.db.read().await?, &volume.id).await?.is_empty();
+        self.mark_detached(volume, attachment).await?;
+        if was_attached {
+            self.step(volume, &[VolumeStatus::Error], VolumeStatus::Available).await?;
+        }
+        Ok(())
     }
 
     /// `os-initialize_connection`: how the volume is reached.
