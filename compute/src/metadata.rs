@@ -11,7 +11,7 @@ use kodiak_service::db::Database;
 use kodiak_service::frame::Peer;
 use kodiak_service::{Error, Result};
 
-use crate::clients::networks::Port;
+use crate::clients::networks::{FloatingIp, Port};
 use crate::clients::{Acting, Clients};
 use crate::model::devices::NicMapping;
 use crate::model::guest::NetworkId;
@@ -22,8 +22,8 @@ use crate::store;
 const OPENSTACK_VERSIONS: &str = "2012-08-10\n2013-04-04\n2013-10-17\n2015-10-15\n2016-06-30\n2016-10-06\n\
     2017-02-22\n2018-08-27\nlatest";
 const EC2_VERSIONS: &str = "2009-04-04\nlatest";
-const EC2_KEYS: &str =
-    "ami-launch-index\nhostname\ninstance-id\ninstance-type\nlocal-hostname\nlocal-ipv4\nplacement/";
+const EC2_KEYS: &str = "ami-launch-index\nhostname\ninstance-id\ninstance-type\nlocal-hostname\nlocal-ipv4\n\
+    placement/\npublic-ipv4";
 /// The longest password that a guest may post, in bytes.
 const MAX_PASSWORD: usize = 1020;
 
@@ -72,17 +72,32 @@ impl FromRequestParts<Lookup> for Sender {
     }
 }
 
-async fn read(Path(path): Path<String>, Sender(server): Sender) -> Result<Vec<u8>> {
+async fn read(
+    State(lookup): State<Lookup>,
+    Path(path): Path<String>,
+    Sender(server): Sender,
+) -> Result<Vec<u8>> {
     let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let is_in = |versions: &str, version: &str| versions.lines().any(|known| known == version);
     let document = match path.as_slice() {
         ["openstack"] => Some(OPENSTACK_VERSIONS.into()),
         ["openstack", version, rest @ ..] if is_in(OPENSTACK_VERSIONS, version) => openstack(&server, rest),
         [version, "user-data"] if is_in(EC2_VERSIONS, version) => instance_data::user_data(&server),
+        [version, "meta-data", "public-ipv4"] if is_in(EC2_VERSIONS, version) => {
+            Some(floating_ip(&lookup, &server).await?.into_bytes())
+        }
         [version, rest @ ..] if is_in(EC2_VERSIONS, version) => ec2(&server, rest).map(String::into_bytes),
         _ => None,
     };
     document.ok_or(Error::NoRoute)
+}
+
+/// One of the server's floating IPs, or an empty string.
+async fn floating_ip(lookup: &Lookup, server: &Server) -> Result<String> {
+    let plugged = server.details.nics.iter().filter_map(NicMapping::plugged);
+    let ports: Vec<&str> = plugged.map(|bound| &*bound.nic.port).collect();
+    let found: Vec<FloatingIp> = lookup.clients.networks()?.having("port_id", &ports).await?;
+    Ok(found.first().map(|ip| ip.floating_ip_address.to_string()).unwrap_or_default())
 }
 
 fn openstack(server: &Server, path: &[&str]) -> Option<Vec<u8>> {

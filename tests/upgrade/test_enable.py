@@ -12,8 +12,8 @@ def test_enable_adds_compute_and_network(deployment, runner, scenario):
         with pytest.raises(RuntimeError, match="only a single node"):
             deployment.first.cli("enable", "network")
         return
-    assert not deployment.first.endpoints().keys() & {"compute", "network"}
-    deployment.first.cli("enable", "network", "compute")
+    assert not deployment.first.endpoints().keys() & {"compute", "network", "dashboard"}
+    deployment.first.cli("enable", "network", "compute", "dashboard")
 
     client = runner.restart()
 
@@ -24,4 +24,5 @@ def test_enable_adds_compute_and_network(deployment, runner, scenario):
     assert "m1.tiny" in [flavor["name"] for flavor in flavors]
     networks = Api(catalog["network"]).with_token(token)("GET", "/v2.0/networks").json()["networks"]
     assert "public" in [network["name"] for network in networks]
+    assert "<html" in Api(deployment.first.endpoints()["dashboard"])("GET", "/").text
     assert_same_bytes(client.swift("GET", "/objects/replaced").content, OBJECTS["replaced"])
