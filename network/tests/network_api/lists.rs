@@ -101,11 +101,9 @@ async fn costs_at_1000_and_10000_ports() {
             for _ in 0..requests {
                 cloud.call(ALICE, "POST", "ports", bulk.clone()).await.ok();
             }
-            let port = cloud
-                .list(ALICE, &format!("ports?network_id={}&fields=id", id(&network)))
-                .await
-                .remove(total / 2);
-            let path = format!("ports?limit=100&marker={}", id(&port));
+            let port = cloud.get(ALICE, "ports?fields=id").await.ok();
+            let port = &port.get("ports").unwrap_or(&port)[total / 2];
+            let path = format!("ports?limit=100&marker={}", id(port));
             let page = median(async || {
                 assert_eq!(cloud.get(ALICE, &path).await.ok()["ports"].as_array().unwrap().len(), 100)
             })

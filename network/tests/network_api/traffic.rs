@@ -130,6 +130,12 @@ async fn security_groups_and_port_security_filter_traffic() {
         client.eventually(&spoofed).await;
         client.cannot(&http).await;
 
+        let no_addresses = json!({"fixed_ips": [], "allowed_address_pairs": []});
+        cloud.put(ALICE, "ports", &client.port, no_addresses).await.ok();
+        cloud.installed().await;
+        let router = client.inside(&ping("10.1.0.1"));
+        until(async || cloud.attempt(&router).await, |output| !output.status.success()).await;
+
         cloud.put(ALICE, "ports", &web.port, json!({"admin_state_up": false})).await.ok();
         web.wait_for_status("DOWN").await;
         cloud.run(&format!("ovs-vsctl del-port g{}", client.server.id().unwrap())).await;
@@ -182,6 +188,39 @@ async fn guests_get_leases_metadata_snat_and_floating_ips() {
         cloud.installed().await;
         guest.eventually("sh -ec 'ip link set eth0 down; ip link set eth0 up'").await;
         guest.eventually(&ping("fd00::1")).await;
+    })
+    .await;
+}
+
+/// OVN only logs a match or an option that it cannot parse, and parses only those of a plugged port.
+#[tokio::test]
+async fn ovn_parses_every_kind_of_rule_and_dhcp_option() {
+    with_guests(async |cloud| {
+        let Tenant { network, subnet, router } = cloud.tenant(ALICE, "10.1.0.0/24").await;
+        let routes: Vec<Value> = (0..20).map(|at| json!({"destination": format!("10.9.0.{at}/32"), "nexthop": "10.1.0.9"})).collect();
+        cloud.put(ALICE, "subnets", &subnet, json!({"host_routes": routes, "dns_nameservers": ["10.1.0.2", "10.1.0.3"]})).await.ok();
+        let stateful = json!({"network_id": id(&network), "cidr": "fd00::/64", "dns_nameservers": ["fd00::53"],
+            "ipv6_ra_mode": "dhcpv6-stateful", "ipv6_address_mode": "dhcpv6-stateful"});
+        let stateful = cloud.post(ALICE, "subnets", stateful).await.ok();
+        cloud.interface(ALICE, "add", &router, json!({"subnet_id": id(&stateful)})).await.ok();
+        let group = cloud.list(ALICE, "security-groups").await.remove(0);
+        for (ethertype, prefix) in [("IPv4", "10.2.3.4/24"), ("IPv6", "fd01::1")] {
+            for (protocol, range) in [("tcp", [1, 65535]), ("udp", [53, 53]), ("sctp", [5, 9]), ("icmp", [3, 4])] {
+                let rule = json!({"ethertype": ethertype, "protocol": protocol, "remote_ip_prefix": prefix,
+                    "port_range_min": range[0], "port_range_max": range[1]});
+                allow(cloud, &group, rule).await;
+            }
+            allow(cloud, &group, json!({"ethertype": ethertype, "protocol": "vrrp", "remote_group_id": id(&group)})).await;
+        }
+        let option = |name: &str, value: &str| json!({"opt_name": name, "opt_value": value});
+        let mut options = vec![option("mtu", "1300"), json!({"opt_name": "23", "opt_value": "fd00::54", "ip_version": 6})];
+        options.extend(["6", "7", "42", "150"].map(|code| option(code, "10.1.0.7,10.1.0.8")));
+        options.extend(["15", "66", "67", "210", "252"].map(|code| option(code, "example")));
+        let guest = Guest::boot(cloud, ALICE, &network, json!({"extra_dhcp_opts": options})).await;
+        assert!(guest.lease.contains("mtu 1300 file example") && guest.lease.contains("10.9.0.19/32"), "{}", guest.lease);
+        cloud.installed().await;
+        let log = cloud.run("cat host/log/ovn-controller.log host/log/ovn-northd.log").await;
+        assert!(!log.contains("|lflow|") && !log.contains("|northd|"), "{log}");
     })
     .await;
 }
