@@ -1,9 +1,11 @@
 """Administration, and the admin API."""
 
+import re
 import shutil
+import subprocess
 
 import requests
-from cloud import MARKUP, User, until
+from cloud import KODIAK, MARKUP, Cloud, User, until
 from playwright.sync_api import expect
 
 
@@ -122,6 +124,25 @@ def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
     expect(ui.page.locator(".title .badge")).to_have_text("Data unavailable")
     expect(ui.row("d2").first).to_contain_text("Error")
     ui.check("health-failed")
+
+
+def test_the_admin_api_reports_a_clusters_nodes(tmp_path):
+    def kodiak(node, *arguments):
+        command = [KODIAK, *arguments, "--data", tmp_path / node]
+        return subprocess.run(command, text=True, stdout=subprocess.PIPE, check=True).stdout
+
+    free = ["--listen", "127.0.0.1:0", "--cluster-listen", "127.0.0.1:0"]
+    kodiak("n1", "cluster", "init", "--node", "n1", "--replicas", "1", *free)
+    with (tmp_path / "n1/kodiak.toml").open("a") as settings:
+        settings.write('\n[identity]\nlisten = "127.0.0.1:0"\n')
+    kodiak("n1", "enable", "dashboard")
+    cloud = Cloud(tmp_path / "n1")
+    token = re.search(r"kodiak1-\S+", kodiak("n1", "cluster", "token"))[0]
+    kodiak("n2", "cluster", "join", "--node", "n2", "--token", token, *free)
+    report = status(cloud, cloud.admin.token).json()
+    cloud.down()
+    assert [(node["name"], node["problem"] is None) for node in report["nodes"]] == [("n1", True), ("n2", False)]
+    assert report["nodes"][0]["devices"] and report["nodes"][0]["jobs"] and len(report["rings"]) == 3
 
 
 def test_only_cloud_administrators_use_the_admin_api(cloud):

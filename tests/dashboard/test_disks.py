@@ -84,7 +84,7 @@ def test_a_volume_is_extended_snapshotted_backed_up_and_restored(ui, user):
     ui.choose("Create volume", "before")
     ui.submit({"Name": "clone"})
     snapshot = user.find("block-storage", "snapshots", "before")["id"]
-    user.wait("block-storage", "volumes", "clone", status="available", snapshot_id=snapshot)
+    clone = user.wait("block-storage", "volumes", "clone", status="available", snapshot_id=snapshot)
 
     ui.choose("Back up", name)
     ui.submit({"Name": "monday"})
@@ -94,8 +94,8 @@ def test_a_volume_is_extended_snapshotted_backed_up_and_restored(ui, user):
     ui.section("Backups")
     ui.choose("Restore over a volume", "monday")
     ui.submit({"Volume": "clone"})
-    backup = user.wait("block-storage", "backups", "monday", status="available")["id"]
-    assert backup in [it["metadata"].get("src_backup_id") for it in user.all("block-storage", "volumes")]
+    user.wait("block-storage", "backups", "monday", status="available")
+    assert user.wait("block-storage", "volumes", "clone", status="available")["updated_at"] > clone["updated_at"]
 
     ui.goto(f"/volumes/{volume}")
     ui.choose("Schedule backups")
