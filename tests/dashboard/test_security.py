@@ -95,7 +95,7 @@ def publish(user, html):
 def test_an_html_object_cannot_act_on_the_dashboard(cloud, ui, user):
     url = publish(user, "<title>object</title><script>document.title = 'ran'</script>")
     ui.goto("/buckets/site/object?key=page.html")
-    expect(ui.main.locator("pre")).to_contain_text("<script>")
+    expect(ui.main.locator("pre").last).to_contain_text("<script>")
     served = ui.page.request.get(cloud.url + "/buckets/site/data?key=page.html&inline=1").headers
     assert served["content-type"] == "application/octet-stream" and "sandbox" in served["content-security-policy"]
 
