@@ -162,6 +162,10 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 bench-dashboard: build ## Measure the dashboard's page times, first load and upload memory
 	@$(ENV) bench/dashboard/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 
+bench-compute: build ## Measure boots, creates, pages and memory of compute and network
+	@scripts/packages $(CLOUD_PACKAGES)
+	@$(ENV) scripts/isolated bench/compute/run "$$CARGO_TARGET_DIR/release" $(ARGS)
+
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" $(ARGS)
