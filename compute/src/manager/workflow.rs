@@ -207,7 +207,7 @@ fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Acti
             None
         }
         // A guest that is about to be destroyed is not asked to release a device, which it may never do.
-        Step::Guest(Command::SyncDevices) if hides_errors => None,
+        Step::Guest(Command::SyncDevices) if action.progress.abandoned => None,
         Step::Schedule => Some(queue.cast(db, scheduler::TOPIC, &Schedule { ticket })?),
         Step::Conductor(work) => {
             Some(queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone()))?)
