@@ -182,6 +182,19 @@ async fn guests_get_leases_metadata_snat_and_floating_ips() {
         other.eventually(&from_outside).await;
         other.cannot(&fetch(address(&guest.port))).await;
 
+        // Its router does not forward a source address that it would not translate.
+        allow(cloud, &group, json!({"protocol": "icmp"})).await;
+        let forged = json!({"allowed_address_pairs": [{"ip_address": "192.0.2.9"}]});
+        cloud.put(BOB, "ports", &other.port, forged).await.ok();
+        cloud.installed().await;
+        other.eventually("ip address add 192.0.2.9/32 dev eth0").await;
+        let target = floating["floating_ip_address"].as_str().unwrap();
+        let pings_received = "busybox awk '/^Icmp: [0-9]/ { print $10 }' /proc/net/snmp";
+        other.cannot(&ping(&format!("-I 192.0.2.9 {target}"))).await;
+        assert_eq!(guest.eventually(pings_received).await, "0\n");
+        other.eventually(&ping(target)).await;
+        assert_ne!(guest.eventually(pings_received).await, "0\n");
+
         let slaac = json!({"network_id": id(&network), "cidr": "fd00::/64", "ipv6_ra_mode": "slaac"});
         let slaac = cloud.post(ALICE, "subnets", slaac).await.ok();
         cloud.interface(ALICE, "add", &router, json!({"subnet_id": id(&slaac)})).await.ok();

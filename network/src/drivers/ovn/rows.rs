@@ -18,6 +18,7 @@ pub enum Table {
     GatewayChassis,
     Route,
     Nat,
+    Policy,
 }
 
 /// The columns that the driver writes, by OVSDB type. It leaves the others alone.
@@ -31,9 +32,9 @@ pub struct Schema {
 }
 
 impl Table {
-    pub const ALL: [Table; 10] = {
+    pub const ALL: [Table; 11] = {
         use Table::*;
-        [Switch, SwitchPort, Dhcp, PortGroup, Acl, Router, RouterPort, GatewayChassis, Route, Nat]
+        [Switch, SwitchPort, Dhcp, PortGroup, Acl, Router, RouterPort, GatewayChassis, Route, Nat, Policy]
     };
 
     pub fn schema(self) -> Schema {
@@ -59,6 +60,7 @@ impl Table {
             ),
             Table::GatewayChassis => child("Gateway_Chassis", &["name", "chassis_name"], &["priority"], &[]),
             Table::Route => child("Logical_Router_Static_Route", &["ip_prefix", "nexthop"], &[], &[]),
+            Table::Policy => child("Logical_Router_Policy", &["match", "action"], &["priority"], &[]),
             Table::Nat => child("NAT", &["type", "external_ip", "logical_ip"], &[], &[]),
         }
     }
@@ -68,9 +70,12 @@ impl Table {
         match self {
             Table::Switch => &[("ports", Table::SwitchPort)],
             Table::PortGroup => &[("ports", Table::SwitchPort), ("acls", Table::Acl)],
-            Table::Router => {
-                &[("ports", Table::RouterPort), ("static_routes", Table::Route), ("nat", Table::Nat)]
-            }
+            Table::Router => &[
+                ("ports", Table::RouterPort),
+                ("static_routes", Table::Route),
+                ("nat", Table::Nat),
+                ("policies", Table::Policy),
+            ],
             Table::RouterPort => &[("gateway_chassis", Table::GatewayChassis)],
             _ => &[],
         }

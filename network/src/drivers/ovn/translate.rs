@@ -156,12 +156,28 @@ fn router(router: &Router, links: &[Link]) -> Vec<Row> {
     if let Some(gateway) = gateways().find(|link| router.enable_snat && link.address.version() == 4) {
         let inside = links.iter().filter(|link| !link.is_gateway && link.address.version() == 4);
         let inside: BTreeMap<_, _> = inside.map(|link| (&link.subnet.id, link.subnet.cidr)).collect();
+        let sources = inside.values().map(ToString::to_string).chain([gateway.address.to_string()]);
+        rows.extend(source_filter(router, gateway, &sources.collect::<Vec<_>>()));
         rows.extend(inside.into_iter().map(|(subnet, cidr)| {
             let row = Row::new(Table::Nat.derived(id, subnet)).with("type", "snat").under(parent);
             row.with("external_ip", gateway.address.to_string()).with("logical_ip", cidr.to_string())
         }));
     }
     rows
+}
+
+/// Drops outbound packets that SNAT would not translate. A project can turn port security off on its own network, and
+/// could otherwise reach another project's floating IP from an address that its security groups trust.
+fn source_filter(router: &Router, gateway: &Link, sources: &[String]) -> [Row; 2] {
+    let outbound = format!("outport == \"lrp-{}\" && ip4", gateway.port_id);
+    let policy = |priority: i64, condition: &str, action: &str| {
+        let row = Row::new(Table::Policy.derived(&router.id, action)).under(Table::Router.of(&router.id));
+        row.with("priority", priority).with("match", condition).with("action", action)
+    };
+    [
+        policy(2, &format!("{outbound} && ip4.src == {{{}}}", sources.join(", ")), "allow"),
+        policy(1, &outbound, "drop"),
+    ]
 }
 
 fn floating_ip(floating: &FloatingIp) -> Option<Row> {
