@@ -24,8 +24,8 @@ const VISIBILITIES: [(&str, Text); 4] = [
     ("public", t("Public")),
 ];
 /// Attributes that Glance itself sets. All other text attributes are the user's metadata.
-const INTERNAL: [&str; 7] =
-    ["self", "file", "schema", "updated_at", "container_format", "os_hash_algo", "os_hash_value"];
+const INTERNAL: [&str; 8] =
+    ["self", "file", "schema", "stores", "updated_at", "container_format", "os_hash_algo", "os_hash_value"];
 
 pub static IMAGES: Kind = Kind {
     slug: "images",

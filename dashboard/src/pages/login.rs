@@ -240,7 +240,7 @@ async fn endpoints(app: &App, catalog: &[CatalogEntry], region: &str) -> HashMap
         let probe = app.client.head(&internal).timeout(PROBE_TIMEOUT).send().await;
         (!probe.is_err_and(|error| error.is_connect())).then_some((service, Endpoint { internal, public }))
     };
-    let probes: Vec<_> = catalog.iter().map(|entry| running(entry)).collect();
+    let probes: Vec<_> = catalog.iter().map(running).collect();
     let mut endpoints: HashMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
     let fixed = |url: &String| Endpoint { internal: url.clone(), public: url.clone() };
     endpoints.entry(Service::Identity).or_insert(fixed(&app.upstream.identity));

@@ -19,9 +19,9 @@ const ROW_HEIGHT: usize = 150;
 /// From a network's line to the top of the boxes below it.
 const DROP: usize = 40;
 const BOX_HEIGHT: usize = 56;
-const COLUMN_WIDTH: usize = 200;
+const COLUMN_WIDTH: usize = 194;
 /// Room for the networks' names, left of the first column.
-const LABEL_WIDTH: usize = 190;
+const LABEL_WIDTH: usize = 150;
 const MAX_LABEL: usize = 17;
 
 #[derive(Template)]
