@@ -9,9 +9,9 @@ SHELL := /bin/sh
 ARGS ?=
 BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev libvirt-dev
 TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
-# What servers need at run time. `kodiak doctor` checks the same list.
+# What servers need at run time. ovmf is only for images that boot with UEFI.
 SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
-	libvirt-daemon-driver-qemu qemu-system-x86 qemu-utils genisoimage e2fsprogs curl ca-certificates
+	libvirt-daemon-driver-qemu qemu-system-x86 ovmf qemu-utils genisoimage e2fsprogs curl ca-certificates
 CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime

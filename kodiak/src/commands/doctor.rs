@@ -5,6 +5,7 @@ use clap::Args;
 use kodiak_host::Check;
 use serde::Serialize;
 
+use crate::control_plane::compute;
 use crate::operator;
 use crate::output::say;
 
@@ -63,6 +64,6 @@ fn print(report: &Report) {
     }
     match report.kvm {
         true => say!("ok       KVM"),
-        false => say!("note     KVM does not work here, so QEMU emulates the CPU. Guests run, but slowly."),
+        false => say!("note     {}", compute::why_not_kvm()),
     }
 }

@@ -42,11 +42,22 @@ fn enable(settings: &mut Settings, new: NewService<'_>) -> Result<Option<String>
     own.console.listen = port_or_free(new.listen, own.console.listen.port());
     let (driver, note) = match operator::runtime()?.block_on(kodiak_host::probe_kvm()) {
         true => (Driver::Kvm, "Servers use KVM."),
-        false => (Driver::Qemu, "Servers use an emulated CPU, because KVM does not work here."),
+        false => (Driver::Qemu, why_not_kvm()),
     };
     own.hypervisor.driver = driver;
     settings.compute = Some(own);
     Ok(Some(note.into()))
+}
+
+/// Explains a failed KVM probe.
+pub fn why_not_kvm() -> &'static str {
+    match std::fs::File::options().read(true).write(true).open("/dev/kvm") {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            "Servers use an emulated CPU, because this user cannot open /dev/kvm. Run `sudo adduser $USER kvm` and \
+             log in again. If `kodiak doctor` then finds KVM, set compute.hypervisor.driver = \"kvm\"."
+        }
+        _ => "Servers use an emulated CPU, because KVM does not work here.",
+    }
 }
 
 fn resolve_paths(settings: &mut Settings, folder: &Path) {
