@@ -183,18 +183,18 @@ class Cloud:
             with (self.volumes / f"volume-{volume}.raw").open("r+b") as file:
                 file.write(os.urandom(SIZE))
 
-    def configured(self, name):
+    def configured(self, section, name):
         """A path in the configuration."""
-        text = (self.store.data / "kodiak.toml").read_text()
+        text = (self.store.data / "kodiak.toml").read_text().partition(f"[{section}]")[2]
         return self.store.data / re.search(rf'^{name} = "(.*)"', text, re.MULTILINE)[1]
 
     @property
     def volumes(self):
-        return self.configured("folder")
+        return self.configured("volume.backend.file", "folder")
 
     @property
     def database(self):
-        return self.configured("file")
+        return self.configured("database", "file")
 
     def memory(self):
         """The most that the program has had; it has to live."""
