@@ -62,6 +62,10 @@ impl Inner {
             return Ok(());
         }
         self.records.set_power(id, LastPower::Interrupted).await?;
+        // A paused guest must run to write its caches to disk.
+        if libvirt.state(id).await? == DomainState::Paused {
+            libvirt.act(id, Action::Resume).await?;
+        }
         power::shut_down(libvirt, id, SHUTDOWN_TIMEOUT).await?;
         power::power_off(libvirt, id).await
     }
