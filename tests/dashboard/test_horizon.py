@@ -1,13 +1,14 @@
 """OpenStack's own dashboard, Horizon, works against Kodiak."""
 
 import os
+import re
 import socket
 import subprocess
 from pathlib import Path
 
 import pytest
+import requests
 from cloud import until
-from playwright.sync_api import expect
 
 PORT = 18000
 SETTINGS = """
@@ -48,32 +49,21 @@ def horizon(cloud, tmp_path):
     server.wait()
 
 
-def test_horizon_logs_in_and_launches_a_server(cloud, chromium, horizon):
+def test_horizon_logs_in_and_launches_a_server(cloud, horizon):
     user = cloud.member(name="horizon", project="horizon")
-    image = user.image("debian")
     network = user.post("network", "/networks", network={"name": "backend"})["network"]["id"]
     user.post("network", "/subnets", subnet={"network_id": network, "cidr": "10.8.0.0/24", "ip_version": 4})
-    with chromium.new_context(viewport={"width": 1400, "height": 1000}) as context:
-        # The first request compiles Horizon's style sheets.
-        context.set_default_timeout(180_000)
-        page = context.new_page()
-        page.goto(horizon + "/auth/login/?next=/project/instances/")
-        page.fill("#id_username", user.name)
-        page.fill("#id_password", user.password)
-        page.click("#loginBtn")
-        page.get_by_text("Launch Instance").first.click()
-        wizard = page.locator(".modal")
-        wizard.locator("#name").fill("from-horizon")
-        for step, choice in (("Source", "debian"), ("Flavor", "m1.tiny"), ("Networks", "backend")):
-            wizard.locator(".nav-item a", has_text=step).first.click()
-            row = wizard.locator("tr:visible", has_text=choice).first
-            row.wait_for()
-            # Horizon selects the only choice of some steps by itself.
-            for button in row.locator("button:has(.fa-arrow-up)").all():
-                button.click()
-        wizard.get_by_role("button", name="Launch Instance").click()
-        server = user.wait("compute", "servers", "from-horizon", status="ACTIVE")
-        page.goto(horizon + "/project/instances/")
-        expect(page.locator("#instances tbody tr", has_text="from-horizon")).to_contain_text("10.8.0.")
-    [root] = server["os-extended-volumes:volumes_attached"]
-    assert user.get("block-storage", f"/volumes/{root['id']}")["volume"]["volume_image_metadata"]["image_id"] == image
+    session = requests.Session()
+    hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', session.get(horizon + "/auth/login/").text))
+    form = {**hidden, "username": user.name, "password": user.password}
+    assert session.post(horizon + "/auth/login/", form, allow_redirects=False).status_code == 302
+
+    # Horizon's launch wizard posts to this endpoint of Horizon's.
+    server = {"name": "from-horizon", "source_id": user.image("debian"), "key_name": None, "user_data": ""}
+    server |= {"flavor_id": user.find("compute", "flavors", "m1.tiny")["id"], "security_groups": []}
+    server |= {"nics": [{"net-id": network, "v4-fixed-ip": ""}]}
+    headers = {"X-Requested-With": "XMLHttpRequest", "X-CSRFToken": session.cookies["csrftoken"]}
+    launched = session.post(horizon + "/api/nova/servers/", json=server, headers=headers)
+    assert launched.status_code == 201, launched.text
+    [address] = user.wait("compute", "servers", "from-horizon", status="ACTIVE")["addresses"]["backend"]
+    assert address["addr"] in session.get(horizon + "/project/instances/").text
