@@ -24,7 +24,8 @@ mod model;
 mod scheduler;
 mod settings;
 mod store;
-#[cfg(all(test, feature = "libvirt"))]
+#[cfg(test)]
+#[cfg(feature = "libvirt")]
 mod tests;
 
 use std::collections::BTreeMap;
