@@ -103,6 +103,7 @@ class Dashboard:
     def refused(self, fields, message):
         """Submits a form that must fail, and leaves it open."""
         assert not self.send(fields).ok
+        self.commands.pop()
         expect(self.dialog.get_by_role("alert")).to_contain_text(message)
 
     def close(self):
