@@ -6,7 +6,7 @@
 //   {name~x?a:b}   a if the value contains x, otherwise b.
 //   {a,b|none}     a=1,b=2 for the fields that have a value, or the fallback.
 //   {<name}        A file with the value as its content, by process substitution.
-//   &&             Starts another command. `&&?name` starts it only if that field has a value.
+//   &&             Starts another command. `&&?name` starts it only if that field has a value, `&&!name` only if not.
 
 /** @typedef {Record<string, string[]>} Values The non-empty values of each field that the form has. */
 
@@ -83,7 +83,7 @@ function single(words, values) {
  */
 export function command(template, values) {
   const commands = template.trim().split(/\s+&&/).map((text) => text.trim().split(/\s+/));
-  const isWanted = (/** @type {string[]} */ [first = ""]) => !first.startsWith("?") || values[first.slice(1)]?.length;
-  const words = commands.filter(isWanted).map((all) => all.filter((word) => !word.startsWith("?")));
+  const isWanted = (/** @type {string[]} */ [first = ""]) => !/^[?!]/.test(first) || Boolean(values[first.slice(1)]?.length) === first.startsWith("?");
+  const words = commands.filter(isWanted).map((all) => all.filter((word) => !/^[?!]/.test(word)));
   return words.map((each) => single(each, values)).join(" &&\n");
 }

@@ -25,7 +25,11 @@ function startSession() {
     find("#shell").hidden = true;
     return logOut();
   }
-  on("click", "[data-logout]", logOut);
+  on("click", "[data-logout]", async () => {
+    // A failure is shown, because the session may still be valid.
+    await request("POST", "/logout");
+    location.assign("/login");
+  });
   on("click", "[data-switch]", async (button) => {
     await request("POST", `/switch?id=${encodeURIComponent(button.dataset.switch ?? "")}`);
     location.assign("/");

@@ -71,7 +71,12 @@ async function putInParts(url, file, partSize, { signal, progress }) {
     await request("DELETE", url).catch(() => {});
     throw error;
   }
-  await request("POST", url, new Blob([JSON.stringify({ sizes, content_type: file.type })], { type: "application/json" }));
+  const completion = new Blob([JSON.stringify({ sizes, content_type: file.type })], { type: "application/json" });
+  await request("POST", url, completion).catch(async (error) => {
+    // The parts no longer expire. Only a refusal shows that no object will need them.
+    if (error instanceof Failure && error.status >= 400 && error.status < 500) await request("DELETE", url).catch(() => {});
+    throw error;
+  });
 }
 
 async function work() {
@@ -128,7 +133,10 @@ export function uploadTo(url, file) {
 function uploadObject(folder, path, file) {
   const query = `?key=${encodeURIComponent(folder.prefix + path)}`;
   enqueue(path, file.size, async (transfer) => {
-    const exists = (await fetch(`${folder.url}/data${query}`, { method: "HEAD" })).ok;
+    const exists = await request("HEAD", `${folder.url}/data${query}`).then(() => true, (error) => {
+      if (error instanceof Failure && error.status === 404) return false;
+      throw error;
+    });
     if (exists && !confirm(find("#uploads").dataset.replace?.replace("{}", () => path))) return;
     if (file.size <= folder.partSize) return putWithRetries(`${folder.url}/data${query}`, file, transfer);
     return putInParts(`${folder.url}/parts${query}&upload=${randomId()}`, file, folder.partSize, transfer);

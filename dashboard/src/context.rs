@@ -13,7 +13,7 @@ use crate::api::{self, Call, Id, Service};
 use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::server::App;
-use crate::session::{Session, cookie};
+use crate::session::{Session, cookie, cookies, only};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
@@ -95,12 +95,13 @@ impl FromRequestParts<Arc<App>> for Context {
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Context, Response> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-        let id = cookie(&parts.headers, &app.cookie_name);
-        let Some(session) = id.and_then(|id| app.sessions.get(id)) else {
+        let ids: Vec<&str> = cookies(&parts.headers, &app.cookie_name).collect();
+        // A value that names no session does not count, or any page of this host could block a logout.
+        let Some(session) = only(ids.iter().filter_map(|id| app.sessions.get(id))) else {
             let is_page = is_read && !parts.uri.path().starts_with("/forms/");
             let next = parts.uri.path_and_query().map_or("/", |path| path.as_str());
             return Err(if is_page {
-                to_login(next, id.is_some())
+                to_login(next, !ids.is_empty())
             } else {
                 Error::expired().into_response()
             });

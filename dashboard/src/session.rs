@@ -79,12 +79,20 @@ pub fn random_secret() -> Secret {
     Secret::new(hex::encode(rand::random::<[u8; 32]>()))
 }
 
-/// A cookie's value. A cookie that is sent twice counts as missing: a page on another port may have set one of them.
-pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+/// Every value of a cookie. A page on another port may have set some of them.
+pub fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> {
     let pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let mut values =
-        pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
-    values.next().filter(|_| values.next().is_none())
+    pairs.filter_map(move |pair| std::str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='))
+}
+
+/// The first item, unless there is a second.
+pub fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    items.next().filter(|_| items.next().is_none())
+}
+
+/// A cookie's value. A cookie that is sent twice counts as missing.
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    only(cookies(headers, name))
 }
 
 #[cfg(test)]

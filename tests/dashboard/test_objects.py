@@ -119,6 +119,16 @@ def test_a_large_file_goes_in_parts_that_end_with_the_object(ui, user, s3, tmp_p
     assert keys(user) == keys(user, "files_segments") == []
 
 
+def test_parts_are_never_listed_in_public_and_follow_the_buckets_acl(ui, user, s3, tmp_path):
+    (tmp_path / "large.bin").write_bytes(bytes(3 << 20))
+    ui.goto("/buckets/files")
+    ui.page.on("dialog", lambda question: question.accept())
+    for acl, expected in [("public-read", ".r:*"), ("private", None)]:
+        s3.put_bucket_acl(Bucket="files", ACL=acl)
+        ui.upload(tmp_path / "large.bin")
+        assert user.call("HEAD", "object-store", "/files_segments").headers.get("X-Container-Read") == expected
+
+
 def test_a_cancelled_upload_leaves_nothing(ui, user, s3, tmp_path):
     (tmp_path / "large.bin").write_bytes(bytes(3 << 20))
     ui.goto("/buckets/files")

@@ -127,6 +127,15 @@ def test_a_session_cookie_planted_from_another_port_is_not_used(cloud, log_in, o
     victim.at("Log in")
 
 
+def test_a_planted_cookie_that_names_no_session_does_not_block_a_logout(ui):
+    context = ui.page.context
+    own = next(it for it in context.cookies() if it["name"].startswith("kodiak_session"))
+    context.add_cookies([{"name": own["name"], "value": "x", "domain": own["domain"], "path": "/logout"}])
+    with ui.page.expect_response("**/logout") as logout:
+        ui.page.locator("[data-logout]").dispatch_event("click")
+    assert logout.value.status == 204
+
+
 def test_another_projects_ids_are_refused(cloud, ui):
     owner = cloud.member()
     name = f"theirs {MARKUP}"

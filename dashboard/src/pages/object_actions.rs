@@ -109,8 +109,18 @@ async fn delete(cx: Context) -> Result<Form> {
     if cx.param("then") == "folder" {
         form = form.then(folder_href(&object.bucket, object.folder()));
     }
-    let form = form.command("aws s3api delete-object --bucket {id} --key {key} --version-id {version}");
+    let form = warn_of_parts(form, &object.bucket)
+        .command("aws s3api delete-object --bucket {id} --key {key} --version-id {version}");
     Ok(form.run(async move |cx, _| remove(&cx, object).await.map(|()| Done::default())))
+}
+
+fn warn_of_parts(form: Form, bucket: &Id) -> Form {
+    match bucket.0.ends_with("_segments") {
+        true => form.warning(t(
+            "This bucket holds the parts of large objects. An object is lost if one of its parts is deleted.",
+        )),
+        false => form,
+    }
 }
 
 async fn remove(cx: &Context, object: Object) -> Result<()> {
@@ -127,7 +137,7 @@ async fn delete_folder(cx: Context) -> Result<Form> {
     if !folder.key.ends_with('/') {
         return Err(Error::not_found());
     }
-    let form = Form::delete(&folder.key)
+    let form = warn_of_parts(Form::delete(&folder.key), &folder.bucket)
         .warning(t("This deletes the folder and every object in it."))
         .command("aws s3 rm --recursive s3://{id}/{key}")
         .bind("key", &folder.key);

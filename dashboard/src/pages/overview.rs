@@ -116,7 +116,7 @@ async fn objects(cx: &Context) -> Result<Vec<Meter>> {
             count as fn(u64) -> String,
         ),
         meter(t("Objects"), "x-account-object-count", "x-account-quota-count", count),
-        meter(t("Size"), "x-account-bytes-used", super::quotas::BYTES_QUOTA, bytes),
+        meter(t("Size"), "x-account-bytes-used", super::quotas::bytes_quota(&headers), bytes),
     ])
 }
 

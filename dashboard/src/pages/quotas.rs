@@ -12,7 +12,13 @@ use crate::i18n::{Text, t};
 use crate::ui::{Field, Form, Html, Row, Table, count};
 
 /// The Swift account header with the limit on stored bytes.
-pub const BYTES_QUOTA: &str = "x-account-meta-quota-bytes";
+const BYTES_QUOTA: &str = "x-account-quota-bytes";
+const LEGACY_BYTES_QUOTA: &str = "x-account-meta-quota-bytes";
+
+/// The header that holds an account's quota of bytes. Swift has an older one too.
+pub fn bytes_quota(headers: &http::HeaderMap) -> &'static str {
+    if headers.contains_key(BYTES_QUOTA) { BYTES_QUOTA } else { LEGACY_BYTES_QUOTA }
+}
 
 /// The quotas of one service.
 struct QuotaSet {
@@ -85,7 +91,9 @@ impl QuotaSet {
         if self.service == Service::Swift {
             let account = optional(cx.send(self.call(cx, http::Method::HEAD)).await)?;
             return Ok(vec![
-                account.and_then(|it| header(it.headers(), BYTES_QUOTA).parse().ok()).unwrap_or(-1),
+                account
+                    .and_then(|it| header(it.headers(), bytes_quota(it.headers())).parse().ok())
+                    .unwrap_or(-1),
             ]);
         }
         let limits: HashMap<String, Value> = cx.fetch(self.call(cx, http::Method::GET), self.key).await?;
@@ -116,20 +124,18 @@ pub async fn quotas(cx: Context) -> Result<Form> {
     let set =
         cx.param("set").parse().ok().and_then(|index: usize| SETS.get(index)).ok_or_else(Error::not_found)?;
     let (project, limits) = tokio::try_join!(PROJECTS.get::<Named>(&cx), set.limits(&cx))?;
-    let fields = set
-        .quotas
-        .iter()
-        .zip(limits)
-        .map(|((name, label), limit)| Field::number(name, *label, -1).value(limit));
-    let form = Form::edit(t("Quotas"), project.label())
-        .note(t("-1 means no limit."))
-        .fields(fields)
-        .command(set.command);
+    let fields = set.quotas.iter().zip(limits).map(|((name, label), limit)| match (set.service, limit) {
+        (Service::Swift, ..0) => Field::number(name, *label, 0).optional(),
+        (Service::Swift, _) => Field::number(name, *label, 0).optional().value(limit),
+        _ => Field::number(name, *label, -1).value(limit),
+    });
+    let form = Form::edit(t("Quotas"), project.label()).fields(fields).command(set.command);
     if set.service != Service::Swift {
-        return Ok(form.send(set.call(&cx, http::Method::PUT), set.key));
+        return Ok(form.note(t("-1 means no limit.")).send(set.call(&cx, http::Method::PUT), set.key));
     }
-    let form = form
-        .note(t("-1 means no limit. This quota applies to Swift and the dashboard, but not to S3 uploads."));
+    let form = form.note(t(
+        "Leave it empty for no limit. This quota applies to Swift and the dashboard, but not to S3 uploads.",
+    ));
     let call = set.call(&cx, http::Method::POST);
     let url = match project.id == *cx.project() {
         true => cx.public_url(Service::Swift).to_owned(),
@@ -137,7 +143,7 @@ pub async fn quotas(cx: Context) -> Result<Form> {
     };
     Ok(form.bind("url", &url).request(|input| {
         call.header(
-            BYTES_QUOTA,
+            LEGACY_BYTES_QUOTA,
             input
                 .number("bytes")
                 .filter(|limit| *limit >= 0)

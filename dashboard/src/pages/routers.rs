@@ -95,7 +95,10 @@ async fn edit(cx: Context) -> Result<Form> {
             Field::name().value(&router.named.name),
             network.value(current.clone().unwrap_or_default().0),
         ])
-        .command("openstack router set --name {name} --external-gateway {network} {id}")
+        .command(
+            "openstack router set --name {name} --external-gateway {network} {id} \
+             &&!network openstack router unset --external-gateway {id}",
+        )
         .request(move |input| {
             Neutron.put(format!("/routers/{}", router.named.id)).json(body(input, current))
         }))

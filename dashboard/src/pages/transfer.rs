@@ -176,10 +176,15 @@ pub async fn upload_part(cx: Context, request: HeaderMap, body: Body) -> Result<
     let parts = Parts::of_request(&cx)?;
     let number =
         cx.param("part").parse().ok().filter(|number| *number < MAX_PARTS).ok_or_else(Error::not_found)?;
-    if number == 0 && optional(Bucket::get(&cx, &parts.container).await)?.is_none() {
+    if number == 0 {
         let bucket = Bucket::get(&cx, &cx.id()).await?;
-        let create = Service::Swift.put(format!("/{}", parts.container));
-        cx.send(forward(create, &bucket.0, &["x-container-read", "x-storage-policy"])).await?;
+        let mut call = Service::Swift.put(format!("/{}", parts.container));
+        if optional(Bucket::get(&cx, &parts.container).await)?.is_none() {
+            call = forward(call, &bucket.0, &["x-storage-policy"]);
+        }
+        // Other clients change only the bucket's ACL. Without a listing, nobody learns the parts' random names.
+        let grants: Vec<&str> = bucket.read_acl().split(',').filter(|it| it.trim() != ".rlistings").collect();
+        cx.send(call.header("x-container-read", grants.join(","))).await?;
     }
     let call = forward(parts.part(number).call(Method::PUT), &request, &["content-length"]);
     cx.send(call.header("x-delete-after", UNFINISHED_PART_SECONDS).stream(body)).await?;

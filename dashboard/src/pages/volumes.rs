@@ -158,12 +158,23 @@ async fn attach(cx: Context) -> Result<Form> {
 
 async fn detach(cx: Context) -> Result<Form> {
     let volume: Volume = VOLUMES.get(&cx).await?;
-    let server = volume.attachments.into_iter().find_map(|it| it.server_id).unwrap_or_default();
+    let mut servers = SERVERS.choices(&cx, &[]).await?;
+    let attached: Vec<Id> = volume.attachments.into_iter().filter_map(|it| it.server_id).collect();
+    let choice = |id: &Id| match servers.iter().position(|server| server.value == id.0) {
+        Some(position) => servers.swap_remove(position),
+        None => Choice::new(&id.0, &id.0),
+    };
+    // With several servers nothing is preselected, so that a click cannot detach it from the wrong one.
+    let none = (attached.len() > 1).then(|| Choice::new("", ""));
+    let choices: Vec<Choice> = none.into_iter().chain(attached.iter().map(choice)).collect();
+    let id = cx.id();
     Ok(Form::about(t("Detach"), volume.named.label())
         .warning(t("Unmount the volume in the server first, or it may lose data."))
         .command("openstack server remove volume {server} {id}")
-        .bind("server", &server.0)
-        .call(Nova.delete(format!("/servers/{server}/os-volume_attachments/{}", cx.id()))))
+        .field(Field::select("server", t("Server"), choices))
+        .request(move |input| {
+            Nova.delete(format!("/servers/{}/os-volume_attachments/{id}", input.id("server")))
+        }))
 }
 
 async fn snapshot(cx: Context) -> Result<Form> {
