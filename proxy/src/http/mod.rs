@@ -2,6 +2,7 @@
 
 mod body;
 mod buffered;
+mod client;
 mod conditions;
 mod date;
 mod expiry;
@@ -15,6 +16,7 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 
 pub use body::{RequestBody, RequestBodyError, ResponseBody, empty, full, streamed};
+pub(crate) use client::Client;
 pub use conditions::{Conditions, Decision, etags};
 pub use date::{http_date, iso_date, parse_http_date};
 pub use expiry::expires_at;

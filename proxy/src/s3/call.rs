@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use super::S3Settings;
 use super::auth::sigv4::{Payload, Verified};
 use super::error::S3Error;
-use crate::http::header;
+use crate::http::{Client, header};
 
 /// Longest key, bytes.
 pub(super) const MAX_KEY: usize = 1024;
@@ -22,6 +22,7 @@ pub(super) struct Call {
     pub(super) key: Option<String>,
     query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
+    pub(super) client: Client,
     pub(super) principal: Principal,
     pub(super) payload: Payload,
     pub(super) verified: Verified,
@@ -58,6 +59,7 @@ impl Call {
             bucket,
             key,
             query,
+            client: Client::of(&parts.extensions),
             headers: parts.headers,
             principal,
             payload,

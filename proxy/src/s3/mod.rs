@@ -4,25 +4,33 @@
 //! `bucket`, `object` or `multipart`, and `options` refuses what that handler would ignore. A bucket is the Swift
 //! container of that name in the signer's account. Errors are rendered in `error` only.
 
+mod access;
 mod acl;
 mod auth;
 mod body;
 mod bucket;
 mod call;
 mod checksum;
+mod cors;
+mod encryption;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod lifecycle;
+mod lock;
 mod multipart;
+mod notification;
 mod object;
 mod operation;
 mod options;
 mod paging;
+mod policy;
 mod query;
 mod response;
 mod storage_class;
 mod tagging;
 mod tags;
+mod website;
 mod xml;
 
 use std::sync::Arc;
@@ -33,7 +41,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
-use crate::http::{Front, RequestBody, RequestContext, ResponseBody};
+use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
 use crate::store::SharedStore;
 use auth::sigv4::SigningKeys;
 use call::Call;
@@ -109,6 +117,36 @@ impl S3Front {
             Operation::DeleteBucketTagging => self.delete_bucket_tags(call).await,
             Operation::GetBucketVersioning => self.get_versioning(call).await,
             Operation::PutBucketVersioning => self.put_versioning(call, body).await,
+            Operation::GetBucketPolicy => self.get_policy(call).await,
+            Operation::PutBucketPolicy => self.put_policy(call, body).await,
+            Operation::DeleteBucketPolicy => self.delete_policy(call).await,
+            Operation::GetBucketPolicyStatus => self.get_policy_status(call).await,
+            Operation::GetBucketOwnershipControls => self.get_ownership(call).await,
+            Operation::PutBucketOwnershipControls => self.put_ownership(call, body).await,
+            Operation::DeleteBucketOwnershipControls => self.delete_ownership(call).await,
+            Operation::GetPublicAccessBlock => self.get_public_access_block(call).await,
+            Operation::PutPublicAccessBlock => self.put_public_access_block(call, body).await,
+            Operation::DeletePublicAccessBlock => self.delete_public_access_block(call).await,
+            Operation::GetBucketCors => self.get_cors(call).await,
+            Operation::PutBucketCors => self.put_cors(call, body).await,
+            Operation::DeleteBucketCors => self.delete_cors(call).await,
+            Operation::GetBucketWebsite => self.get_website(call).await,
+            Operation::PutBucketWebsite => self.put_website(call, body).await,
+            Operation::DeleteBucketWebsite => self.delete_website(call).await,
+            Operation::GetBucketLifecycleConfiguration => self.get_lifecycle(call).await,
+            Operation::PutBucketLifecycleConfiguration => self.put_lifecycle(call, body).await,
+            Operation::DeleteBucketLifecycle => self.delete_lifecycle(call).await,
+            Operation::GetObjectLockConfiguration => self.get_lock_configuration(call).await,
+            Operation::PutObjectLockConfiguration => self.put_lock_configuration(call, body).await,
+            Operation::GetObjectRetention => self.get_retention(call).await,
+            Operation::PutObjectRetention => self.put_retention(call, body).await,
+            Operation::GetObjectLegalHold => self.get_legal_hold(call).await,
+            Operation::PutObjectLegalHold => self.put_legal_hold(call, body).await,
+            Operation::GetBucketEncryption => self.get_encryption(call).await,
+            Operation::PutBucketEncryption => self.put_encryption(call, body).await,
+            Operation::DeleteBucketEncryption => self.delete_encryption(call).await,
+            Operation::GetBucketNotificationConfiguration => self.get_notification(call).await,
+            Operation::PutBucketNotificationConfiguration => self.put_notification(call, body).await,
             Operation::FixedConfiguration => self.fixed_configuration(call).await,
             Operation::ListObjects => self.list_v1(call).await,
             Operation::ListObjectsV2 => self.list_v2(call).await,
@@ -142,7 +180,8 @@ impl Front for S3Front {
     }
 
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
-        let (parts, mut body) = request.into_parts();
+        let (mut parts, mut body) = request.into_parts();
+        Client::default_to(&mut parts.extensions, context.peer.ip());
         let head = parts.method == Method::HEAD;
         // Who waits for "100 Continue" has sent nothing yet: the answer is enough.
         let waits = parts.headers.contains_key("expect");

@@ -26,11 +26,14 @@ mod reaper;
 mod records;
 mod register;
 mod rows;
+mod settings;
 mod shards;
+mod upgrade;
 mod upload;
 mod versions;
 mod workers;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -47,6 +50,7 @@ pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use open::OpenObject;
 pub use reaper::ReaperSettings;
+pub(crate) use settings::BucketSetting;
 pub use shards::Whose;
 pub use upload::{Staged, Upload};
 pub use versions::{
@@ -62,6 +66,7 @@ use md5::Hashers;
 use open::Readers;
 use partial::UploadMemory;
 use records::Records;
+use settings::SettingsCache;
 use shards::Shards;
 use upload::DataIds;
 
@@ -140,6 +145,8 @@ pub struct Store {
     clock: Arc<Clock>,
     locks: KeyLocks,
     records: Records,
+    settings: SettingsCache,
+    upgrade_pending: AtomicBool,
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
     /// Their threads begin with the first upload that needs them.
@@ -241,6 +248,8 @@ impl Store {
             clock,
             locks: KeyLocks::new(),
             records: Records::new(),
+            settings: SettingsCache::default(),
+            upgrade_pending: AtomicBool::new(false),
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
             hashers: OnceLock::new(),

@@ -1,0 +1,26 @@
+//! The client behind a request.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use http::Extensions;
+
+/// Where a request came from. Behind a trusted proxy, this describes the client's connection to that proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Client {
+    pub(crate) address: IpAddr,
+    /// Whether the client used HTTPS.
+    pub(crate) secure: bool,
+}
+
+impl Client {
+    /// Reads the extension that the listener or the front end has added to the request.
+    pub(crate) fn of(extensions: &Extensions) -> Client {
+        let unknown = Client { address: Ipv4Addr::UNSPECIFIED.into(), secure: false };
+        extensions.get().copied().unwrap_or(unknown)
+    }
+
+    /// Describes a plain connection from `address`, unless the listener has already described the client.
+    pub(crate) fn default_to(extensions: &mut Extensions, address: IpAddr) {
+        extensions.get_or_insert(Client { address, secure: false });
+    }
+}

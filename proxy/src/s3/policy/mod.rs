@@ -1,0 +1,24 @@
+//! Bucket policies.
+
+use super::S3Front;
+use super::call::Call;
+use super::error::Answer;
+use crate::http::RequestBody;
+
+impl S3Front {
+    pub(super) async fn get_policy(&self, call: &Call) -> Answer {
+        self.fixed_configuration(call).await
+    }
+
+    pub(super) async fn put_policy(&self, call: &Call, _body: &mut RequestBody) -> Answer {
+        self.fixed_configuration(call).await
+    }
+
+    pub(super) async fn delete_policy(&self, call: &Call) -> Answer {
+        self.fixed_configuration(call).await
+    }
+
+    pub(super) async fn get_policy_status(&self, call: &Call) -> Answer {
+        self.fixed_configuration(call).await
+    }
+}
