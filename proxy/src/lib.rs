@@ -9,6 +9,7 @@ pub mod fuzzing;
 pub mod http;
 pub mod large;
 mod memory;
+mod policy;
 pub mod s3;
 pub mod server;
 pub mod store;

@@ -1,0 +1,116 @@
+//! S3's IAM actions.
+
+use super::pattern;
+
+macro_rules! actions {
+    (account: $($account:ident)*; bucket: $($bucket:ident)*; object: $($object:ident)*;) => {
+        /// An IAM action, named as in a policy without the `s3:` prefix.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Action {
+            $($account,)* $($bucket,)* $($object,)*
+        }
+
+        const ON_BUCKET: Actions = Actions(0 $(| 1 << Action::$bucket as u32)*);
+        const ON_OBJECT: Actions = Actions(0 $(| 1 << Action::$object as u32)*);
+        const NAMES: &[(&str, Action)] = &[
+            $((stringify!($account), Action::$account),)*
+            $((stringify!($bucket), Action::$bucket),)*
+            $((stringify!($object), Action::$object),)*
+        ];
+    };
+}
+
+// Actions of features that Kodiak lacks are listed too, so that a policy written for AWS is valid here.
+actions! {
+    account: ListAllMyBuckets;
+    bucket:
+        CreateBucket DeleteBucket GetBucketLocation ListBucket ListBucketVersions ListBucketMultipartUploads
+        GetBucketAcl PutBucketAcl GetBucketTagging PutBucketTagging GetBucketVersioning PutBucketVersioning
+        GetBucketPolicy PutBucketPolicy DeleteBucketPolicy GetBucketPolicyStatus
+        GetBucketOwnershipControls PutBucketOwnershipControls GetBucketPublicAccessBlock PutBucketPublicAccessBlock
+        GetBucketCORS PutBucketCORS GetBucketWebsite PutBucketWebsite DeleteBucketWebsite
+        GetLifecycleConfiguration PutLifecycleConfiguration
+        GetBucketObjectLockConfiguration PutBucketObjectLockConfiguration
+        GetEncryptionConfiguration PutEncryptionConfiguration GetBucketNotification PutBucketNotification
+        GetAccelerateConfiguration PutAccelerateConfiguration GetAnalyticsConfiguration PutAnalyticsConfiguration
+        GetBucketLogging PutBucketLogging GetBucketRequestPayment PutBucketRequestPayment
+        GetIntelligentTieringConfiguration PutIntelligentTieringConfiguration
+        GetInventoryConfiguration PutInventoryConfiguration GetMetricsConfiguration PutMetricsConfiguration
+        GetReplicationConfiguration PutReplicationConfiguration PauseReplication GetBucketAbac PutBucketAbac
+        CreateBucketMetadataTableConfiguration GetBucketMetadataTableConfiguration
+        DeleteBucketMetadataTableConfiguration UpdateBucketMetadataInventoryTableConfiguration
+        UpdateBucketMetadataJournalTableConfiguration ListTagsForResource TagResource UntagResource;
+    object:
+        GetObject GetObjectVersion PutObject DeleteObject DeleteObjectVersion
+        GetObjectAttributes GetObjectVersionAttributes AbortMultipartUpload ListMultipartUploadParts
+        GetObjectAcl GetObjectVersionAcl PutObjectAcl PutObjectVersionAcl
+        GetObjectTagging GetObjectVersionTagging PutObjectTagging PutObjectVersionTagging
+        DeleteObjectTagging DeleteObjectVersionTagging
+        GetObjectRetention PutObjectRetention GetObjectLegalHold PutObjectLegalHold BypassGovernanceRetention
+        GetObjectTorrent GetObjectVersionTorrent RestoreObject UpdateObjectEncryption
+        GetObjectVersionForReplication InitiateReplication ObjectOwnerOverrideToBucketOwner
+        ReplicateDelete ReplicateObject ReplicateTags;
+}
+
+const LISTINGS: [Action; 3] =
+    [Action::ListBucket, Action::ListBucketVersions, Action::ListBucketMultipartUploads];
+
+impl Action {
+    /// The name without the `s3:` prefix.
+    pub(crate) fn name(self) -> &'static str {
+        NAMES[self as usize].0
+    }
+
+    /// Whether the action changes nothing.
+    pub(crate) fn is_read(self) -> bool {
+        self.name().starts_with("Get") || self.name().starts_with("List")
+    }
+
+    pub(super) fn is_listing(self) -> bool {
+        LISTINGS.contains(&self)
+    }
+}
+
+/// A set of actions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Actions(u128);
+
+impl Actions {
+    /// The actions that an `Action` value names. Case is ignored and wildcards are allowed.
+    pub(super) fn named(value: &str) -> Actions {
+        let value = value.to_ascii_lowercase();
+        let glob = if value == "*" { Some("*") } else { value.strip_prefix("s3:") };
+        let Some(glob) = glob else { return Actions::default() };
+        let glob = pattern::Pattern::glob(glob);
+        let named = NAMES.iter().filter(|(name, _)| glob.matches_fixed(&name.to_ascii_lowercase()));
+        Actions(named.fold(0, |set, (_, action)| set | (1 << *action as u32)))
+    }
+
+    pub(super) fn contains(self, action: Action) -> bool {
+        self.0 & (1 << action as u32) != 0
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(super) fn union(self, other: Actions) -> Actions {
+        Actions(self.0 | other.0)
+    }
+
+    pub(super) fn complement(self) -> Actions {
+        Actions(!self.0)
+    }
+
+    pub(super) fn any_listing(self) -> bool {
+        LISTINGS.into_iter().any(|action| self.contains(action))
+    }
+
+    pub(super) fn any_on_bucket(self) -> bool {
+        self.0 & ON_BUCKET.0 != 0
+    }
+
+    pub(super) fn any_on_object(self) -> bool {
+        self.0 & ON_OBJECT.0 != 0
+    }
+}

@@ -1,0 +1,183 @@
+//! The IAM policy language, as S3 bucket policies use it. This module does no I/O.
+//!
+//! `parse` validates a document and compiles it into statements. Evaluation matches actions by bit set, asks the
+//! [`Context`] only for the condition keys that a matching statement uses, and does not allocate.
+
+mod action;
+mod condition;
+mod json;
+mod key;
+mod parse;
+mod pattern;
+mod principal;
+mod public;
+mod scope;
+#[cfg(test)]
+mod tests;
+
+use kodiak_auth::Principal;
+use kodiak_storage_api::Timestamp;
+
+pub(crate) use action::Action;
+pub(crate) use json::minify;
+pub(crate) use parse::{MAX_BYTES, Malformed};
+pub(crate) use scope::Scope;
+
+use crate::http::Client;
+use crate::store::BucketSetting;
+use action::Actions;
+use condition::Condition;
+use pattern::Pattern;
+use principal::Principals;
+
+/// One action on one resource.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    /// `None` for an anonymous request.
+    pub(crate) principal: Option<&'a Principal>,
+    pub(crate) action: Action,
+    /// The storage account that holds the bucket, such as `AUTH_test`.
+    pub(crate) account: &'a str,
+    /// The unqualified bucket name. Empty for `ListAllMyBuckets`.
+    pub(crate) bucket: &'a str,
+    /// The object key. `None` for an action on the bucket.
+    pub(crate) key: Option<&'a str>,
+    pub(crate) context: &'a dyn Context,
+}
+
+/// The facts that condition keys are derived from.
+pub(crate) trait Context {
+    fn client(&self) -> Client;
+
+    fn now(&self) -> Timestamp;
+
+    /// A request header by its lowercase S3 name, such as `x-amz-acl` or `referer`.
+    fn header(&self, name: &str) -> Option<&str>;
+
+    /// A query parameter by its S3 name, such as `prefix` or `versionId`.
+    fn query(&self, name: &str) -> Option<&str>;
+
+    /// `None` unless the request has an S3 signature.
+    fn signature(&self) -> Option<Signature> {
+        None
+    }
+
+    /// The tags of the stored object. Needed only if [`Policy::uses`] reports [`Fact::ExistingTags`].
+    fn existing_tags(&self) -> &[(String, String)] {
+        &[]
+    }
+
+    /// The tags that the request sets, in a header or its body. Needed only for [`Fact::RequestTags`].
+    fn request_tags(&self) -> &[(String, String)] {
+        &[]
+    }
+
+    /// The region that this server is configured with.
+    fn region(&self) -> Option<&str> {
+        None
+    }
+
+    /// Whether the request starts a multipart upload or sends a part, which creates no object yet.
+    fn is_upload_step(&self) -> bool {
+        false
+    }
+}
+
+/// How a request was signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Signature {
+    pub(crate) v4: bool,
+    pub(crate) place: SignaturePlace,
+    /// The time that the signature states. Version 2 URLs state none.
+    pub(crate) signed_at: Option<Timestamp>,
+}
+
+/// The part of the request that holds the signature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SignaturePlace {
+    Header,
+    Query,
+    Form,
+}
+
+/// Context that costs a read or a parse, so the caller supplies it only to policies that use it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fact {
+    ExistingTags,
+    RequestTags,
+    /// The `x-amz-object-lock-*` headers. PutObjectRetention and PutObjectLegalHold have these values in the body.
+    ObjectLock,
+}
+
+/// The result of evaluating a policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Allow,
+    /// An explicit deny, which overrides every grant.
+    Deny,
+    /// No statement applies.
+    Neither,
+}
+
+/// A compiled bucket policy.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    /// Deny statements come first, so the first match decides.
+    statements: Vec<Statement>,
+    /// For each [`Fact`], the actions of the statements that use it.
+    facts: [Actions; 3],
+    public: bool,
+}
+
+#[derive(Debug)]
+struct Statement {
+    allows: bool,
+    actions: Actions,
+    principals: Principals,
+    resources: Vec<Pattern>,
+    /// The statement has `NotResource`.
+    other_resources: bool,
+    conditions: Vec<Condition>,
+}
+
+impl Policy {
+    pub(crate) fn evaluate(&self, request: &Request<'_>) -> Decision {
+        match self.statements.iter().find(|statement| statement.applies(request)) {
+            Some(statement) if statement.allows => Decision::Allow,
+            Some(_) => Decision::Deny,
+            None => Decision::Neither,
+        }
+    }
+
+    /// Whether the decision on `action` can depend on `fact`.
+    pub(crate) fn uses(&self, fact: Fact, action: Action) -> bool {
+        self.facts[fact as usize].contains(action)
+    }
+
+    /// Whether the policy is public by the definition of S3 Block Public Access.
+    pub(crate) fn is_public(&self) -> bool {
+        self.public
+    }
+
+    /// Whether an unsigned request could be allowed. A grant to one network is not public, but admits them.
+    pub(crate) fn allows_anonymous(&self) -> bool {
+        self.statements.iter().any(Statement::allows_everyone)
+    }
+}
+
+impl Statement {
+    fn applies(&self, request: &Request<'_>) -> bool {
+        self.actions.contains(request.action)
+            && self.resources.iter().any(|pattern| pattern.matches_resource(request)) != self.other_resources
+            && self.principals.include(request, self.allows)
+            && self.conditions.iter().all(|condition| condition.holds(request))
+    }
+}
+
+impl BucketSetting for Policy {
+    const HEADER: &'static str = "x-container-sysmeta-s3-policy";
+
+    fn decode(stored: &str) -> Result<Policy, String> {
+        Policy::parse(stored, None).map_err(|Malformed(why)| why)
+    }
+}
