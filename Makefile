@@ -19,7 +19,7 @@ GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfspr
 	qemu-utils qemu-system-common qemu-block-extra tgt
 # The client tests in the gate, by file in tests/clients.
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
-	symlinks versioning identity_sdk keystone_users images volumes metrics commands
+	symlinks versioning identity_sdk keystone_users images volumes metrics commands https
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 
@@ -110,7 +110,7 @@ soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
 clients: dev ## Run all tests with real clients
-	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin
+	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx
 	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results

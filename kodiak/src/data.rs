@@ -163,6 +163,8 @@ pub fn settings(
             listing_rows: LISTING_ROWS,
         },
         metrics: MetricsSettings { listen: Some(addresses.1) },
+        tls: None,
+        forwarding: Default::default(),
         storage: NodeSettings { devices, ..Default::default() },
         database: Default::default(),
         queue: Default::default(),

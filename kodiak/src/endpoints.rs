@@ -29,6 +29,9 @@ pub struct Endpoints {
     pub services: BTreeMap<String, String>,
     /// URL of the Prometheus metrics.
     pub metrics: Option<String>,
+    /// The certificate authority that clients of the `https` URLs must trust, unless it is a public one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
     /// Where it serves the other members of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<SocketAddr>,
@@ -92,17 +95,24 @@ impl Endpoints {
         let first = hint(&dashboard::SERVICE).unwrap_or_default();
         let others = SERVICES.iter().filter(|service| service.name != dashboard::SERVICE.name);
         let hints: String = others.filter_map(|service| hint(service)).collect();
-        let host = s3.url.trim_start_matches("http://");
+        let (scheme, host) = s3.url.split_once("://").unwrap_or_default();
+        let ca_file = self.ca_file.as_deref().map(shell_word);
+        let trust = ca_file.as_deref().map(describe_trust).unwrap_or_default();
+        let (s3cmd, rclone) = match &ca_file {
+            // rclone fails if AWS_CA_BUNDLE is set.
+            Some(file) => (format!("--ca-certs={file}"), format!("AWS_CA_BUNDLE= rclone --ca-cert {file}")),
+            None => (if scheme == "https" { "--ssl" } else { "--no-ssl" }.to_owned(), "rclone".to_owned()),
+        };
         format!(
-            "{first}Swift  {auth}
+            "{trust}{first}Swift  {auth}
   export ST_AUTH={auth} ST_USER={user} ST_KEY={key}
   swift upload photos *.jpg && swift list photos
 
 S3     {url}
   export AWS_ENDPOINT_URL={url} AWS_ACCESS_KEY_ID={access} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION={region}
   aws s3 mb s3://photos2 && aws s3 sync . s3://photos2
-  s3cmd --host={host} --host-bucket={host} --no-ssl --access_key={access} --secret_key={secret} ls
-  rclone lsd \":s3,provider=Other,endpoint='{url}',access_key_id={access},secret_access_key={secret}:\"
+  s3cmd --host={host} --host-bucket={host} {s3cmd} --access_key={access} --secret_key={secret} ls
+  {rclone} lsd \":s3,provider=Other,endpoint='{url}',access_key_id={access},secret_access_key={secret}:\"
 
 {identity}{hints}Metrics  {metrics}",
             auth = swift.auth_url,
@@ -115,6 +125,26 @@ S3     {url}
             metrics = metrics.as_deref().unwrap_or("off"),
         )
     }
+}
+
+fn describe_trust(ca_file: &str) -> String {
+    format!(
+        "HTTPS  Clients must trust the certificate authority {ca_file}
+  export AWS_CA_BUNDLE={ca_file} OS_CACERT={ca_file}
+  curl --cacert {ca_file} URL
+  For the whole system (Debian, Ubuntu):
+  sudo install -m 644 {ca_file} /usr/local/share/ca-certificates/kodiak.crt && sudo update-ca-certificates
+  For a browser, import the file as an authority in its certificate settings.
+
+"
+    )
+}
+
+/// Quotes a path for a POSIX shell, if it needs quotes.
+pub fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
+    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Takes the endpoints away when the store stops.

@@ -8,6 +8,7 @@ mod commands;
 mod control_plane;
 mod data;
 mod endpoints;
+mod https;
 mod metrics;
 mod object_plane;
 mod operator;

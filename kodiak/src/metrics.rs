@@ -10,10 +10,11 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kodiak_listener::{Connection, Limits, Listener, WhenFull};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::object_plane::readiness::Probe;
 
@@ -26,6 +27,12 @@ const GROUPS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 const UPKEEP: Duration = Duration::from_secs(5);
 /// Time for a request's head.
 const HEAD: Duration = Duration::from_secs(10);
+const LIMITS: Limits = Limits {
+    max_connections: 1024,
+    when_full: WhenFull::Refuse,
+    send_timeout: Some(Duration::from_secs(60)),
+    drain: Duration::ZERO,
+};
 
 /// Makes the process's metrics available.
 pub fn install() -> Result<PrometheusHandle> {
@@ -48,7 +55,7 @@ pub struct Sources {
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
-pub async fn serve(listener: TcpListener, sources: Arc<Sources>) {
+pub async fn serve(listener: Listener, sources: Arc<Sources>) {
     let upkeep = sources.recorder.clone();
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(UPKEEP);
@@ -57,25 +64,22 @@ pub async fn serve(listener: TcpListener, sources: Arc<Sources>) {
             upkeep.run_upkeep();
         }
     });
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+    // Health checks are served while the other listeners drain.
+    let (_running, never) = watch::channel(false);
+    listener.run(LIMITS, never, move |accepted| connection(accepted, sources.clone())).await;
+}
+
+async fn connection(accepted: Connection, sources: Arc<Sources>) {
+    let service = service_fn(move |request| {
         let sources = sources.clone();
-        tokio::spawn(async move {
-            let service = service_fn(move |request| {
-                let sources = sources.clone();
-                async move { Ok::<_, Infallible>(answer(request, &sources).await) }
-            });
-            let connection = hyper::server::conn::http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEAD)
-                .serve_connection(TokioIo::new(stream), service);
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "metrics connection ended");
-            }
-        });
+        async move { Ok::<_, Infallible>(answer(request, &sources).await) }
+    });
+    let connection = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD)
+        .serve_connection(TokioIo::new(accepted.stream), service);
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "metrics connection ended");
     }
 }
 

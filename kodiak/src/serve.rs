@@ -18,7 +18,6 @@ use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_api::{Clock, Policy, StorageNode};
 use kodiak_storage_node::Node;
 use kodiak_storage_node::repair::{CurrentMap, Repairer, audit, forget_last_pass};
-use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -28,12 +27,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::control_plane::control::Control;
 use crate::control_plane::services;
 use crate::endpoints::{Endpoints, S3, Swift};
-use crate::metrics;
 use crate::object_plane::member::{self, Enlisted, Machine, Serving};
 use crate::object_plane::readiness::Probe;
 use crate::object_plane::users::{Users, admin_account};
 use crate::object_plane::{standalone, standalone_rings};
 use crate::settings::Settings;
+use crate::{https, metrics};
 
 /// Number of the clock of a store that is no member of a cluster.
 pub const CLOCK: u32 = 1;
@@ -50,6 +49,7 @@ pub fn serve(
     let log = log();
     raise_file_limit();
     let recorder = metrics::install()?;
+    let transport = https::start(&settings)?;
     let Local { machine, clock, node, runtime } = Local::open(&settings)?;
     let opened = node.clone();
     let served = runtime.block_on(async move {
@@ -61,15 +61,15 @@ pub fn serve(
             Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
             None => None,
         };
-        let listener = bind("proxy", settings.proxy.listen).await?;
+        let listener = https::bind("proxy", settings.proxy.listen, &transport).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
         (endpoints.cluster, endpoints.data) = (address, folder.map(Path::to_owned));
         let probe = Probe::new(store.clone(), opened.clone());
         let sources =
             Arc::new(metrics::Sources { recorder, node: opened.clone(), jobs: jobs.clone(), probe });
         if let Some(address) = settings.metrics.listen {
-            let listener = bind("metrics", address).await?;
-            endpoints.metrics = Some(format!("http://{}/metrics", listener.local_addr()?));
+            let listener = https::bind("metrics", address, &transport).await?;
+            endpoints.metrics = Some(listener.url()? + "/metrics");
             tokio::spawn(metrics::serve(listener, sources.clone()));
         }
         let mut control = Control::start(&settings, (&store, log), &stopped).await?;
@@ -84,7 +84,8 @@ pub fn serve(
             s3: S3Front::new(store.clone(), users, settings.proxy.s3.clone()),
         };
         work(&settings, &opened, (&store, &jobs), member.is_some(), &stopped).await;
-        let serving = tokio::spawn(server::serve(listener, fronts, settings.proxy.server.clone(), stopped));
+        let serving =
+            tokio::spawn(server::serve_on(listener, fronts, settings.proxy.server.clone(), stopped));
         // Whoever knows that it is healthy may stop it.
         let signals = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         healthy(&endpoints)?;
@@ -249,13 +250,9 @@ async fn until_told(
     }
 }
 
-async fn bind(section: &str, address: std::net::SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address} ({section}.listen)"))
-}
-
 fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpoints> {
     let Some(user) = settings.users.first() else { bail!("the configuration has no [[user]] entry") };
-    let url = format!("{}://{address}", settings.proxy.swift.scheme);
+    let url = format!("{}://{address}", settings.proxy_scheme());
     let name = format!("{}:{}", user.account, user.name);
     let key = user.key.expose().to_owned();
     Ok(Endpoints {
@@ -269,6 +266,7 @@ fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpo
         identity: None,
         services: Default::default(),
         metrics: None,
+        ca_file: settings.tls.as_ref().and_then(|tls| tls.ca_file.clone()),
         cluster: None,
         pid: std::process::id(),
         data: None,

@@ -19,6 +19,7 @@ use kodiak_storage_node::NodeSettings;
 use serde::{Deserialize, Serialize};
 
 use crate::control_plane::descriptor::{self, SERVICES};
+use crate::https::{ForwardingSettings, TlsSettings};
 use crate::object_plane::users::RoleSettings;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
@@ -32,6 +33,12 @@ pub struct Settings {
     /// Metrics for Prometheus.
     #[serde(default)]
     pub metrics: MetricsSettings,
+    /// HTTPS on every client listener, if this section is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsSettings>,
+    /// The reverse proxies in front of the client listeners.
+    #[serde(default, skip_serializing_if = "ForwardingSettings::is_unused")]
+    pub forwarding: ForwardingSettings,
     /// The storage node of this machine.
     pub storage: NodeSettings,
     /// Where the services of the control plane keep their state.
@@ -193,6 +200,7 @@ impl Settings {
         }
         // Daemons with another working directory use it.
         settings.host.folder = std::path::absolute(folder.join(&settings.host.folder))?;
+        settings.tls.as_mut().map(|tls| tls.resolve_paths(folder)).transpose()?;
         for service in SERVICES {
             (service.resolve_paths)(&mut settings, folder);
         }
@@ -203,6 +211,11 @@ impl Settings {
     /// Whether any service of the control plane runs here.
     pub fn has_services(&self) -> bool {
         self.identity.is_some() || descriptor::enabled(self).next().is_some()
+    }
+
+    /// The scheme of the proxy's URL.
+    pub fn proxy_scheme(&self) -> &str {
+        if self.tls.is_some() { "https" } else { &self.proxy.swift.scheme }
     }
 
     /// Checks the rules that involve several keys.
@@ -219,6 +232,8 @@ impl Settings {
             ),
             _ => bail!("cluster.folder and cluster.listen must be set together"),
         }
+        self.tls.as_ref().map(TlsSettings::check).transpose()?;
+        self.forwarding.proxies()?;
         let protections = self.cluster.protection.len();
         ensure!(
             protections <= rings,

@@ -1,10 +1,10 @@
 //! Accepts connections, bounds them, and gives each request to the front it is for.
 
+mod logged;
 mod paced;
 mod socket;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,15 +14,14 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulShutdown;
+use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access};
 use metrics::Counter;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
-use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 
-use crate::http::{Front, RequestBody, RequestContext, ResponseBody, header};
+use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, full, header};
 use paced::Paced;
 use socket::{LargeReads, Socket};
 
@@ -59,8 +58,6 @@ impl Default for ServerSettings {
 const MAX_HEADERS: usize = 200;
 /// Bytes of a request's head, and of one read of a body.
 const READ_BUFFER: usize = 512 * 1024;
-/// Pause after the system refused to accept (no file descriptors left).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The fronts behind one listener.
 pub struct Fronts {
@@ -118,56 +115,34 @@ pub async fn serve(
     listener: TcpListener,
     fronts: Fronts,
     settings: ServerSettings,
-    mut stop: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) {
-    let connections = Arc::new(Semaphore::new(settings.max_connections));
-    let drain = Duration::from_secs(settings.drain);
-    let body_timeout = Duration::from_secs(settings.body_timeout);
+    serve_on(listener.into(), fronts, settings, stop).await;
+}
+
+/// Like [`serve`], on a listener that may have TLS and trusted proxies.
+pub async fn serve_on(
+    listener: Listener,
+    fronts: Fronts,
+    settings: ServerSettings,
+    stop: watch::Receiver<bool>,
+) {
+    let limits = Limits {
+        max_connections: settings.max_connections,
+        when_full: WhenFull::Wait,
+        send_timeout: Some(Duration::from_secs(settings.body_timeout)),
+        drain: Duration::from_secs(settings.drain),
+    };
     let (swift, s3) = (Traffic::of(&fronts.swift), Traffic::of(&fronts.s3));
     let shared = Arc::new(Shared { swift, s3, fronts, settings, large_reads: LargeReads::default() });
-    let graceful = GracefulShutdown::new();
-    loop {
-        let accepted = tokio::select! {
-            _ = stop.changed() => break,
-            accepted = accept(&listener, &connections, body_timeout) => accepted,
-        };
-        match accepted {
-            Ok((stream, peer, permit)) => connection(&shared, &graceful, (stream, peer), permit),
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept connections");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-    drop(listener);
-    if tokio::time::timeout(drain, graceful.shutdown()).await.is_err() {
-        tracing::warn!("shutdown timed out with requests still in progress");
-    }
+    listener.run(limits, stop, move |accepted| connection(shared.clone(), accepted)).await;
 }
 
-async fn accept(
-    listener: &TcpListener,
-    connections: &Arc<Semaphore>,
-    body_timeout: Duration,
-) -> std::io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-    let permit = connections.clone().acquire_owned().await.map_err(std::io::Error::other)?;
-    let (stream, peer) = listener.accept().await?;
-    stream.set_nodelay(true)?;
-    // The system counts from when the client stopped to take what is sent.
-    SockRef::from(&stream).set_tcp_user_timeout(Some(body_timeout))?;
-    Ok((stream, peer, permit))
-}
-
-fn connection(
-    shared: &Arc<Shared>,
-    graceful: &GracefulShutdown,
-    (stream, peer): (TcpStream, SocketAddr),
-    permit: OwnedSemaphorePermit,
-) {
-    let handler = shared.clone();
+async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: Connection) {
+    let (handler, address) = (shared.clone(), peer.address());
     let service = service_fn(move |request| {
-        let shared = handler.clone();
-        async move { Ok::<_, Infallible>(shared.answer(request, peer).await.map(Paced::new)) }
+        let (shared, peer) = (handler.clone(), peer.clone());
+        async move { Ok::<_, Infallible>(shared.answer(request, &peer).await.map(Paced::new)) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -175,27 +150,37 @@ fn connection(
         .max_headers(MAX_HEADERS)
         .max_buf_size(READ_BUFFER)
         .serve_connection(TokioIo::new(Socket::new(stream, shared.large_reads.clone())), service);
-    let connection = graceful.watch(connection);
-    tokio::spawn(async move {
-        let _permit = permit;
-        if let Err(error) = connection.await {
-            tracing::debug!(%peer, %error, "connection ended");
-        }
-    });
+    if let Err(error) = shutdown.watch(connection).await {
+        tracing::debug!(peer = %address, %error, "connection ended");
+    }
 }
 
 impl Shared {
-    async fn answer(&self, request: Request<Incoming>, peer: SocketAddr) -> Response<ResponseBody> {
+    async fn answer(&self, mut request: Request<Incoming>, peer: &Peer) -> Response<ResponseBody> {
         let begun = Instant::now();
-        let context = RequestContext { id: transaction_id(), peer };
+        let client = match peer.client(request.headers_mut()) {
+            Ok(client) => client,
+            Err(error) => return error.response().map(full),
+        };
+        request.extensions_mut().insert(Client { address: client.address.ip(), secure: client.secure });
+        let context = RequestContext { id: transaction_id(), peer: client.address };
         let id = context.id.clone();
         let front = self.fronts.choose(&request);
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let body_timeout = Duration::from_secs(self.settings.body_timeout);
         let (kept, waits) = (asks_to_be_kept(&request), request.headers().contains_key(EXPECT));
         let traffic = if Arc::ptr_eq(front, &self.fronts.swift) { &self.swift } else { &self.s3 };
-        let request = request.map(|body| RequestBody::incoming(body, body_timeout, traffic.received.clone()));
-        let mut response = front.handle(request, context).await;
+        let entry = access::Entry::begin(front.name(), &id, Some(client.address), &request);
+        let received = match &entry {
+            Some(entry) => logged::received(entry, &traffic.received),
+            None => traffic.received.clone(),
+        };
+        let handler =
+            front.handle(request.map(|body| RequestBody::incoming(body, body_timeout, received)), context);
+        let mut response = match entry {
+            Some(entry) => logged::record(entry, handler).await,
+            None => handler.await,
+        };
         if let Ok(value) = HeaderValue::from_str(&id) {
             let headers = response.headers_mut();
             headers.insert("x-trans-id", value.clone());
@@ -217,8 +202,6 @@ impl Shared {
             let path = uri.path();
             tracing::warn!(%id, api = front.name(), %method, path, status, ?took, "slow request");
         }
-        // The path only: the query may hold a signature.
-        tracing::info!(target: "kodiak::access", %id, %peer, api = front.name(), %method, path = uri.path(), status, ?took);
         response
     }
 }

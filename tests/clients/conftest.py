@@ -57,7 +57,9 @@ class Store:
     def environment(self):
         """What the command-line clients read, and nothing of the caller's own configuration."""
         swift, s3 = self.endpoints["swift"], self.endpoints["s3"]
+        ca_file = self.endpoints.get("ca_file")
         return {
+            **({"AWS_CA_BUNDLE": ca_file, "OS_CACERT": ca_file} if ca_file else {}),
             "PATH": f"{HERE / 'bin'}:{BIN}:{os.environ['PATH']}",
             "STARTED_OPENSTACK": os.environ["STARTED_OPENSTACK"],
             "HOME": str(self.data),
@@ -170,6 +172,14 @@ def store(tmp_path_factory):
         return
     data = tmp_path_factory.mktemp("kodiak") / "data"
     yield Store(data, up(data))
+    down(data)
+
+
+@pytest.fixture(scope="session")
+def tls_store(tmp_path_factory):
+    """A store that serves HTTPS. Clients must trust `endpoints["ca_file"]`."""
+    data = tmp_path_factory.mktemp("kodiak-tls") / "data"
+    yield Store(data, up(data, "--tls"))
     down(data)
 
 

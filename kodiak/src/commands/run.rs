@@ -12,6 +12,7 @@ use crate::settings::Settings;
 #[command(after_help = "Example: kodiak run --config /etc/kodiak/kodiak.toml
 The proxy and the storage node always run. Each other service runs if the file has its section, such as
 [identity] or [image]. SIGTERM or SIGINT stops the server and leaves guests running.
+SIGHUP reloads the TLS certificate.
 Logs go to standard error. Set KODIAK_LOG to filter them, for example KODIAK_LOG=debug.")]
 pub struct Run {
     /// Path to the configuration file.

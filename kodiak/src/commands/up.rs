@@ -21,6 +21,7 @@ use crate::settings::Settings;
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
   kodiak up -d                                     in the background
+  kodiak up --tls                                  with HTTPS and a local certificate authority
   kodiak up --data /srv/kodiak --devices 4 --replicas 2
   kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json";
 
@@ -52,6 +53,10 @@ pub struct Up {
     /// Replica count, at most --devices. First start only.
     #[arg(long, default_value_t = 1)]
     replicas: u16,
+    /// Serve HTTPS on every listener. Unless kodiak.toml has a `[tls]` section, this adds one with a local
+    /// certificate authority. Later starts then use HTTPS without the flag.
+    #[arg(long)]
+    tls: bool,
     /// Run in the background. Waits up to 120 seconds for the server to become healthy.
     #[arg(short = 'd', long)]
     detach: bool,
@@ -69,7 +74,7 @@ pub fn run(arguments: Up) -> Result<()> {
     let shape = Shape { devices, replicas, listen, metrics, identity, services: arguments.services.clone() };
     let made = data::create(&folder, &shape)?;
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
-    let Some(lock) = data::lock(&folder)? else { return already(&folder) };
+    let Some(lock) = data::lock(&folder)? else { return already(&folder, arguments.tls) };
     if let Some(notes) = made {
         tell!(
             "Created a store in {}: {} devices, {} replicas. {notes}",
@@ -80,6 +85,9 @@ pub fn run(arguments: Up) -> Result<()> {
     }
     endpoints::remove(&folder)?;
     data::take_guest_shutdown_request(&folder);
+    if arguments.tls {
+        crate::https::enable(&folder)?;
+    }
     let mut settings = Settings::load(&folder.join(data::CONFIG))?;
     for service in SERVICES.iter().filter(|service| (service.address)(&settings).is_none()) {
         let name = service.name;
@@ -116,8 +124,14 @@ pub fn run(arguments: Up) -> Result<()> {
     served
 }
 
-fn already(folder: &Path) -> Result<()> {
+fn already(folder: &Path, wants_tls: bool) -> Result<()> {
     match Endpoints::load(folder).filter(Endpoints::alive) {
+        Some(endpoints) if wants_tls && !endpoints.s3.url.starts_with("https://") => {
+            bail!(
+                "Kodiak is running without HTTPS. Stop it first: kodiak down --keep-guests --data {}",
+                folder.display()
+            )
+        }
         Some(endpoints) => {
             say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, endpoints.describe());
             Ok(())

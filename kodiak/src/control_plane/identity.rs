@@ -135,7 +135,7 @@ impl Urls {
     /// Those that the configuration says.
     pub fn of(settings: &Settings) -> Result<Urls> {
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
-        let (proxy, scheme) = (&settings.proxy, &settings.proxy.swift.scheme);
+        let (proxy, scheme) = (&settings.proxy, settings.proxy_scheme());
         let mut services = Vec::new();
         for (service, address) in descriptor::enabled(settings) {
             if !service.catalog.is_empty() {

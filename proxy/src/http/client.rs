@@ -19,6 +19,11 @@ impl Client {
         extensions.get().copied().unwrap_or(unknown)
     }
 
+    /// The scheme for URLs that are returned to the client.
+    pub(crate) fn scheme(self) -> &'static str {
+        if self.secure { "https" } else { "http" }
+    }
+
     /// Describes a plain connection from `address`, unless the listener has already described the client.
     pub(crate) fn default_to(extensions: &mut Extensions, address: IpAddr) {
         extensions.get_or_insert(Client { address, secure: false });

@@ -8,8 +8,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use kodiak_listener::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, Take};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The largest read of an ordinary connection. It never fills a buffer of 64 KiB.
@@ -29,18 +29,18 @@ impl Default for LargeReads {
 
 /// A client connection.
 pub(super) struct Socket {
-    stream: Take<TcpStream>,
+    stream: Take<Stream>,
     large_reads: LargeReads,
     /// Held until the connection closes, like the buffer.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream, large_reads: LargeReads) -> Socket {
+    pub(super) fn new(stream: Stream, large_reads: LargeReads) -> Socket {
         Socket { stream: stream.take(SMALL_READ), large_reads, permit: None }
     }
 
-    fn writer(self: Pin<&mut Self>) -> Pin<&mut TcpStream> {
+    fn writer(self: Pin<&mut Self>) -> Pin<&mut Stream> {
         Pin::new(self.get_mut().stream.get_mut())
     }
 }

@@ -48,12 +48,12 @@ impl SwiftFront {
             Err(AuthError::Unavailable(why)) => return Err(unavailable(&why)),
         };
         let host = header(&parts.headers, "host").unwrap_or("localhost");
+        let scheme =
+            if crate::http::Client::of(&parts.extensions).secure { "https" } else { &self.settings.scheme };
+        kodiak_listener::access::set_user(&login.principal.user);
         let token = login.token.expose();
         let response = Response::builder()
-            .header(
-                "x-storage-url",
-                format!("{}://{host}/v1/{}", self.settings.scheme, login.principal.account),
-            )
+            .header("x-storage-url", format!("{scheme}://{host}/v1/{}", login.principal.account))
             .header("x-auth-token", token)
             .header("x-storage-token", token)
             .header("x-auth-token-expires", login.expires_in)
@@ -67,6 +67,7 @@ impl SwiftFront {
         let token = call.header("x-auth-token").or_else(|| call.header("x-storage-token"));
         let Some(token) = token else { return Ok(None) };
         let mut principal = self.holder(call, token).await?;
+        kodiak_listener::access::set_user(&principal.user);
         let project = call.account().strip_prefix(OF_SERVICES);
         let is_own = |project| principal.account.strip_prefix(OF_MEMBERS) == Some(project);
         if project.is_some_and(is_own)

@@ -7,13 +7,14 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 17] = [
+const ALLOWED: [(&str, &[&str]); 18] = [
     ("kodiak-ring", &[]),
     ("kodiak-auth", &[]),
+    ("kodiak-listener", &[]),
     ("kodiak-storage-api", &["kodiak-ring"]),
     ("kodiak-storage-node", &["kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-cluster", &["kodiak-ring", "kodiak-storage-api"]),
-    ("kodiak-proxy", &["kodiak-auth", "kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-proxy", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-service", &["kodiak-auth"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
@@ -32,6 +33,7 @@ const ALLOWED: [(&str, &[&str]); 17] = [
             "kodiak-host",
             "kodiak-identity",
             "kodiak-image",
+            "kodiak-listener",
             "kodiak-network",
             "kodiak-proxy",
             "kodiak-ring",

@@ -4,10 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Bytes;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use kodiak_storage_node::DeviceSettings;
 use serde_json::{Value, json};
 
@@ -17,7 +13,7 @@ use crate::endpoints::Endpoints;
 use crate::object_plane::readiness::{DeviceHealth, Readiness};
 use crate::object_plane::standalone;
 use crate::settings::Settings;
-use crate::{operator, serve};
+use crate::{https, operator, serve};
 
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,7 +28,7 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     let ring = &placement.objects.first().context("no object ring")?.ring;
     text += &format!("\n{} replicas, {} partitions", ring.replicas(), ring.partitions());
     let metrics = running.as_ref().and_then(|endpoints| endpoints.metrics.as_deref());
-    let readiness = metrics.map(fetch_readiness).transpose().unwrap_or_else(|error| {
+    let readiness = metrics.map(|url| fetch_readiness(settings, url)).transpose().unwrap_or_else(|error| {
         text += &format!("\ncannot get the device states from the server: {error:#}");
         None
     });
@@ -98,12 +94,8 @@ fn describe(device: &DeviceSettings, health: &DeviceHealth) -> (Value, String) {
     (value, text)
 }
 
-fn fetch_readiness(metrics_url: &str) -> Result<Readiness> {
-    let url: hyper::Uri = format!("{}/readyz", metrics_url.trim_end_matches("/metrics")).parse()?;
-    let fetch = async {
-        let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
-        let body = client.get(url).await?.into_body().collect().await?.to_bytes();
-        Ok(serde_json::from_slice(&body)?)
-    };
-    operator::runtime()?.block_on(async { tokio::time::timeout(READINESS_TIMEOUT, fetch).await })?
+fn fetch_readiness(settings: &Settings, metrics_url: &str) -> Result<Readiness> {
+    let url = format!("{}/readyz", metrics_url.trim_end_matches("/metrics"));
+    let request = https::command_client(settings)?.get(url).timeout(READINESS_TIMEOUT);
+    operator::runtime()?.block_on(async { Ok(request.send().await?.json().await?) })
 }

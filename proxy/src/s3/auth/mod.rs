@@ -27,6 +27,7 @@ impl S3Front {
             let host = crate::http::header(&parts.headers, "host").unwrap_or("");
             let bucket = call::bucket_of_host(host, &self.settings.domains);
             claim.verify(parts, query, bucket.as_deref(), (&credential.secret, self.store.now()))?;
+            kodiak_listener::access::set_user(&credential.principal.user);
             let payload = sigv4::optional_payload(parts)?;
             if matches!(payload, Payload::Chunked { signed: true, .. }) {
                 return Err(S3Error::invalid_request("Signed chunks require signature version 4."));
@@ -38,6 +39,7 @@ impl S3Front {
         let credential = self.credential(&claim.access_key).await?;
         let now = (self.settings.region.as_str(), self.store.now());
         let verified = claim.verify(parts, &credential.secret, &self.keys, now)?;
+        kodiak_listener::access::set_user(&credential.principal.user);
         let merged = presigned::merge_v4(parts, query)?;
         let payload = match claim.payload {
             Payload::Unsigned if merged => sigv4::optional_payload(parts)?,

@@ -178,7 +178,7 @@ impl S3Front {
         let host = call.header("host").unwrap_or("localhost");
         let key = encoded(call.key(), true);
         let mut xml = Xml::root("CompleteMultipartUploadResult");
-        xml.element("Location", &format!("http://{host}/{}/{key}", call.bucket()));
+        xml.element("Location", &format!("{}://{host}/{}/{key}", call.client.scheme(), call.bucket()));
         xml.element("Bucket", call.bucket());
         xml.element("Key", call.key());
         xml.element("ETag", &format!("\"{}\"", record.etag));

@@ -131,6 +131,7 @@ impl S3Front {
         parts.headers.extend(sent.get(HOST).map(|host| (HOST, host.clone())));
         set_headers(&mut parts, &fields)?;
         check_sent_headers(&sent, &parts.headers)?;
+        kodiak_listener::access::set_user(&principal.user);
         parts.method = Method::PUT;
         let policy = STANDARD.decode(fields.get("policy").unwrap_or("")).unwrap_or_default();
         let signed = (Payload::Unsigned, Verified::without_chunks());
@@ -241,7 +242,8 @@ fn check_sent_headers(sent: &HeaderMap, fields: &HeaderMap) -> Result<(), S3Erro
 fn done(call: &Call, fields: &Fields, mut stored: Response<crate::http::ResponseBody>) -> Answer {
     let etag = stored.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or("").to_owned();
     let host = call.header("host").unwrap_or("localhost");
-    let location = format!("http://{host}/{}/{}", call.bucket(), encoded(call.key(), true));
+    let location =
+        format!("{}://{host}/{}/{}", call.client.scheme(), call.bucket(), encoded(call.key(), true));
     let redirect = fields.get("success_action_redirect").or(fields.get("redirect"));
     if let Some(url) = redirect.filter(|url| url.starts_with("http")) {
         let sign = if url.contains('?') { '&' } else { '?' };
