@@ -1,14 +1,15 @@
 // Builds the shell command that is equivalent to a form. A template is a list of words with placeholders:
 //
 //   {name}         The field's value. If it is empty, the word is dropped, and so is the option before it.
-//                  With several values, both are repeated.
+//                  With several values, both are repeated. A text that the user has cleared is written as ''.
+//   {a*b}          The product of two whole numbers, or nothing if one is missing.
 //   {name?a:b}     a if the field is checked or not empty, otherwise b.
 //   {name~x?a:b}   a if the value contains x, otherwise b.
 //   {a,b|none}     a=1,b=2 for the fields that have a value, or the fallback.
 //   {<name}        A file with the value as its content, by process substitution.
 //   &&             Starts another command. `&&?name` starts it only if that field has a value, `&&!name` only if not.
 
-/** @typedef {Record<string, string[]>} Values The non-empty values of each field that the form has. */
+/** @typedef {Record<string, string[]>} Values The values of each field. Only a cleared text has the value "". */
 
 /**
  * Quotes a word for a POSIX shell.
@@ -25,8 +26,12 @@ export function quote(word) {
 function evaluate(placeholder, values) {
   const [, name = "", part, yes, no] = /^(\w+)(?:~(.))?\?([^:]*):(.*)$/.exec(placeholder) ?? [];
   if (name) {
-    const holds = values[name]?.some((value) => value.includes(part ?? ""));
+    const holds = values[name]?.some((value) => value && value.includes(part ?? ""));
     return holds === undefined ? "" : ((holds ? yes : no) ?? "");
+  }
+  if (placeholder.includes("*")) {
+    const factors = placeholder.split("*").map((key) => values[key]?.[0] ?? "");
+    return factors.every((factor) => /^\d+$/.test(factor)) ? String(factors.map(BigInt).reduce((a, b) => a * b)) : "";
   }
   const [names = "", fallback] = placeholder.split("|");
   if (fallback === undefined) return values[names]?.[0] ?? "";
@@ -83,7 +88,7 @@ function single(words, values) {
  */
 export function command(template, values) {
   const commands = template.trim().split(/\s+&&/).map((text) => text.trim().split(/\s+/));
-  const isWanted = (/** @type {string[]} */ [first = ""]) => !/^[?!]/.test(first) || Boolean(values[first.slice(1)]?.length) === first.startsWith("?");
+  const isWanted = (/** @type {string[]} */ [first = ""]) => !/^[?!]/.test(first) || Boolean(values[first.slice(1)]?.[0]) === first.startsWith("?");
   const words = commands.filter(isWanted).map((all) => all.filter((word) => !/^[?!]/.test(word)));
   return words.map((each) => single(each, values)).join(" &&\n");
 }

@@ -18,6 +18,25 @@ function fields(form) {
   return values;
 }
 
+/**
+ * Whether the user has emptied an optional text, which the server then clears too.
+ * @param {Element} control
+ */
+function isCleared(control) {
+  const isText = control instanceof HTMLTextAreaElement || (control instanceof HTMLInputElement && control.type === "text");
+  return isText && !control.required && control.defaultValue !== "" && control.value === "";
+}
+
+/**
+ * Gives each word an element, because browsers would otherwise break a line after the hyphens of an option.
+ * @param {Element} output
+ * @param {string} text
+ */
+function showWords(output, text) {
+  const wrap = (/** @type {string} */ word) => Object.assign(document.createElement("span"), { textContent: word });
+  output.replaceChildren(...text.split(/(\s+)/).map((piece) => (piece.trim() ? wrap(piece) : piece)));
+}
+
 /** @param {HTMLFormElement} form */
 function showCommand(form) {
   const output = form.querySelector(".command code");
@@ -28,9 +47,9 @@ function showCommand(form) {
   const entered = fields(form);
   for (const control of form.querySelectorAll("[name]:not([type=password])")) {
     const name = control.getAttribute("name") ?? "";
-    values[name] = entered.getAll(name).filter(Boolean);
+    values[name] = isCleared(control) ? [""] : entered.getAll(name).filter(Boolean);
   }
-  output.textContent = command(form.dataset.command ?? "", values);
+  showWords(output, command(form.dataset.command ?? "", values));
 }
 
 /** @param {string} url */

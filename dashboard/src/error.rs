@@ -70,10 +70,21 @@ impl Error {
 fn message(body: &str) -> String {
     if let Ok(Value::Object(object)) = serde_json::from_str(body) {
         let nested = object.values().find_map(|inner| inner.get("message"));
-        return object.get("message").or(nested).and_then(Value::as_str).unwrap_or(body).to_owned();
+        let message = object.get("message").or(nested).and_then(Value::as_str).unwrap_or(body);
+        return without_exception(message).to_owned();
     }
     let paragraph = body.strip_prefix("<html>").and_then(|page| page.split_once("<p>")?.1.split_once("</p>"));
     paragraph.map_or(body, |(text, _)| text).trim().to_owned()
+}
+
+/// Cinder starts some messages with the name of an exception class, such as `VolumeLimitExceeded: `.
+fn without_exception(message: &str) -> &str {
+    let is_class = |name: &str| {
+        let humps =
+            name.as_bytes().windows(2).filter(|it| it[0].is_ascii_uppercase() && it[1].is_ascii_lowercase());
+        name.bytes().all(|byte| byte.is_ascii_alphabetic()) && humps.count() > 1
+    };
+    message.split_once(": ").filter(|(name, _)| is_class(name)).map_or(message, |(_, rest)| rest)
 }
 
 /// Turns 404 into `None`.
@@ -101,9 +112,11 @@ mod tests {
             r#"{"NeutronError": {"type": "Bad", "message": "no"}}"#,
             r#"{"message": "no", "code": "400 Bad Request"}"#,
             "<html><h1>Conflict</h1><p>no</p></html>",
+            r#"{"overLimit": {"message": "VolumeLimitExceeded: no"}}"#,
             "no\n",
         ] {
             assert_eq!(message(body), "no");
         }
+        assert_eq!(message(r#"{"message": "Invalid: no"}"#), "Invalid: no");
     }
 }

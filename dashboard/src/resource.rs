@@ -9,7 +9,9 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
 use crate::pages::KINDS;
-use crate::ui::{Badge, Button, Cell, Choice, Facts, Form, Html, Link, PAGE_SIZE, Page, Pager, Row, Table};
+use crate::ui::{
+    Badge, Button, Cell, Choice, Code, Facts, Form, Html, Link, PAGE_SIZE, Page, Pager, Row, Table,
+};
 
 /// Entries of a drop-down list.
 const MAX_CHOICES: usize = 1000;
@@ -58,6 +60,10 @@ pub struct Kind {
     pub icon: &'static str,
     /// Shown in place of an empty list.
     pub empty: Text,
+    /// The kind from whose menu these resources are created. An empty list links to it.
+    pub origin: Option<&'static Kind>,
+    /// The heading of the list's first column.
+    pub name_column: Text,
     pub service: Service,
     /// The API's collection. `{user}` stands for the user's id.
     pub path: &'static str,
@@ -97,6 +103,7 @@ pub struct View {
     columns: Vec<(Text, Cell)>,
     facts: Vec<(Text, Cell)>,
     properties: Vec<(String, String)>,
+    copyable: Vec<(Text, String)>,
     /// Actions that do not apply in the resource's current state.
     hidden: Vec<&'static str>,
     /// The owning project, and the actions that other projects are not offered.
@@ -131,6 +138,12 @@ impl View {
         self
     }
 
+    /// A long value that the detail page shows with a copy button, in place of any column with this label.
+    pub fn copyable(mut self, label: Text, text: String) -> View {
+        self.copyable.push((label, text));
+        self
+    }
+
     pub fn metadata(mut self, pairs: impl IntoIterator<Item = (String, String)>) -> View {
         self.properties.extend(pairs);
         self
@@ -161,6 +174,8 @@ impl Kind {
         title: t("Name"),
         icon: "",
         empty: t("Nothing here yet."),
+        origin: None,
+        name_column: t("Name"),
         service: Service::Identity,
         path: "",
         list_suffix: "",
@@ -285,8 +300,8 @@ impl Kind {
 
     pub async fn table_of(&self, cx: &Context, views: Vec<View>) -> Table {
         let labels = views.iter().take(1).flat_map(|view| view.columns.iter().map(|(label, _)| *label));
-        let mut table =
-            Table::new(self.title, std::iter::once(t("Name")).chain(labels)).empty(self.icon, self.empty);
+        let mut table = Table::new(self.title, std::iter::once(self.name_column).chain(labels))
+            .empty(self.icon, self.empty);
         for view in views {
             let menu = self.menu(cx, &view, "");
             let name = Cell::Link(Link::new(view.name.clone(), self.href(&view.id)));
@@ -339,7 +354,10 @@ pub async fn list_page(cx: Context) -> Result<Page> {
     let buttons: Vec<Button> = kind.create.iter().map(|action| kind.button(action.slug, &[])).collect();
     let mut table = kind.table(&cx, call).await?;
     match cx.param("q") {
-        "" => table.first_step = buttons.first().cloned(),
+        "" => {
+            table.first_step = buttons.first().cloned();
+            table.origin = kind.origin.map(Kind::crumb);
+        }
         _ => table.empty = t("Nothing matches your search."),
     }
     let mut page = Page::new(kind.title).block(&table);
@@ -360,12 +378,16 @@ pub async fn detail_page(cx: Context) -> Result<Page> {
         return Ok(page);
     }
     let mut facts = view.columns;
+    facts.retain(|(label, _)| view.copyable.iter().all(|(copyable, _)| copyable != label));
     facts.extend(view.facts);
     if view.id.0 != view.name {
         facts.push((t("ID"), Cell::code(view.id.0)));
     }
     resolve(&cx, facts.iter_mut().map(|(_, cell)| cell).collect()).await;
-    page = page.block(&Facts::new(t("Details"), facts));
+    if !facts.is_empty() {
+        page = page.block(&Facts::new(t("Details"), facts));
+    }
+    page.blocks.extend(view.copyable.into_iter().map(|(label, text)| Html::of(&Code::new(label, text))));
     if !view.properties.is_empty() {
         page = page.block(&Facts::new(
             t("Metadata"),

@@ -16,6 +16,8 @@ def test_an_s3_key_works_until_it_is_deleted(ui, user):
     ui.check("s3-key")
     ui.close()
     expect(ui.page.get_by_text(key[1])).to_have_count(0)
+    expect(ui.main.locator("th").first).to_have_text("Access key")
+    ui.check("s3-keys")
     s3 = user.s3(key)
     assert s3.list_buckets()["Buckets"] == []
     ui.choose("Show secret", key[0])
@@ -30,6 +32,7 @@ def test_an_s3_key_works_until_it_is_deleted(ui, user):
 
 def test_an_application_credentials_file_logs_in(ui, user, shell, tmp_path):
     ui.section("App credentials")
+    ui.check("credentials-empty")
     ui.press("Create credential")
     ui.send({"Name": MARKUP, "Expires in": "30 days"})
     (tmp_path / "clouds.yaml").write_text(ui.revealed("clouds.yaml"))
@@ -67,6 +70,22 @@ def test_the_downloaded_files_and_the_shown_commands_work(ui, user, shell, tmp_p
     shell(ui.command(), AWS_ENDPOINT_URL=user.urls["s3"], AWS_ACCESS_KEY_ID=access, AWS_SECRET_ACCESS_KEY=secret)
     assert [it["name"] for it in user.get("object-store", "/files", format="json")] == [AWKWARD + "/"]
     assert not (tmp_path / "pwned").exists()
+
+
+def test_a_command_keeps_a_cleared_field_and_breaks_only_between_words(ui, user):
+    user.post("network", "/networks", network={"name": "backend", "description": "old"})
+    ui.section("Networks")
+    ui.choose("Edit", "backend")
+    for length in range(1, 60, 4):
+        ui.fill({"Name": "n" * length})
+        heights = ui.dialog.locator(".command code span").evaluate_all("all => all.map(it => it.offsetHeight)")
+        assert len(set(heights)) == 1
+    ui.submit({"Name": "backend", "Description": ""})
+    assert "--description '' " in ui.commands[-1]
+    assert user.find("network", "networks", "backend")["description"] == ""
+    ui.choose("Edit", "backend")
+    ui.submit()
+    assert "--description" not in ui.commands[-1]
 
 
 def test_a_user_changes_their_password(ui, user):

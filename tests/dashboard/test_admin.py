@@ -38,6 +38,7 @@ def test_a_project_gets_users_groups_and_roles(cloud, log_in):
     ui.check("groups-empty")
     ui.press("Create group")
     ui.submit({"Name": group})
+    ui.check("groups-full")
     ui.choose("Add user", group)
     ui.submit({"User": name})
 
@@ -75,7 +76,7 @@ def test_a_project_gets_users_groups_and_roles(cloud, log_in):
 def test_quotas_are_set_in_each_service(cloud, log_in, user):
     ui = log_in(cloud.admin)
     ui.goto(f"/projects/{user.project_id}?tab=quotas")
-    changes = {"Compute": "vCPUs", "Volumes": "Snapshots", "Network": "Routers", "Objects": "Size (bytes)"}
+    changes = {"Compute": "vCPUs", "Volumes": "Snapshots", "Network": "Routers", "Objects": "Size"}
     for section, label in changes.items():
         ui.main.get_by_role("region", name=section).get_by_role("button", name="Edit").click()
         ui.submit({label: 3})
@@ -83,8 +84,40 @@ def test_quotas_are_set_in_each_service(cloud, log_in, user):
     assert user.get("compute", "/limits")["limits"]["absolute"]["maxTotalCores"] == 3
     assert user.get("block-storage", "/limits")["limits"]["absolute"]["maxTotalSnapshots"] == 3
     assert user.get("network", f"/quotas/{user.project_id}")["quota"]["router"] == 3
+    assert user.call("HEAD", "object-store", "").headers["X-Account-Quota-Bytes"] == str(3 << 30)
+    assert ui.commands[-1].endswith(f"quota-bytes:{3 << 30}")
+
+
+def test_an_object_quota_from_either_header_is_shown_kept_and_removed(cloud, log_in, user):
+    ui, account = log_in(cloud.admin), user.urls["object-store"]
+    objects = ui.main.get_by_role("region", name="Objects")
     user.call("PUT", "object-store", "/files")
+    for header, limit, shown in [("X-Account-Quota-Bytes", 5 << 20, "5 MiB"), ("X-Account-Meta-Quota-Bytes", 3, "3 B")]:
+        requests.post(account, headers={"X-Auth-Token": cloud.admin.token, header: str(limit)}).raise_for_status()
+        ui.goto(f"/projects/{user.project_id}?tab=quotas")
+        expect(objects).to_contain_text(shown)
+        objects.get_by_role("button", name="Edit").click()
+        ui.submit()
+        assert user.call("HEAD", "object-store", "").headers["X-Account-Quota-Bytes"] == str(limit)
     assert user.call("PUT", "object-store", "/files/four", data=b"four", check=False).status_code == 413
+    objects.get_by_role("button", name="Edit").click()
+    ui.submit({"Size": ""})
+    expect(objects).to_contain_text("Unlimited")
+    user.call("PUT", "object-store", "/files/four", data=b"four")
+
+
+def test_lists_are_sorted_by_name_and_the_sidebar_fits(cloud, log_in):
+    names = [f"sorted-{letter}" for letter in "dbeac"]
+    ui = log_in(cloud.admin)
+    for kind in ("project", "user", "role"):
+        for name in names:
+            cloud.admin.post("identity", f"/{kind}s", **{kind: {"name": name}})
+        ui.goto(f"/{kind}s?q=sorted-")
+        expect(ui.row("sorted-").locator("td:first-child")).to_have_text(sorted(names))
+    expect(ui.page.locator(".sidebar a").last).to_be_in_viewport(ratio=1)
+    ui.page.set_viewport_size({"width": 1280, "height": 500})
+    ui.section("Hypervisors")
+    expect(ui.page.locator(".brand")).to_be_in_viewport(ratio=1)
 
 
 def test_flavors_and_hypervisors(cloud, log_in):

@@ -17,6 +17,7 @@ def test_an_image_is_uploaded_edited_shared_and_deleted(cloud, log_in, ui, user,
     expect(ui.dialog.get_by_label("Format")).to_have_value("raw")
     ui.submit(check="image-upload")
     expect(ui.row("disk")).to_contain_text("Active")
+    ui.check("images")
     image = user.find("image", "images", "disk")["id"]
     assert user.call("GET", "image", f"/images/{image}/file").content == file.read_bytes()
 
@@ -63,11 +64,14 @@ def test_a_refused_image_shows_why_and_takes_other_data(ui, user, tmp_path, shel
 
 def test_a_volume_is_extended_snapshotted_backed_up_and_restored(ui, user):
     name = f"volume {MARKUP}"
-    for section in ("Snapshots", "Backups", "Volumes"):
+    for section in ("Snapshots", "Backups"):
         ui.section(section)
         ui.check(f"{section.lower()}-empty")
+        ui.follow("Volumes")
+    ui.check("volumes-empty")
     ui.press("Create volume")
     ui.refused({"Name": name, "Size (GiB)": 10**6}, "Request ID req-")
+    expect(ui.dialog.get_by_role("alert")).to_have_text(re.compile("^Requested volume"))
     ui.submit({"Size (GiB)": 1}, check="volume-create")
     ui.choose("Extend", name)
     ui.submit({"New size (GiB)": 2})
@@ -102,6 +106,7 @@ def test_a_volume_is_extended_snapshotted_backed_up_and_restored(ui, user):
     ui.submit({"Daily backups to keep": 3, "Weekly backups to keep": "", "Monthly backups to keep": 2})
     assert "backup_schedule=daily=3,monthly=2 " in ui.commands[-1]
     assert user.find("block-storage", "volumes", name)["metadata"]["backup_schedule"] == "daily=3,monthly=2"
+    expect(ui.main).not_to_contain_text("__DEFAULT__")
     ui.check("volume")
     for kind, row in (("backups", "monday"), ("volumes", "restored"), ("snapshots", "before")):
         ui.section(kind.title())

@@ -145,6 +145,8 @@ def test_a_phone_needs_no_sideways_scrolling(log_in, user):
         ui.section(name)
         assert ui.page.evaluate("document.documentElement.scrollWidth") == 375
         ui.check(f"phone-{name}")
+    expect(ui.row("a long name").locator("[data-menu]")).to_be_in_viewport(ratio=1)
+    expect(ui.main.get_by_role("cell", name="1 GiB")).to_have_css("white-space", "nowrap")
     ui.press("Create volume")
     ui.submit({"Name": "small", "Size (GiB)": 1}, check="phone-form")
 

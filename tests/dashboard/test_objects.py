@@ -86,6 +86,7 @@ def test_a_listing_is_paged_and_searched_by_prefix(ui, user, s3):
         expect(ui.main.locator("tbody .name").first).to_have_text(first)
         seen += ui.main.locator("tbody .name").all_text_contents()
     assert seen == ["a/", *(f"log-{number:02}" for number in range(58)), "z/"]
+    ui.check("objects")
     ui.main.get_by_role("link", name="Previous").click()
     expect(ui.main.locator("tbody .name").first).to_have_text("log-24")
     ui.page.get_by_role("searchbox").fill("log-5")

@@ -34,7 +34,9 @@ def test_a_server_is_launched_from_an_image_with_a_key(ui, user):
     ui.press("Add key pair")
     ui.refused({"Name": "my laptop", "Public key": "no key"}, "Request ID")
     ui.submit({"Public key": PUBLIC_KEY})
+    ui.check("keypairs")
     ui.follow("my laptop")
+    expect(ui.main.locator(".code", has_text="Public key").locator("code")).to_have_text(PUBLIC_KEY)
     ui.check("keypair")
     image = user.image("wanted")
     user.image("newer")
@@ -74,7 +76,7 @@ def test_each_action_changes_the_server(ui, user, server):
         user.wait("compute", "servers", NAME, **wanted)
     assert user.find("compute", "servers", NAME)["flavor"]["original_name"] == "m1.small"
     ui.tab("History")
-    for action in ("create", "reboot", "rebuild"):
+    for action in ("Launch server", "Reboot", "Confirm resize"):
         expect(ui.row(action)).to_have_count(1)
     ui.check("server-history")
     ui.choose("Rename")
@@ -107,6 +109,30 @@ def test_volumes_are_attached_from_either_side(ui, user, server):
     expect(ui.row("data")).to_contain_text(NAME)
 
 
+def test_a_shared_volume_is_detached_from_the_chosen_server(cloud, ui, user, server):
+    def attached():
+        return [it["server_id"] for it in user.find("block-storage", "volumes", "shared")["attachments"]]
+
+    kind = {"name": "multiattach", "extra_specs": {"multiattach": "<is> True"}}
+    cloud.admin.post("block-storage", "/types", volume_type=kind)
+    user.post("block-storage", "/volumes", volume={"size": 1, "name": "shared", "volume_type": "multiattach"})
+    ui.section("Servers")
+    ui.press("Launch server")
+    ui.submit({"Name": "second"})
+    second = user.wait("compute", "servers", "second", status="ACTIVE")
+    volume = user.wait("block-storage", "volumes", "shared", status="available")["id"]
+    for target in (server["id"], second["id"]):
+        user.post("compute", f"/servers/{target}/os-volume_attachments", volumeAttachment={"volumeId": volume})
+        until(lambda target=target: target in attached(), "the attachment")
+        user.wait("block-storage", "volumes", "shared", status="in-use")
+    user.wait("compute", "servers", "second", status="ACTIVE")
+    ui.section("Volumes")
+    ui.choose("Detach", "shared")
+    expect(ui.dialog.get_by_label("Server")).to_have_value("")
+    ui.submit({"Server": "second"})
+    until(lambda: attached() == [server["id"]], "the detachment")
+
+
 def test_a_router_and_a_floating_ip_connect_the_server(ui, user, server):
     def floating_ips():
         return user.all("network", "floatingips")
@@ -116,6 +142,7 @@ def test_a_router_and_a_floating_ip_connect_the_server(ui, user, server):
         ui.check(f"{section}-empty")
     ui.press("Create router")
     ui.submit({"Name": MARKUP})
+    ui.check("routers")
     ui.follow(MARKUP)
     ui.press("Connect subnet")
     ui.submit({"Subnet": "10.7.0.0/24"})

@@ -29,6 +29,7 @@ pub static S3_KEYS: Kind = Kind {
     title: t("S3 keys"),
     icon: "key",
     empty: t("S3 clients such as aws, rclone and boto3 need a key to reach this project's buckets."),
+    name_column: t("Access key"),
     service: Identity,
     path: "/users/{user}/credentials/OS-EC2",
     one: "credential",

@@ -46,8 +46,9 @@ impl Listed {
 impl From<Listed> for View {
     fn from(Listed { keypair }: Listed) -> View {
         View::new(Named { id: Id(keypair.name.clone()), name: keypair.name })
-            .column(t("Fingerprint"), Cell::code(keypair.fingerprint))
-            .fact(t("Public key"), Cell::code(keypair.public_key))
+            .column(t("Fingerprint"), Cell::code(&keypair.fingerprint))
+            .copyable(t("Fingerprint"), keypair.fingerprint)
+            .copyable(t("Public key"), keypair.public_key)
     }
 }
 

@@ -22,6 +22,7 @@ pub static PROJECTS: Kind = Kind {
     path: "/projects",
     one: "project",
     many: "projects",
+    filters: &[("sort_key", "name")],
     search: Some("name__icontains"),
     view: view::<Project>,
     create: &[action!(create, t("Create project"))],

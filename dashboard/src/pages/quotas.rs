@@ -9,11 +9,12 @@ use crate::api::{Call, Named, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::{Text, t};
-use crate::ui::{Field, Form, Html, Row, Table, count};
+use crate::ui::{Cell, Choice, Facts, Field, Form, Html, bytes, count, gibibytes, mebibytes};
 
 /// The Swift account header with the limit on stored bytes.
 const BYTES_QUOTA: &str = "x-account-quota-bytes";
 const LEGACY_BYTES_QUOTA: &str = "x-account-meta-quota-bytes";
+const UNITS: [(i64, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1, "B")];
 
 /// The header that holds an account's quota of bytes. Swift has an older one too.
 pub fn bytes_quota(headers: &http::HeaderMap) -> &'static str {
@@ -71,8 +72,8 @@ static SETS: [QuotaSet; 4] = [
         title: t("Objects"),
         path: "",
         key: "",
-        quotas: &[("bytes", t("Size (bytes)"))],
-        command: "swift --os-storage-url {url} post --meta quota-bytes:{bytes}",
+        quotas: &[("bytes", t("Size"))],
+        command: "swift --os-storage-url {url} post --meta quota-bytes:{bytes*unit}",
     },
 ];
 
@@ -105,17 +106,37 @@ impl QuotaSet {
     }
 }
 
+/// A size is shown with its unit, so its label needs none.
+fn fact(name: &str, label: Text, limit: i64) -> (Text, Cell) {
+    let (label, format): (Text, fn(u64) -> String) = match name {
+        "ram" => (t("Memory"), mebibytes),
+        "gigabytes" => (t("Size"), gibibytes),
+        "bytes" => (label, bytes),
+        _ => (label, count),
+    };
+    (label, u64::try_from(limit).map_or(t("Unlimited").into(), format).into())
+}
+
+/// A size in the largest unit that expresses it exactly, so that saving the form unchanged keeps it.
+fn size_fields(limit: i64) -> [Field; 2] {
+    let exact = UNITS.iter().map(|(unit, _)| *unit).find(|unit| limit > 0 && limit % unit == 0);
+    let unit = exact.unwrap_or(1 << 30);
+    let size = Field::number("bytes", t("Size"), 0).optional();
+    let units = UNITS.map(|(unit, label)| Choice::new(unit.to_string(), label));
+    [
+        if limit < 0 { size } else { size.value(limit / unit) },
+        Field::select("unit", t("Unit"), units).value(unit),
+    ]
+}
+
 pub async fn tab(cx: Context) -> Result<Vec<Html>> {
     let mut tables = Vec::new();
     for index in (0..SETS.len()).filter(|index| cx.has(SETS[*index].service)).collect::<Vec<_>>() {
         let set = &SETS[index];
         let limits = set.limits(&cx).await?;
         let edit = PROJECTS.button("quotas", &[("id", cx.param("id")), ("set", &index.to_string())]);
-        let cells =
-            limits.into_iter().map(|limit| u64::try_from(limit).map_or(t("Unlimited").into(), count).into());
-        let table =
-            Table::new(set.title, set.quotas.iter().map(|(_, label)| *label)).rows([Row::new("", cells)]);
-        tables.push(Html::of(&table.section(cx.session.is_admin.then_some(edit))));
+        let facts = set.quotas.iter().zip(limits).map(|((name, label), limit)| fact(name, *label, limit));
+        tables.push(Html::of(&Facts::new(set.title, facts).section(cx.session.is_admin.then_some(edit))));
     }
     Ok(tables)
 }
@@ -124,15 +145,14 @@ pub async fn quotas(cx: Context) -> Result<Form> {
     let set =
         cx.param("set").parse().ok().and_then(|index: usize| SETS.get(index)).ok_or_else(Error::not_found)?;
     let (project, limits) = tokio::try_join!(PROJECTS.get::<Named>(&cx), set.limits(&cx))?;
-    let fields = set.quotas.iter().zip(limits).map(|((name, label), limit)| match (set.service, limit) {
-        (Service::Swift, ..0) => Field::number(name, *label, 0).optional(),
-        (Service::Swift, _) => Field::number(name, *label, 0).optional().value(limit),
-        _ => Field::number(name, *label, -1).value(limit),
-    });
-    let form = Form::edit(t("Quotas"), project.label()).fields(fields).command(set.command);
+    let form = Form::edit(t("Quotas"), project.label()).command(set.command);
     if set.service != Service::Swift {
+        let fields = set.quotas.iter().zip(limits);
+        let form =
+            form.fields(fields.map(|((name, label), limit)| Field::number(name, *label, -1).value(limit)));
         return Ok(form.note(t("-1 means no limit.")).send(set.call(&cx, http::Method::PUT), set.key));
     }
+    let form = form.fields(limits.into_iter().flat_map(size_fields));
     let form = form.note(t(
         "Leave it empty for no limit. This quota applies to Swift and the dashboard, but not to S3 uploads.",
     ));
@@ -142,13 +162,8 @@ pub async fn quotas(cx: Context) -> Result<Form> {
         false => format!("{}/AUTH_{}", cx.public_url(Service::SwiftRoot), project.id),
     };
     Ok(form.bind("url", &url).request(|input| {
-        call.header(
-            LEGACY_BYTES_QUOTA,
-            input
-                .number("bytes")
-                .filter(|limit| *limit >= 0)
-                .map(|limit| limit.to_string())
-                .unwrap_or_default(),
-        )
+        let unit: i64 = input.text("unit").parse().unwrap_or(1);
+        let limit = input.number("bytes").map(|size| size.saturating_mul(unit).to_string());
+        call.header(LEGACY_BYTES_QUOTA, limit.unwrap_or_default())
     }))
 }

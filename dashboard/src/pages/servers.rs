@@ -15,7 +15,7 @@ use crate::api::Service::{Cinder, Nova};
 use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::i18n::t;
+use crate::i18n::{Text, t};
 use crate::resource::{Kind, Tab, View, action, detail_frame, handler, view};
 use crate::ui::{
     Badge, Cell, Code, Form, Html, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, gibibytes,
@@ -213,6 +213,37 @@ fn without_escapes(output: &str) -> String {
         .collect()
 }
 
+/// Labels for the names in Nova's action log. Any other name is shown as it is.
+const PAST_ACTIONS: &[(&str, Text)] = &[
+    ("create", t("Launch server")),
+    ("delete", t("Delete")),
+    ("start", t("Start")),
+    ("stop", t("Stop")),
+    ("reboot", t("Reboot")),
+    ("pause", t("Pause")),
+    ("unpause", t("Resume")),
+    ("suspend", t("Suspend")),
+    ("resume", t("Resume")),
+    ("rebuild", t("Rebuild")),
+    ("resize", t("Resize")),
+    ("confirmResize", t("Confirm resize")),
+    ("revertResize", t("Revert resize")),
+    ("shelve", t("Shelve")),
+    ("unshelve", t("Unshelve")),
+    ("rescue", t("Enter rescue mode")),
+    ("unrescue", t("Leave rescue mode")),
+    ("createImage", t("Take snapshot")),
+    ("createBackup", t("Back up")),
+    ("attach_volume", t("Attach volume")),
+    ("detach_volume", t("Detach volume")),
+    ("extend_volume", t("Extend volume")),
+    ("attach_interface", t("Attach port")),
+    ("detach_interface", t("Detach port")),
+    ("lock", t("Lock")),
+    ("unlock", t("Unlock")),
+    ("recover", t("Restart after host failure")),
+];
+
 #[derive(Deserialize)]
 struct PastAction {
     action: String,
@@ -228,10 +259,9 @@ async fn history(cx: Context) -> Result<Vec<Html>> {
     let mut table = Table::new(t("History"), [t("Action"), t("Time"), t("Error"), t("Request ID")]);
     table.pager = Pager::cut(&cx, &mut actions, |action| action.request_id.clone());
     let row = |it: PastAction| {
-        Row::new(
-            "",
-            [it.action.into(), Cell::time(it.start_time), it.message.into(), Cell::code(it.request_id)],
-        )
+        let known = PAST_ACTIONS.iter().find(|(name, _)| *name == it.action);
+        let action = known.map_or(it.action.into(), |(_, label)| Cell::from(*label));
+        Row::new("", [action, Cell::time(it.start_time), it.message.into(), Cell::code(it.request_id)])
     };
     Ok(vec![Html::of(&table.rows(actions.into_iter().map(row)))])
 }

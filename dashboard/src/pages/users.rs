@@ -20,6 +20,7 @@ pub static USERS: Kind = Kind {
     path: "/users",
     one: "user",
     many: "users",
+    filters: &[("sort_key", "name")],
     search: Some("name__icontains"),
     view: view::<User>,
     create: &[action!(create, t("Create user"))],

@@ -88,7 +88,7 @@ impl From<Volume> for View {
             .column(t("Created"), Cell::time(volume.created_at))
             .fact(t("Device"), Cell::lines(device))
             .fact(t("Description"), volume.description)
-            .fact(t("Type"), volume.volume_type)
+            .fact(t("Type"), volume.volume_type.as_deref().map(type_label))
             .fact(t("Bootable"), volume.bootable == "true")
             .fact(t("Encrypted"), volume.encrypted)
             .fact(t("Backup schedule"), Cell::lines(volume.metadata.remove(SCHEDULE)))
@@ -102,6 +102,10 @@ impl From<Volume> for View {
     }
 }
 
+fn type_label(name: &str) -> String {
+    if name == "__DEFAULT__" { t("Default").into() } else { name.to_owned() }
+}
+
 async fn create(cx: Context) -> Result<Form> {
     create_form(&cx, None).await
 }
@@ -111,6 +115,7 @@ pub async fn create_form(cx: &Context, image: Option<Image>) -> Result<Form> {
         IMAGES.choices(cx, &[("status", "active")]),
         cx.fetch::<Vec<Named>>(Cinder.get("/types"), "volume_types")
     )?;
+    let types = types.iter().map(|it| Choice::new(&it.id.0, type_label(it.label())));
     let size = image.as_ref().map_or(10, Image::disk_size);
     let source = image.map(|image| image.named.id.0).unwrap_or_default();
     Ok(Form::new(t("Create volume"))
@@ -118,7 +123,7 @@ pub async fn create_form(cx: &Context, image: Option<Image>) -> Result<Form> {
             Field::name(),
             Field::number("size", t("Size (GiB)"), 1).value(size),
             Field::select("imageRef", t("Image"), images).optional().value(source),
-            Field::select("volume_type", t("Type"), types.iter().map(Choice::from)).optional().advanced(),
+            Field::select("volume_type", t("Type"), types).optional().advanced(),
             Field::description().advanced(),
         ])
         .command("openstack volume create --size {size} --image {imageRef} --type {volume_type} --description {description} {name}")

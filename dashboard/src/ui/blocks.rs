@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 
-use super::{Cell, Link, Tone, icon};
+use super::{Button, Cell, Link, Tone, icon};
 use crate::i18n::{Text, t};
 
 /// A list of properties.
@@ -12,11 +12,19 @@ use crate::i18n::{Text, t};
 pub struct Facts {
     title: Text,
     facts: Vec<(String, Cell)>,
+    buttons: Vec<Button>,
+    is_compact: bool,
 }
 
 impl Facts {
     pub fn new<L: Into<String>>(title: Text, facts: impl IntoIterator<Item = (L, Cell)>) -> Facts {
-        Facts { title, facts: facts.into_iter().map(|(label, cell)| (label.into(), cell)).collect() }
+        let facts = facts.into_iter().map(|(label, cell)| (label.into(), cell)).collect();
+        Facts { title, facts, buttons: Vec::new(), is_compact: false }
+    }
+
+    /// Makes it one of several sections of a page, with short values and buttons of its own.
+    pub fn section(self, buttons: impl IntoIterator<Item = Button>) -> Facts {
+        Facts { buttons: buttons.into_iter().collect(), is_compact: true, ..self }
     }
 }
 

@@ -24,6 +24,8 @@ pub struct Table {
     pub empty: Text,
     /// Offered when the table is empty.
     pub first_step: Option<Button>,
+    /// Offered when the table is empty and its entries are created on another page.
+    pub origin: Option<Link>,
     pub pager: Pager,
 }
 
@@ -46,6 +48,7 @@ impl Table {
             icon: "",
             empty: t("Nothing here yet."),
             first_step: None,
+            origin: None,
             pager: Pager::default(),
         }
     }
