@@ -104,7 +104,6 @@ STORED = {
 }
 CHECKSUMS = {"CRC32": 4, "CRC32C": 4, "CRC64NVME": 8, "MD5": 16, "SHA1": 20, "SHA256": 32, "SHA512": 64}
 DIFFERENT = Expected('"0"', fails=412)
-OLD_TAGS = Expected(lambda scene: scene.old_version, fails="NotImplemented")
 NO_VERSION = Expected("1000000000.00000", fails="NoSuchVersion")
 
 # By member, or by "Operation.member", which takes precedence. A dot also separates the levels of a body.
@@ -133,8 +132,8 @@ MEMBERS = {
         "GetObject": "\nold\n", "HeadObject": "content-length: 3\n", "GetObjectAttributes": "<ObjectSize>3<",
         "GetObjectTagging": "old-tag"}.items()},
     "DeleteObject.VersionId": Expected(lambda scene: scene.version, shows="\nold\n"),
-    "PutObjectTagging.VersionId": OLD_TAGS,
-    "DeleteObjectTagging.VersionId": OLD_TAGS,
+    "PutObjectTagging.VersionId": Expected(lambda scene: scene.old_version, shows="current-tag"),
+    "DeleteObjectTagging.VersionId": Expected(lambda scene: scene.old_version, shows="current-tag"),
     # Access.
     "ExpectedBucketOwner": Expected("another", fails=403),
     "ExpectedSourceBucketOwner": Expected("another", fails=403),

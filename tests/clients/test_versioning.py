@@ -301,3 +301,24 @@ def test_s3_keeps_copies_where_swift_says(s3, swift, bucket):
     assert code(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration={"Status": "Enabled"}) == (
         "InvalidRequest"
     )
+
+
+def test_tags_of_any_version_change_without_moving_it(s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k", Body=b"null")
+    set_versioning(s3, bucket, "Enabled")
+    versions = {"null": b"null", **{put(s3, bucket, "k", body): body for body in (b"old" * 100_000, b"new")}}
+    before = s3.list_object_versions(Bucket=bucket)["Versions"]
+    # Last-Modified has a resolution of one second.
+    until(lambda: time.time() > before[0]["LastModified"].timestamp())
+    for version in versions:
+        tagging = {"TagSet": [{"Key": "of", "Value": version}]}
+        assert s3.put_object_tagging(Bucket=bucket, Key="k", VersionId=version, Tagging=tagging)["VersionId"] == version
+    for version, body in versions.items():
+        tags = s3.get_object_tagging(Bucket=bucket, Key="k", VersionId=version)["TagSet"]
+        assert (tags, read(s3, bucket, "k", version)) == ([{"Key": "of", "Value": version}], body)
+    assert s3.list_object_versions(Bucket=bucket)["Versions"] == before
+    assert s3.head_object(Bucket=bucket, Key="k")["LastModified"] == before[0]["LastModified"]
+    marker = s3.delete_object(Bucket=bucket, Key="k")["VersionId"]
+    assert code(s3.delete_object_tagging, Bucket=bucket, Key="k") == "NoSuchKey"
+    assert code(s3.delete_object_tagging, Bucket=bucket, Key="k", VersionId=marker) == "MethodNotAllowed"
+    assert code(s3.delete_object_tagging, Bucket=bucket, Key="k", VersionId="1000000000.00000") == "NoSuchVersion"

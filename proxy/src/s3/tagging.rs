@@ -1,12 +1,11 @@
 //! The `?tagging` subresource of objects and buckets.
 
 use http::{Response, StatusCode};
-use kodiak_storage_api::{ObjectRecord, PolicyIndex};
+use kodiak_storage_api::ObjectRecord;
 
 use super::call::Call;
 use super::error::{Answer, S3Error};
-use super::object::metadata;
-use super::object::versions::Requested;
+use super::object::versions::{insert_version, with_version};
 use super::response::gone;
 use super::tags::{BUCKET, MAX_BUCKET, MAX_OBJECT, OBJECT, parse};
 use super::xml::Xml;
@@ -28,31 +27,24 @@ fn document(stored: &str) -> Answer {
 
 impl S3Front {
     pub(super) async fn get_object_tags(&self, call: &Call) -> Answer {
-        document(self.open(call).await?.object.record().header(OBJECT).unwrap_or(""))
+        let opened = self.open(call).await?;
+        let mut response = document(opened.object.record().header(OBJECT).unwrap_or(""))?;
+        insert_version(&mut response, opened.version.as_deref());
+        Ok(response)
     }
 
     pub(super) async fn put_object_tags(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        let policy = self.taggable(call).await?;
+        self.bucket_record(call).await?;
         let tags = parse(&self.receive_xml(call, body).await?, MAX_OBJECT)?;
-        self.store.update_object(&call.path(), policy, set(tags)).await?;
-        Ok(Response::builder().header("content-length", 0).body(empty())?)
+        let version = self.edit_requested(call, set(tags)).await?;
+        Ok(with_version(Response::builder(), version.as_deref()).header("content-length", 0).body(empty())?)
     }
 
     pub(super) async fn delete_object_tags(&self, call: &Call) -> Answer {
-        let policy = self.taggable(call).await?;
-        self.store.update_object(&call.path(), policy, set(String::new())).await?;
-        gone()
-    }
-
-    /// The object's storage policy. Fails if the request names an older version, whose tags cannot be changed.
-    async fn taggable(&self, call: &Call) -> Result<PolicyIndex, S3Error> {
-        let policy = self.bucket_record(call).await?.policy;
-        let requested = Requested::of(call)?;
-        let opened = self.open_requested(call, requested).await?;
-        if requested.is_some() && self.open_requested(call, None).await?.version != opened.version {
-            return Err(S3Error::not_implemented());
-        }
-        Ok(policy)
+        let version = self.edit_requested(call, set(String::new())).await?;
+        let mut response = gone()?;
+        insert_version(&mut response, version.as_deref());
+        Ok(response)
     }
 
     pub(super) async fn get_bucket_tags(&self, call: &Call) -> Answer {
@@ -80,10 +72,9 @@ impl S3Front {
     }
 }
 
-/// Replaces an object's tags and leaves its `Last-Modified`.
+/// Replaces a version's tags.
 fn set(stored: String) -> impl FnMut(&mut ObjectRecord) -> Result<(), crate::store::StoreError> + Send {
     move |record| {
-        metadata::keep_modified(record);
         record.headers.retain(|(name, _)| name != OBJECT);
         if !stored.is_empty() {
             record.headers.push((OBJECT.into(), stored.clone()));

@@ -16,7 +16,7 @@ use super::register::{Draft, Register};
 use super::{NewObject, Precondition, Staged, Store, StoreError};
 
 /// Stored with an object whose metadata was changed: when it was written.
-const WRITTEN: &str = "x-object-sysmeta-written";
+pub(super) const WRITTEN: &str = "x-object-sysmeta-written";
 
 impl Store {
     /// Makes an upload the newest version of its path.

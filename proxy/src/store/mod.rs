@@ -57,6 +57,7 @@ pub use versions::{
     DELETE_MARKER, Deletion, ENABLED, LOCATION, LOCATION_MODE, Location, Mode, VersionEntry, VersionMarker,
     VersionPage, VersionQuery, VersionRow, Versioning, Written, is_delete_marker, is_null, is_null_row,
 };
+pub(crate) use versions::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
 pub use workers::Waits;
 
 use accounts::Living;

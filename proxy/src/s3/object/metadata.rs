@@ -9,7 +9,7 @@ use crate::s3::checksum::Algorithm;
 use crate::s3::error::S3Error;
 use crate::s3::storage_class::STANDARD;
 use crate::s3::tags;
-use crate::store::NewObject;
+use crate::store::{LISTED_MODIFIED, MODIFIED, NewObject};
 
 /// Longest user metadata, names and values together.
 const MAX_METADATA: usize = 2048;
@@ -18,10 +18,6 @@ const KEPT: [&str; 5] =
     ["cache-control", "content-disposition", "content-language", "expires", "x-robots-tag"];
 /// Whether a checksum is of the whole or of the parts' checksums.
 pub(in crate::s3) const CHECKSUM_TYPE: &str = "x-object-sysmeta-s3-checksum-type";
-/// When the object itself was written, microseconds since 1970, if its record was changed since.
-const MODIFIED: &str = "x-object-sysmeta-s3-modified";
-/// The same in a listing row.
-const LISTED_MODIFIED: &str = "-modified";
 
 /// What a request's headers store; `now` in seconds since 1970.
 pub(in crate::s3) fn new_object(call: &Call, now: u64) -> Result<NewObject, S3Error> {
@@ -69,15 +65,6 @@ fn keep_metadata(object: &mut NewObject, name: String, value: String) {
             held.push_str(&value);
         }
         _ => object.headers.push((name, value)),
-    }
-}
-
-/// Makes a record that is about to be changed remember when its object was written.
-pub(in crate::s3) fn keep_modified(record: &mut ObjectRecord) {
-    if record.header(MODIFIED).is_none() {
-        let micros = record.timestamp.micros().to_string();
-        record.headers.push((MODIFIED.into(), micros.clone()));
-        record.listing.push((LISTED_MODIFIED.into(), micros));
     }
 }
 

@@ -5,7 +5,7 @@
 
 use http::response::Builder;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
-use kodiak_storage_api::{Directory, ObjectPath, VersionId};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 
 use crate::http::http_date;
 use crate::large::Large;
@@ -13,7 +13,8 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::store::{
-    Deletion, Mode, OpenObject, Precondition, StoreError, Versioning, is_delete_marker, is_null, is_null_row,
+    Deletion, Edited, Mode, OpenObject, Precondition, StoreError, Versioning, WhichVersion, is_delete_marker,
+    is_null, is_null_row,
 };
 
 const VERSION_ID: &str = "x-amz-version-id";
@@ -45,6 +46,23 @@ impl Requested {
     pub(in crate::s3) fn of(call: &Call) -> Result<Option<Requested>, S3Error> {
         call.query("versionId").map(Requested::parse).transpose()
     }
+}
+
+/// The version that a request selects: the current one if it names none.
+pub(in crate::s3) fn which(call: &Call) -> Result<WhichVersion, S3Error> {
+    Ok(match Requested::of(call)? {
+        None => WhichVersion::Current,
+        Some(Requested::Null) => WhichVersion::Null,
+        Some(Requested::Id(id)) => WhichVersion::Id(id),
+    })
+}
+
+/// The `x-amz-version-id` of an edited version, in buckets that have versions.
+pub(in crate::s3) fn edited_version(bucket: &Directory, edited: &Edited) -> Option<String> {
+    (Versioning::of(bucket) != Versioning::Never).then(|| match edited.version {
+        Some(id) if !is_null(&edited.record) => id.to_string(),
+        _ => "null".to_owned(),
+    })
 }
 
 impl std::fmt::Display for Requested {
@@ -146,6 +164,34 @@ impl S3Front {
         let object = self.followed(call, object).await?;
         let large = self.large(call, &object).await?;
         Ok(Opened { object, large, version })
+    }
+
+    /// Edits the headers of the version that the request selects, and returns its `x-amz-version-id`.
+    pub(in crate::s3) async fn edit_requested<F>(
+        &self,
+        call: &Call,
+        mut edit: F,
+    ) -> Result<Option<String>, S3Error>
+    where
+        F: FnMut(&mut ObjectRecord) -> Result<(), StoreError> + Send + 'static,
+    {
+        let bucket = self.bucket_record(call).await?;
+        let unless_marker = move |record: &mut ObjectRecord| {
+            if is_delete_marker(record) { Err(StoreError::NoObject) } else { edit(record) }
+        };
+        match self.store.edit_version(&call.path(), bucket.policy, which(call)?, unless_marker).await {
+            Ok(edited) => Ok(edited_version(&bucket, &edited)),
+            Err(error) => Err(self.version_error(call, error).await),
+        }
+    }
+
+    /// Converts a store error about the selected version. A missing key, a missing version and a delete marker get
+    /// the same errors as in GetObject.
+    pub(in crate::s3) async fn version_error(&self, call: &Call, error: StoreError) -> S3Error {
+        match error {
+            StoreError::NoObject => self.open(call).await.err().unwrap_or_else(S3Error::no_such_key),
+            other => other.into(),
+        }
     }
 
     /// The answer for a key without an object, which says whether a delete marker hides it.

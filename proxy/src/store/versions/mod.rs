@@ -20,6 +20,7 @@
 //! longer hold every record between the two.
 
 mod containers;
+mod edit;
 mod legacy;
 mod list;
 mod read;
@@ -28,6 +29,7 @@ mod write;
 
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Row, VersionId};
 
+pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};
 pub use remove::Deletion;

@@ -8,6 +8,7 @@ use kodiak_storage_api::{
     VersionId,
 };
 
+use super::edit::keep_modified;
 use super::{
     DELETE_MARKER, Mode, NULL, Versioning, is_delete_marker, is_marker_row, is_null_row, parse_version,
     version_path, versions_container, versions_prefix,
@@ -171,7 +172,9 @@ impl Store {
         let newest = if promote { self.newest_versions(path).await? } else { Vec::new() };
         let next = newest.iter().find(|row| !is(leaving)(row)).filter(|row| !is_marker_row(row));
         if let Some((_, id)) = next.and_then(|row| parse_version(&row.name)) {
-            let record = self.head_version(path, policy, id).await?;
+            let mut record = self.head_version(path, policy, id).await?;
+            // The listing shows when the version was written, not when it became current again.
+            keep_modified(&mut record);
             return self.link((path, policy), &record, id, None).await;
         }
         if held {

@@ -7,8 +7,10 @@ use kodiak_storage_api::{
     Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version, VersionId,
 };
 
+use super::edit::live_copy;
 use super::{Mode, NULL, Written, is_delete_marker, version_path};
 use crate::store::commit::{Change, new_record};
+use crate::store::register::{Draft, Register};
 use crate::store::{NewObject, Precondition, Staged, Store, StoreError};
 
 impl Store {
@@ -196,16 +198,17 @@ impl Store {
     where
         F: FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
     {
-        let of = version_path(path, id);
-        let stored = self.newest(&of, policy, true).await?;
-        let Some(StoredVersion { version: Version::Live(mut record), inline, .. }) = stored else {
-            return Err(StoreError::NoObject);
-        };
-        record.expires_at = link.expires_at;
-        edit(&mut record)?;
-        let ends = record.expires_at.take();
-        let change = Change { inline: inline.into_iter().collect(), ..Change::of(&of, policy) };
-        let record = self.put(change, record).await?;
+        let register = Register::of(self, &version_path(path, id), policy)?;
+        let mut ends = None;
+        // A compare-and-set, so that an edit on another node is not overwritten.
+        let swapped = register.swap(true, |seen| {
+            let (mut record, inline) = live_copy(seen)?;
+            record.expires_at = link.expires_at;
+            edit(&mut record)?;
+            ends = record.expires_at.take();
+            Ok(Draft { version: Version::Live(record), inline, at: None })
+        });
+        let record = swapped.await?.live().cloned().ok_or(StoreError::NoObject)?;
         self.link((path, policy), &record, id, ends).await?;
         Ok(ObjectRecord { expires_at: ends, ..record })
     }
