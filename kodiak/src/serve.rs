@@ -30,7 +30,7 @@ use crate::endpoints::{Endpoints, S3, Swift};
 use crate::object_plane::member::{self, Enlisted, Machine, Serving};
 use crate::object_plane::readiness::Probe;
 use crate::object_plane::users::{Users, admin_account};
-use crate::object_plane::{standalone, standalone_rings};
+use crate::object_plane::{bucket_names, standalone, standalone_rings};
 use crate::settings::Settings;
 use crate::{https, metrics};
 
@@ -61,6 +61,7 @@ pub fn serve(
             Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
             None => None,
         };
+        bucket_names::start(&store, settings.proxy.s3.bucket_names, member.is_some()).await?;
         let listener = https::bind("proxy", settings.proxy.listen, &transport).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
         (endpoints.cluster, endpoints.data) = (address, folder.map(Path::to_owned));
@@ -81,7 +82,7 @@ pub fn serve(
         let users = users(&settings, services.verifier.clone())?;
         let fronts = Fronts {
             swift: SwiftFront::new(store.clone(), users.clone(), settings.proxy.swift.clone()),
-            s3: S3Front::new(store.clone(), users, settings.proxy.s3.clone()),
+            s3: S3Front::new(store.clone(), users, settings.proxy.s3.front()),
         };
         work(&settings, &opened, (&store, &jobs), member.is_some(), &stopped).await;
         let serving =

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
 use kodiak_proxy::s3::S3Settings;
 use kodiak_proxy::server::ServerSettings;
-use kodiak_proxy::store::{ReadAffinity, ReaperSettings, WriteAffinity};
+use kodiak_proxy::store::{BucketNames, ReadAffinity, ReaperSettings, WriteAffinity};
 use kodiak_proxy::swift::SwiftSettings;
 use kodiak_service::chunks::ChunkSettings;
 use kodiak_service::db::DatabaseSettings;
@@ -133,7 +133,7 @@ pub struct ProxySettings {
     pub swift: SwiftSettings,
     /// S3.
     #[serde(default)]
-    pub s3: S3Settings,
+    pub s3: S3Section,
     /// Which regions and zones are asked first, `"r1z1=100, r1=200"`, the lower the sooner. Default: this
     /// machine's zone, its region, all others.
     #[serde(default)]
@@ -151,6 +151,37 @@ pub struct ProxySettings {
     /// Rows from which on a listing, or a part of one, is split in two: at least 100; 0 is never. Default 1,000,000.
     #[serde(default = "listing_rows")]
     pub listing_rows: u64,
+}
+
+/// `[proxy.s3]`: the keys of [`S3Settings`], and those that apply to the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct S3Section {
+    /// The region that signatures must name.
+    pub region: String,
+    /// Domains whose first label is a bucket.
+    pub domains: Vec<String>,
+    /// Not written by default, so that an older release can still read the file.
+    #[serde(skip_serializing_if = "is_per_account")]
+    pub bucket_names: BucketNames,
+}
+
+fn is_per_account(names: &BucketNames) -> bool {
+    *names == BucketNames::PerAccount
+}
+
+impl Default for S3Section {
+    fn default() -> S3Section {
+        let S3Settings { region, domains } = S3Settings::default();
+        S3Section { region, domains, bucket_names: BucketNames::default() }
+    }
+}
+
+impl S3Section {
+    /// The settings of the S3 front end.
+    pub fn front(&self) -> S3Settings {
+        S3Settings { region: self.region.clone(), domains: self.domains.clone() }
+    }
 }
 
 /// From so many rows on a listing is split, if nothing else is configured.

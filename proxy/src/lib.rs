@@ -4,6 +4,7 @@
 //! it, `swift` or `s3` authenticates it and translates it, [`store::Store`] places, replicates and
 //! merges, and a [`kodiak_storage_api::StorageNode`] stores.
 
+mod access;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod http;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, full, header};
+use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
 use paced::Paced;
 use socket::{LargeReads, Socket};
 
@@ -85,7 +85,12 @@ impl Fronts {
             || with_token
             || header(request.headers(), "host").is_some_and(|host| self.swift.claims(host))
             || query.contains("temp_url_sig=");
-        if of_swift && !signed && !presigned { &self.swift } else { &self.s3 }
+        // A gateway may add a bearer token to Swift requests, which have credentials or a path of their own.
+        let bearer = bearer_token(request.headers()).is_some()
+            && !with_token
+            && (matches!(path, "/info" | "/auth")
+                || path.starts_with("/auth/") && !path.starts_with("/auth/v1"));
+        if of_swift && !signed && !presigned && !bearer { &self.swift } else { &self.s3 }
     }
 }
 

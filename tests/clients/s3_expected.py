@@ -5,7 +5,6 @@ import dataclasses
 import datetime
 
 PAST, FUTURE = datetime.datetime(2001, 1, 1), datetime.datetime(2101, 1, 1)
-NO_ACL = "AccessControlListNotSupported"
 
 
 @dataclasses.dataclass
@@ -53,18 +52,22 @@ OPERATIONS = {
     "CreateBucket": Expected(lambda scene: {"Bucket": scene.new_bucket}, shows="NoSuchTagSet"),
     "CreateMultipartUpload": Expected({}, shows="\nnew content\n"),
     "DeleteBucket": Expected(lambda scene: {"Bucket": scene.empty_bucket}, hides="<LocationConstraint"),
+    "DeleteBucketOwnershipControls": Expected({}, hides="ObjectWriter"),
     "DeleteBucketTagging": Expected({}, hides="bucket-tag"),
     "DeleteObject": Expected({}, shows="<DeleteMarker>"),
     "DeleteObjectTagging": Expected({}, hides="current-tag"),
     "DeleteObjects": Expected({"Delete": {"Objects": [{"Key": "k"}]}}, hides="current content"),
+    "DeletePublicAccessBlock": Expected({}, hides="<BlockPublicAcls>"),
     "GetBucketAcl": Expected({}, shows="FULL_CONTROL"),
     "GetBucketLocation": Expected({}, shows="<LocationConstraint"),
+    "GetBucketOwnershipControls": Expected({}, shows="ObjectWriter"),
     "GetBucketTagging": Expected({}, shows="bucket-tag"),
     "GetBucketVersioning": Expected({}, shows="Enabled"),
     "GetObject": Expected({}, shows="current content"),
     "GetObjectAcl": Expected({}, shows="FULL_CONTROL"),
     "GetObjectAttributes": Expected({"ObjectAttributes": ["ObjectSize", "ObjectParts"]}, shows="<ObjectSize>15<"),
     "GetObjectTagging": Expected({}, shows="current-tag"),
+    "GetPublicAccessBlock": Expected({}, shows="<BlockPublicAcls>false"),
     "HeadBucket": Expected({}, shows="x-amz-bucket-region"),
     "HeadObject": Expected({}, shows="content-length: 15"),
     "ListBuckets": Expected(lambda scene: {"Prefix": scene.bucket}, shows="<Name>BUCKET-empty<"),
@@ -74,11 +77,14 @@ OPERATIONS = {
     "ListObjectsV2": Expected({}, shows="<KeyCount>2<"),
     "ListParts": Expected(upload, shows="<Size>10<"),
     "PutBucketAcl": Expected(private),
+    "PutBucketOwnershipControls": Expected(
+        {"OwnershipControls": {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}}, shows="BucketOwnerEnforced"),
     "PutBucketTagging": Expected(tagging, shows="new-tag"),
     "PutBucketVersioning": Expected({"VersioningConfiguration": {"Status": "Suspended"}}, shows="Suspended"),
     "PutObject": Expected({"Body": b"new content"}, shows="\nnew content\n"),
     "PutObjectAcl": Expected(private),
     "PutObjectTagging": Expected(tagging, shows="new-tag"),
+    "PutPublicAccessBlock": Expected({"PublicAccessBlockConfiguration": {"BlockPublicPolicy": False}}),
     "UploadPart": Expected(lambda scene: upload(scene) | {"PartNumber": 2, "Body": b"new content"}, shows="<Size>11<"),
     "UploadPartCopy": Expected(lambda scene: upload(scene) | source(scene) | {"PartNumber": 2},
                                shows="<PartNumber>2<"),
@@ -87,7 +93,7 @@ OPERATIONS = {
 # Bucket configuration that cannot be set. Reading it gives the default, and deleting it changes nothing.
 FIXED = {
     "accelerate", "analytics", "cors", "encryption", "intelligent-tiering", "inventory", "lifecycle", "logging",
-    "metrics", "notification", "object-lock", "ownershipControls", "policy", "policyStatus", "publicAccessBlock",
+    "metrics", "notification", "object-lock", "policy", "policyStatus",
     "replication", "requestPayment", "website",
 }
 
@@ -137,16 +143,20 @@ MEMBERS = {
     # Access.
     "ExpectedBucketOwner": Expected("another", fails=403),
     "ExpectedSourceBucketOwner": Expected("another", fails=403),
-    "ACL": Expected("public-read", fails=NO_ACL, also={"AccessControlPolicy": None}),
-    "CreateBucket.ACL": Expected("public-read", shows="AllUsers"),
-    "PutBucketAcl.ACL": Expected("public-read", shows="AllUsers", also={"AccessControlPolicy": None}),
-    **{f"Grant{name}": Expected("id=another", fails=NO_ACL)
-       for name in ("FullControl", "Read", "ReadACP", "Write", "WriteACP")},
-    **{f"AccessControlPolicy.Grants.Grantee.{name}": Expected("another", fails=NO_ACL)
-       for name in ("EmailAddress", "ID", "URI")},
-    "AccessControlPolicy.Grants.Permission": Expected("WRITE", fails=NO_ACL),
+    "ACL": Expected("public-read", shows="AllUsers", also={"AccessControlPolicy": None}),
+    **{f"Grant{name}": Expected("id=a:guest", shows=f"a:guest</DisplayName></Grantee><Permission>{permission}<",
+                                also={"AccessControlPolicy": None})
+       for name, permission in {"FullControl": "FULL_CONTROL", "Read": "READ", "ReadACP": "READ_ACP", "Write": "WRITE",
+                                "WriteACP": "WRITE_ACP"}.items()},
+    "AccessControlPolicy.Grants.Grantee.EmailAddress": Expected("a@example.com"),
+    "AccessControlPolicy.Grants.Grantee.ID": Expected("a:guest", shows="a:guest"),
+    "AccessControlPolicy.Grants.Grantee.URI": Expected("another", fails="MalformedACLError"),
+    "AccessControlPolicy.Grants.Permission": Expected("WRITE", shows=">WRITE<"),
     "AccessControlPolicy.Owner.ID": Expected("another", fails=403),
-    "ObjectOwnership": Expected("BucketOwnerEnforced", fails="NotImplemented"),
+    "ObjectOwnership": Expected("BucketOwnerEnforced", shows="BucketOwnerEnforced"),
+    "OwnershipControls.Rules.ObjectOwnership": Expected("BucketOwnerPreferred", shows="BucketOwnerPreferred"),
+    **{f"PublicAccessBlockConfiguration.{name}": Expected(True, shows=f"<{name}>true")
+       for name in ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")},
     # Content and metadata.
     "Body": Expected(b"1234567", shows="<Size>7<"),
     "ContentLength": Expected(7, shows="<Size>7<"),

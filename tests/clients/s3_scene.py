@@ -40,6 +40,9 @@ class Scene:
         self.create("PUT", "", b"<CreateBucketConfiguration><Tags><Tag><Key>bucket-tag</Key></Tag></Tags>"
                                b"</CreateBucketConfiguration>")
         self.create("PUT", "-empty")
+        self.create("PUT", "?ownershipControls", b"<OwnershipControls><Rule><ObjectOwnership>ObjectWriter"
+                                                 b"</ObjectOwnership></Rule></OwnershipControls>")
+        self.create("PUT", "?publicAccessBlock", b"<PublicAccessBlockConfiguration/>")
         self.create("PUT", "?versioning", b"<VersioningConfiguration><Status>Enabled</Status>"
                                           b"</VersioningConfiguration>")
         self.old_version = self.create("PUT", "/k", b"old", {"x-amz-tagging": "old-tag="}).headers["x-amz-version-id"]
@@ -72,6 +75,7 @@ class Scene:
         """Everything that a request could have changed, as text that is equal for equal scenes."""
         reads = ["/k", "/k?tagging", "?versions", "?uploads", f"/k?uploadId={self.upload}", "?acl", "?tagging",
                  "?versioning", "-empty?location", "-new?acl", "-new?tagging"]
+        reads += ["/k?acl", "?ownershipControls", "?publicAccessBlock", "-new?ownershipControls"]
         responses = [self.request("GET", suffix, headers={"x-amz-checksum-mode": "ENABLED"}) for suffix in reads]
         return self.normalize("".join(map(text_of, responses)))
 

@@ -363,11 +363,8 @@ def test_canned_acls_are_those_of_the_bucket(store, s3, bucket):
     policy = s3.get_bucket_acl(Bucket=bucket)
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
     assert grants() == [] and requests.get(url).status_code == 401
-    unsupported = "AccessControlListNotSupported"
-    assert code(s3.put_object, Bucket=bucket, Key="l", Body=b"", ACL="public-read") == unsupported
     s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy={key: policy[key] for key in ("Owner", "Grants")})
     assert grants() == [(everybody, "READ")]
-    assert code(s3.put_bucket_acl, Bucket=bucket, ACL="public-read-write") == unsupported
     assert code(s3.put_bucket_acl, Bucket=bucket, ACL="nonsense") == "InvalidArgument"
     assert code(s3.put_bucket_acl, Bucket="not-there-at-all", ACL="private") == "NoSuchBucket"
 

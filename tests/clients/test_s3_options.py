@@ -85,11 +85,12 @@ def test_standard_headers_in_a_query_are_honoured(s3, bucket, presigned_put):
     assert s3.head_object(Bucket=bucket, Key="k")["ContentType"] == "a/c"
 
 
-def test_a_private_upload_to_a_public_bucket_is_refused(s3, bucket, send, presigned_put):
+def test_a_private_upload_to_a_public_bucket_is_private(s3, bucket, send, presigned_put):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
-    assert presigned_put({"x-amz-acl": "private"}).code == "AccessControlListNotSupported"
     assert send("PUT", "/k?x-amz-acl=private", {"x-amz-acl": "public-read"}).code == "InvalidArgument"
     assert send("HEAD", "/k").status == 404
+    assert presigned_put({"x-amz-acl": "private"}).status == 200
+    assert [grant["Permission"] for grant in s3.get_object_acl(Bucket=bucket, Key="k")["Grants"]] == ["FULL_CONTROL"]
 
 
 def test_version_2_urls_honour_signed_options_and_refuse_others(store, s3, bucket):

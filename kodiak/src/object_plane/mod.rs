@@ -1,6 +1,7 @@
 //! Wiring of the object plane: devices, cluster membership, remote storage nodes, readiness and users.
 
 pub(crate) mod assignments;
+pub(crate) mod bucket_names;
 pub(crate) mod member;
 pub(crate) mod readiness;
 pub(crate) mod remote;

@@ -77,6 +77,12 @@ pub fn header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(value.as_bytes()).ok()
 }
 
+/// The token of an `Authorization: Bearer` header.
+pub(crate) fn bearer_token(headers: &http::HeaderMap) -> Option<&str> {
+    let (scheme, token) = header(headers, "authorization")?.split_at_checked("Bearer ".len())?;
+    scheme.eq_ignore_ascii_case("Bearer ").then(|| token.trim())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

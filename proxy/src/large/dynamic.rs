@@ -4,7 +4,7 @@ use kodiak_storage_api::{Entry, ListQuery, ObjectPath, ObjectRecord, Row};
 use md5_simd::Md5;
 
 use super::segments::Piece;
-use super::{Access, Charge, Large, Segment, Segments, symlink};
+use super::{Charge, Guard, Large, Reading, Segment, Segments, guard, symlink};
 use crate::store::{SharedStore, StoreError};
 
 /// Segments of one dynamic large object; a page of names at a time is read.
@@ -14,7 +14,7 @@ const PAGE: usize = 10_000;
 /// The large object of an `X-Object-Manifest` value.
 pub(super) async fn open(
     store: &SharedStore,
-    access: &Access,
+    access: &Guard,
     manifest: &str,
     account: &str,
 ) -> Result<Large, StoreError> {
@@ -24,8 +24,8 @@ pub(super) async fn open(
     let mut segments = Vec::new();
     let mut charge = Charge::default();
     let mut md5 = Md5::new();
-    let policy = match store.container_record(account, container).await {
-        Ok(container) if access(&container) => Some(container.policy),
+    let policy = match guard::container(store, account, container).await {
+        Ok(container) if access(&container, Reading { key: prefix, record: None }) => Some(container.policy),
         Ok(_) => return Err(StoreError::Denied),
         Err(StoreError::NoContainer) => None,
         Err(error) => return Err(error),
@@ -43,7 +43,7 @@ pub(super) async fn open(
                 row
             } else {
                 let link = store.open(&path, policy).await?;
-                let target = symlink::follow(store, access, link).await.map_err(|broken| *broken)?;
+                let target = symlink::follow_guarded(store, access, link).await.map_err(|broken| *broken)?;
                 target_row(target.record(), row)
             };
             md5.update(row.etag.as_bytes());
@@ -59,7 +59,10 @@ pub(super) async fn open(
         }
     }
     let etag = hex::encode(md5.finalize());
-    Ok(Large { segments: Segments::new(store.clone(), access.clone(), segments, 0).charged(charge), etag })
+    Ok(Large {
+        segments: Segments::guarded(store.clone(), access.clone(), segments, 0).charged(charge),
+        etag,
+    })
 }
 
 /// The row of a symlink, as that of what it stands for.

@@ -5,6 +5,7 @@
 
 mod charge;
 mod dynamic;
+mod guard;
 mod manifest;
 mod segments;
 pub mod symlink;
@@ -16,6 +17,7 @@ use futures_util::TryStreamExt;
 use kodiak_storage_api::{Directory, ObjectRecord};
 
 pub(crate) use charge::Charge;
+pub(crate) use guard::{Guard, Reading};
 pub(crate) use manifest::read as read_manifest;
 pub use manifest::{MAX_MANIFEST, ManifestEntry, entries_etag, parse};
 pub use segments::{Segment, Segments};
@@ -47,6 +49,15 @@ pub fn is_manifest(record: &ObjectRecord) -> bool {
 pub async fn open(
     store: &SharedStore,
     access: &Access,
+    object: &OpenObject,
+) -> Result<Option<Large>, StoreError> {
+    open_guarded(store, &guard::of_access(access), object).await
+}
+
+/// [`open`] with a decision for each segment.
+pub(crate) async fn open_guarded(
+    store: &SharedStore,
+    access: &Guard,
     object: &OpenObject,
 ) -> Result<Option<Large>, StoreError> {
     let record = object.record();

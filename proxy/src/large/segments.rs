@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::ObjectPath;
 
 use super::manifest::Loaded;
-use super::{Access, Charge, ManifestEntry, manifest, symlink};
+use super::{Access, Charge, Guard, ManifestEntry, guard, manifest, symlink};
 use crate::http::Payload;
 use crate::store::{ByteStream, OpenObject, SharedStore, StoreError};
 
@@ -57,7 +57,7 @@ impl Piece {
 #[derive(Clone)]
 pub struct Segments {
     store: SharedStore,
-    access: Access,
+    access: Guard,
     pieces: Arc<Vec<Piece>>,
     length: u64,
     depth: usize,
@@ -67,6 +67,11 @@ pub struct Segments {
 impl Segments {
     /// These pieces, `depth` manifests below the one that was asked for.
     pub fn new(store: SharedStore, access: Access, pieces: Vec<Piece>, depth: usize) -> Segments {
+        Segments::guarded(store, guard::of_access(&access), pieces, depth)
+    }
+
+    /// [`Segments::new`] with a decision for each segment.
+    pub(crate) fn guarded(store: SharedStore, access: Guard, pieces: Vec<Piece>, depth: usize) -> Segments {
         let length = pieces.iter().map(Piece::length).sum();
         Segments { store, access, pieces: Arc::new(pieces), length, depth, _charge: None }
     }
@@ -78,7 +83,7 @@ impl Segments {
 
     /// The pieces of a stored manifest.
     pub(super) fn of_manifest(
-        (store, access): (SharedStore, Access),
+        (store, access): (SharedStore, Guard),
         account: &str,
         manifest: Loaded,
         depth: usize,
@@ -92,7 +97,7 @@ impl Segments {
             }
         };
         let pieces = manifest.entries.into_iter().filter_map(piece).collect();
-        Segments::new(store, access, pieces, depth).charged(manifest.charge)
+        Segments::guarded(store, access, pieces, depth).charged(manifest.charge)
     }
 
     /// How many pieces.
@@ -134,12 +139,9 @@ impl Segments {
     }
 
     async fn open(&self, segment: &Segment) -> Result<OpenObject, StoreError> {
-        let container = self.store.container_record(segment.path.account(), segment.path.container()).await?;
-        if !(self.access)(&container) {
-            return Err(StoreError::Denied);
-        }
-        let object = self.store.open(&segment.path, container.policy).await?;
-        let object = symlink::follow(&self.store, &self.access, object).await.map_err(|broken| *broken)?;
+        let object = guard::open(&self.store, &self.access, &segment.path).await?;
+        let object =
+            symlink::follow_guarded(&self.store, &self.access, object).await.map_err(|broken| *broken)?;
         let record = object.record();
         let current =
             record.header("x-object-sysmeta-slo-etag").filter(|_| segment.nested).unwrap_or(&record.etag);

@@ -4,7 +4,7 @@
 
 use kodiak_storage_api::{ObjectPath, ObjectRecord};
 
-use super::Access;
+use super::{Access, Guard, guard};
 use crate::store::{OpenObject, SharedStore, StoreError};
 
 /// Stored header with `container/object` of the target; not percent-encoded.
@@ -97,6 +97,15 @@ pub async fn follow(
     access: &Access,
     object: OpenObject,
 ) -> Result<OpenObject, Box<Broken>> {
+    follow_guarded(store, &guard::of_access(access), object).await
+}
+
+/// [`follow`] with a decision for each target.
+pub(crate) async fn follow_guarded(
+    store: &SharedStore,
+    access: &Guard,
+    object: OpenObject,
+) -> Result<OpenObject, Box<Broken>> {
     let itself = object.path().clone();
     chase(store, access, (object, itself), None, |_| true).await
 }
@@ -109,13 +118,23 @@ pub async fn check(
     target: ObjectPath,
     etag: &str,
 ) -> Result<OpenObject, Box<Broken>> {
+    check_guarded(store, &guard::of_access(access), target, etag).await
+}
+
+/// [`check`] with a decision for each target.
+pub(crate) async fn check_guarded(
+    store: &SharedStore,
+    access: &Guard,
+    target: ObjectPath,
+    etag: &str,
+) -> Result<OpenObject, Box<Broken>> {
     let object = open(store, access, &target).await?;
     chase(store, access, (object, target), Some(etag.to_owned()), |link| link.etag.is_some()).await
 }
 
 async fn chase(
     store: &SharedStore,
-    access: &Access,
+    access: &Guard,
     (mut object, mut target): (OpenObject, ObjectPath),
     mut wanted: Option<String>,
     followed: impl Fn(&Link) -> bool,
@@ -146,13 +165,9 @@ async fn chase(
     }
 }
 
-async fn open(store: &SharedStore, access: &Access, target: &ObjectPath) -> Result<OpenObject, Box<Broken>> {
+async fn open(store: &SharedStore, access: &Guard, target: &ObjectPath) -> Result<OpenObject, Box<Broken>> {
     let broken = |error| Box::new(Broken { target: target.clone(), why: Why::Unopened(error) });
-    let container = store.container_record(target.account(), target.container()).await.map_err(broken)?;
-    if !access(&container) {
-        return Err(broken(StoreError::Denied));
-    }
-    store.open(target, container.policy).await.map_err(broken)
+    guard::open(store, access, target).await.map_err(broken)
 }
 
 #[cfg(test)]

@@ -1,31 +1,54 @@
 //! A request as S3 sees it: whose, of which bucket and key, with which parameters.
 
+use std::sync::Arc;
+
 use http::request::Parts;
 use http::{HeaderMap, Method};
 use kodiak_auth::Principal;
-use kodiak_storage_api::ObjectPath;
+use kodiak_storage_api::{Directory, ObjectPath};
 use percent_encoding::percent_decode_str;
 
 use super::S3Settings;
+use super::access::Supplied;
+use super::auth::Sender;
 use super::auth::sigv4::{Payload, Verified};
 use super::error::S3Error;
+use crate::access::{Delegated, Requester, account_of, bucket_owner_id};
 use crate::http::{Client, header};
+use crate::policy::{Action, Policy, Scope, Signature};
+pub(super) use crate::store::valid_bucket_name;
 
 /// Longest key, bytes.
 pub(super) const MAX_KEY: usize = 1024;
 
-/// A request whose signer is known.
+/// An authenticated or anonymous request.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     pub(super) method: Method,
+    /// The bucket's bare name, once the request is resolved.
     pub(super) bucket: Option<String>,
     pub(super) key: Option<String>,
-    query: Vec<(String, String)>,
+    pub(super) query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
     pub(super) client: Client,
+    pub(super) region: String,
+    /// The default value, with an empty user, for an anonymous request.
     pub(super) principal: Principal,
+    /// The limits of the access key.
+    pub(super) scope: Option<Arc<Scope>>,
+    pub(super) signature: Option<Signature>,
     pub(super) payload: Payload,
     pub(super) verified: Verified,
+    /// The name that the client sent, if it includes the account.
+    pub(super) qualified: Option<String>,
+    /// The bucket's record, which is read once. `None` if the bucket does not exist.
+    pub(super) record: Option<Arc<Directory>>,
+    pub(super) policy: Option<Arc<Policy>>,
+    /// The action that an opened object is checked against. No object can be opened while it is `None`.
+    pub(super) action: Option<Action>,
+    pub(super) supplied: Supplied,
+    /// The headers that record the owner and ACL of an uploaded object.
+    pub(super) stamp: Vec<(String, String)>,
 }
 
 impl Call {
@@ -33,9 +56,9 @@ impl Call {
         parts: Parts,
         query: Vec<(String, String)>,
         settings: &S3Settings,
-        principal: Principal,
-        (payload, verified): (Payload, Verified),
+        sender: Sender,
     ) -> Result<Call, S3Error> {
+        let Sender { principal, scope, signature, payload, verified } = sender;
         let path = percent_decode_str(parts.uri.path()).decode_utf8();
         let path = path.map_err(|_| S3Error::invalid_uri())?;
         if path.contains('\0') {
@@ -61,9 +84,18 @@ impl Call {
             query,
             client: Client::of(&parts.extensions),
             headers: parts.headers,
+            region: settings.region.clone(),
             principal,
+            scope,
+            signature,
             payload,
             verified,
+            qualified: None,
+            record: None,
+            policy: None,
+            action: None,
+            supplied: Supplied::default(),
+            stamp: Vec::new(),
         })
     }
 
@@ -85,8 +117,35 @@ impl Call {
         self.query(name).is_some()
     }
 
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.principal.user.is_empty()
+    }
+
+    pub(super) fn requester(&self) -> Requester<'_> {
+        let principal = Some(&self.principal).filter(|_| !self.is_anonymous());
+        Requester { principal, scope: self.scope.as_deref(), delegated: Delegated::Nothing }
+    }
+
+    /// The account that holds the bucket, or the signer's if there is no bucket.
     pub(super) fn account(&self) -> &str {
-        &self.principal.account
+        self.record.as_deref().map_or(&self.principal.account, account_of)
+    }
+
+    /// The ID of the bucket's owner in responses to this client.
+    pub(super) fn owner_id(&self) -> &str {
+        bucket_owner_id(&self.principal, self.account(), self.record.as_deref())
+    }
+
+    /// The bucket's name for responses and URLs.
+    pub(super) fn bucket_as_sent(&self) -> &str {
+        self.qualified.as_deref().unwrap_or(self.bucket())
+    }
+
+    pub(super) fn missing_bucket(&self) -> S3Error {
+        let valid =
+            valid_bucket_name(self.bucket()) || super::access::split_qualified(self.bucket()).is_some();
+        let error = if valid { S3Error::no_such_bucket() } else { S3Error::invalid_bucket_name() };
+        error.with("BucketName", self.bucket())
     }
 
     /// The bucket's name; empty where there is none.
@@ -117,19 +176,6 @@ pub(super) fn bucket_of_host(host: &str, domains: &[String]) -> Option<String> {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     let bucket = domains.iter().find_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.'))?;
     (!bucket.is_empty()).then(|| bucket.to_owned())
-}
-
-/// Whether a bucket may have this name. Source: the API's "Bucket naming rules".
-pub(super) fn valid_bucket_name(name: &str) -> bool {
-    let label = |label: &str| {
-        !label.is_empty()
-            && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    (3..=63).contains(&name.len())
-        && name.split('.').all(label)
-        && name.parse::<std::net::Ipv4Addr>().is_err()
 }
 
 #[cfg(test)]

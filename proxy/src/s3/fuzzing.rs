@@ -58,5 +58,8 @@ pub fn xml_body(body: &[u8]) {
     // Whatever comes is a document or an error.
     let _ = xml::parse::<CompleteMultipartUpload>(body);
     let _ = xml::parse::<Delete>(body);
+    let _ = super::access::settings::parse_block(body);
+    let _ = super::access::settings::parse_ownership(body);
+    super::access::grants::fuzz(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
 }

@@ -1,8 +1,8 @@
 //! Amazon's S3 API.
 //!
 //! [`S3Front`] has `auth` verify a request's signature and reads it into a `call`. `operation` selects a handler in
-//! `bucket`, `object` or `multipart`, and `options` refuses what that handler would ignore. A bucket is the Swift
-//! container of that name in the signer's account. Errors are rendered in `error` only.
+//! `bucket`, `object` or `multipart`, `options` refuses what that handler would ignore, and `access` finds the bucket
+//! and authorizes the request. A bucket is a Swift container. Errors are rendered in `error` only.
 
 mod access;
 mod acl;
@@ -94,14 +94,18 @@ impl S3Front {
             return self.post_object(parts, body).await;
         }
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
-        let (principal, signed) = self.authenticate(&mut parts, &query).await?;
-        let reads = principal.reader && matches!(parts.method, Method::GET | Method::HEAD);
-        if !principal.owner && !principal.reseller_admin && !reads {
-            return Err(S3Error::access_denied());
-        }
-        let call = Call::new(parts, query, &self.settings, principal, signed)?;
-        let operation = Operation::parse(&call)?;
+        let sender = self.authenticate(&mut parts, &query).await?;
+        let mut call = Call::new(parts, query, &self.settings, sender)?;
+        let operation = match Operation::parse(&call) {
+            Err(_) if call.is_anonymous() => return Err(S3Error::access_denied()),
+            parsed => parsed?,
+        };
         options::check(&call, operation)?;
+        // A bucket is always created in the signer's account.
+        if operation != Operation::CreateBucket {
+            self.resolve(&mut call).await?;
+        }
+        self.authorize_request(&mut call, operation, body).await?;
         self.dispatch(operation, &call, body).await
     }
 
@@ -153,8 +157,10 @@ impl S3Front {
             Operation::ListObjectVersions => self.list_versions(call).await,
             Operation::ListMultipartUploads => self.list_uploads(call).await,
             Operation::DeleteObjects => self.delete_many(call, body).await,
-            Operation::GetBucketAcl | Operation::GetObjectAcl => self.get_acl(call).await,
-            Operation::PutBucketAcl | Operation::PutObjectAcl => self.put_acl(call, body).await,
+            Operation::GetBucketAcl => self.get_bucket_acl(call).await,
+            Operation::PutBucketAcl => self.put_bucket_acl(call, body).await,
+            Operation::GetObjectAcl => self.get_object_acl(call).await,
+            Operation::PutObjectAcl => self.put_object_acl(call, body).await,
             Operation::GetObject => self.get_object(call).await,
             Operation::GetObjectAttributes => self.get_attributes(call).await,
             Operation::PutObject => self.put_object(call, body).await,

@@ -24,7 +24,6 @@ enum Kind {
     Checksum,
     CopyRange,
     ContentRange,
-    ExpectedOwner,
     Condition(Condition),
     /// Accepted only with these values, which ask for what Kodiak does anyway.
     Only(&'static [&'static str]),
@@ -92,17 +91,18 @@ impl Kind {
             | "tagging-directive"
             | "trailer" => Kind::Supported,
             "copy-source-range" => Kind::CopyRange,
-            "expected-bucket-owner" | "source-expected-bucket-owner" => Kind::ExpectedOwner,
+            "expected-bucket-owner" | "source-expected-bucket-owner" => Kind::Supported,
             "if-match-last-modified-time" | "if-match-size" => Kind::Condition(Condition::SizeOrTime),
             "if-match-initiated-time" => Kind::Condition(Condition::InitiatedTime),
             "bucket-namespace" => Kind::Only(&["global"]),
             "bucket-object-lock-enabled" | "server-side-encryption-bucket-key-enabled" => {
                 Kind::Only(&["false"])
             }
-            // The third value, BucketOwnerEnforced, disables ACLs.
-            "object-ownership" => Kind::Only(&["BucketOwnerPreferred", "ObjectWriter"]),
-            // `acl` refuses grants with S3's own error code.
-            _ if name.starts_with("meta-") || name.starts_with("grant-") => Kind::Supported,
+            "object-ownership" => Kind::Supported,
+            "grant-read" | "grant-write" | "grant-read-acp" | "grant-write-acp" | "grant-full-control" => {
+                Kind::Supported
+            }
+            _ if name.starts_with("meta-") => Kind::Supported,
             _ if name.strip_prefix("checksum-").and_then(Algorithm::parse).is_some() => Kind::Checksum,
             _ => Kind::Unsupported,
         }
@@ -141,8 +141,6 @@ pub(super) fn check(call: &Call, operation: Operation) -> Result<(), S3Error> {
             Kind::Checksum | Kind::CopyRange => operation != Operation::CopyObject,
             // A partial PUT would replace the object with the fragment.
             Kind::ContentRange => operation != Operation::PutObject,
-            Kind::ExpectedOwner if value.as_bytes() == call.principal.user.as_bytes() => true,
-            Kind::ExpectedOwner => return Err(S3Error::access_denied()),
             // Caches add HTTP's conditions to any read, and a full response is a valid reply to them.
             Kind::Condition(Condition::Match | Condition::NoneMatch | Condition::Date) if call.is_read() => {
                 true

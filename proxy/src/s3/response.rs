@@ -13,11 +13,15 @@ use crate::http::empty;
 /// What `encoding-type=url` leaves as it is.
 const URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b'/');
 
-/// Whose a bucket or an object is: its account's, all of whose owners are one to S3; so the asker's.
+/// The bucket's owner.
 pub(super) fn owner(xml: &mut Xml, element: &str, call: &Call) {
+    user(xml, element, call.owner_id());
+}
+
+pub(super) fn user(xml: &mut Xml, element: &str, id: &str) {
     xml.open(element);
-    xml.element("ID", &call.principal.user);
-    xml.element("DisplayName", &call.principal.user);
+    xml.element("ID", id);
+    xml.element("DisplayName", id);
     xml.close(element);
 }
 

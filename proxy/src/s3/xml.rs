@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use quick_xml::Reader;
+use quick_xml::events::{BytesStart, Event};
 use serde::de::DeserializeOwned;
 
 use super::error::{Answer, S3Error};
@@ -115,6 +117,64 @@ pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, S3Error> {
         return Err(S3Error::malformed_xml());
     }
     quick_xml::de::from_str(text).map_err(|_| S3Error::malformed_xml())
+}
+
+/// Parses a request's XML, whose root element must be `root`.
+pub(super) fn parse_root<T: DeserializeOwned>(text: &[u8], root: &str) -> Result<T, S3Error> {
+    let element = std::str::from_utf8(text).ok().and_then(|text| root_element(text, Some(root)));
+    parse(element.ok_or_else(S3Error::malformed_xml)?.as_bytes())
+}
+
+/// Checks the document's structure and returns its root element without namespace declarations, which serde would
+/// take for unknown fields. A document type is refused, because its entities can expand without limit.
+fn root_element(text: &str, expected: Option<&str>) -> Option<String> {
+    let mut reader = Reader::from_str(text);
+    let (mut element, mut depth) = (String::with_capacity(text.len()), 0_usize);
+    // The reader skips a second byte-order mark without counting it.
+    if text.starts_with('\u{feff}') {
+        return None;
+    }
+    loop {
+        let start = usize::try_from(reader.buffer_position()).ok()?;
+        let event = reader.read_event().ok()?;
+        let source = text.get(start..usize::try_from(reader.buffer_position()).ok()?)?;
+        match &event {
+            Event::Eof => return (depth == 0 && !element.is_empty()).then_some(element),
+            Event::DocType(_) => return None,
+            Event::Decl(_) | Event::Comment(_) | Event::PI(_) => {}
+            Event::Start(tag) | Event::Empty(tag) => {
+                let is_other = expected.is_some_and(|name| name != tag.local_name().as_ref());
+                if depth == 0 && (is_other || !element.is_empty()) {
+                    return None;
+                }
+                let opens = matches!(event, Event::Start(_));
+                depth += usize::from(opens);
+                push_tag(&mut element, tag)?;
+                element.push_str(if opens { ">" } else { "/>" });
+            }
+            Event::End(_) => {
+                depth = depth.checked_sub(1)?;
+                element.push_str(source);
+            }
+            _ if depth > 0 => element.push_str(source),
+            _ if source.trim_ascii().is_empty() => {}
+            _ => return None,
+        }
+    }
+}
+
+/// Appends a start tag up to its last attribute.
+fn push_tag(out: &mut String, tag: &BytesStart<'_>) -> Option<()> {
+    out.push('<');
+    out.push_str(tag.name().as_ref());
+    for attribute in tag.attributes().with_checks(false) {
+        let attribute = attribute.ok()?;
+        let name = attribute.key.as_ref();
+        if attribute.key.as_namespace_binding().is_none() && name != "xsi:schemaLocation" {
+            write!(out, " {name}=\"{}\"", attribute.value.replace('"', "&quot;")).ok()?;
+        }
+    }
+    Some(())
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod hedge;
 mod listing;
 mod locks;
 mod md5;
+mod names;
 mod open;
 mod partial;
 mod quorum;
@@ -48,6 +49,8 @@ pub use affinity::{ReadAffinity, WriteAffinity};
 pub use error::StoreError;
 pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
+pub use names::{AdoptError, BucketNames, NameCollision};
+pub(crate) use names::{is_user_account, valid_bucket_name};
 pub use open::OpenObject;
 pub use reaper::ReaperSettings;
 pub(crate) use settings::BucketSetting;
@@ -145,6 +148,7 @@ pub struct Store {
     map_changed: Notify,
     clock: Arc<Clock>,
     locks: KeyLocks,
+    names: names::Names,
     records: Records,
     settings: SettingsCache,
     upgrade_pending: AtomicBool,
@@ -248,6 +252,7 @@ impl Store {
             map_changed: Notify::new(),
             clock,
             locks: KeyLocks::new(),
+            names: names::Names::default(),
             records: Records::new(),
             settings: SettingsCache::default(),
             upgrade_pending: AtomicBool::new(false),

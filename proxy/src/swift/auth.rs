@@ -8,7 +8,6 @@ use kodiak_storage_api::{Directory, DirectoryInfo};
 
 use super::SwiftFront;
 use super::account_acl::{self, Level};
-use super::acl::AccessList;
 use super::call::Call;
 use super::error::{Answer, SwiftError};
 use crate::http::{empty, header};
@@ -126,18 +125,13 @@ impl SwiftFront {
         }
     }
 
-    /// Checks a request for a container or its objects against the access lists of the container, and
-    /// then against that of the account.
-    pub(super) async fn authorize(
-        &self,
-        call: &Call,
-        container: &Directory,
-        want: Want,
-    ) -> Result<(), SwiftError> {
-        if !allowed(call, container, want) {
-            self.require(call, want).await?;
+    /// The call's container, for reading an object. `open_requested` authorizes the read, since the object's own ACL
+    /// may allow it.
+    pub(super) async fn container_to_read(&self, call: &Call) -> Result<Arc<Directory>, SwiftError> {
+        match self.store.container_record(call.account(), call.container()).await {
+            Ok(container) => Ok(container),
+            Err(error) => Err(self.hide(call, Want::Read, error).await),
         }
-        Ok(())
     }
 
     /// The call's container, for its objects, if the asker may do this with it. Somebody who may not is not
@@ -179,32 +173,6 @@ impl SwiftFront {
 fn of_account(call: &Call, account: &str, want: Want) -> bool {
     let owned = call.principal.as_ref().is_some_and(|principal| principal.owns(account));
     owned || (account == call.account() && call.level.get().is_some_and(|level| level.permits(want)))
-}
-
-/// Whether the container's access lists let the asker do this, or that of the account, if it has been
-/// looked up.
-pub(super) fn allowed(call: &Call, container: &Directory, want: Want) -> bool {
-    if let Some(scope) = &call.preauthorized {
-        return scope.covers(&container.name);
-    }
-    // The container's account, which is not always the request's: links and segments lead elsewhere.
-    let account = container.name.split('/').next().unwrap_or("");
-    if of_account(call, account, want) {
-        return true;
-    }
-    let list = match want {
-        Want::Read | Want::List => container.header("x-container-read"),
-        Want::Write => container.header("x-container-write"),
-        Want::Own => None,
-    };
-    let list = AccessList::parse(list.unwrap_or(""));
-    let named = call.principal.as_ref().is_some_and(|principal| list.names(principal, account));
-    match want {
-        Want::Read => named || list.allows_referrer(call.header("referer")),
-        Want::List => named || (list.listings() && list.allows_referrer(call.header("referer"))),
-        Want::Write => named,
-        Want::Own => false,
-    }
 }
 
 /// 403 for somebody we know, 401 for anybody else.

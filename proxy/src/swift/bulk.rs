@@ -117,13 +117,15 @@ impl SwiftFront {
 
     /// Deletes what one name of a bulk request names.
     pub(super) async fn delete_one(&self, call: &Call, report: &mut Deleted) {
+        // The parameters belong to the bulk request. A `version-id` would change the action that is authorized.
+        let call = &Call { query: Default::default(), ..call.clone() };
         report.count(call, self.try_delete(call).await);
     }
 
     async fn try_delete(&self, call: &Call) -> Result<(), SwiftError> {
         let Some(path) = call.target.object_path() else {
             self.container_for(call, Want::Own).await?;
-            return Ok(self.store.delete_container(call.account(), call.container()).await?);
+            return Ok(self.store.delete_bucket(call.account(), call.container()).await?);
         };
         let container = self.container_for(call, Want::Write).await?;
         self.delete_in(&container, &path, Precondition::None).await.map(drop)

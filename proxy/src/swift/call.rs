@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use super::account_acl::Level;
 use super::error::SwiftError;
 use super::tempurl::Scope;
-use crate::http::header;
+use crate::http::{Client, header};
 
 /// What a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,6 +178,7 @@ pub(super) struct Call {
     pub(super) target: Target,
     pub(super) query: Query,
     pub(super) headers: HeaderMap,
+    pub(super) client: Client,
     /// Who asks; none: anybody.
     pub(super) principal: Option<Principal>,
     /// A signed URL has already decided what this request may do.
@@ -192,6 +193,7 @@ impl Call {
         Ok(Call {
             target: Target::parse(path.unwrap_or_else(|| parts.uri.path()))?,
             query: Query::parse(parts.uri.query().unwrap_or(""))?,
+            client: Client::of(&parts.extensions),
             method: parts.method,
             uri: parts.uri,
             headers: parts.headers,

@@ -10,6 +10,7 @@ use super::call::Call;
 use super::error::{Answer, SwiftError};
 use super::listing::{self, Format, Listed};
 use super::metadata::{self, Kind};
+use super::permissions::makes_public;
 use super::{quota, versions};
 use crate::http::http_date;
 use crate::store::StoreError;
@@ -118,8 +119,16 @@ impl SwiftFront {
         };
         let held = existing.as_ref().map(|info| info.directory.policy);
         let policy = policy.or(held).unwrap_or_else(|| self.store.policies().default_index());
+        if existing.is_none() {
+            self.claim_for_creation(call).await?;
+        }
         self.versioning_changes(call, existing.as_ref(), policy, &mut changes).await?;
+        if let Some(info) = &existing {
+            self.admit_changes(call, &info.directory, &changes)?;
+        }
+        let is_public = makes_public(&changes);
         let created = self.store.create_container(call.account(), call.container(), policy, changes).await?.1;
+        self.claim_if_public(call, is_public).await;
         done(if created { StatusCode::CREATED } else { StatusCode::ACCEPTED })
     }
 
@@ -128,13 +137,16 @@ impl SwiftFront {
         let mut changes = self.container_changes(call)?;
         check_merged(&info, Kind::Container, &changes)?;
         self.versioning_changes(call, Some(&info), info.directory.policy, &mut changes).await?;
+        self.admit_changes(call, &info.directory, &changes)?;
+        let is_public = makes_public(&changes);
         self.store.update_container(call.account(), call.container(), changes).await?;
+        self.claim_if_public(call, is_public).await;
         done(StatusCode::NO_CONTENT)
     }
 
     async fn delete_container(&self, call: &Call) -> Answer {
         self.container_for(call, Want::Own).await?;
-        self.store.delete_container(call.account(), call.container()).await?;
+        self.store.delete_bucket(call.account(), call.container()).await?;
         done(StatusCode::NO_CONTENT)
     }
 

@@ -41,7 +41,7 @@ impl SwiftFront {
             return Err(SwiftError::bad_request("Copy requests require a zero byte body"));
         }
         let from = call.with_target(Method::GET, source.clone());
-        let from_container = self.container_for(&from, Want::Read).await?;
+        let from_container = self.container_to_read(&from).await?;
         let (mut object, virtual_segment) = match self.virtual_segment(&from, &from_container).await? {
             Some(VirtualSegment { object, content }) => (object, Some(content)),
             None => (self.open_requested(&from, &from_container).await?, None),

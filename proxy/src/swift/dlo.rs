@@ -1,34 +1,17 @@
 //! Reading of large objects, static and dynamic.
 
-use std::sync::Arc;
-
 use http::{HeaderValue, StatusCode};
 use kodiak_storage_api::ObjectRecord;
 
 use super::SwiftFront;
-use super::auth::{Want, allowed};
-use super::call::{Call, Target};
+use super::call::Call;
 use super::error::{Answer, SwiftError};
 use super::object;
 use crate::http::{Payload, Ranges, RequestedRanges, payload};
-use crate::large::{self, Access, Large};
+use crate::large::{self, Large};
 use crate::store::{OpenObject, StoreError};
 
 impl SwiftFront {
-    /// What the asker may read, for segments that are read later.
-    pub(super) fn access(&self, call: &Call) -> Access {
-        let call = call.clone();
-        Arc::new(move |directory| {
-            // Links lead to other accounts, where the asker is somebody else.
-            let account = directory.name.split('/').next().unwrap_or("");
-            if account == call.account() {
-                return allowed(&call, directory, Want::Read);
-            }
-            let target = Target { account: account.to_owned(), container: None, object: None };
-            allowed(&call.with_target(call.method.clone(), target), directory, Want::Read)
-        })
-    }
-
     /// The large object that an object is the manifest of; none if it is a plain one.
     pub(super) async fn large_object(
         &self,
@@ -39,7 +22,7 @@ impl SwiftFront {
             return Ok(None);
         }
         self.consult_account(call).await?;
-        match large::open(&self.store, &self.access(call), object).await {
+        match large::open_guarded(&self.store, &self.guard(call), object).await {
             Err(StoreError::Denied) => Err(super::auth::denied(call)),
             // What the manifest names is not there: the manifest itself is.
             Err(StoreError::NoObject | StoreError::NoContainer) => {

@@ -2,7 +2,8 @@
 
 use kodiak_storage_api::ObjectPath;
 
-use super::acl::{self, AccessList};
+use super::acl;
+use crate::access::container_acl::AccessList;
 use crate::large;
 
 /// A manifest as a client sends it, and as it is stored.

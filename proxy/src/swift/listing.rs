@@ -75,7 +75,7 @@ pub(super) fn query(call: &Call) -> Result<ListQuery, SwiftError> {
         },
     };
     let mut query = ListQuery {
-        prefix: call.query.text("prefix").unwrap_or_default(),
+        prefix: prefix(call).unwrap_or_default(),
         delimiter: call.query.text("delimiter"),
         marker: call.query.text("marker"),
         end_marker: call.query.text("end_marker"),
@@ -83,13 +83,19 @@ pub(super) fn query(call: &Call) -> Result<ListQuery, SwiftError> {
         reverse: call.query.is_true("reverse"),
         ..ListQuery::default()
     };
-    if let Some(path) = call.query.get("path") {
-        // The older way to ask for one pseudo-folder.
-        query.prefix =
-            if path.is_empty() { String::new() } else { format!("{}/", path.trim_end_matches('/')) };
+    if call.query.has("path") {
         query.delimiter = Some("/".into());
     }
     Ok(query)
+}
+
+/// The prefix of a listing. `path` is the older way to ask for one pseudo-folder.
+pub(super) fn prefix(call: &Call) -> Option<String> {
+    match call.query.get("path") {
+        Some("") => Some(String::new()),
+        Some(path) => Some(format!("{}/", path.trim_end_matches('/'))),
+        None => call.query.get("prefix").map(str::to_owned),
+    }
 }
 
 /// What a listing shows of one container.

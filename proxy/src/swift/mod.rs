@@ -30,6 +30,7 @@ mod listing;
 mod metadata;
 mod multipart;
 mod object;
+mod permissions;
 mod policies;
 mod put;
 mod quota;
@@ -155,7 +156,8 @@ impl Front for SwiftFront {
     }
 
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
-        let (parts, mut body) = request.into_parts();
+        let (mut parts, mut body) = request.into_parts();
+        crate::http::Client::default_to(&mut parts.extensions, context.peer.ip());
         let head = parts.method == Method::HEAD;
         let waits = parts.headers.contains_key("expect");
         let response = match self.answer(Request::from_parts(parts, ()), context.peer.ip(), &mut body).await {

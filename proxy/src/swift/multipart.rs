@@ -91,14 +91,16 @@ impl SwiftFront {
             return Ok(None);
         }
         let path = ObjectPath::new(call.account(), call.container(), name.object);
-        let object = self.store.open(&path, container.policy).await?;
+        let opened = self.store.open(&path, container.policy).await;
+        let whole = call.with_object(name.object.to_owned());
+        let object = self.readable(&whole, container, opened).await?;
         let etag = object.record().etag.clone();
         let range = segment_range(object.record().size, name.index)
             .filter(|_| is_multipart(object.record()) && etag.starts_with(name.tag))
             .ok_or_else(SwiftError::not_found)?;
         self.consult_account(call).await?;
         let segment = Segment { path, etag: Some(etag.clone()), range, nested: false };
-        let segments = Segments::new(self.store.clone(), self.access(call), vec![segment.into()], 0);
+        let segments = Segments::guarded(self.store.clone(), self.guard(call), vec![segment.into()], 0);
         Ok(Some(VirtualSegment { object, content: Large { segments, etag } }))
     }
 

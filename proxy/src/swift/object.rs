@@ -51,7 +51,7 @@ impl SwiftFront {
     }
 
     async fn get_object(&self, call: &Call) -> Answer {
-        let container = self.container_for(call, Want::Read).await?;
+        let container = self.container_to_read(call).await?;
         if let Some(segment) = self.virtual_segment(call, &container).await? {
             let record = segment.object.record();
             return answer(call, record, &shown_etag(record), &segment.content.segments).await;

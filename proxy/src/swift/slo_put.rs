@@ -204,8 +204,12 @@ impl SwiftFront {
             container: Some(path.container().into()),
             object: Some(path.object().into()),
         };
-        let container = self.container_for(&call.with_target(http::Method::HEAD, target), Want::Read).await?;
-        let record = self.store.head(path, container.policy).await?;
+        let mut read = call.with_target(http::Method::HEAD, target);
+        read.query = Default::default();
+        let container = self.container_to_read(&read).await?;
+        let found = self.store.head(path, container.policy).await;
+        self.authorize_read(&read, &container, found.as_ref().ok()).await?;
+        let record = found?;
         if !is_link(&record) {
             return Ok(record);
         }

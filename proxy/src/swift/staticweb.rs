@@ -145,7 +145,7 @@ impl SwiftFront {
             return self.web_listing(call, &info, &site, object).await;
         }
         let query = ListQuery { prefix: folder, limit: 1, ..ListQuery::default() };
-        let listable = self.authorize(call, &info.directory, Want::List).await.is_ok();
+        let listable = self.authorize_folder(call, &info.directory, &query.prefix).await.is_ok();
         if listable
             && !self.store.list_objects(call.account(), call.container(), query).await?.entries.is_empty()
         {
@@ -166,7 +166,7 @@ impl SwiftFront {
                 .with(header::CONTENT_TYPE, page::CONTENT_TYPE);
             return self.error_page(call, site, Err(disabled)).await;
         }
-        if let Err(denied) = self.authorize(call, &info.directory, Want::List).await {
+        if let Err(denied) = self.authorize_folder(call, &info.directory, prefix).await {
             return self.error_page(call, site, Err(denied)).await;
         }
         let query = ListQuery {

@@ -91,7 +91,7 @@ impl SwiftFront {
         if links::is_link(object.record()) {
             self.consult_account(call).await?;
         }
-        let followed = links::follow(&self.store, &self.access(call), object).await;
+        let followed = links::follow_guarded(&self.store, &self.guard(call), object).await;
         followed.map_err(|broken| broken_link(call, *broken))
     }
 
@@ -178,7 +178,7 @@ impl SwiftFront {
         etag: &str,
     ) -> Result<ObjectRecord, SwiftError> {
         self.consult_account(call).await?;
-        match links::check(&self.store, &self.access(call), target.clone(), etag).await {
+        match links::check_guarded(&self.store, &self.guard(call), target.clone(), etag).await {
             Ok(object) => Ok(object.record().clone()),
             Err(broken) => {
                 let location = location(&broken.target);

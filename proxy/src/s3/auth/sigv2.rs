@@ -90,6 +90,10 @@ impl Claim {
         }))
     }
 
+    pub(in crate::s3) fn is_presigned(&self) -> bool {
+        self.expires.is_some()
+    }
+
     /// Checks time and signature; `bucket` is that of a virtual host, `now` in seconds since 1970.
     pub(in crate::s3) fn verify(
         &self,

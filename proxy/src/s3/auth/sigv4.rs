@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
 use kodiak_auth::Secret;
+use kodiak_storage_api::Timestamp;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -266,6 +267,11 @@ fn payload(parts: &Parts, queried: Option<&str>, presigned: bool) -> Result<Payl
 fn seconds(time: &str) -> Option<i64> {
     let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
     Some(time::PrimitiveDateTime::parse(time, &format).ok()?.assume_utc().unix_timestamp())
+}
+
+/// The time that a signature states.
+pub(in crate::s3) fn signed_at(time: &str) -> Option<Timestamp> {
+    Some(Timestamp::from_micros(u64::try_from(seconds(time)?).ok()? * 1_000_000, 0))
 }
 
 fn amz_time(seconds: Option<u64>) -> String {

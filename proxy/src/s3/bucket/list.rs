@@ -2,12 +2,13 @@
 
 use kodiak_storage_api::{Entry, ListQuery, Page, Row};
 
+use crate::access::{LISTED_OWNER, Ownership};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::object::metadata::row_modified;
 use crate::s3::paging::{decode_token, encode_token, max, url_encoded};
-use crate::s3::response::{encoded, iso_millis, owner};
+use crate::s3::response::{encoded, iso_millis, owner, user};
 use crate::s3::xml::Xml;
 
 /// What a listing asks for.
@@ -41,7 +42,7 @@ impl<'a> Listing<'a> {
     /// The beginning of a listing, in the order that Swift's clients check; `between`: what one form of it
     /// has of its own.
     pub(super) fn head(&self, xml: &mut Xml, truncated: bool, between: impl FnOnce(&mut Xml)) {
-        xml.element("Name", self.call.bucket());
+        xml.element("Name", self.call.bucket_as_sent());
         xml.element("Prefix", &self.text(self.call.query("prefix").unwrap_or("")));
         between(xml);
         xml.value("MaxKeys", self.max_keys);
@@ -91,7 +92,9 @@ impl<'a> Listing<'a> {
         let size = row.extra("slo_bytes").and_then(|size| size.parse().ok()).unwrap_or_else(|| row.size());
         xml.value("Size", size);
         if with_owner {
-            owner(xml, "Owner", self.call);
+            let enforced = || self.call.record.as_deref().is_some_and(Ownership::disables_acls);
+            let writer = row.extra(LISTED_OWNER).filter(|_| !enforced());
+            user(xml, "Owner", writer.unwrap_or(self.call.owner_id()));
         }
         xml.element("StorageClass", &self.class);
     }

@@ -8,20 +8,23 @@ mod versioning;
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
-use kodiak_storage_api::{Directory, Entry, ListQuery};
+use kodiak_storage_api::{Directory, Entry, ListQuery, Page};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::S3Front;
-use super::acl::{self, Canned};
+use super::access::grants::{self, Owners};
+use super::access::settings::acl_conflicts_with_ownership;
 use super::call::{Call, valid_bucket_name};
 use super::error::{Answer, S3Error};
 use super::paging::{decode_token, encode_token};
 use super::response::{iso_millis, owner};
 use super::tags::{self, TagSet};
 use super::xml::{self, Xml};
+use crate::access::{Acl, BUCKET_CREATOR, Ownership};
 use crate::http::{RequestBody, empty};
-use crate::store::StoreError;
+use crate::policy::Scope;
+use crate::store::{BucketNames, StoreError};
 
 /// Most buckets of one page.
 const MAX_BUCKETS: usize = 10_000;
@@ -38,6 +41,28 @@ pub(super) struct CreateBucketConfiguration {
     /// The type and redundancy of a directory bucket.
     #[serde(rename = "Bucket")]
     kind: Option<IgnoredAny>,
+}
+
+/// The access settings of a CreateBucket request.
+struct Access {
+    acl: Option<Acl>,
+    ownership: Option<Ownership>,
+}
+
+impl Access {
+    fn requested(call: &Call) -> Result<Access, S3Error> {
+        const HEADER: &str = "x-amz-object-ownership";
+        let unknown =
+            || S3Error::invalid_argument("The object ownership is not valid.").with("ArgumentName", HEADER);
+        let parse =
+            |value: &http::HeaderValue| value.to_str().ok().and_then(Ownership::parse).ok_or_else(unknown);
+        let ownership = call.headers.get(HEADER).map(parse).transpose()?;
+        let acl = grants::requested(call, Owners::of_bucket(call))?;
+        if ownership == Some(Ownership::BucketOwnerEnforced) && acl.as_ref().is_some_and(Acl::is_shared) {
+            return Err(acl_conflicts_with_ownership());
+        }
+        Ok(Access { acl, ownership })
+    }
 }
 
 impl S3Front {
@@ -60,7 +85,10 @@ impl S3Front {
         if self.store.account_is_deleted(call.account()).await? {
             return Err(S3Error::account_problem());
         }
-        let page = self.store.list_containers(call.account(), query).await?;
+        let page = match &call.scope {
+            Some(scope) => self.bucket_of_scope(scope, &query).await?,
+            None => self.store.list_containers(call.account(), query).await?,
+        };
         let next = page.entries.last().filter(|_| page.truncated).map(|last| encode_token(last.name()));
         let mut xml = Xml::root("ListAllMyBucketsResult");
         owner(&mut xml, "Owner", call);
@@ -85,18 +113,22 @@ impl S3Front {
         xml.answer("ListAllMyBucketsResult")
     }
 
-    /// The bucket's record, whose policy places its objects.
-    pub(super) async fn bucket_record(&self, call: &Call) -> Result<Arc<Directory>, S3Error> {
-        match self.store.container_record(call.account(), call.bucket()).await {
-            Ok(bucket) => Ok(bucket),
-            Err(StoreError::NoContainer) if valid_bucket_name(call.bucket()) => {
-                Err(S3Error::no_such_bucket().with("BucketName", call.bucket()))
-            }
-            Err(StoreError::NoContainer) => {
-                Err(S3Error::invalid_bucket_name().with("BucketName", call.bucket()))
-            }
-            Err(error) => Err(error.into()),
+    /// The page that a limited key sees: its one bucket, if the query selects it.
+    async fn bucket_of_scope(&self, scope: &Scope, query: &ListQuery) -> Result<Page, S3Error> {
+        let name = &scope.bucket;
+        if !name.starts_with(&query.prefix) || query.marker.as_ref().is_some_and(|marker| marker >= name) {
+            return Ok(Page::default());
         }
+        let only = ListQuery { prefix: name.clone(), limit: 1, ..ListQuery::default() };
+        let mut page = self.store.list_containers(&scope.account, only).await?;
+        page.entries.retain(|entry| entry.name() == name);
+        page.truncated = false;
+        Ok(page)
+    }
+
+    /// The bucket's record, as it was when the request was authorized.
+    pub(super) async fn bucket_record(&self, call: &Call) -> Result<Arc<Directory>, S3Error> {
+        call.record.clone().ok_or_else(|| call.missing_bucket())
     }
 
     pub(super) async fn head_bucket(&self, call: &Call) -> Answer {
@@ -112,7 +144,8 @@ impl S3Front {
         if !valid_bucket_name(call.bucket()) {
             return Err(S3Error::invalid_bucket_name().with("BucketName", call.bucket()));
         }
-        let mut headers = acl::requested(call)?.map_or(Vec::new(), Canned::changes);
+        let access = Access::requested(call)?;
+        let mut headers = vec![(BUCKET_CREATOR.to_owned(), call.principal.user.clone())];
         let text = self.receive_xml(call, body).await?;
         let wanted = if text.is_empty() { CreateBucketConfiguration::default() } else { xml::parse(&text)? };
         if wanted.zone.is_some() || wanted.kind.is_some() {
@@ -129,15 +162,35 @@ impl S3Front {
             Err(StoreError::NoContainer) => {}
             Err(error) => return Err(error.into()),
         }
+        headers.extend(self.initial_access(call, access).await?);
         self.store.create_container(account, bucket, policy, headers).await?;
         let builder =
             Response::builder().header("location", format!("/{bucket}")).header("content-length", 0);
         Ok(builder.body(empty())?)
     }
 
+    /// The headers that store a new bucket's ACL and ownership controls. Claims its name where that is needed.
+    async fn initial_access(&self, call: &Call, access: Access) -> Result<Vec<(String, String)>, S3Error> {
+        let mut headers = Vec::new();
+        if let Some(ownership) = access.ownership {
+            // Older nodes accept the other two values, and treat every object as the bucket owner's.
+            if ownership == Ownership::BucketOwnerEnforced {
+                self.store.require_upgraded("ownership controls").await?;
+            }
+            headers.push((Ownership::HEADER.to_owned(), ownership.name().to_owned()));
+        }
+        if let Some(acl) = access.acl {
+            headers.extend(self.bucket_acl_changes(call, &acl).await?);
+        }
+        if self.store.bucket_names() == BucketNames::Global {
+            self.claim_name(call).await?;
+        }
+        Ok(headers)
+    }
+
     pub(super) async fn delete_bucket(&self, call: &Call) -> Answer {
         self.bucket_record(call).await?;
-        self.store.delete_container(call.account(), call.bucket()).await?;
+        self.store.delete_bucket(call.account(), call.bucket()).await?;
         self.abort_all(call).await?;
         Ok(Response::builder().status(StatusCode::NO_CONTENT).body(empty())?)
     }

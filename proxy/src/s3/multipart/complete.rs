@@ -178,8 +178,11 @@ impl S3Front {
         let host = call.header("host").unwrap_or("localhost");
         let key = encoded(call.key(), true);
         let mut xml = Xml::root("CompleteMultipartUploadResult");
-        xml.element("Location", &format!("{}://{host}/{}/{key}", call.client.scheme(), call.bucket()));
-        xml.element("Bucket", call.bucket());
+        xml.element(
+            "Location",
+            &format!("{}://{host}/{}/{key}", call.client.scheme(), call.bucket_as_sent()),
+        );
+        xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", call.key());
         xml.element("ETag", &format!("\"{}\"", record.etag));
         if let Some((algorithm, value)) = checksum {
@@ -235,6 +238,7 @@ impl S3Front {
             expires_at: begun.record.expires_at,
             ..NewObject::default()
         };
+        crate::s3::access::upload::complete(&mut object);
         object.headers.retain(|(name, _)| {
             !matches!(name.as_str(), ALGORITHM | COMPLETING | ABORTING) && name != metadata::CHECKSUM_TYPE
         });

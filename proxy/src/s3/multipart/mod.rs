@@ -15,7 +15,6 @@ use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, ObjectRecord, 
 use rand::RngCore;
 
 use super::S3Front;
-use super::acl;
 use super::call::Call;
 use super::checksum::Algorithm;
 use super::error::{Answer, S3Error};
@@ -78,7 +77,6 @@ pub(super) fn part_number(row: &Row) -> u32 {
 impl S3Front {
     pub(super) async fn begin_upload(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        acl::check_object(call, &bucket)?;
         let policy = bucket.policy;
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;
@@ -100,7 +98,7 @@ impl S3Front {
         let staged = self.store.upload(path, policy, false).finish().await?;
         self.store.commit(staged, object, Precondition::Absent).await?;
         let mut xml = Xml::root("InitiateMultipartUploadResult");
-        xml.element("Bucket", call.bucket());
+        xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", call.key());
         xml.element("UploadId", &id);
         let mut response = xml.answer("InitiateMultipartUploadResult")?;
@@ -244,7 +242,7 @@ impl S3Front {
             _ => self.parts(call, &begun, marker, limit).await?,
         };
         let mut xml = Xml::root("ListPartsResult");
-        xml.element("Bucket", call.bucket());
+        xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", &encoded(call.key(), url));
         xml.element("UploadId", &begun.id);
         owner(&mut xml, "Initiator", call);
@@ -309,7 +307,7 @@ impl S3Front {
         let next = page.entries.last().filter(|_| page.truncated || page.entries.len() > 1);
         let (next_key, next_id) = next.map(|entry| split(entry.name())).unwrap_or_default();
         let mut xml = Xml::root("ListMultipartUploadsResult");
-        xml.element("Bucket", call.bucket());
+        xml.element("Bucket", call.bucket_as_sent());
         xml.element("KeyMarker", &encoded(key_marker, url));
         xml.element("UploadIdMarker", id_marker);
         xml.element("NextKeyMarker", &encoded(&next_key, url));

@@ -10,7 +10,6 @@ use super::versions::{self, Opened, Requested};
 use crate::http::{Conditions, Decision, Payload};
 use crate::large::Large;
 use crate::s3::S3Front;
-use crate::s3::acl;
 use crate::s3::body::MAX_PUT;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::checksum::{Algorithm, Hasher};
@@ -60,8 +59,7 @@ impl S3Front {
     /// Opens the `x-amz-copy-source` of a request, if its conditions hold.
     pub(in crate::s3) async fn source(&self, call: &Call) -> Result<Source, S3Error> {
         let named = parse_source(call.header("x-amz-copy-source").unwrap_or(""))?;
-        let mut of = call.clone();
-        (of.bucket, of.key) = (Some(named.bucket.clone()), Some(named.key.clone()));
+        let of = self.source_call(call, &named.bucket, &named.key, named.version).await?;
         let opened = self.open_requested(&of, named.version).await;
         // A marker cannot be copied; nor does the answer tell of it as of what was asked for.
         let marker = |error: S3Error| match error.code {
@@ -84,13 +82,12 @@ impl S3Front {
 
     pub(in crate::s3) async fn copy_object(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        acl::check_object(call, &bucket)?;
         let (policy, mode) = (bucket.policy, versions::mode(&bucket));
         self.check_class(call, policy)?;
         let condition = condition(call)?;
         let source = self.source(call).await?;
         let replace = replaces(call, "x-amz-metadata-directive")?;
-        let same = source.named.bucket == call.bucket()
+        let same = source.named.bucket == call.bucket_as_sent()
             && source.named.key == call.key()
             && source.named.version.is_none();
         if same && !replace && call.header("x-amz-checksum-algorithm").is_none() {
@@ -104,6 +101,7 @@ impl S3Front {
             ));
         }
         let mut object = copied(metadata::new_object(call, self.store.now())?, source.record(), replace);
+        crate::s3::access::upload::stamp(call, &mut object);
         if !replaces(call, "x-amz-tagging-directive")? {
             object.headers.retain(|(name, _)| name != tags::OBJECT);
             let kept = source.record().headers.iter().find(|(name, _)| name == tags::OBJECT);

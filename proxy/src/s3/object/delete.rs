@@ -115,6 +115,7 @@ impl S3Front {
         if named.key.len() > MAX_KEY {
             return Err(S3Error::key_too_long());
         }
+        self.permit_delete(call, &named.key, named.version.as_deref())?;
         let target = Target {
             key: &named.key,
             version: named.version.as_deref().map(Requested::parse).transpose()?,

@@ -40,7 +40,7 @@ impl S3Front {
         if !symlink::is_link(object.record()) {
             return Ok(object);
         }
-        let followed = symlink::follow(&self.store, &access(call), object).await;
+        let followed = symlink::follow_guarded(&self.store, &self.guard(call), object).await;
         followed.map_err(|broken| S3Error::from(StoreError::from(*broken)))
     }
 
@@ -53,7 +53,7 @@ impl S3Front {
         if !large::is_manifest(object.record()) {
             return Ok(None);
         }
-        let large = large::open(&self.store, &access(call), object).await?;
+        let large = large::open_guarded(&self.store, &self.guard(call), object).await?;
         Ok(large.map(|large| Large { etag: large.etag + LARGE_ETAG_SUFFIX, ..large }))
     }
 
@@ -95,15 +95,6 @@ impl S3Front {
         }
         Ok(response)
     }
-}
-
-/// The signer may read what lies in accounts that it may see.
-fn access(call: &Call) -> large::Access {
-    let principal = call.principal.clone();
-    let reads = move |directory: &kodiak_storage_api::Directory| {
-        principal.reads(directory.name.split('/').next().unwrap_or(""))
-    };
-    std::sync::Arc::new(reads)
 }
 
 /// The bytes that a GET asks for, by `Range` or `partNumber`, and with the latter the number of parts.

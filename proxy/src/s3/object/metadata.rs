@@ -54,6 +54,7 @@ pub(in crate::s3) fn new_object(call: &Call, now: u64) -> Result<NewObject, S3Er
     if total > MAX_METADATA {
         return Err(S3Error::metadata_too_large());
     }
+    crate::s3::access::upload::stamp(call, &mut object);
     Ok(object)
 }
 

@@ -9,7 +9,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::header::{ETAG, HOST, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
-use kodiak_auth::{Principal, Secret};
+use kodiak_auth::Secret;
 use serde_json::Value;
 use sha1::Sha1;
 use subtle::ConstantTimeEq;
@@ -19,8 +19,10 @@ use tokio::sync::mpsc;
 
 use super::form::{Fields, Form, boundary};
 use crate::http::{RequestBody, empty, header};
+use crate::policy::{Signature, SignaturePlace};
 use crate::s3::S3Front;
-use crate::s3::auth::sigv4::{Payload, Verified, sign};
+use crate::s3::auth::Sender;
+use crate::s3::auth::sigv4::{Payload, sign, signed_at};
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
@@ -122,22 +124,23 @@ impl S3Front {
         let kind = header(&parts.headers, "content-type").and_then(boundary).unwrap_or("").to_owned();
         let mut form = Form::new(body, &kind);
         let fields = form.fields().await?;
-        let principal = self.signer(&fields).await?;
-        if !principal.owner && !principal.reseller_admin {
-            return Err(S3Error::access_denied());
-        }
+        let sender = self.form_sender(&fields).await?;
         let key = fields.get("key").unwrap_or("").replace("${filename}", &fields.file_name);
         let sent = std::mem::take(&mut parts.headers);
         parts.headers.extend(sent.get(HOST).map(|host| (HOST, host.clone())));
         set_headers(&mut parts, &fields)?;
         check_sent_headers(&sent, &parts.headers)?;
-        kodiak_listener::access::set_user(&principal.user);
+        if !sender.principal.user.is_empty() {
+            kodiak_listener::access::set_user(&sender.principal.user);
+        }
         parts.method = Method::PUT;
         let policy = STANDARD.decode(fields.get("policy").unwrap_or("")).unwrap_or_default();
-        let signed = (Payload::Unsigned, Verified::without_chunks());
         // No policy speaks of parameters: there are none.
-        let mut call = Call::new(parts, Vec::new(), &self.settings, principal, signed)?;
-        let (least, most) = allowed(&policy, &fields, call.bucket(), self.store.now())?;
+        let mut call = Call::new(parts, Vec::new(), &self.settings, sender)?;
+        let (least, most) = match call.is_anonymous() {
+            true => (0, u64::MAX),
+            false => allowed(&policy, &fields, call.bucket(), self.store.now())?,
+        };
         if call.key.is_some() {
             return Err(S3Error::method_not_allowed());
         }
@@ -150,6 +153,8 @@ impl S3Front {
         call.key = Some(key);
         call.payload = Payload::Form { least, most };
         options::check(&call, Operation::PutObject)?;
+        self.resolve(&mut call).await?;
+        self.authorize(&mut call, Operation::PutObject).await?;
         let (sender, pieces) = mpsc::channel(PIECES);
         let store = async {
             let mut body = RequestBody::pieces(pieces, None);
@@ -159,15 +164,21 @@ impl S3Front {
         done(&call, &fields, stored?)
     }
 
-    /// Who signed a form's policy.
-    async fn signer(&self, fields: &Fields) -> Result<Principal, S3Error> {
+    /// Verifies the signature of a form's policy. A form with neither is anonymous.
+    async fn form_sender(&self, fields: &Fields) -> Result<Sender, S3Error> {
+        let proof = ["policy", "signature", "awsaccesskeyid", "x-amz-signature", "x-amz-credential"];
+        if proof.into_iter().all(|name| fields.get(name).is_none()) {
+            return Ok(Sender::anonymous());
+        }
+        let signed_at = fields.get("x-amz-date").and_then(signed_at);
+        let signature = |v4| Some(Signature { v4, place: SignaturePlace::Form, signed_at });
         let policy = fields.get("policy").ok_or_else(S3Error::access_denied)?;
         let missing = || S3Error::invalid_argument("A signature field is missing or malformed.");
         if let Some(access_key) = fields.get("awsaccesskeyid") {
-            let credential = self.credential(access_key).await?;
+            let (credential, limits) = self.key_holder(access_key).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
             return match sha1_mac(&credential.secret, policy).ct_eq(given.as_slice()).into() {
-                true => Ok(credential.principal),
+                true => Ok(Sender::of(credential.principal, limits, signature(false))),
                 false => Err(S3Error::signature()),
             };
         }
@@ -179,13 +190,13 @@ impl S3Front {
                 "The form must be signed with AWS4-HMAC-SHA256 for this cluster's region.",
             ));
         }
-        let credential = self.credential(access_key).await?;
+        let (credential, limits) = self.key_holder(access_key).await?;
         let key = self.keys.get(access_key, &credential.secret, date, region);
         let mut given = [0; 32];
         hex::decode_to_slice(fields.get("x-amz-signature").ok_or_else(missing)?, &mut given)
             .map_err(|_| S3Error::signature())?;
         match sign(&key, policy.as_bytes()).ct_eq(&given).into() {
-            true => Ok(credential.principal),
+            true => Ok(Sender::of(credential.principal, limits, signature(true))),
             false => Err(S3Error::signature()),
         }
     }
@@ -243,11 +254,11 @@ fn done(call: &Call, fields: &Fields, mut stored: Response<crate::http::Response
     let etag = stored.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or("").to_owned();
     let host = call.header("host").unwrap_or("localhost");
     let location =
-        format!("{}://{host}/{}/{}", call.client.scheme(), call.bucket(), encoded(call.key(), true));
+        format!("{}://{host}/{}/{}", call.client.scheme(), call.bucket_as_sent(), encoded(call.key(), true));
     let redirect = fields.get("success_action_redirect").or(fields.get("redirect"));
     if let Some(url) = redirect.filter(|url| url.starts_with("http")) {
         let sign = if url.contains('?') { '&' } else { '?' };
-        let pairs = [("bucket", call.bucket()), ("key", call.key()), ("etag", &etag)];
+        let pairs = [("bucket", call.bucket_as_sent()), ("key", call.key()), ("etag", &etag)];
         let query: Vec<String> =
             pairs.iter().map(|(name, value)| format!("{name}={}", encoded(value, true))).collect();
         if let Ok(value) = HeaderValue::from_str(&format!("{url}{sign}{}", query.join("&"))) {
@@ -265,7 +276,7 @@ fn done(call: &Call, fields: &Fields, mut stored: Response<crate::http::Response
             let mut xml = Xml::document();
             xml.open("PostResponse");
             xml.element("Location", &location);
-            xml.element("Bucket", call.bucket());
+            xml.element("Bucket", call.bucket_as_sent());
             xml.element("Key", call.key());
             xml.element("ETag", &etag);
             let mut answer = xml.answer("PostResponse")?;

@@ -7,7 +7,6 @@ use super::metadata::{self, keep_checksum};
 use super::versions;
 use crate::http::{RequestBody, empty, etags};
 use crate::s3::S3Front;
-use crate::s3::acl;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::{Precondition, StoreError};
@@ -15,7 +14,6 @@ use crate::store::{Precondition, StoreError};
 impl S3Front {
     pub(in crate::s3) async fn put_object(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        acl::check_object(call, &bucket)?;
         let (policy, mode) = (bucket.policy, versions::mode(&bucket));
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;

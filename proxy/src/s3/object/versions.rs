@@ -139,6 +139,7 @@ impl S3Front {
             Some(Requested::Id(id)) if versioned => self.store.open_version(&path, policy, id).await,
             Some(Requested::Id(_)) => Err(StoreError::NoObject),
         };
+        self.check_opened(call, &opened)?;
         let object = match (opened, requested) {
             (Ok(object), Some(requested)) if is_delete_marker(object.record()) => {
                 return Err(S3Error::method_not_allowed()

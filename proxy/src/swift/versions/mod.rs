@@ -123,18 +123,28 @@ impl SwiftFront {
         container: &Directory,
     ) -> Result<OpenObject, SwiftError> {
         let (path, policy) = (call.object_path()?, container.policy);
-        match requested(call)? {
-            None => Ok(self.store.open(&path, policy).await?),
-            Some(Requested::Null) => Ok(self.store.open_null(&path, policy).await?),
+        let requested = requested(call)?;
+        let opened = match requested {
+            None => self.store.open(&path, policy).await,
+            Some(Requested::Null) => self.store.open_null(&path, policy).await,
             Some(Requested::Id(id)) => {
-                self.authorize(call, container, Want::Own).await?;
-                require_versioned(container)?;
-                let object = self.store.open_version(&path, policy, id).await?;
-                if is_delete_marker(object.record()) {
-                    return Err(marker(object.record().content_type.as_str(), id));
+                if let Err(unversioned) = require_versioned(container) {
+                    self.authorize_read(call, container, None).await?;
+                    return Err(unversioned);
                 }
-                Ok(object)
+                self.store.open_version(&path, policy, id).await
             }
+        };
+        let object = match requested {
+            // The deletion of a manifest needs no permission to read it.
+            None | Some(Requested::Null) if call.method == Method::DELETE => opened?,
+            _ => self.readable(call, container, opened).await?,
+        };
+        match requested {
+            Some(Requested::Id(id)) if is_delete_marker(object.record()) => {
+                Err(marker(object.record().content_type.as_str(), id))
+            }
+            _ => Ok(object),
         }
     }
 

@@ -1,0 +1,274 @@
+//! S3's ACLs, and how a bucket's ACL relates to its Swift container ACL.
+//!
+//! An ACL is stored as `PERMISSION grantee` items separated by commas. A bucket ACL may be *mirrored*: the grants that
+//! Swift can express are also written to the container ACL and count only while they are there. A Swift client can
+//! then see and revoke them, and objects without an ACL inherit them.
+
+use kodiak_storage_api::{Directory, ObjectRecord};
+
+use super::container_acl::{ANY_USER, AccessList, READ, WRITE};
+use super::{Ownership, PublicAccessBlock};
+
+pub(crate) const OBJECT_ACL: &str = "x-object-sysmeta-s3-acl";
+const BUCKET_ACL: &str = "x-container-sysmeta-s3-acl";
+/// The first item of a stored ACL, so that an empty ACL differs from none.
+const PLAIN: &str = "plain";
+const MIRRORED: &str = "mirrored";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Permission {
+    Read,
+    Write,
+    ReadAcp,
+    WriteAcp,
+    FullControl,
+}
+
+impl Permission {
+    const SINGLE: [Permission; 4] =
+        [Permission::Read, Permission::Write, Permission::ReadAcp, Permission::WriteAcp];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Permission::Read => "READ",
+            Permission::Write => "WRITE",
+            Permission::ReadAcp => "READ_ACP",
+            Permission::WriteAcp => "WRITE_ACP",
+            Permission::FullControl => "FULL_CONTROL",
+        }
+    }
+
+    pub(crate) fn parse(name: &str) -> Option<Permission> {
+        Permission::SINGLE.into_iter().chain([Permission::FullControl]).find(|known| known.name() == name)
+    }
+
+    pub(super) fn includes(self, other: Permission) -> bool {
+        self == other || self == Permission::FullControl
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Grantee {
+    /// The owner of the bucket or object that has the ACL.
+    Owner,
+    /// The bucket's owner, in the ACL of an object that another account owns.
+    BucketOwner,
+    Everyone,
+    Authenticated,
+    LogDelivery,
+    /// `account:user`, where one part may be `*`.
+    User(String),
+}
+
+impl Grantee {
+    pub(super) fn is_public(&self) -> bool {
+        matches!(self, Grantee::Everyone | Grantee::Authenticated)
+    }
+
+    fn encode(&self) -> &str {
+        match self {
+            Grantee::Owner => "owner",
+            Grantee::BucketOwner => "bucket-owner",
+            Grantee::Everyone => "everyone",
+            Grantee::Authenticated => ANY_USER,
+            Grantee::LogDelivery => "log-delivery",
+            Grantee::User(id) => id,
+        }
+    }
+
+    fn decode(stored: &str) -> Option<Grantee> {
+        use Grantee::*;
+        let fixed = [Owner, BucketOwner, Everyone, Authenticated, LogDelivery];
+        let fixed = fixed.into_iter().find(|grantee| grantee.encode() == stored);
+        fixed.or_else(|| stored.contains(':').then(|| User(stored.to_owned())))
+    }
+
+    /// The container ACL element that gives this grantee the permission, if Swift has one.
+    fn element(&self, permission: Permission) -> Option<&str> {
+        match (self, permission) {
+            (Grantee::Everyone, Permission::Read) => Some(".r:*,.rlistings"),
+            (Grantee::Authenticated | Grantee::User(_), Permission::Read | Permission::Write) => {
+                Some(self.encode())
+            }
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) grantee: Grantee,
+    pub(crate) permission: Permission,
+}
+
+impl Grant {
+    pub(crate) fn new(grantee: Grantee, permission: Permission) -> Grant {
+        Grant { grantee, permission }
+    }
+
+    /// The grant as single permissions.
+    fn split(&self) -> impl Iterator<Item = Grant> {
+        let included = Permission::SINGLE.into_iter().filter(|single| self.permission.includes(*single));
+        included.map(|permission| Grant::new(self.grantee.clone(), permission))
+    }
+
+    fn element(&self) -> Option<&str> {
+        self.grantee.element(self.permission)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Acl {
+    pub(crate) grants: Vec<Grant>,
+}
+
+impl Acl {
+    pub(crate) fn private() -> Acl {
+        Acl { grants: vec![Grant::new(Grantee::Owner, Permission::FullControl)] }
+    }
+
+    pub(crate) fn is_public(&self) -> bool {
+        self.grants.iter().any(|grant| grant.grantee.is_public())
+    }
+
+    /// Whether it grants anything beyond the owners of the object and the bucket.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.grants.iter().any(|grant| !matches!(grant.grantee, Grantee::Owner | Grantee::BucketOwner))
+    }
+
+    /// Whether both have the same grants, in any order.
+    pub(crate) fn same_as(&self, other: &Acl) -> bool {
+        let within = |a: &Acl, b: &Acl| a.grants.iter().all(|grant| b.grants.contains(grant));
+        within(self, other) && within(other, self)
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        self.encode_as(PLAIN)
+    }
+
+    fn encode_as(&self, kind: &str) -> String {
+        let mut text = kind.to_owned();
+        for Grant { grantee, permission } in &self.grants {
+            text.extend([",", permission.name(), " ", grantee.encode()]);
+        }
+        text
+    }
+
+    /// An item that cannot be read grants nothing.
+    fn decode(stored: &str) -> Acl {
+        let grant = |item: &str| {
+            let (permission, grantee) = item.split_once(' ')?;
+            Some(Grant::new(Grantee::decode(grantee)?, Permission::parse(permission)?))
+        };
+        Acl { grants: stored.split(',').filter_map(grant).collect() }
+    }
+
+    /// The ACL that is stored with an object.
+    pub(super) fn own(object: &ObjectRecord) -> Option<Acl> {
+        object.header(OBJECT_ACL).map(Acl::decode)
+    }
+
+    /// The stored grants of a bucket that do not depend on its container ACL.
+    pub(super) fn beyond_container_acl(bucket: &Directory) -> Acl {
+        let stored = bucket.header(BUCKET_ACL).unwrap_or("");
+        let acl = Acl::decode(stored);
+        if !stored.starts_with(MIRRORED) {
+            return acl;
+        }
+        let singles = acl.grants.iter().flat_map(Grant::split);
+        Acl { grants: singles.filter(|grant| grant.element().is_none()).collect() }
+    }
+
+    /// The owner's grant, and the elements of a container ACL that S3 can express.
+    fn of_container(read: &str, write: &str) -> Acl {
+        let mut acl = Acl::private();
+        for (text, permission) in [(read, Permission::Read), (write, Permission::Write)] {
+            let list = AccessList::parse(text);
+            let everyone = list.has_any_referrer().then_some(Grantee::Everyone);
+            let grantees = everyone.into_iter().chain(list.users().filter_map(Grantee::decode));
+            acl.grants.extend(grantees.map(|grantee| Grant::new(grantee, permission)));
+        }
+        acl
+    }
+
+    /// The ACL of a bucket, including what was granted through Swift.
+    pub(crate) fn of_bucket(bucket: &Directory) -> Acl {
+        let swift = Acl::of_container(bucket.header(READ).unwrap_or(""), bucket.header(WRITE).unwrap_or(""));
+        let Some(stored) = bucket.header(BUCKET_ACL) else { return swift };
+        let holds = |single: &Grant| {
+            !stored.starts_with(MIRRORED) || single.element().is_none() || swift.grants.contains(single)
+        };
+        let mut grants = Vec::new();
+        for grant in Acl::decode(stored).grants {
+            if grant.split().all(|single| holds(&single)) {
+                grants.push(grant);
+            } else {
+                grants.extend(grant.split().filter(holds));
+            }
+        }
+        for grant in swift.grants.iter().filter(|grant| grant.grantee != Grantee::Owner) {
+            if !grants.iter().flat_map(Grant::split).any(|single| single == *grant) {
+                grants.push(grant.clone());
+            }
+        }
+        Acl { grants }
+    }
+
+    /// The ACL of an object that has none of its own.
+    pub(crate) fn inherited(bucket: &Directory) -> Acl {
+        Acl::of_container(bucket.header(READ).unwrap_or(""), "")
+    }
+
+    pub(crate) fn of_object(bucket: &Directory, object: &ObjectRecord) -> Acl {
+        Acl::own(object).unwrap_or_else(|| Acl::inherited(bucket))
+    }
+
+    /// The grants that the bucket's settings leave in force.
+    pub(crate) fn effective(mut self, bucket: &Directory) -> Acl {
+        if Ownership::disables_acls(bucket) {
+            return Acl::private();
+        }
+        if PublicAccessBlock::of(bucket).ignore_public_acls {
+            self.grants.retain(|grant| !grant.grantee.is_public());
+        }
+        self
+    }
+
+    /// The container headers that make this the bucket's ACL. It replaces the container ACL in any case.
+    pub(crate) fn bucket_headers(&self, mirrored: bool) -> BucketHeaders {
+        let list = |permission| {
+            let granted =
+                self.grants.iter().filter(|grant| mirrored && grant.permission.includes(permission));
+            let mut elements: Vec<_> =
+                granted.filter_map(|grant| grant.grantee.element(permission)).collect();
+            elements.sort_unstable();
+            elements.dedup();
+            elements.join(",")
+        };
+        let (read, write) = (list(Permission::Read), list(Permission::Write));
+        let stored = match self.same_as(&Acl::of_container(&read, &write)) {
+            true => String::new(),
+            false => self.encode_as(if mirrored { MIRRORED } else { PLAIN }),
+        };
+        BucketHeaders { read, write, stored }
+    }
+}
+
+/// A bucket's ACL in its stored form.
+pub(crate) struct BucketHeaders {
+    read: String,
+    write: String,
+    stored: String,
+}
+
+impl BucketHeaders {
+    /// Whether a node that knows only container ACLs enforces all of it.
+    pub(crate) fn is_container_acl(&self) -> bool {
+        self.stored.is_empty()
+    }
+
+    /// Changes to the container's headers. An empty value removes the header.
+    pub(crate) fn changes(self) -> Vec<(String, String)> {
+        vec![(READ.into(), self.read), (WRITE.into(), self.write), (BUCKET_ACL.into(), self.stored)]
+    }
+}

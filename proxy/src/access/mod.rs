@@ -1,0 +1,240 @@
+//! Authorization for both APIs. This module does no I/O.
+//!
+//! [`authorize`] decides one action on one bucket or object from the requester's key scope, the bucket policy, the
+//! requester's role in the bucket's account, and the ACLs. `s3::access` and `swift::permissions` translate requests
+//! into actions.
+
+mod acl;
+pub(crate) mod container_acl;
+mod owner;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use kodiak_auth::Principal;
+use kodiak_storage_api::{Directory, ObjectRecord};
+use percent_encoding::percent_decode_str;
+
+pub(crate) use acl::{Acl, Grant, Grantee, OBJECT_ACL, Permission};
+pub(crate) use owner::{
+    BUCKET_CREATOR, LISTED_OWNER, OBJECT_OWNER, ObjectOwner, account_of, bucket_owner_id,
+};
+pub(crate) use settings::{Ownership, PublicAccessBlock};
+
+use crate::policy::{self, Action, Context, Decision, Policy, Scope};
+use container_acl::AccessList;
+
+/// The sender of a request.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Requester<'a> {
+    /// `None` for an anonymous request.
+    pub(crate) principal: Option<&'a Principal>,
+    /// The limits of the access key that signed the request.
+    pub(crate) scope: Option<&'a Scope>,
+    pub(crate) delegated: Delegated,
+}
+
+/// Access that the bucket's account has given through a Swift account ACL or a temporary URL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Delegated {
+    #[default]
+    Nothing,
+    /// Listings and current objects.
+    Read,
+    Everything,
+}
+
+/// The bucket or object that an action applies to.
+#[derive(Clone, Copy)]
+pub(crate) struct Resource<'a> {
+    pub(crate) account: &'a str,
+    pub(crate) bucket: &'a str,
+    pub(crate) key: Option<&'a str>,
+    /// `None` if the bucket does not exist.
+    pub(crate) record: Option<&'a Directory>,
+    pub(crate) policy: Option<&'a Policy>,
+    pub(crate) object: Object<'a>,
+}
+
+/// What is known of the object.
+#[derive(Clone, Copy)]
+pub(crate) enum Object<'a> {
+    /// It does not exist, or the action does not depend on it.
+    Absent,
+    /// The version that the request reads or changes.
+    Stored(&'a ObjectRecord),
+    /// The request is uploading it.
+    New,
+}
+
+impl<'a> Object<'a> {
+    pub(crate) fn of(record: Option<&'a ObjectRecord>) -> Object<'a> {
+        record.map_or(Object::Absent, Object::Stored)
+    }
+
+    pub(crate) fn record(self) -> Option<&'a ObjectRecord> {
+        match self {
+            Object::Stored(record) => Some(record),
+            Object::Absent | Object::New => None,
+        }
+    }
+
+    /// The decoded tags of the stored object.
+    pub(crate) fn tags(self) -> Vec<(String, String)> {
+        decode_tags(self.record().and_then(|record| record.header(OBJECT_TAGS)).unwrap_or(""))
+    }
+}
+
+/// The result of [`authorize`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Allowed,
+    /// Nothing grants the action.
+    NotGranted,
+    /// The bucket policy denies the action, whatever else grants it.
+    Denied,
+}
+
+const OBJECT_TAGS: &str = "x-object-sysmeta-s3-tagging";
+
+/// Decodes tags in their stored form, `key=value&key=value` with percent-encoding.
+pub(crate) fn decode_tags(stored: &str) -> Vec<(String, String)> {
+    let text = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let pairs = stored.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(key, value)| (text(key), text(value))).collect()
+}
+
+/// Decides whether the requester may perform the action.
+pub(crate) fn authorize(
+    requester: &Requester<'_>,
+    action: Action,
+    resource: &Resource<'_>,
+    context: &dyn Context,
+) -> Verdict {
+    let Resource { account, bucket, key, .. } = *resource;
+    let principal = requester.principal;
+    let request = policy::Request { principal, action, account, bucket, key, context };
+    if requester.scope.is_some_and(|scope| !scope.allows(&request)) {
+        return Verdict::NotGranted;
+    }
+    // No policy can lock the owner out for good.
+    if manages_policy(action) && principal.is_some_and(|principal| principal.owns(account)) {
+        return Verdict::Allowed;
+    }
+    let decision = resource.policy.map_or(Decision::Neither, |policy| policy.evaluate(&request));
+    if decision == Decision::Deny {
+        return Verdict::Denied;
+    }
+    let granted = match other_owner(action, resource) {
+        // The bucket's owner can deny access to another account's object, but cannot grant it.
+        Some(owner) => principal.is_some_and(|p| p.user == owner.user || has_role(p, owner.account, action)),
+        None => {
+            by_account(requester, action, account)
+                || decision == Decision::Allow && !is_restricted(principal, resource)
+        }
+    };
+    if granted || by_acl(requester, action, resource, context) {
+        Verdict::Allowed
+    } else {
+        Verdict::NotGranted
+    }
+}
+
+/// Whether only the bucket's own account may perform the action.
+pub(crate) fn manages_policy(action: Action) -> bool {
+    matches!(action, Action::GetBucketPolicy | Action::PutBucketPolicy | Action::DeleteBucketPolicy)
+}
+
+/// The permission that an object's own ACL must grant for the action, if that ACL governs it.
+pub(crate) fn object_permission(action: Action) -> Option<Permission> {
+    use Action::*;
+    match action {
+        GetObject | GetObjectVersion | GetObjectAttributes | GetObjectVersionAttributes => {
+            Some(Permission::Read)
+        }
+        GetObjectAcl | GetObjectVersionAcl => Some(Permission::ReadAcp),
+        PutObjectAcl | PutObjectVersionAcl => Some(Permission::WriteAcp),
+        _ => None,
+    }
+}
+
+fn bucket_permission(action: Action, object: Object<'_>) -> Option<Permission> {
+    use Action::*;
+    match action {
+        ListBucket | ListBucketVersions | ListBucketMultipartUploads => Some(Permission::Read),
+        PutObject | DeleteObject | AbortMultipartUpload | ListMultipartUploadParts => Some(Permission::Write),
+        PutObjectAcl | PutObjectTagging if matches!(object, Object::New) => Some(Permission::Write),
+        GetBucketAcl => Some(Permission::ReadAcp),
+        PutBucketAcl => Some(Permission::WriteAcp),
+        _ => None,
+    }
+}
+
+/// The object's owner, if that is another account and has the say over this action.
+fn other_owner<'a>(action: Action, resource: &Resource<'a>) -> Option<ObjectOwner<'a>> {
+    object_permission(action)?;
+    ObjectOwner::of(resource.record?, resource.object.record()?)
+}
+
+fn has_role(principal: &Principal, account: &str, action: Action) -> bool {
+    principal.owns(account) || principal.reads(account) && action.is_read()
+}
+
+fn by_account(requester: &Requester<'_>, action: Action, account: &str) -> bool {
+    requester.principal.is_some_and(|principal| has_role(principal, account, action))
+        || match requester.delegated {
+            Delegated::Nothing => false,
+            Delegated::Read => {
+                matches!(action, Action::GetObject | Action::ListBucket | Action::ListBucketVersions)
+            }
+            Delegated::Everything => true,
+        }
+}
+
+/// `RestrictPublicBuckets` confines a public policy to the users of the bucket's account.
+fn is_restricted(principal: Option<&Principal>, resource: &Resource<'_>) -> bool {
+    resource.policy.is_some_and(Policy::is_public)
+        && principal.is_none_or(|principal| principal.account != resource.account)
+        && resource.record.is_some_and(|record| PublicAccessBlock::of(record).restrict_public_buckets)
+}
+
+fn by_acl(requester: &Requester<'_>, action: Action, resource: &Resource<'_>, context: &dyn Context) -> bool {
+    let Some(bucket) = resource.record.filter(|bucket| !Ownership::disables_acls(bucket)) else {
+        return false;
+    };
+    let ignore_public = PublicAccessBlock::of(bucket).ignore_public_acls;
+    let grants = |acl: Acl, wanted| {
+        let includes = |grantee: &Grantee| match grantee {
+            _ if ignore_public && grantee.is_public() => false,
+            Grantee::Everyone => true,
+            Grantee::Authenticated => requester.principal.is_some(),
+            Grantee::User(id) => requester.principal.is_some_and(|p| p.is_named(id, resource.account)),
+            Grantee::BucketOwner => by_account(requester, action, resource.account),
+            // An owner needs no grant, and Kodiak delivers no logs.
+            Grantee::Owner | Grantee::LogDelivery => false,
+        };
+        acl.grants.iter().any(|grant| grant.permission.includes(wanted) && includes(&grant.grantee))
+    };
+    let container = |header, lists: bool| {
+        let list = AccessList::parse(bucket.header(header).unwrap_or(""));
+        let list = if ignore_public { list.without_public() } else { list };
+        requester.principal.is_some_and(|principal| list.names(principal, resource.account))
+            || (!lists || list.listings()) && list.allows_referrer(context.header("referer"))
+    };
+    match (bucket_permission(action, resource.object), object_permission(action)) {
+        (Some(wanted), _) => {
+            grants(Acl::beyond_container_acl(bucket), wanted)
+                || wanted == Permission::Read && container(container_acl::READ, true)
+                || wanted == Permission::Write && container(container_acl::WRITE, false)
+        }
+        (None, Some(wanted)) => match resource.object.record().and_then(Acl::own) {
+            Some(acl) => grants(acl, wanted),
+            // The container ACL covers current objects only.
+            None => {
+                matches!(action, Action::GetObject | Action::GetObjectAttributes)
+                    && container(container_acl::READ, false)
+            }
+        },
+        (None, None) => false,
+    }
+}

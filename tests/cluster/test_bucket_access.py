@@ -1,0 +1,38 @@
+"""A change to a bucket's access holds on every node as soon as it is acknowledged."""
+
+import json
+
+import boto3
+import pytest
+import requests
+
+
+def client(machine, keys):
+    return boto3.client("s3", endpoint_url=machine.endpoints["s3"]["url"], aws_access_key_id=keys["access_key"],
+                        aws_secret_access_key=keys["secret_key"], region_name=keys["region"])
+
+
+@pytest.mark.machines(3)
+def test_a_policy_change_holds_on_every_node(cluster):
+    keys = cluster.machines[0].endpoints["s3"]
+    clients = [client(machine, keys) for machine in cluster.machines]
+    clients[0].create_bucket(Bucket="shared")
+    clients[0].put_object(Bucket="shared", Key="k", Body=b"x")
+
+    def statuses():
+        return {requests.get(f"{machine.endpoints['s3']['url']}/shared/k").status_code for machine in cluster.machines}
+
+    def policy(effect):
+        rule = {"Effect": effect, "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::shared/*"}
+        return json.dumps({"Version": "2012-10-17", "Statement": [rule]})
+
+    assert statuses() == {403}
+    for s3 in clients:
+        for effect, status in ("Allow", 200), ("Deny", 403):
+            s3.put_bucket_policy(Bucket="shared", Policy=policy(effect))
+            assert statuses() == {status}
+    clients[1].delete_bucket_policy(Bucket="shared")
+    clients[2].put_object_acl(Bucket="shared", Key="k", ACL="public-read")
+    assert statuses() == {200}
+    clients[0].put_public_access_block(Bucket="shared", PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    assert statuses() == {403}
