@@ -159,6 +159,7 @@ pub fn settings(
             read_affinity: Default::default(),
             write_affinity: Default::default(),
             reaper: Default::default(),
+            encryption: Default::default(),
             token_life: 86_400,
             listing_rows: LISTING_ROWS,
         },

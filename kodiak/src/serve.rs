@@ -217,12 +217,15 @@ async fn open(
     if let Some(machine) = machine {
         let member = machine.enlist((node, jobs.clone()), clock.clone(), key(settings)?).await?;
         let (placement, nodes) = member.placement().await?;
-        return Ok((Store::new(placement, &nodes, clock)?, Some(member)));
+        let store = Store::new(placement, &nodes, clock)?;
+        store.set_encryption(settings.proxy.encryption.clone(), &key_bytes(settings)?)?;
+        return Ok((store, Some(member)));
     }
     let name = settings.cluster.node.clone();
     let placement = placement(settings)?;
     let nodes: Nodes = [(name.clone(), node.clone() as Arc<dyn StorageNode>)].into_iter().collect();
     let store = Store::new(placement.clone(), &nodes, clock)?;
+    store.set_encryption(settings.proxy.encryption.clone(), &key_bytes(settings)?)?;
     let map = store.current_map();
     standalone_rings::adopt(&node, &name, &placement, &map).await?;
     if !standalone_rings::needs_repair(&node, &map).await {

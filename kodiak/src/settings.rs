@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
 use kodiak_proxy::s3::S3Settings;
 use kodiak_proxy::server::ServerSettings;
-use kodiak_proxy::store::{BucketNames, ReadAffinity, ReaperSettings, WriteAffinity};
+use kodiak_proxy::store::{BucketNames, EncryptionSettings, ReadAffinity, ReaperSettings, WriteAffinity};
 use kodiak_proxy::swift::SwiftSettings;
 use kodiak_service::chunks::ChunkSettings;
 use kodiak_service::db::DatabaseSettings;
@@ -145,6 +145,9 @@ pub struct ProxySettings {
     /// What is done with deleted accounts.
     #[serde(default)]
     pub reaper: ReaperSettings,
+    /// Encryption at rest.
+    #[serde(default, skip_serializing_if = "EncryptionSettings::is_default")]
+    pub encryption: EncryptionSettings,
     /// Seconds that a log-in is good for, on every machine of the cluster.
     #[serde(default = "token_life")]
     pub token_life: u64,
@@ -227,6 +230,9 @@ impl Settings {
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
         let stores = settings.chunks.stores.values_mut().filter_map(StoreSettings::path_mut);
         for file in rings.chain(devices).chain(state).chain(stores) {
+            *file = folder.join(&*file);
+        }
+        if let Some(file) = &mut settings.proxy.encryption.root_key {
             *file = folder.join(&*file);
         }
         // Daemons with another working directory use it.

@@ -52,6 +52,7 @@ OPERATIONS = {
     "CreateBucket": Expected(lambda scene: {"Bucket": scene.new_bucket}, shows="NoSuchTagSet"),
     "CreateMultipartUpload": Expected({}, shows="\nnew content\n"),
     "DeleteBucket": Expected(lambda scene: {"Bucket": scene.empty_bucket}, hides="<LocationConstraint"),
+    "DeleteBucketEncryption": Expected({}, hides="<EncryptionType>NONE<"),
     "DeleteBucketOwnershipControls": Expected({}, hides="ObjectWriter"),
     "DeleteBucketTagging": Expected({}, hides="bucket-tag"),
     "DeleteObject": Expected({}, shows="<DeleteMarker>"),
@@ -59,6 +60,7 @@ OPERATIONS = {
     "DeleteObjects": Expected({"Delete": {"Objects": [{"Key": "k"}]}}, hides="current content"),
     "DeletePublicAccessBlock": Expected({}, hides="<BlockPublicAcls>"),
     "GetBucketAcl": Expected({}, shows="FULL_CONTROL"),
+    "GetBucketEncryption": Expected({}, shows="<EncryptionType>NONE<"),
     "GetBucketLocation": Expected({}, shows="<LocationConstraint"),
     "GetBucketOwnershipControls": Expected({}, shows="ObjectWriter"),
     "GetBucketTagging": Expected({}, shows="bucket-tag"),
@@ -77,6 +79,8 @@ OPERATIONS = {
     "ListObjectsV2": Expected({}, shows="<KeyCount>2<"),
     "ListParts": Expected(upload, shows="<Size>10<"),
     "PutBucketAcl": Expected(private),
+    "PutBucketEncryption": Expected({"ServerSideEncryptionConfiguration": {"Rules": [
+        {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}}, shows="<SSEAlgorithm>aws:kms<"),
     "PutBucketOwnershipControls": Expected(
         {"OwnershipControls": {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}}, shows="BucketOwnerEnforced"),
     "PutBucketTagging": Expected(tagging, shows="new-tag"),
@@ -92,11 +96,12 @@ OPERATIONS = {
 
 # Bucket configuration that cannot be set. Reading it gives the default, and deleting it changes nothing.
 FIXED = {
-    "accelerate", "analytics", "cors", "encryption", "intelligent-tiering", "inventory", "lifecycle", "logging",
+    "accelerate", "analytics", "cors", "intelligent-tiering", "inventory", "lifecycle", "logging",
     "metrics", "notification", "object-lock", "policy", "policyStatus",
     "replication", "requestPayment", "website",
 }
 
+KMS = {"ServerSideEncryption": "aws:kms"}
 REPLACE = {"MetadataDirective": "REPLACE", "TaggingDirective": "REPLACE"}
 STORED = {
     "CacheControl": Expected("no-store", shows="cache-control: no-store"),
@@ -169,6 +174,18 @@ MEMBERS = {
     "StorageClass": Expected("GLACIER", fails="InvalidStorageClass"),
     "CopySource": Expected(lambda scene: f"{scene.bucket}/missing", fails="NoSuchKey"),
     "CopySourceRange": Expected("bytes=0-6", shows="<Size>7<"),
+    # Encryption. Each member of a customer-provided key is invalid without the other two.
+    "ServerSideEncryption": Expected("AES256", shows="x-amz-server-side-encryption: AES256"),
+    "SSEKMSKeyId": Expected("unknown", fails="KMS.NotFoundException", also=KMS),
+    "SSEKMSEncryptionContext": Expected("e30=", shows="encryption-context: e30=", also=KMS),
+    "BucketKeyEnabled": Expected(True, shows="bucket-key-enabled: true", also=KMS),
+    **{f"{prefix}SSECustomer{name}": Expected("AES256", fails=400)
+       for prefix in ("", "CopySource") for name in ("Algorithm", "Key", "KeyMD5")},
+    **{f"ServerSideEncryptionConfiguration.Rules.{name}": expected for name, expected in {
+        "ApplyServerSideEncryptionByDefault.SSEAlgorithm": Expected("AES256", shows="<SSEAlgorithm>AES256<"),
+        "ApplyServerSideEncryptionByDefault.KMSMasterKeyID": Expected("key", shows="<KMSMasterKeyID>key<"),
+        "BucketKeyEnabled": Expected(True, shows="<BucketKeyEnabled>true<"),
+        "BlockedEncryptionTypes.EncryptionType": Expected(["SSE-C"], shows="<EncryptionType>SSE-C<")}.items()},
     # Checksums.
     "ContentMD5": wrong_digest(16),
     **{f"Checksum{name}": wrong_digest(length) for name, length in CHECKSUMS.items()},

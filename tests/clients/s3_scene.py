@@ -45,6 +45,9 @@ class Scene:
         self.create("PUT", "?publicAccessBlock", b"<PublicAccessBlockConfiguration/>")
         self.create("PUT", "?versioning", b"<VersioningConfiguration><Status>Enabled</Status>"
                                           b"</VersioningConfiguration>")
+        self.create("PUT", "?encryption", b"<ServerSideEncryptionConfiguration><Rule><BlockedEncryptionTypes>"
+                                          b"<EncryptionType>NONE</EncryptionType></BlockedEncryptionTypes></Rule>"
+                                          b"</ServerSideEncryptionConfiguration>")
         self.old_version = self.create("PUT", "/k", b"old", {"x-amz-tagging": "old-tag="}).headers["x-amz-version-id"]
         headers = {"x-amz-tagging": "current-tag=", "x-amz-meta-current": "1", "x-amz-checksum-algorithm": "CRC32"}
         current = self.create("PUT", "/k", b"current content", headers)
@@ -76,6 +79,7 @@ class Scene:
         reads = ["/k", "/k?tagging", "?versions", "?uploads", f"/k?uploadId={self.upload}", "?acl", "?tagging",
                  "?versioning", "-empty?location", "-new?acl", "-new?tagging"]
         reads += ["/k?acl", "?ownershipControls", "?publicAccessBlock", "-new?ownershipControls"]
+        reads.append("?encryption")
         responses = [self.request("GET", suffix, headers={"x-amz-checksum-mode": "ENABLED"}) for suffix in reads]
         return self.normalize("".join(map(text_of, responses)))
 

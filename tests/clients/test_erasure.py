@@ -145,3 +145,13 @@ def test_a_code_that_does_not_fit_its_ring_is_refused(erasure):
         config.write_text(text.replace('"4+2"', f'"{wrong}"'))
         checked = subprocess.run([KODIAK, "config", "check", config], capture_output=True, text=True)
         assert checked.returncode != 0 and message in checked.stderr, checked.stderr
+
+
+def test_encrypted_objects_and_their_ranges_are_whole(erasure):
+    _, _, s3 = erasure
+    for size in (1000, 100_000, BLOCK + 12_345):
+        content = random.Random(size).randbytes(size)
+        s3.put_object(Bucket="coded", Key="encrypted", Body=content, ServerSideEncryption="AES256")
+        for begin in (0, size // 4 - 100, size - 1):
+            got = s3.get_object(Bucket="coded", Key="encrypted", Range=f"bytes={begin}-")
+            assert got["Body"].read() == content[begin:]

@@ -127,7 +127,7 @@ def test_forms_honour_or_refuse_their_options(store, bucket, send):
 
     send("PUT", "/k", body=CONTENT)
     for name, (value, status) in {
-        "x-amz-server-side-encryption-customer-key": ("key", 501), "x-amz-copy-source": (f"{bucket}/k", 501),
+        "x-amz-server-side-encryption-customer-key": ("key", 400), "x-amz-copy-source": (f"{bucket}/k", 501),
         "x-amz-checksum-sha512": (digest("sha512", b""), 400), "Content-MD5": (digest("md5", b""), 400),
         "x-amz-expected-bucket-owner": ("another", 403), "If-None-Match": ("*", 412),
     }.items():

@@ -43,7 +43,7 @@ impl Accounts {
             }
         };
         self.store.archive(&container, &path).await?;
-        let mut upload = self.store.upload(path, container.policy, false);
+        let mut upload = self.store.upload(path, container.policy, false).in_container(&container)?;
         upload.write(bytes).await?;
         let object = NewObject { content_type: "application/json".into(), ..NewObject::default() };
         let mode = Versioning::of(&container).mode(Mode::Replace);

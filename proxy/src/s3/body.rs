@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kodiak_storage_api::{ObjectPath, PolicyIndex};
 use ring::digest::{Context, SHA256};
 
 use super::S3Front;
@@ -13,7 +12,7 @@ use super::call::Call;
 use super::checksum::{Algorithm, Expected, Hasher, Value};
 use super::error::S3Error;
 use crate::http::RequestBody;
-use crate::store::Staged;
+use crate::store::{Staged, Upload};
 
 /// Largest object or part of one request: 5 GiB.
 pub(super) const MAX_PUT: u64 = 5 << 30;
@@ -136,20 +135,16 @@ fn given(expected: Expected, trailers: Vec<(String, String)>) -> Result<Option<S
 
 impl S3Front {
     /// Reads a body into an upload and checks it. `algorithm`: a checksum that is made even if the
-    /// request has none. With `part`, its bytes go to blocks, so that they can be assembled.
+    /// request has none.
     pub(super) async fn receive(
         &self,
         call: &Call,
         body: &mut RequestBody,
-        (path, policy): (ObjectPath, PolicyIndex),
-        (algorithm, part): (Option<Algorithm>, bool),
+        mut upload: Upload,
+        algorithm: Option<Algorithm>,
     ) -> Result<Received, S3Error> {
         let unverified = algorithm.map(|algorithm| Expected { algorithm, value: Value::Made });
         let mut checks = Checks::of(call, Expected::from_headers(&call.headers)?.or(unverified), None)?;
-        let mut upload = self.store.upload(path, policy, part);
-        if part {
-            upload = upload.part_of(&call.path());
-        }
         while let Some(data) = upload.wait_for(body.data()).await? {
             let mut data = data?;
             let Some(mut decoder) = checks.decoder.take() else {

@@ -63,3 +63,8 @@ pub fn xml_body(body: &[u8]) {
     super::access::grants::fuzz(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
 }
+
+/// Encryption headers, bucket encryption configurations, stored envelopes and root key files.
+pub fn encryption(data: &[u8]) {
+    super::encryption::fuzz(data);
+}

@@ -45,6 +45,7 @@ use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
 use crate::store::SharedStore;
 use auth::sigv4::SigningKeys;
 use call::Call;
+pub use encryption::KEYRING_ROUTE;
 use error::{Answer, S3Error};
 use object::post;
 use operation::Operation;
@@ -96,6 +97,9 @@ impl S3Front {
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
         let sender = self.authenticate(&mut parts, &query).await?;
         let mut call = Call::new(parts, query, &self.settings, sender)?;
+        if call.bucket.is_none() && call.has(KEYRING_ROUTE) {
+            return Box::pin(self.manage_keyring(&call, body)).await;
+        }
         let operation = match Operation::parse(&call) {
             Err(_) if call.is_anonymous() => return Err(S3Error::access_denied()),
             parsed => parsed?,

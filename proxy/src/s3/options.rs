@@ -42,6 +42,7 @@ enum Condition {
 impl Kind {
     fn of(name: &str) -> Kind {
         match name.strip_prefix("x-amz-") {
+            Some(_) if super::encryption::is_option(name) => Kind::Supported,
             Some(name) => Kind::of_amz(name),
             None => match name {
                 "if-match" => Kind::Condition(Condition::Match),
@@ -95,9 +96,7 @@ impl Kind {
             "if-match-last-modified-time" | "if-match-size" => Kind::Condition(Condition::SizeOrTime),
             "if-match-initiated-time" => Kind::Condition(Condition::InitiatedTime),
             "bucket-namespace" => Kind::Only(&["global"]),
-            "bucket-object-lock-enabled" | "server-side-encryption-bucket-key-enabled" => {
-                Kind::Only(&["false"])
-            }
+            "bucket-object-lock-enabled" => Kind::Only(&["false"]),
             "object-ownership" => Kind::Supported,
             "grant-read" | "grant-write" | "grant-read-acp" | "grant-write-acp" | "grant-full-control" => {
                 Kind::Supported

@@ -26,8 +26,7 @@ impl Store {
         object: NewObject,
         condition: Precondition,
     ) -> Result<ObjectRecord, StoreError> {
-        let etag = object.etag.clone().unwrap_or_else(|| hex::encode(staged.md5()));
-        let record = new_record(object.clone(), etag, staged.size(), staged.layout.clone());
+        let record = staged.record(object.clone());
         let (path, policy, inline) =
             (staged.path.clone(), staged.blocks.policy, std::mem::take(&mut staged.inline));
         let change = Change { path, policy, inline, at: None, given: object.timestamp, condition };
@@ -54,7 +53,7 @@ impl Store {
         object: NewObject,
         condition: Precondition,
     ) -> Result<ObjectRecord, StoreError> {
-        let size = extents.iter().map(|extent| extent.len).sum();
+        let size = object.content_length(&extents);
         let etag = object.etag.clone().unwrap_or_default();
         let given = object.timestamp;
         let record = new_record(object, etag, size, Layout::Extents(extents));

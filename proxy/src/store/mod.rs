@@ -9,6 +9,7 @@ mod blocks;
 mod commit;
 mod directories;
 mod download;
+pub(crate) mod encryption;
 mod erasure;
 mod error;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use tokio::time::timeout;
 
 pub use accounts::{PARTS, UPLOADS};
 pub use affinity::{ReadAffinity, WriteAffinity};
+pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
 pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
@@ -154,6 +156,7 @@ pub struct Store {
     upgrade_pending: AtomicBool,
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
+    encryption: encryption::EncryptionState,
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
     readers: Arc<Readers>,
@@ -258,6 +261,7 @@ impl Store {
             upgrade_pending: AtomicBool::new(false),
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
+            encryption: Default::default(),
             hashers: OnceLock::new(),
             readers: Arc::new(Readers::default()),
             shards: Shards::new(),

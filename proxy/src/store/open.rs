@@ -1,5 +1,7 @@
 //! Reads: the newest version at a majority, and its bytes from any intact replica.
 
+mod decrypt;
+
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::commit::written_at;
 use super::download::{self, DownloadMemory, Piece, Pieces};
+use super::encryption::DataKey;
 use super::register::Register;
 use super::{ByteStream, Store, StoreError};
 use crate::http::Payload;
@@ -26,6 +29,8 @@ pub struct OpenObject {
     pub(super) record: ObjectRecord,
     inline: Option<Bytes>,
     reading: Option<Arc<Reading>>,
+    /// Set once an encrypted object is unlocked. From then on `inline` holds plaintext.
+    key: Option<Arc<DataKey>>,
     /// Which version it is, if it has an id.
     pub(super) version: Option<VersionId>,
 }
@@ -114,7 +119,7 @@ impl Store {
             Layout::Extents(extents) => Some(Reading::new(&self.readers, extents)),
         };
         let (store, path) = (self.clone(), path.clone());
-        OpenObject { store, policy, path, record, inline, reading, version: None }
+        OpenObject { store, policy, path, record, inline, reading, key: None, version: None }
     }
 
     /// When the name was last written or deleted, if it ever was.
@@ -211,7 +216,8 @@ impl OpenObject {
 
     /// The bytes of `range` if they are in memory already.
     pub fn inline(&self, range: Range<u64>) -> Option<Bytes> {
-        self.inline.as_ref().map(|bytes| bytes.slice(range.start as usize..range.end as usize))
+        let bytes = self.inline.as_ref().filter(|_| !self.is_locked())?;
+        Some(bytes.slice(range.start as usize..range.end as usize))
     }
 
     /// The bytes of `range`, which lies within the object. Small objects come in one piece.
@@ -223,6 +229,9 @@ impl OpenObject {
     }
 
     fn read_with(&self, range: Range<u64>, memory: Option<&DownloadMemory>) -> ByteStream {
+        if self.is_locked() {
+            return self.unlock_and_read(range, memory.cloned());
+        }
         let extents = match &self.record.layout {
             Layout::Inline | Layout::Version(_) => {
                 let missing = || StoreError::Corrupt("inline object data is missing".into());
@@ -231,16 +240,31 @@ impl OpenObject {
             }
             Layout::Extents(extents) => extents,
         };
+        match self.key {
+            None => self.read_extents(extents, range, memory),
+            Some(_) => self.read_chunks(extents, range, memory),
+        }
+    }
+
+    /// Reads a range of the stored bytes. For an encrypted object it must consist of whole chunks.
+    fn read_extents(
+        &self,
+        extents: &[Extent],
+        range: Range<u64>,
+        memory: Option<&DownloadMemory>,
+    ) -> ByteStream {
         let (store, policy, reading) = (self.store.clone(), self.policy, self.reading.clone());
-        let read = move |piece| {
+        let key = self.key.clone();
+        let read = move |piece: Piece| {
             let (store, reading) = (store.clone(), reading.clone());
+            let decode = decrypt::decoder(key.clone(), &piece);
             async move {
                 let bytes = store.read_piece(policy, piece).await;
                 drop(reading);
-                bytes
+                bytes.and_then(decode)
             }
         };
-        let pieces = Pieces::new(extents.clone(), range);
+        let pieces = Pieces::new(extents.to_vec(), range);
         match memory {
             Some(memory) => memory.stream(pieces, read),
             None => stream::iter(pieces).map(read).buffered(download::READ_AHEAD).boxed(),

@@ -1,19 +1,26 @@
 //! Bytes on their way in.
 
+mod encrypt;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use kodiak_storage_api::{BLOCK_SIZE, BlockKey, DataId, Extent, INLINE_MAX, Layout, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{
+    BLOCK_SIZE, BlockKey, DataId, Extent, INLINE_MAX, Layout, ObjectPath, ObjectRecord, PolicyIndex,
+};
 use rand::RngCore;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::commit::new_record;
+use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
 use super::partial::Partial;
-use super::{ByteStream, SharedStore, Store, StoreError, garbage};
+use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
+use encrypt::Encrypting;
 
 /// Largest body that is kept with its record under an erasure code: records have more copies there than fragments have room.
 const CUT_FROM: usize = 64 << 10;
@@ -40,6 +47,7 @@ pub struct Upload {
     partial: Option<Box<Partial>>,
     written: u64,
     md5: Option<Md5Chain>,
+    encrypting: Option<Box<Encrypting>>,
 }
 
 /// Where the identities of uploads come from.
@@ -79,6 +87,8 @@ pub struct Staged {
     pub(super) layout: Layout,
     size: u64,
     md5: [u8; 16],
+    /// The headers that decrypt it. Empty if it is not encrypted.
+    encryption: Vec<(String, String)>,
 }
 
 /// The blocks of an upload; deletes them when it is dropped, unless a record has taken them over.
@@ -104,6 +114,7 @@ impl Store {
         };
         Upload {
             blocks,
+            encrypting: Encrypting::by_default(self, &path),
             owner: path.clone(),
             path,
             inline_max,
@@ -145,9 +156,16 @@ impl Upload {
             return Ok(());
         }
         for piece in self.kept() {
-            self.fill(&piece).await?;
+            self.append(&piece).await?;
         }
-        self.fill(&bytes).await
+        self.append(&bytes).await
+    }
+
+    async fn append(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        match self.encrypting {
+            None => self.fill(bytes).await,
+            Some(_) => Box::pin(self.encrypt(bytes, false)).await,
+        }
     }
 
     /// Waits for the source of the next bytes. If the source is slow, the upload releases memory that other
@@ -191,7 +209,7 @@ impl Upload {
 
     /// Whether nothing went to a block yet.
     fn is_small(&self) -> bool {
-        self.partial.is_none() && self.blocks.begun == 0
+        self.partial.is_none() && self.blocks.begun == 0 && self.cipher().is_none()
     }
 
     /// Copies bytes to where the devices take them from without another copy.
@@ -220,7 +238,10 @@ impl Upload {
                 Some(Md5Chain::Ready(stream)) if stream.is_off() => ([0; 16], self.kept()),
                 _ => md5::md5(self.kept(), self.pending_len).await?,
             };
-            return Ok(self.staged(md5, inline, Layout::Inline));
+            return self.staged(md5, inline, Layout::Inline).await;
+        }
+        if self.encrypting.is_some() {
+            Box::pin(self.encrypt(&[], true)).await?;
         }
         self.send_block().await?;
         let md5 = match self.md5.take() {
@@ -229,13 +250,29 @@ impl Upload {
         };
         // A block that failed explains a broken chain better than the chain does.
         self.blocks.drain(0).await?;
-        let extent = Extent { data: self.blocks.data, len: self.written };
-        let extents = if self.written == 0 { Vec::new() } else { vec![extent] };
-        Ok(self.staged(md5?.finalize(), Vec::new(), Layout::Extents(extents)))
+        let layout = Layout::Extents(self.extents());
+        self.staged(md5?.finalize(), Vec::new(), layout).await
     }
 
-    fn staged(self, md5: [u8; 16], inline: Vec<Bytes>, layout: Layout) -> Staged {
-        Staged { path: self.path, blocks: self.blocks, inline, layout, size: self.written, md5 }
+    async fn staged(
+        mut self,
+        md5: [u8; 16],
+        mut inline: Vec<Bytes>,
+        layout: Layout,
+    ) -> Result<Staged, StoreError> {
+        let encryption = match self.encrypting {
+            None => Vec::new(),
+            Some(_) => Box::pin(self.seal(&mut inline)).await?,
+        };
+        Ok(Staged {
+            path: self.path,
+            blocks: self.blocks,
+            inline,
+            layout,
+            size: self.written,
+            md5,
+            encryption,
+        })
     }
 
     /// Hands the gathered block over to be hashed and written while the next one is gathered.
@@ -258,11 +295,22 @@ impl Upload {
         let (store, policy, owner) = (self.blocks.store.clone(), self.blocks.policy, self.owner.clone());
         let id = (self.blocks.data, self.blocks.begun);
         self.blocks.begun += 1;
+        let cipher = self.cipher().filter(|_| !md5.is_off()).cloned();
         self.blocks.writes.spawn(async move {
             let next = async {
-                let md5 = match md5.last(&data) {
-                    Ok(md5) => md5,
-                    Err(md5) => store.hashers.get_or_init(Hashers::start).update(md5, data.clone()).await?,
+                let hashers = || store.hashers.get_or_init(Hashers::start);
+                let md5 = match cipher {
+                    // Decrypting again costs less than keeping a second copy of the block.
+                    Some(cipher) => {
+                        let length = chunks::content_len(data.len() as u64);
+                        hashers()
+                            .update_from(md5, length, cipher.content_of_block(id.1, data.clone()))
+                            .await?
+                    }
+                    None => match md5.last(&data) {
+                        Ok(md5) => md5,
+                        Err(md5) => hashers().update(md5, data.clone()).await?,
+                    },
                 };
                 // Nobody waits for the hash if the upload was given up.
                 let _ = hashed.send(md5);
@@ -354,8 +402,15 @@ impl Staged {
         self.md5
     }
 
-    /// The bytes, where they are few enough to be kept with the record.
+    /// The bytes, where they are few enough to be kept with the record and are not encrypted.
     pub fn inline(&self) -> Option<&[Bytes]> {
-        matches!(self.layout, Layout::Inline).then_some(&self.inline)
+        (matches!(self.layout, Layout::Inline) && self.encryption.is_empty()).then_some(&self.inline)
+    }
+
+    /// The record that stores this upload as `object`.
+    pub(super) fn record(&self, mut object: NewObject) -> ObjectRecord {
+        object.replace_encryption(self.encryption.clone());
+        let etag = object.etag.take().unwrap_or_else(|| hex::encode(self.md5));
+        new_record(object, etag, self.size, self.layout.clone())
     }
 }

@@ -56,6 +56,7 @@ impl SwiftFront {
             return Err(symlink::not_empty());
         }
         let container = self.container_for(call, Want::Write).await?;
+        object.unlock(None).await?;
         let record = object.record().clone();
         let whole_manifest = call.query.get("multipart-manifest") == Some("get");
         let segments = match virtual_segment {
@@ -85,7 +86,7 @@ impl SwiftFront {
         let path = call.object_path()?;
         let policy = container.policy;
         let condition = self.condition(call, &path, policy).await?;
-        let mut upload = self.store.upload(path, policy, false);
+        let mut upload = self.store.upload(path, policy, false).in_container(&container)?;
         upload.write_all(bytes.stream(range)).await?;
         let staged = upload.finish().await?;
         check_etag(call, &hex::encode(staged.md5()))?;

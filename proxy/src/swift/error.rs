@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
 use crate::http::{PayloadError, RequestBodyError, ResponseBody, full};
-use crate::store::StoreError;
+use crate::store::{KeyError, StoreError};
 
 /// An answer that is not a success.
 #[derive(Debug)]
@@ -123,6 +123,17 @@ fn explanation(status: StatusCode) -> &'static str {
         StatusCode::SERVICE_UNAVAILABLE => "The service is unavailable. Try again later.",
         StatusCode::INSUFFICIENT_STORAGE => "Insufficient storage: not enough free space.",
         _ => "",
+    }
+}
+
+impl From<KeyError> for SwiftError {
+    fn from(error: KeyError) -> SwiftError {
+        match error {
+            KeyError::Unavailable(reason) => {
+                SwiftError::new(StatusCode::SERVICE_UNAVAILABLE, KeyError::report(&reason))
+            }
+            error => StoreError::from(error).into(),
+        }
     }
 }
 

@@ -56,9 +56,13 @@ impl SwiftFront {
             let record = segment.object.record();
             return answer(call, record, &shown_etag(record), &segment.content.segments).await;
         }
-        let object = self.open_requested(call, &container).await?;
+        let mut object = self.open_requested(call, &container).await?;
         if is_link(object.record()) {
             return self.get_symlink(call, object).await;
+        }
+        // A HEAD needs no key. Clients send one before they delete an object.
+        if call.method != Method::HEAD {
+            object.unlock(None).await?;
         }
         let answer = self.get_opened(call, &object).await;
         self.stamp_read(call, &container, &object, answer)

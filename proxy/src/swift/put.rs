@@ -1,7 +1,7 @@
 //! PUT of an object.
 
 use http::{HeaderMap, Response, StatusCode};
-use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, PolicyIndex};
 
 use super::SwiftFront;
 use super::auth::Want;
@@ -24,7 +24,7 @@ impl SwiftFront {
         self.check_quotas(call, &container, length.unwrap_or(0)).await?;
         let object = self.new_object(call)?;
         let condition = self.condition(call, &path, policy).await?;
-        let staged = self.receive(path, policy, body).await?;
+        let staged = self.receive(path, &container, body).await?;
         if length.is_none() {
             self.check_quotas(call, &container, staged.size()).await?;
         }
@@ -50,10 +50,10 @@ impl SwiftFront {
     pub(super) async fn receive(
         &self,
         path: ObjectPath,
-        policy: PolicyIndex,
+        container: &Directory,
         body: &mut RequestBody,
     ) -> Result<Staged, SwiftError> {
-        let mut upload = self.store.upload(path, policy, false);
+        let mut upload = self.store.upload(path, container.policy, false).in_container(container)?;
         while let Some(data) = upload.wait_for(body.data()).await? {
             upload.write(data?).await?;
             if upload.written() > MAX_FILE {

@@ -149,7 +149,8 @@ impl SwiftFront {
         }
         let policy = container.policy;
         let condition = self.condition(call, &path, policy).await?;
-        let mut upload = self.store.upload(path, policy, false);
+        let mut upload =
+            self.store.upload(path, policy, false).in_container(&container).map_err(SwiftError::from)?;
         upload.write(manifest.into()).await.map_err(SwiftError::from)?;
         let staged = upload.finish().await.map_err(SwiftError::from)?;
         let Written { record, version } = self.store_in(&container, staged, object, condition).await?;
@@ -187,7 +188,9 @@ impl SwiftFront {
                     if code.is_server_error() {
                         return Err(error);
                     }
-                    problems.push((encoded(&named), code.to_string()));
+                    let what =
+                        if code == StatusCode::BAD_REQUEST { error.explained() } else { code.to_string() };
+                    problems.push((encoded(&named), what));
                 }
                 (Segment::Object { .. }, None) => {}
             }
@@ -209,12 +212,13 @@ impl SwiftFront {
         let container = self.container_to_read(&read).await?;
         let found = self.store.head(path, container.policy).await;
         self.authorize_read(&read, &container, found.as_ref().ok()).await?;
-        let record = found?;
-        if !is_link(&record) {
-            return Ok(record);
+        let mut record = found?;
+        if is_link(&record) {
+            let link = self.store.open(path, container.policy).await?;
+            record = self.follow(call, link).await?.record().clone();
         }
-        let link = self.store.open(path, container.policy).await?;
-        Ok(self.follow(call, link).await?.record().clone())
+        crate::store::encryption::refuse_customer_key(&record)?;
+        Ok(record)
     }
 }
 

@@ -179,7 +179,10 @@ impl SwiftFront {
     ) -> Result<ObjectRecord, SwiftError> {
         self.consult_account(call).await?;
         match links::check_guarded(&self.store, &self.guard(call), target.clone(), etag).await {
-            Ok(object) => Ok(object.record().clone()),
+            Ok(object) => {
+                crate::store::encryption::refuse_customer_key(object.record())?;
+                Ok(object.record().clone())
+            }
             Err(broken) => {
                 let location = location(&broken.target);
                 let error = broken_link(call, *broken);

@@ -21,6 +21,7 @@ use crate::http::RequestBody;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::checksum::{Algorithm, Expected, of_parts};
+use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::object::conditions::{parse_time, seconds};
 use crate::s3::object::delete::AT_ONCE;
@@ -67,7 +68,7 @@ struct Assembled {
 fn meant(object: &NewObject, extents: &[Extent], at: Timestamp) -> ObjectRecord {
     ObjectRecord {
         timestamp: at,
-        size: extents.iter().map(|extent| extent.len).sum(),
+        size: object.content_length(extents),
         etag: object.etag.clone().unwrap_or_default(),
         content_type: object.content_type.clone(),
         headers: object.headers.clone(),
@@ -84,6 +85,7 @@ impl S3Front {
             Err(error) if error.code == "NoSuchUpload" => return self.completed_before(call, error).await,
             Err(error) => return Err(error),
         };
+        self.check_upload_key(call, &begun.record).await?;
         // A checksum header describes the object here, not the XML.
         let text = self.receive_xml_with(call, body, Expected::in_trailer(&call.headers)?).await?;
         let wanted: CompleteMultipartUpload = xml::parse(&text)?;
@@ -191,7 +193,7 @@ impl S3Front {
         }
         let mut response = xml.answer("CompleteMultipartUploadResult")?;
         versions::insert_version(&mut response, version.as_deref());
-        Ok(response)
+        encryption::reported(response, call, record)
     }
 
     /// Looks up and checks the parts that a completion names.
@@ -243,6 +245,7 @@ impl S3Front {
             !matches!(name.as_str(), ALGORITHM | COMPLETING | ABORTING) && name != metadata::CHECKSUM_TYPE
         });
         object.headers.push((UPLOAD_ID.into(), begun.id.clone()));
+        self.store.sign_parts(&begun.record, &mut object, &assembly.extents).await?;
         let mut checksum = None;
         if let Some((algorithm, full)) = assembly.checksum
             && assembly.checksums.len() == assembly.parts as usize

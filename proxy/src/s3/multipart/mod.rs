@@ -17,6 +17,7 @@ use rand::RngCore;
 use super::S3Front;
 use super::call::Call;
 use super::checksum::Algorithm;
+use super::encryption;
 use super::error::{Answer, S3Error};
 use super::object::copy::pump;
 use super::object::delete::AT_ONCE;
@@ -26,7 +27,7 @@ use super::paging::{max, url_encoded};
 use super::response::{encoded, iso_millis, owner};
 use super::xml::Xml;
 use crate::http::{Ranges, RequestBody, RequestedRanges, empty, http_date};
-use crate::store::{Mode, NewObject, PARTS, Precondition, StoreError, UPLOADS};
+use crate::store::{Mode, NewObject, PARTS, Precondition, StoreError, UPLOADS, Upload};
 
 /// Stored with an upload: the algorithm of its checksums.
 pub(super) const ALGORITHM: &str = "x-object-sysmeta-s3-upload-algorithm";
@@ -86,6 +87,10 @@ impl S3Front {
             object.headers.push((ALGORITHM.into(), algorithm.name().into()));
             object.headers.push((CHECKSUM_TYPE.into(), kind.into()));
         }
+        let key = self.new_data_key(call, &bucket).await?;
+        if let Some(key) = &key {
+            key.prepare_multipart(&mut object);
+        }
         for account in [uploads_account(call), parts_account(call)] {
             if let Err(StoreError::NoContainer) = self.store.container(&account, call.bucket()).await {
                 self.store.create_container(&account, call.bucket(), policy, Vec::new()).await?;
@@ -95,8 +100,8 @@ impl S3Front {
         rand::rng().fill_bytes(&mut id);
         let id = hex::encode(id);
         let path = ObjectPath::new(&uploads_account(call), call.bucket(), &format!("{}\0{id}", call.key()));
-        let staged = self.store.upload(path, policy, false).finish().await?;
-        self.store.commit(staged, object, Precondition::Absent).await?;
+        let staged = self.store.upload(path, policy, false).with_key(key).finish().await?;
+        let record = self.store.commit(staged, object, Precondition::Absent).await?;
         let mut xml = Xml::root("InitiateMultipartUploadResult");
         xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", call.key());
@@ -108,7 +113,7 @@ impl S3Front {
             let kind = if full { "FULL_OBJECT" } else { "COMPOSITE" };
             headers.insert("x-amz-checksum-type", http::HeaderValue::from_static(kind));
         }
-        Ok(response)
+        encryption::reported(response, call, &record)
     }
 
     /// The upload that a request names.
@@ -128,12 +133,19 @@ impl S3Front {
         }
     }
 
+    /// Begins to store a part. Its bytes always go to blocks, so that they can be assembled.
+    async fn upload_part(&self, call: &Call, begun: &Begun, number: u32) -> Result<Upload, S3Error> {
+        let key = self.part_key(call, &begun.record).await?;
+        let upload = self.store.upload(part_path(call, &begun.id, number), begun.policy, true);
+        Ok(upload.part_of(&call.path()).with_key(key))
+    }
+
     pub(super) async fn put_part(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let number = number(call)?;
         let begun = self.begun(call).await?;
         let algorithm = begun.checksum().map(|(algorithm, _)| algorithm);
-        let path = part_path(call, &begun.id, number);
-        let received = self.receive(call, body, (path, begun.policy), (algorithm, true)).await?;
+        let upload = self.upload_part(call, &begun, number).await?;
+        let received = self.receive(call, body, upload, algorithm).await?;
         if let (Some(wanted), Some((given, _))) = (algorithm, &received.checksum)
             && wanted != *given
         {
@@ -152,7 +164,7 @@ impl S3Front {
         if let Some((algorithm, value)) = checksum {
             builder = builder.header(algorithm.header(), value);
         }
-        Ok(builder.body(empty())?)
+        encryption::reported(builder.body(empty())?, call, &record)
     }
 
     pub(super) async fn copy_part(&self, call: &Call) -> Answer {
@@ -186,8 +198,7 @@ impl S3Front {
             }
         };
         let algorithm = begun.checksum().map(|(algorithm, _)| algorithm);
-        let part = part_path(call, &begun.id, number);
-        let upload = self.store.upload(part, begun.policy, true).part_of(&call.path());
+        let upload = self.upload_part(call, &begun, number).await?;
         let (upload, value) = pump(upload, source.stream(range), algorithm).await?;
         let checksum = algorithm.zip(value);
         let object = part_object(&checksum);
@@ -200,7 +211,7 @@ impl S3Front {
         }
         let mut response = xml.answer("CopyPartResult")?;
         versions::insert_source(&mut response, source.version.as_deref());
-        Ok(response)
+        encryption::reported(response, call, &record)
     }
 
     /// All parts of an upload from after `marker`, in order.
@@ -227,6 +238,7 @@ impl S3Front {
 
     pub(super) async fn list_parts(&self, call: &Call) -> Answer {
         let begun = self.begun(call).await?;
+        self.check_upload_key(call, &begun.record).await?;
         let limit = max(call, "max-parts")?;
         let marker = match call.query("part-number-marker").filter(|text| !text.is_empty()) {
             None => 0,

@@ -10,6 +10,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::xml::Xml;
+use crate::store::encryption::part_size;
 
 const ROOT: &str = "GetObjectAttributesResponse";
 
@@ -22,7 +23,8 @@ impl S3Front {
             return Err(S3Error::invalid_argument("Invalid attribute name specified.")
                 .with("ArgumentName", "x-amz-object-attributes"));
         }
-        let Opened { object, large, version } = self.open(call).await?;
+        let Opened { mut object, large, version } = self.open(call).await?;
+        self.unlock(call, &mut object).await?;
         let record = object.record();
         let mut xml = Xml::root(ROOT);
         for name in known.into_iter().filter(|name| wanted.contains(name)) {
@@ -77,7 +79,7 @@ fn parts(xml: &mut Xml, call: &Call, record: &ObjectRecord) -> Result<(), S3Erro
     for (index, extent) in shown {
         xml.open("Part");
         xml.value("PartNumber", index + 1);
-        xml.value("Size", extent.len);
+        xml.value("Size", part_size(record)(extent));
         xml.close("Part");
     }
     xml.close("ObjectParts");

@@ -13,6 +13,7 @@ use crate::s3::S3Front;
 use crate::s3::body::MAX_PUT;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::checksum::{Algorithm, Hasher};
+use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::response::iso_millis;
 use crate::s3::tags;
@@ -68,7 +69,8 @@ impl S3Front {
             ),
             _ => error,
         };
-        let Opened { object, large, version } = opened.map_err(marker)?;
+        let Opened { mut object, large, version } = opened.map_err(marker)?;
+        self.unlock_source(call, &mut object).await?;
         let record = object.record();
         let etag = large.as_ref().map_or(record.etag.as_str(), |large| large.etag.as_str());
         let modified = metadata::modified(record).micros().div_ceil(1_000_000);
@@ -90,7 +92,9 @@ impl S3Front {
         let same = source.named.bucket == call.bucket_as_sent()
             && source.named.key == call.key()
             && source.named.version.is_none();
-        if same && !replace && call.header("x-amz-checksum-algorithm").is_none() {
+        let key = self.new_data_key(call, &bucket).await?;
+        let reencrypts = || encryption::is_changed_by_copy(call, &bucket, source.record(), key.as_ref());
+        if same && !replace && call.header("x-amz-checksum-algorithm").is_none() && !reencrypts() {
             return Err(S3Error::invalid_request(
                 "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata.",
             ));
@@ -114,7 +118,7 @@ impl S3Front {
             ),
             None => checksum(source.record()).map(|(algorithm, _)| algorithm),
         };
-        let upload = self.store.upload(call.path(), policy, false);
+        let upload = self.store.upload(call.path(), policy, false).with_key(key);
         let length = source.length();
         let (upload, value) = pump(upload, source.stream(0..length), algorithm).await?;
         if let (Some(algorithm), Some(value)) = (algorithm, &value) {
@@ -134,7 +138,7 @@ impl S3Front {
         let mut response = xml.answer("CopyObjectResult")?;
         versions::insert_version(&mut response, versions::written(mode, written.version).as_deref());
         versions::insert_source(&mut response, source.version.as_deref());
-        Ok(response)
+        encryption::reported(response, call, &record)
     }
 }
 

@@ -11,7 +11,9 @@ use crate::http::{
 use crate::large::{self, Large, symlink};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
+use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
+use crate::store::encryption::part_size;
 use crate::store::{LARGE_ETAG_SUFFIX, OpenObject, StoreError};
 
 /// Query parameters that replace headers of an answer.
@@ -58,7 +60,8 @@ impl S3Front {
     }
 
     pub(in crate::s3) async fn get_object(&self, call: &Call) -> Answer {
-        let Opened { object, large, version } = self.open(call).await?;
+        let Opened { mut object, large, version } = self.open(call).await?;
+        self.unlock(call, &mut object).await?;
         let record = object.record();
         let etag = large.as_ref().map_or(record.etag.as_str(), |large| large.etag.as_str());
         let modified = modified(record).micros().div_ceil(1_000_000);
@@ -93,7 +96,7 @@ impl S3Front {
                 response.headers_mut().insert(name, value);
             }
         }
-        Ok(response)
+        encryption::reported(response, call, record)
     }
 }
 
@@ -130,9 +133,10 @@ fn ranges(
     match &record.layout {
         // A multipart object's extents are its parts.
         Layout::Extents(extents) if record.etag.contains('-') => {
-            let start: u64 = extents.iter().take(part - 1).map(|extent| extent.len).sum();
+            let size = part_size(record);
+            let start: u64 = extents.iter().take(part - 1).map(size).sum();
             let extent = extents.get(part - 1).ok_or_else(missing)?;
-            Ok((Ranges::Parts(vec![start..start + extent.len]), Some(extents.len())))
+            Ok((Ranges::Parts(vec![start..start + size(extent)]), Some(extents.len())))
         }
         _ if part == 1 => Ok((Ranges::Whole, None)),
         _ => Err(missing()),

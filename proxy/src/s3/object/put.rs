@@ -8,6 +8,7 @@ use super::versions;
 use crate::http::{RequestBody, empty, etags};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
+use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::{Precondition, StoreError};
 
@@ -20,7 +21,9 @@ impl S3Front {
         let condition = condition(call)?;
         let path = call.path();
         self.check_early(&path, policy, &condition).await?;
-        let received = self.receive(call, body, (path, policy), (None, false)).await?;
+        let key = self.new_data_key(call, &bucket).await?;
+        let received =
+            self.receive(call, body, self.store.upload(path, policy, false).with_key(key), None).await?;
         let checksum = received.checksum;
         if let Some((algorithm, value)) = &checksum {
             keep_checksum(&mut object, *algorithm, value.clone(), true);
@@ -35,7 +38,7 @@ impl S3Front {
         if let Some((algorithm, value)) = checksum {
             builder = builder.header(algorithm.header(), value).header("x-amz-checksum-type", "FULL_OBJECT");
         }
-        Ok(builder.body(empty())?)
+        encryption::reported(builder.body(empty())?, call, &record)
     }
 
     /// Looks at a condition before a body is read for nothing; it is looked at again when it counts.

@@ -109,10 +109,27 @@ impl Md5Chain {
 
 /// Bytes that a stream is to go over.
 struct Job {
-    state: State,
+    stream: Md5Stream,
     /// Whole blocks of 64 bytes.
     data: Bytes,
-    done: oneshot::Sender<State>,
+    /// The pieces after `data`. The hashing thread produces each when it needs it.
+    more: Box<dyn Iterator<Item = Bytes> + Send>,
+    done: oneshot::Sender<Md5Stream>,
+}
+
+impl Job {
+    /// Takes the next piece if `data` is used up. Returns whether anything is left to hash.
+    fn refill(&mut self) -> bool {
+        while self.data.is_empty() {
+            let Some(mut piece) = self.more.next() else { return false };
+            debug_assert!(self.stream.tail.is_empty(), "a stream goes on after its last piece");
+            self.stream.length += piece.len() as u64;
+            self.stream.tail = piece.slice(piece.len() / 64 * 64..);
+            piece.truncate(piece.len() / 64 * 64);
+            self.data = piece;
+        }
+        true
+    }
 }
 
 /// The threads that hash.
@@ -138,15 +155,27 @@ impl Hashers {
 
     /// Goes on over `data`. Only the last piece of a stream may be other than whole blocks of 64 bytes.
     pub(super) async fn update(&self, stream: Md5Stream, data: Bytes) -> Result<Md5Stream, StoreError> {
-        debug_assert!(stream.tail.is_empty(), "a stream goes on after its last piece");
-        let whole = data.len() / 64 * 64;
-        let (length, tail) = (stream.length + data.len() as u64, data.slice(whole..));
-        let (done, state) = oneshot::channel();
+        self.update_from(stream, data.len() as u64, std::iter::once(data)).await
+    }
+
+    /// As [`Hashers::update`], for pieces that are produced on demand. Fails unless they add up to `length`.
+    pub(super) async fn update_from(
+        &self,
+        stream: Md5Stream,
+        length: u64,
+        pieces: impl Iterator<Item = Bytes> + Send + 'static,
+    ) -> Result<Md5Stream, StoreError> {
+        let expected = stream.length + length;
+        let (done, hashed) = oneshot::channel();
         let gone = || StoreError::Unavailable("no hashing thread is running".into());
-        let job = Job { state: stream.state, data: data.slice(..whole), done };
-        self.jobs.send(job).map_err(|_| gone())?;
-        let state = state.await.map_err(|_| gone())?;
-        Ok(Md5Stream { state, length, tail, off: false })
+        self.jobs
+            .send(Job { stream, data: Bytes::new(), more: Box::new(pieces), done })
+            .map_err(|_| gone())?;
+        let stream = hashed.await.map_err(|_| gone())?;
+        match stream.length == expected {
+            true => Ok(stream),
+            false => Err(StoreError::Corrupt("an uploaded block was damaged in memory".into())),
+        }
     }
 }
 
@@ -159,16 +188,16 @@ fn run(waiting: &Receiver<Job>) {
             jobs.push(job);
         }
         jobs.extend(waiting.try_iter().take(LANES - jobs.len()));
-        let stride = jobs.iter().map(|job| job.data.len()).min().unwrap_or(0).min(STRIDE);
-        let mut pieces: Vec<Bytes> = jobs.iter_mut().map(|job| job.data.split_to(stride)).collect();
-        let mut streams: Vec<(&mut State, &[u8])> =
-            jobs.iter_mut().map(|job| &mut job.state).zip(pieces.iter().map(|piece| &piece[..])).collect();
-        lanes::advance(&mut streams);
-        pieces.clear();
-        for job in jobs.extract_if(.., |job| job.data.is_empty()) {
+        for job in jobs.extract_if(.., |job| !job.refill()) {
             // Nobody waits if the upload was given up.
-            let _ = job.done.send(job.state);
+            let _ = job.done.send(job.stream);
         }
+        let Some(shortest) = jobs.iter().map(|job| job.data.len()).min() else { continue };
+        let pieces: Vec<Bytes> = jobs.iter_mut().map(|job| job.data.split_to(shortest.min(STRIDE))).collect();
+        let states = jobs.iter_mut().map(|job| &mut job.stream.state);
+        let mut streams: Vec<(&mut State, &[u8])> =
+            states.zip(pieces.iter().map(|piece| &piece[..])).collect();
+        lanes::advance(&mut streams);
     }
 }
 

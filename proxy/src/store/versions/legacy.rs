@@ -11,6 +11,7 @@ use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, PolicyIndex, R
 use percent_encoding::percent_decode_str;
 
 use super::{DELETE_MARKER, Mode, Versioning};
+use crate::store::encryption::Envelope;
 use crate::store::{NewObject, OpenObject, Precondition, Store, StoreError};
 
 /// Header of a container: where copies are kept, percent-encoded.
@@ -66,7 +67,10 @@ impl Store {
     async fn copy_whole(self: &Arc<Self>, object: &OpenObject, to: &ObjectPath) -> Result<(), StoreError> {
         let (policy, mode) = self.place_of(to).await?;
         let record = object.record();
-        let mut upload = self.upload(to.clone(), policy, false);
+        // A copy of an encrypted object stays encrypted, whatever the other container's default is.
+        let container = self.container_record(to.account(), to.container()).await?;
+        let scheme = Envelope::of(record)?.map(|envelope| envelope.scheme);
+        let mut upload = self.upload(to.clone(), policy, false).in_container(&container)?.with_scheme(scheme);
         let mut stream = object.read(0..record.size);
         while let Some(data) = stream.next().await {
             upload.write(data?).await?;

@@ -28,8 +28,7 @@ impl Store {
             self.replaced(mode, &path, policy, &record).await?;
             return Ok(Written { record, version: None });
         }
-        let etag = object.etag.clone().unwrap_or_else(|| hex::encode(staged.md5()));
-        let record = new_record(object, etag, staged.size(), staged.layout.clone());
+        let record = staged.record(object);
         self.make_versions_container(path.account(), path.container(), policy).await?;
         let store = self.clone();
         self.finish_even_if_dropped(async move {
@@ -61,7 +60,7 @@ impl Store {
             self.replaced(mode, &path, policy, &record).await?;
             return Ok(Written { record, version: None });
         }
-        let size = extents.iter().map(|extent| extent.len).sum();
+        let size = object.content_length(&extents);
         let etag = object.etag.clone().unwrap_or_default();
         let record = new_record(object, etag, size, Layout::Extents(extents));
         self.make_versions_container(path.account(), path.container(), policy).await?;
