@@ -51,7 +51,7 @@ OPERATIONS = [
     ("DeleteObjects", "POST", "?delete", "DeleteObject"),
     ("GetObject", "GET", "/k", "GetObject"),
     ("GetObject", "HEAD", "/k?versionId=null", "GetObjectVersion"),
-    ("GetObjectAttributes", "GET", "/k?attributes", "GetObject"),
+    ("GetObjectAttributes", "GET", "/source?attributes", "GetObjectAttributes"),
     ("PutObject", "PUT", "/new", "PutObject"),
     ("CopyObject", "PUT", "/copy", "PutObject"),
     ("DeleteObject", "DELETE", "/new", "DeleteObject"),
@@ -256,3 +256,16 @@ def test_restrict_public_buckets_confines_a_public_policy(site):
     site.owner.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"RestrictPublicBuckets": True})
     assert readers() == [False, False, True]
     assert outcome(site.anonymous.get_object, Bucket=bucket, Key="k") == DENIED
+
+
+def test_a_reader_learns_nothing_beyond_its_actions(site):
+    bucket = site.bucket()
+    site.owner.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    old = site.owner.put_object(Bucket=bucket, Key="k", Body=b"old")["VersionId"]
+    site.owner.put_object(Bucket=bucket, Key="k", Body=b"new", Tagging="a=b")
+    site.set_policy(bucket, statement("Allow", ["s3:GetObject", "s3:PutObject"], bucket, "/*", BOB))
+    assert site.owner.get_object(Bucket=bucket, Key="k")["TagCount"] == 1
+    assert "TagCount" not in site.other.get_object(Bucket=bucket, Key="k")
+    for method in "GET", "PUT":
+        assert site.swift("other", method, f"{bucket}/k?version-id={old}").status_code == 403
+    assert site.swift("owner", "PUT", f"{bucket}/k?version-id={old}").ok

@@ -4,7 +4,6 @@ use http::{Response, StatusCode};
 use kodiak_storage_api::ObjectRecord;
 
 use super::S3Front;
-use super::access::check_object;
 use super::access::grants::{self, GROUPS, Owners};
 use super::call::Call;
 use super::error::{Answer, S3Error};
@@ -72,12 +71,9 @@ impl S3Front {
             return Ok(response);
         };
         let owner = object.record().header(OBJECT_OWNER).map(str::to_owned);
-        let (store, request) = (self.store.clone(), call.clone());
         let edit = move |record: &mut ObjectRecord| {
-            // The object may have been replaced since it was authorized.
-            if record.header(OBJECT_OWNER) != owner.as_deref()
-                || check_object(&store, &request, Some(record)).is_err()
-            {
+            // The grants refer to the owner, who changes if the object is replaced meanwhile.
+            if record.header(OBJECT_OWNER) != owner.as_deref() {
                 return Err(StoreError::Denied);
             }
             record.headers.retain(|(name, _)| name != OBJECT_ACL);

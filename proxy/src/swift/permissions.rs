@@ -241,6 +241,16 @@ impl SwiftFront {
         }
     }
 
+    /// Restoring a version makes it readable as the current object, so a policy must allow reading it.
+    pub(super) async fn authorize_restore(
+        &self,
+        call: &Call,
+        container: &Directory,
+    ) -> Result<(), SwiftError> {
+        let check = Check::on_object(Action::GetObjectVersion, call);
+        self.permit_version(call, container, check, Action::PutObject).await
+    }
+
     /// The result of opening the request's object, if the client may see it.
     pub(super) async fn readable(
         &self,

@@ -21,7 +21,6 @@ const FIXED: [(&str, Action, Action); 8] = [
 ];
 
 /// The action on the request's own bucket or object. Copy sources and upload options need further actions.
-#[expect(clippy::too_many_lines, reason = "one line for each operation")]
 pub(super) fn of(operation: Operation, call: &Call) -> Action {
     use Operation::*;
     let versioned = |current, version| if call.has("versionId") { version } else { current };

@@ -13,6 +13,7 @@ pub(super) mod upload;
 
 use std::sync::Arc;
 
+use http::HeaderMap;
 use kodiak_storage_api::{Directory, ObjectRecord};
 
 use super::S3Front;
@@ -29,6 +30,13 @@ use facts::Facts;
 
 pub(super) use facts::Supplied;
 pub(super) use resolve::split_qualified;
+
+const RESTRICTED_HEADERS: [(&str, Action); 4] = [
+    ("x-amz-tagging-count", Action::GetObjectTagging),
+    ("x-amz-object-lock-mode", Action::GetObjectRetention),
+    ("x-amz-object-lock-retain-until-date", Action::GetObjectRetention),
+    ("x-amz-object-lock-legal-hold", Action::GetObjectLegalHold),
+];
 
 /// One action of a request.
 #[derive(Clone, Copy)]
@@ -210,6 +218,18 @@ impl S3Front {
         }
     }
 
+    /// Removes the headers of a GetObject response that need a permission of their own.
+    pub(super) fn withhold(&self, call: &Call, headers: &mut HeaderMap) {
+        if call.policy.is_none() && call.scope.is_none() && call.principal.reads(call.account()) {
+            return;
+        }
+        for (header, action) in RESTRICTED_HEADERS {
+            if headers.contains_key(header) && self.permit(call, action, call.key()).is_err() {
+                headers.remove(header);
+            }
+        }
+    }
+
     /// Authorizes the reads of symlink targets and segments.
     pub(super) fn guard(&self, call: &Call) -> Guard {
         let (store, call) = (self.store.clone(), call.clone());
@@ -230,6 +250,13 @@ pub(super) fn check_object(store: &Store, call: &Call, record: Option<&ObjectRec
     let record = record.filter(|record| !is_delete_marker(record));
     let check = Check { object: Object::of(record), ..Check::of(call, action) };
     let verdict = check.decide(store, call);
+    if record.is_some() && call.has("attributes") && !call.is_head() {
+        let action = match check.version {
+            Some(_) => Action::GetObjectVersionAttributes,
+            None => Action::GetObjectAttributes,
+        };
+        require(Check { action, ..check }.decide(store, call))?;
+    }
     if record.is_some() || verdict == Verdict::Denied || access::object_permission(action).is_none() {
         return require(verdict);
     }

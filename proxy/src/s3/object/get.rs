@@ -88,6 +88,7 @@ impl S3Front {
             return Err(S3Error::invalid_range().with("ActualObjectSize", bytes.length().to_string()));
         }
         let mut response = payload(builder, &record.content_type, bytes, ranges, call.is_head()).await?;
+        self.withhold(call, response.headers_mut());
         for (parameter, name) in RESPONSES {
             if let Some(value) = call.query(parameter) {
                 let value = http::HeaderValue::from_bytes(value.as_bytes());

@@ -177,7 +177,11 @@ impl S3Front {
         F: FnMut(&mut ObjectRecord) -> Result<(), StoreError> + Send + 'static,
     {
         let bucket = self.bucket_record(call).await?;
+        let (store, request) = (self.store.clone(), call.clone());
         let unless_marker = move |record: &mut ObjectRecord| {
+            // The version may have been replaced since the request was authorized.
+            crate::s3::access::check_object(&store, &request, Some(record))
+                .map_err(|_| StoreError::Denied)?;
             if is_delete_marker(record) { Err(StoreError::NoObject) } else { edit(record) }
         };
         match self.store.edit_version(&call.path(), bucket.policy, which(call)?, unless_marker).await {

@@ -189,6 +189,7 @@ impl SwiftFront {
             (Method::DELETE, version) => self.delete_requested(&container, &path, version).await,
             (Method::PUT, Requested::Null) => Err(SwiftError::bad_request("Invalid version parameter")),
             (Method::PUT, Requested::Id(id)) => {
+                self.authorize_restore(call, &container).await?;
                 require_versioned(&container)?;
                 if call.header("content-length").is_none() && !call.headers.contains_key("transfer-encoding")
                 {
