@@ -61,7 +61,8 @@ OPERATIONS = [
       {"Acl": "acl", "Tagging": "tagging", "Retention": "retention", "LegalHold": "legal-hold"}.items()],
     ("DeleteObjectTagging", "DELETE", "/k?tagging", "DeleteObjectTagging"),
     *[(f"{verb.title()}Object{name}", verb, f"/k?{name.lower()}&versionId=null", f"{verb.title()}ObjectVersion{name}")
-      for verb, name in (("GET", "Acl"), ("PUT", "Acl"), ("GET", "Tagging"), ("PUT", "Tagging"), ("DELETE", "Tagging"))],
+      for verb in ("GET", "PUT") for name in ("Acl", "Tagging")],
+    ("DeleteObjectTagging", "DELETE", "/k?tagging&versionId=null", "DeleteObjectVersionTagging"),
     ("CreateMultipartUpload", "POST", "/k?uploads", "PutObject"),
     ("UploadPart", "PUT", "/k?uploadId=u&partNumber=1", "PutObject"),
     ("UploadPartCopy", "PUT", "/k?uploadId=u&partNumber=1", "PutObject"),

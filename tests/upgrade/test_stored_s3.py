@@ -7,6 +7,7 @@ from botocore.exceptions import ClientError
 from dataset import KIB, MIB, assert_same_bytes, content
 from dataset.s3 import ATTRIBUTES, OBJECTS, PARTS, TAGS, VERSIONS, listing
 from harness.client import Api
+from harness.system import wait_until
 
 
 def read(client, bucket, key, **options):
@@ -69,6 +70,12 @@ def test_canned_acls(client):
     anonymous = Api(client.swift.url)
     assert anonymous("GET", "/public/report").content == b"a,b"
     assert anonymous.status("GET", "/objects/one-byte") == 401
+
+
+def test_a_public_bucket_claims_its_name(client):
+    anonymous = Api(client.s3.meta.endpoint_url)
+    wait_until("the bucket has its name", lambda: anonymous.status("GET", "/public/report") == 200)
+    assert anonymous.status("GET", "/objects/one-byte") == 403
 
 
 def test_completed_multipart_upload(client, manifest):
