@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -12,10 +12,10 @@ use kodiak_cluster::home::Opened;
 use kodiak_cluster::membership::{Parts, Report};
 use kodiak_cluster::message::DeviceRoom;
 use kodiak_cluster::{
-    Change, ClusterMap, Credentials, Epoch, Home, MemberDevice, Membership, NodeCertificate, NodeKey,
-    Refusal, TlsPeers,
+    Change, ClusterMap, Credentials, Epoch, Home, MemberDevice, MemberState, Membership, NodeCertificate,
+    NodeKey, Refusal, TlsPeers,
 };
-use kodiak_proxy::store::{Nodes, Placement, ReadAffinity, Store};
+use kodiak_proxy::store::{Nodes, Peer, Placement, ReadAffinity, Store};
 use kodiak_ring::PlacementKey;
 use kodiak_storage_api::jobs::{JobStatus, Jobs};
 use kodiak_storage_api::{Clock, Holding, Timestamp};
@@ -34,6 +34,12 @@ const RENEWAL: Duration = Duration::from_secs(60);
 
 /// How long a start waits for the cluster to know it.
 const FIRST_PRESENT: Duration = Duration::from_secs(3);
+
+/// How long a start waits for the record of this release's features.
+const FIRST_RECORD: Duration = Duration::from_secs(1);
+
+/// Makes this process record no features, like release 54fd64a. For the tests of rolling upgrades only.
+static BEHIND: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KODIAK_PLAYS_BEHIND").is_some());
 
 /// A member's folder, opened, and its disks, checked.
 pub struct Machine {
@@ -272,6 +278,7 @@ impl Enlisted {
         }
         let serving = Serving { part, store, server };
         serving.place().await;
+        serving.record_features().await;
         Ok(serving)
     }
 }
@@ -300,9 +307,23 @@ impl Serving {
         let _ = self.server.await;
     }
 
-    /// Gives the store the rings of the newest map.
+    /// Records which features this release enforces. Without a quorum, that continues in the background.
+    async fn record_features(&self) {
+        let map = self.part.membership.map();
+        let Some(member) = map.member(self.part.membership.name()).filter(|_| !*BEHIND) else { return };
+        let recording = tokio::spawn(self.store.clone().record_features(member.clock));
+        // The task outlives the timeout, and logs its own failures.
+        let _ = tokio::time::timeout(FIRST_RECORD, recording).await;
+    }
+
+    /// Gives the store the members and rings of the newest map.
     async fn place(&self) {
         let map = self.part.membership.map();
+        // A member that has never started has no release yet.
+        let started =
+            map.members.iter().filter(|member| !matches!(member.state, MemberState::Joining { .. }));
+        let peers = started.filter(|member| member.name != self.part.membership.name());
+        self.store.set_peers(peers.map(|member| Peer::new(&member.name, member.clock)).collect());
         match self.use_rings(&map).await {
             Ok(()) => tracing::info!(epoch = map.epoch.0, "applied the cluster map's rings"),
             Err(error) => {

@@ -6,9 +6,11 @@ mod client;
 mod conditions;
 mod date;
 mod expiry;
+pub(crate) mod form;
 mod payload;
 mod progress;
 mod range;
+mod text;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -23,6 +25,7 @@ pub use expiry::expires_at;
 pub use payload::{Payload, PayloadError, payload};
 pub(crate) use progress::Progress;
 pub use range::{Ranges, RequestedRanges};
+pub(crate) use text::{decode_text, decode_text_as};
 
 /// What the server knows of a request besides its message.
 #[derive(Clone, Debug)]

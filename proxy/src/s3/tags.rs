@@ -5,6 +5,7 @@
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 use super::call::Call;
 use super::error::S3Error;
@@ -43,6 +44,12 @@ struct Tag {
     value: String,
 }
 
+/// S3 allows the letters, numbers and spaces of any script. Many scripts need combining marks to spell a word.
+fn is_allowed(c: char) -> bool {
+    use GeneralCategoryGroup::{Mark, Separator};
+    c.is_alphanumeric() || "+-=._:/@".contains(c) || matches!(c.general_category_group(), Mark | Separator)
+}
+
 /// The stored form of tags, or why they cannot be.
 fn stored(tags: &[(String, String)], max: usize) -> Result<String, S3Error> {
     let invalid = |message| Err(S3Error::new(StatusCode::BAD_REQUEST, "InvalidTag", message));
@@ -50,7 +57,7 @@ fn stored(tags: &[(String, String)], max: usize) -> Result<String, S3Error> {
         let message = format!("There cannot be more than {max} tags.");
         return Err(S3Error::new(StatusCode::BAD_REQUEST, "BadRequest", message));
     }
-    let plain = |text: &str| text.chars().all(|c| c.is_alphanumeric() || " +-=._:/@".contains(c));
+    let plain = |text: &str| text.chars().all(is_allowed);
     let mut text = String::new();
     for (index, (key, value)) in tags.iter().enumerate() {
         if key.is_empty() || key.chars().count() > MAX_KEY || !plain(key) {

@@ -3,13 +3,14 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
+use encoding_rs::{Encoding, UTF_8};
 use http::{Response, StatusCode};
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 use serde::de::DeserializeOwned;
 
 use super::error::{Answer, S3Error};
-use crate::http::{RequestBody, full};
+use crate::http::{RequestBody, decode_text_as, full};
 
 /// Namespace of S3's documents.
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
@@ -107,22 +108,31 @@ pub(super) async fn body(body: &mut RequestBody) -> Result<Bytes, S3Error> {
     body.collect_up_to(MAX_REQUEST).await?.ok_or_else(S3Error::malformed_xml)
 }
 
-/// Parses a request's XML.
+/// Parses a request's XML, whatever its root element is called.
 pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, S3Error> {
-    let text = std::str::from_utf8(text).map_err(|_| S3Error::malformed_xml())?;
-    if text.contains("<!DOCTYPE") || text.contains("<!ENTITY") {
-        return Err(S3Error::malformed_xml());
-    }
-    if memchr::memchr_iter(b'<', text.as_bytes()).count() > MAX_TAGS {
-        return Err(S3Error::malformed_xml());
-    }
-    quick_xml::de::from_str(text).map_err(|_| S3Error::malformed_xml())
+    deserialize(text, None).ok_or_else(S3Error::malformed_xml)
 }
 
 /// Parses a request's XML, whose root element must be `root`.
 pub(super) fn parse_root<T: DeserializeOwned>(text: &[u8], root: &str) -> Result<T, S3Error> {
-    let element = std::str::from_utf8(text).ok().and_then(|text| root_element(text, Some(root)));
-    parse(element.ok_or_else(S3Error::malformed_xml)?.as_bytes())
+    deserialize(text, Some(root)).ok_or_else(S3Error::malformed_xml)
+}
+
+fn deserialize<T: DeserializeOwned>(bytes: &[u8], root: Option<&str>) -> Option<T> {
+    let text = decode_text_as(bytes, declared_encoding(bytes)?)?;
+    if memchr::memchr_iter(b'<', text.as_bytes()).count() > MAX_TAGS {
+        return None;
+    }
+    quick_xml::de::from_str(&root_element(&text, root)?).ok()
+}
+
+/// The encoding in the XML declaration, UTF-8 without one, and `None` if it is unknown.
+fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
+    let mut reader = Reader::from_reader(bytes.trim_ascii_start());
+    let Ok(Event::Decl(declaration)) = reader.read_event() else { return Some(UTF_8) };
+    let Some(label) = declaration.encoding() else { return Some(UTF_8) };
+    // A declaration that is readable as ASCII is not in UTF-16, although .NET often says so.
+    Encoding::for_label(label.ok()?.as_bytes()).map(Encoding::output_encoding)
 }
 
 /// Checks the document's structure and returns its root element without namespace declarations, which serde would
@@ -184,9 +194,12 @@ mod tests {
     use super::*;
 
     #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(deny_unknown_fields)]
     struct Root {
         #[serde(rename = "Item", default)]
         items: Vec<String>,
+        #[serde(rename = "Other")]
+        other: Option<String>,
     }
 
     #[test]
@@ -203,6 +216,33 @@ mod tests {
         let root: Root =
             parse(b"<Root>\n  <Item> a </Item>\n  <Item>&#32;b&#10;</Item>\n</Root>").expect("XML");
         assert_eq!(root.items, [" a ", " b\n"]);
+    }
+
+    #[test]
+    fn a_document_is_read_however_it_was_saved() {
+        let plain = "<Root><Item>\u{e9}</Item><Item>b</Item></Root>";
+        let declared = |encoding: &str| format!("<?xml version='1.0' encoding='{encoding}'?>\r\n{plain}\r\n");
+        let documents: [Vec<u8>; 7] = [
+            format!("\u{feff}{}", declared("utf-8")).into(),
+            format!("\u{feff}{}", declared("UTF-16")).encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            declared("utf-16").into(),
+            declared("ISO-8859-1").chars().map(|c| c as u8).collect(),
+            format!("\n <!-- note -->{plain}<!-- end -->").into(),
+            "<s:Root xmlns:s='urn:s'><s:Item xmlns=''>&#233;</s:Item><s:Item>b</s:Item></s:Root>".into(),
+            "<Root><Item><![CDATA[\u{e9}]]></Item><Other/><Item>b</Item></Root>".into(),
+        ];
+        for document in documents {
+            let root = parse_root::<Root>(&document, "Root").map(|root| root.items.join(" "));
+            assert_eq!(root.as_deref(), Ok("\u{e9} b"), "{}", String::from_utf8_lossy(&document));
+        }
+    }
+
+    #[test]
+    fn anything_but_one_expected_root_is_refused() {
+        let unknown = "<?xml version='1.0' encoding='x'?><Root/>";
+        for document in ["", "<Other/>", "<Root/><Root/>", "<Root/>x", "<Root>", "<Root a='1'/>", unknown] {
+            assert!(parse_root::<Root>(document.as_bytes(), "Root").is_err(), "{document}");
+        }
     }
 
     #[test]

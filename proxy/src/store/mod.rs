@@ -24,6 +24,7 @@ mod names;
 mod open;
 mod partial;
 mod quorum;
+pub(crate) mod quota;
 mod reaper;
 mod records;
 mod register;
@@ -35,7 +36,6 @@ mod upload;
 mod versions;
 mod workers;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -57,6 +57,7 @@ pub use open::OpenObject;
 pub use reaper::ReaperSettings;
 pub(crate) use settings::BucketSetting;
 pub use shards::Whose;
+pub use upgrade::Peer;
 pub use upload::{Staged, Upload};
 pub use versions::{
     DELETE_MARKER, Deletion, ENABLED, LOCATION, LOCATION_MODE, Location, Mode, VersionEntry, VersionMarker,
@@ -153,7 +154,7 @@ pub struct Store {
     names: names::Names,
     records: Records,
     settings: SettingsCache,
-    upgrade_pending: AtomicBool,
+    upgrade: upgrade::Gate,
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
     encryption: encryption::EncryptionState,
@@ -162,6 +163,7 @@ pub struct Store {
     readers: Arc<Readers>,
     shards: Shards,
     living: Living,
+    unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
     reaper_pace: reaper::Pace,
     /// Stray containers are emptied one at a time.
@@ -258,7 +260,7 @@ impl Store {
             names: names::Names::default(),
             records: Records::new(),
             settings: SettingsCache::default(),
-            upgrade_pending: AtomicBool::new(false),
+            upgrade: upgrade::Gate::default(),
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
             encryption: Default::default(),
@@ -266,6 +268,7 @@ impl Store {
             readers: Arc::new(Readers::default()),
             shards: Shards::new(),
             living: Living::default(),
+            unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),
             reaper_pace: reaper::Pace::default(),
             strays: Arc::new(Semaphore::new(1)),

@@ -1,21 +1,126 @@
 //! Holds back features that a node of an older release would ignore.
+//!
+//! Each member records its feature level when it starts, in a header of a hidden account. An older release records
+//! nothing. The record stays readable while its member is down.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::time::{Instant, sleep};
 
 use super::{Store, StoreError};
 
+const ACCOUNT: &str = "\0cluster";
+/// Level 1 enforces policies, object lock, encryption and notifications.
+const LEVEL: u32 = 1;
+const RETRY: Duration = Duration::from_millis(250);
+/// How long a request waits for a missing record. A new member appears in the map just before it writes its own.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Another member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    name: String,
+    clock: u32,
+}
+
+impl Peer {
+    /// `clock` is the number of the member's clock. Unlike a name, it is never used twice.
+    pub fn new(name: &str, clock: u32) -> Peer {
+        Peer { name: name.to_owned(), clock }
+    }
+}
+
+#[derive(Default)]
+struct Peers {
+    peers: Vec<Peer>,
+    /// Whether all of them have been seen to have this level.
+    upgraded: AtomicBool,
+}
+
+#[derive(Default)]
+pub(super) struct Gate(ArcSwap<Peers>);
+
+fn header(clock: u32) -> String {
+    format!("x-account-sysmeta-feature-level-{clock}")
+}
+
 impl Store {
-    /// Tells the store whether a member of the cluster may still run a release without policies, locks and encryption.
-    pub fn set_upgrade_pending(&self, pending: bool) {
-        self.upgrade_pending.store(pending, Ordering::Relaxed);
+    /// Names the other members of the cluster. A store without peers is never held back.
+    pub fn set_peers(&self, peers: Vec<Peer>) {
+        if self.upgrade.0.load().peers != peers {
+            self.upgrade.0.store(Arc::new(Peers { peers, upgraded: AtomicBool::new(false) }));
+        }
     }
 
-    /// Fails until every member enforces `feature`.
-    pub(crate) async fn require_upgraded(&self, feature: &str) -> Result<(), StoreError> {
-        if self.upgrade_pending.load(Ordering::Relaxed) {
-            let advice = "Upgrade the remaining nodes and try again";
-            return Err(StoreError::Refused(format!("Not every node supports {feature} yet. {advice}.")));
+    /// Records the feature level of the member with this clock number, and retries until that succeeds.
+    pub async fn record_features(self: Arc<Self>, clock: u32) {
+        let mut logged = false;
+        while let Err(error) = self.create_account(ACCOUNT, vec![(header(clock), LEVEL.to_string())]).await {
+            if !std::mem::replace(&mut logged, true) {
+                tracing::info!(%error, "this node's feature level is not recorded yet; will retry");
+            }
+            sleep(RETRY).await;
         }
-        Ok(())
+    }
+
+    /// Fails until every member enforces `feature`. After one success it does no I/O until the members change.
+    pub(crate) async fn require_upgraded(&self, feature: &str) -> Result<(), StoreError> {
+        let known = self.upgrade.0.load_full();
+        if known.peers.is_empty() || known.upgraded.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + GRACE;
+        loop {
+            let behind = Box::pin(self.behind(&known.peers)).await?;
+            if behind.is_empty() {
+                known.upgraded.store(true, Ordering::Relaxed);
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                let nodes = behind.join(", ");
+                return Err(StoreError::Refused(format!(
+                    "Not every node supports {feature} yet. Upgrade and start these nodes, or remove them: {nodes}."
+                )));
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// The names of the peers that have not recorded this level.
+    async fn behind<'a>(&self, peers: &'a [Peer]) -> Result<Vec<&'a str>, StoreError> {
+        let record = match self.account(ACCOUNT).await {
+            Err(StoreError::NoAccount) => None,
+            info => Some(info?.directory),
+        };
+        let level = |peer: &Peer| record.as_ref()?.header(&header(peer.clock))?.parse::<u32>().ok();
+        Ok(peers.iter().filter(|peer| level(peer) < Some(LEVEL)).map(|peer| peer.name.as_str()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::fixture::Fixture;
+
+    async fn refusal(store: &Store) -> String {
+        store.require_upgraded("object lock").await.unwrap_err().to_string()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_peer_must_have_recorded_its_level() {
+        let store = Fixture::with(|_| {}).await.store;
+        store.require_upgraded("object lock").await.unwrap();
+        store.set_peers(vec![Peer::new("n2", 2), Peer::new("n3", 3)]);
+        assert!(refusal(&store).await.ends_with(": n2, n3."));
+        store.clone().record_features(2).await;
+        assert!(refusal(&store).await.ends_with(": n3."));
+        store.clone().record_features(3).await;
+        store.require_upgraded("object lock").await.unwrap();
+        // Another machine has joined under an old name.
+        store.set_peers(vec![Peer::new("n2", 2), Peer::new("n3", 4)]);
+        assert!(refusal(&store).await.ends_with(": n3."));
     }
 }

@@ -67,7 +67,7 @@ impl SwiftFront {
             Err(error) => return Err(error.into()),
         }
         self.store.create_account(call.account(), changes).await?;
-        self.unlimited.forget(call.account());
+        self.store.reload_quotas(call.account());
         done(StatusCode::NO_CONTENT)
     }
 
@@ -80,7 +80,7 @@ impl SwiftFront {
             }
             created => created?,
         };
-        self.unlimited.forget(call.account());
+        self.store.reload_quotas(call.account());
         done(if created { StatusCode::CREATED } else { StatusCode::ACCEPTED })
     }
 

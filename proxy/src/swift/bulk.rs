@@ -7,7 +7,7 @@ use super::auth::Want;
 use super::bulk_report::{Report, reported_name};
 use super::call::{Call, Target, decode};
 use super::error::{Answer, SwiftError, status_line};
-use crate::http::RequestBody;
+use crate::http::{RequestBody, decode_text};
 use crate::store::Precondition;
 
 /// Names of one request.
@@ -84,8 +84,9 @@ impl SwiftFront {
         }
         let too_large = || SwiftError::status(StatusCode::PAYLOAD_TOO_LARGE);
         let text = body.collect_up_to(MAX_BODY).await?.ok_or_else(too_large)?;
-        let text = std::str::from_utf8(&text).map_err(|_| SwiftError::precondition("Invalid UTF8"))?;
-        let names = text.lines().map(str::trim).filter(|name| !name.is_empty());
+        let text = decode_text(&text).ok_or_else(|| SwiftError::precondition("Invalid UTF8"))?;
+        // Only ASCII spaces are trimmed, as in Swift. A name that ends in another space is another object.
+        let names = text.split(['\r', '\n']).map(str::trim_ascii).filter(|name| !name.is_empty());
         let names: Vec<&str> = names.take(MAX_DELETES + 1).collect();
         if names.is_empty() {
             return Err(SwiftError::bad_request("Invalid bulk delete: no names."));

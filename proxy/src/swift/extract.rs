@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use tokio::sync::mpsc;
 
 use super::SwiftFront;
@@ -34,6 +35,8 @@ const QUEUE: usize = 4;
 struct Extracted {
     created: usize,
     errors: Vec<(String, String)>,
+    /// Hashes of the paths in `errors`. A hard link to one must not copy an older object of that name.
+    failed_paths: HashSet<blake3::Hash>,
     /// A file failed for a reason of ours.
     server_failed: bool,
     /// Ended early, with this status and for this reason.
@@ -114,6 +117,17 @@ impl SwiftFront {
         let mut put = call.with_target(Method::PUT, target);
         put.query = Query::default();
         put.headers = headers(&call.headers, &head);
+        if let Some(link) = &head.link {
+            let source = destination(&call.target, link);
+            // tar stores a file that it is given twice as a link to itself.
+            if source.as_ref() == Some(&path) {
+                return;
+            }
+            let Some(source) = source.and_then(|source| done.copy_source(&source)) else {
+                return done.failed(&path, StatusCode::NOT_FOUND);
+            };
+            put.headers.insert("x-copy-from", source);
+        }
         let (pieces, body) = mpsc::channel(QUEUE);
         // The body goes when the PUT ends, so that the rest of a file that was refused is passed over.
         let store = async {
@@ -258,6 +272,15 @@ impl Extracted {
     fn failed(&mut self, path: &[u8], status: StatusCode) {
         self.server_failed |= status.is_server_error();
         self.errors.push((reported_name(path), status_line(status)));
+        self.failed_paths.insert(blake3::hash(path));
+    }
+
+    /// The `X-Copy-From` value for a hard link to `path`, unless that file has failed.
+    fn copy_source(&self, path: &[u8]) -> Option<HeaderValue> {
+        if self.failed_paths.contains(&blake3::hash(path)) {
+            return None;
+        }
+        HeaderValue::try_from(percent_encode(path, NON_ALPHANUMERIC).to_string()).ok()
     }
 
     fn invalid(&mut self, why: &str) {

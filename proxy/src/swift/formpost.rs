@@ -13,9 +13,11 @@ use tokio::sync::mpsc;
 use super::SwiftFront;
 use super::call::{Call, Query, Target};
 use super::error::{Answer, PATH, SwiftError, status_line};
-use super::form::{self, Form, FormError, Part};
 use super::tempurl::{DIGESTS, Scope, Signature};
+use crate::http::form::{self, FormError, Part};
 use crate::http::{RequestBody, RequestBodyError, full};
+
+type Form<'a> = form::Form<&'a mut RequestBody>;
 
 /// Longest value of a field; the rest of it is passed over.
 const MAX_VALUE: usize = 4096;
@@ -44,7 +46,7 @@ pub(super) fn boundary(call: &Call) -> Option<String> {
     if call.method != Method::POST {
         return None;
     }
-    form::boundary(call.header("content-type")?)
+    form::boundary(call.header("content-type")?).map(str::to_owned)
 }
 
 /// What ends a form: an answer for the person who sent it.
@@ -71,6 +73,7 @@ impl From<FormError> for Outcome {
     fn from(error: FormError) -> Outcome {
         match error {
             FormError::Malformed(what) => Outcome::invalid(what),
+            FormError::HeadTooLong => Outcome::invalid("the headers of a part are too long"),
             FormError::Body(error) => {
                 let error = SwiftError::from(error);
                 Outcome::new(error.code(), "the form could not be read")
@@ -126,7 +129,7 @@ impl SwiftFront {
         keys: &[(String, Scope)],
         (body, fields): (&mut RequestBody, &mut Fields),
     ) -> Result<Outcome, Outcome> {
-        let mut form = Form::begin(body, boundary).await?;
+        let mut form = Form::new(body, boundary);
         let mut files = 0;
         while let Some(part) = form.next().await? {
             let Some(filename) = &part.filename else {

@@ -21,7 +21,6 @@ mod dlo;
 mod domain_remap;
 mod error;
 mod extract;
-mod form;
 mod formpost;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -86,7 +85,6 @@ pub struct SwiftFront {
     store: SharedStore,
     authenticator: Arc<dyn Authenticator>,
     settings: SwiftSettings,
-    unlimited: quota::Unlimited,
 }
 
 impl SwiftFront {
@@ -96,7 +94,7 @@ impl SwiftFront {
         authenticator: Arc<dyn Authenticator>,
         settings: SwiftSettings,
     ) -> Arc<SwiftFront> {
-        Arc::new(SwiftFront { store, authenticator, settings, unlimited: quota::Unlimited::default() })
+        Arc::new(SwiftFront { store, authenticator, settings })
     }
 
     async fn answer(&self, request: Request<()>, peer: IpAddr, body: &mut RequestBody) -> Answer {

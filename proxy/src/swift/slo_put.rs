@@ -320,7 +320,9 @@ fn entry(
 /// Reads a manifest as a client sends it.
 pub(super) fn parse(text: &[u8], manifest: &ObjectPath) -> Result<Vec<Segment>, SwiftError> {
     let not_json = || SwiftError::bad_request("Manifest must be valid JSON.\n");
-    let list = bounded_json::parse(text, &[MAX_SEGMENTS + 1, SEGMENT_KEYS + 1]).map_err(|_| not_json())?;
+    let text = crate::http::decode_text(text).ok_or_else(not_json)?;
+    let list = bounded_json::parse(text.as_bytes(), &[MAX_SEGMENTS + 1, SEGMENT_KEYS + 1])
+        .map_err(|_| not_json())?;
     let Value::Array(list) = list else { return Err(SwiftError::bad_request("Manifest must be a list.\n")) };
     if list.len() > MAX_SEGMENTS {
         let message = format!("Number of object-backed segments must be <= {MAX_SEGMENTS}");

@@ -44,10 +44,10 @@ pub(in crate::s3) fn new_object(call: &Call, now: u64) -> Result<NewObject, S3Er
             object.headers.push((name.as_str().to_owned(), value));
         } else if name.as_str() == "content-encoding" {
             // The transfer's own encoding is not the object's.
-            let kept: Vec<&str> =
-                value.split(',').map(str::trim).filter(|coding| *coding != "aws-chunked").collect();
-            if !kept.is_empty() && !kept[0].is_empty() {
-                object.headers.push(("content-encoding".into(), kept.join(",")));
+            let kept: Vec<&str> = value.split(',').filter(|coding| coding.trim() != "aws-chunked").collect();
+            let kept = kept.join(",");
+            if !kept.trim().is_empty() {
+                object.headers.push(("content-encoding".into(), kept.trim().to_owned()));
             }
         }
     }

@@ -18,7 +18,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 
 use super::form::{Fields, Form, boundary};
-use crate::http::{RequestBody, empty, header};
+use crate::http::{RequestBody, decode_text, empty, header};
 use crate::policy::{Signature, SignaturePlace};
 use crate::s3::S3Front;
 use crate::s3::auth::Sender;
@@ -72,7 +72,8 @@ fn allowed(policy: &[u8], fields: &Fields, bucket: &str, now: u64) -> Result<(u6
         let message = "Invalid Policy: not a valid JSON policy document.";
         S3Error::new(StatusCode::BAD_REQUEST, "InvalidPolicyDocument", message)
     };
-    let policy: Value = serde_json::from_slice(policy).map_err(|_| malformed())?;
+    let policy = decode_text(policy).ok_or_else(malformed)?;
+    let policy: Value = serde_json::from_str(&policy).map_err(|_| malformed())?;
     let expires = policy["expiration"].as_str().and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
     if expires.ok_or_else(malformed)?.unix_timestamp() < now as i64 {
         return Err(refused("Policy expired."));
@@ -125,7 +126,7 @@ impl S3Front {
         let mut form = Form::new(body, &kind);
         let fields = form.fields().await?;
         let sender = self.form_sender(&fields).await?;
-        let key = fields.get("key").unwrap_or("").replace("${filename}", &fields.file_name);
+        let key = fields.get("key").unwrap_or("").to_owned();
         let sent = std::mem::take(&mut parts.headers);
         parts.headers.extend(sent.get(HOST).map(|host| (HOST, host.clone())));
         set_headers(&mut parts, &fields)?;
@@ -134,7 +135,9 @@ impl S3Front {
             kodiak_listener::access::set_user(&sender.principal.user);
         }
         parts.method = Method::PUT;
-        let policy = STANDARD.decode(fields.get("policy").unwrap_or("")).unwrap_or_default();
+        // The `base64` command wraps its output.
+        let policy: String = fields.get("policy").unwrap_or("").split_ascii_whitespace().collect();
+        let policy = STANDARD.decode(policy).unwrap_or_default();
         // No policy speaks of parameters: there are none.
         let mut call = Call::new(parts, Vec::new(), &self.settings, sender)?;
         let (least, most) = match call.is_anonymous() {
@@ -302,7 +305,7 @@ mod tests {
     fn of(conditions: &str, fields: &[(&str, &str)]) -> Result<(u64, u64), &'static str> {
         let policy = format!("{{\"expiration\":\"2030-01-01T00:00:00.000Z\",\"conditions\":[{conditions}]}}");
         let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let fields = Fields { fields: fields.iter().map(pair).collect(), file_name: String::new() };
+        let fields = Fields { fields: fields.iter().map(pair).collect() };
         allowed(policy.as_bytes(), &fields, "b", 1_800_000_000).map_err(|error| error.code)
     }
 

@@ -1,12 +1,19 @@
 //! Reads an archive that comes in pieces, in a thread of its own.
 
+mod pax;
+mod sparse;
+
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
-use tar::{Archive, EntryType, PaxExtensions};
+use tar::{EntryType, Header};
 use tokio::sync::mpsc;
+
+use super::put::MAX_FILE;
+use pax::Extended;
+use sparse::Regions;
 
 /// Bytes of a file that are handed on at once.
 const PIECE: usize = 256 * 1024;
@@ -14,10 +21,8 @@ const PIECE: usize = 256 * 1024;
 const MAX_EXTENSION: u64 = 1 << 20;
 /// Attributes of one file that become headers. An object can have fewer.
 const MAX_ATTRIBUTES: usize = 256;
-/// Their bytes are not what the file's are.
-const SPARSE: &str = "sparse files are not supported";
-/// Where GNU's and BSD's tar keep the attributes of a file.
-const ATTRIBUTES: [&str; 2] = ["SCHILY.xattr.user.", "LIBARCHIVE.xattr.user."];
+/// Headers and padded contents are multiples of this size.
+const BLOCK: u64 = 512;
 
 /// How an archive is compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +42,7 @@ pub(super) enum Unpacked {
     End,
 }
 
-/// A regular file of an archive.
+/// A regular file or a hard link.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FileHead {
     /// Its path, in no particular encoding.
@@ -45,6 +50,8 @@ pub(super) struct FileHead {
     pub(super) size: u64,
     /// Headers that its attributes stand for.
     pub(super) headers: Vec<(String, Vec<u8>)>,
+    /// For a hard link, the path of the earlier file that has its content.
+    pub(super) link: Option<Vec<u8>>,
 }
 
 /// Unpacks what `pieces` brings until nobody listens any more.
@@ -94,40 +101,106 @@ fn gone<T>(_: T) -> io::Error {
     io::Error::other("the extraction was cancelled")
 }
 
-/// Headers are read raw, so that none can be longer than we allow.
-fn read_files(source: impl Read, files: &mpsc::Sender<Unpacked>) -> io::Result<()> {
-    let mut archive = Archive::new(source);
+/// Walks the archive. `tar::Archive` is not used: it buffers extended headers without a limit, and its raw mode loses
+/// its place after a PAX size or a long sparse map.
+fn read_files(mut source: impl Read, files: &mpsc::Sender<Unpacked>) -> io::Result<()> {
     let mut extended = Extended::default();
-    for entry in archive.entries()?.raw(true) {
-        let mut entry = entry?;
-        let kind = entry.header().entry_type();
+    while let Some(header) = read_header(&mut source)? {
+        let kind = header.entry_type();
+        let is_extension = matches!(
+            kind,
+            EntryType::GNULongName | EntryType::GNULongLink | EntryType::XHeader | EntryType::XGlobalHeader
+        );
+        let size = extended.size.filter(|_| !is_extension).map_or_else(|| header.entry_size(), Ok)?;
+        if kind == EntryType::GNUSparse {
+            extended.sparse.read_gnu(&header, &mut source)?;
+        }
+        let mut content = source.by_ref().take(size);
         match kind {
-            EntryType::GNULongName => {
-                let mut path = extension(&mut entry)?;
-                path.truncate(path.iter().position(|byte| *byte == 0).unwrap_or(path.len()));
-                extended.path = Some(path);
+            EntryType::GNULongName => extended.path = Some(long_name(&mut content)?),
+            EntryType::GNULongLink => extended.link = Some(long_name(&mut content)?),
+            EntryType::XHeader => extended.read(&extension(&mut content)?)?,
+            EntryType::XGlobalHeader => {}
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse | EntryType::Link => {
+                read_file(&header, std::mem::take(&mut extended), &mut content, files)?;
             }
-            EntryType::XHeader => extended.read(&extension(&mut entry)?)?,
-            EntryType::GNUSparse => return Err(invalid(SPARSE)),
-            EntryType::GNULongLink | EntryType::XGlobalHeader => {}
-            EntryType::Regular | EntryType::Continuous => {
-                let extended = std::mem::take(&mut extended);
-                let size = entry.header().entry_size()?;
-                if extended.size.is_some_and(|said| said != size) {
-                    return Err(invalid("a file's PAX size does not match its tar header"));
-                }
-                let path = extended.path.unwrap_or_else(|| entry.path_bytes().into_owned());
-                // Before there were types, a slash at the end marked a folder.
-                if !path.ends_with(b"/") {
-                    let head = FileHead { path, size, headers: extended.headers };
-                    files.blocking_send(Unpacked::File(head)).map_err(gone)?;
-                    send(&mut entry, size, files)?;
-                }
-            }
+            _ if kind.as_byte() == b'M' => return Err(invalid("multi-volume archives are not supported")),
             _ => extended = Extended::default(),
         }
+        let unread = content.limit();
+        skip(&mut source, unread)?;
+        skip(&mut source, padding(size))?;
     }
     Ok(())
+}
+
+/// Returns `None` at the end of the archive.
+fn read_header(source: &mut impl Read) -> io::Result<Option<Header>> {
+    const CHECKSUM: std::ops::Range<usize> = 148..156;
+    let mut header = Header::new_old();
+    let block = header.as_mut_bytes();
+    if source.read(&mut block[..1])? == 0 {
+        return Ok(None);
+    }
+    source.read_exact(&mut block[1..])?;
+    if block.iter().all(|byte| *byte == 0) {
+        return Ok(None);
+    }
+    let summed = |(at, byte): (usize, &u8)| u32::from(if CHECKSUM.contains(&at) { b' ' } else { *byte });
+    let sum: u32 = block.iter().enumerate().map(summed).sum();
+    match header.cksum() {
+        Ok(stored) if stored == sum => Ok(Some(header)),
+        _ => Err(invalid("a header has a wrong checksum")),
+    }
+}
+
+fn read_file(
+    header: &Header,
+    mut extended: Extended,
+    content: &mut io::Take<impl Read>,
+    files: &mpsc::Sender<Unpacked>,
+) -> io::Result<()> {
+    let path = extended.sparse.path.take().or(extended.path);
+    let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
+    // Before there were types, a slash at the end marked a folder.
+    if path.ends_with(b"/") {
+        return Ok(());
+    }
+    let mut head = FileHead { path, size: 0, headers: extended.headers, link: None };
+    if header.entry_type() == EntryType::Link {
+        let link = extended.link.or_else(|| header.link_name_bytes().map(|name| name.into_owned()));
+        head.link = Some(link.ok_or_else(|| invalid("a hard link has no target"))?);
+        return files.blocking_send(Unpacked::File(head)).map_err(gone);
+    }
+    let Regions { size, regions } = extended.sparse.regions(content)?;
+    files.blocking_send(Unpacked::File(FileHead { size, ..head })).map_err(gone)?;
+    // The receiver refuses such a file, and its holes can be of any size.
+    if size > MAX_FILE {
+        return Ok(());
+    }
+    let mut position = 0;
+    for region in regions {
+        let (hole, data) = (region.start - position, region.end - region.start);
+        send(&mut io::repeat(0).take(hole), hole, files)?;
+        send(&mut content.by_ref().take(data), data, files)?;
+        position = region.end;
+    }
+    send(&mut io::repeat(0).take(size - position), size - position, files)
+}
+
+fn padding(size: u64) -> u64 {
+    (BLOCK - size % BLOCK) % BLOCK
+}
+
+fn skip(source: &mut impl Read, bytes: u64) -> io::Result<()> {
+    let skipped = io::copy(&mut source.by_ref().take(bytes), &mut io::sink())?;
+    if skipped == bytes { Ok(()) } else { Err(invalid("the archive ends within a file")) }
+}
+
+fn long_name(entry: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut name = extension(entry)?;
+    name.truncate(name.iter().position(|byte| *byte == 0).unwrap_or(name.len()));
+    Ok(name)
 }
 
 fn send(file: &mut impl Read, mut left: u64, files: &mpsc::Sender<Unpacked>) -> io::Result<()> {
@@ -147,50 +220,6 @@ fn extension(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     entry.by_ref().take(MAX_EXTENSION + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_EXTENSION { Err(invalid("a header is too long")) } else { Ok(bytes) }
-}
-
-/// What the headers before a file say of it.
-#[derive(Default)]
-struct Extended {
-    path: Option<Vec<u8>>,
-    size: Option<u64>,
-    headers: Vec<(String, Vec<u8>)>,
-    /// Total size of the PAX headers so far. An archive can repeat them without end.
-    pax_bytes: u64,
-}
-
-impl Extended {
-    fn read(&mut self, pax: &[u8]) -> io::Result<()> {
-        self.pax_bytes += pax.len() as u64;
-        if self.pax_bytes > MAX_EXTENSION {
-            return Err(invalid("a header is too long"));
-        }
-        for pair in PaxExtensions::new(pax) {
-            let pair = pair?;
-            // Keys of attributes are UTF-8; others are none of ours.
-            let Ok(key) = pair.key() else { continue };
-            match key {
-                "path" => self.path = Some(pair.value_bytes().to_vec()),
-                key if key.starts_with("GNU.sparse.") => return Err(invalid(SPARSE)),
-                "size" => self.size = pair.value().ok().and_then(|size| size.parse().ok()),
-                key => {
-                    let attribute = ATTRIBUTES.iter().find_map(|prefix| key.strip_prefix(prefix));
-                    let name = match attribute {
-                        Some("mime_type") => Some("content-type".to_owned()),
-                        Some(attribute) => {
-                            attribute.strip_prefix("meta.").map(|item| format!("x-object-meta-{item}"))
-                        }
-                        None => None,
-                    };
-                    self.headers.extend(name.map(|name| (name, pair.value_bytes().to_vec())));
-                    if self.headers.len() > MAX_ATTRIBUTES {
-                        return Err(invalid("a file has too many attributes"));
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -229,7 +258,7 @@ mod tests {
     }
 
     fn head(path: &str, size: u64) -> FileHead {
-        FileHead { path: path.into(), size, headers: vec![] }
+        FileHead { path: path.into(), size, headers: vec![], link: None }
     }
 
     #[test]
