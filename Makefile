@@ -9,6 +9,7 @@ SHELL := /bin/sh
 ARGS ?=
 BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev libvirt-dev
 TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
+TEST_PACKAGES += libarchive-tools
 # What servers need at run time. ovmf is only for images that boot with UEFI.
 SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
 	libvirt-daemon-driver-qemu qemu-system-x86 ovmf qemu-utils genisoimage e2fsprogs curl ca-certificates
@@ -20,6 +21,7 @@ GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfspr
 # The client tests in the gate, by file in tests/clients.
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
+SMOKE += notifications archives saved_files quotas s3_details
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 

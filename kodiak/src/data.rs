@@ -160,6 +160,7 @@ pub fn settings(
             write_affinity: Default::default(),
             reaper: Default::default(),
             encryption: Default::default(),
+            webhooks: Default::default(),
             token_life: 86_400,
             listing_rows: LISTING_ROWS,
         },

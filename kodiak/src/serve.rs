@@ -30,7 +30,7 @@ use crate::endpoints::{Endpoints, S3, Swift};
 use crate::object_plane::member::{self, Enlisted, Machine, Serving};
 use crate::object_plane::readiness::Probe;
 use crate::object_plane::users::{Users, admin_account};
-use crate::object_plane::{bucket_names, standalone, standalone_rings};
+use crate::object_plane::{bucket_names, standalone, standalone_rings, webhooks};
 use crate::settings::Settings;
 use crate::{https, metrics};
 
@@ -62,6 +62,8 @@ pub fn serve(
             None => None,
         };
         bucket_names::start(&store, settings.proxy.s3.bucket_names, member.is_some()).await?;
+        let hooks = webhooks::build(&settings.proxy.webhooks)?;
+        store.run_notifications(hooks, &settings.proxy.s3.region, &stopped);
         let listener = https::bind("proxy", settings.proxy.listen, &transport).await?;
         let mut endpoints = endpoints(&settings, listener.local_addr()?)?;
         (endpoints.cluster, endpoints.data) = (address, folder.map(Path::to_owned));

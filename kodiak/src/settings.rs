@@ -1,5 +1,6 @@
 //! The configuration file.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
 use crate::object_plane::users::RoleSettings;
+use crate::object_plane::webhooks::WebhookSettings;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -148,6 +150,9 @@ pub struct ProxySettings {
     /// Encryption at rest.
     #[serde(default, skip_serializing_if = "EncryptionSettings::is_default")]
     pub encryption: EncryptionSettings,
+    /// The destinations of event notifications, by name.
+    #[serde(default, rename = "webhook", skip_serializing_if = "BTreeMap::is_empty")]
+    pub webhooks: BTreeMap<String, WebhookSettings>,
     /// Seconds that a log-in is good for, on every machine of the cluster.
     #[serde(default = "token_life")]
     pub token_life: u64,
@@ -227,6 +232,8 @@ impl Settings {
             directories.chain(providers).chain([&mut identity.master_key])
         });
         let trusted = settings.proxy.keystone.iter_mut().filter_map(|keystone| keystone.ca_file.as_mut());
+        let trusted =
+            trusted.chain(settings.proxy.webhooks.values_mut().filter_map(|it| it.ca_file.as_mut()));
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
         let stores = settings.chunks.stores.values_mut().filter_map(StoreSettings::path_mut);
         for file in rings.chain(devices).chain(state).chain(stores) {
@@ -289,6 +296,7 @@ impl Settings {
             self.compute.is_none() || self.image.is_some() || self.proxy.keystone.is_some(),
             "[compute] requires [image] or [proxy.keystone]. Add one to the configuration"
         );
+        self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -83,6 +83,7 @@ OPERATIONS = {
         {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}}, shows="<SSEAlgorithm>aws:kms<"),
     "PutBucketOwnershipControls": Expected(
         {"OwnershipControls": {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}}, shows="BucketOwnerEnforced"),
+    "PutBucketNotificationConfiguration": Expected({"NotificationConfiguration": {}}),
     "PutBucketTagging": Expected(tagging, shows="new-tag"),
     "PutBucketVersioning": Expected({"VersioningConfiguration": {"Status": "Suspended"}}, shows="Suspended"),
     "PutObject": Expected({"Body": b"new content"}, shows="\nnew content\n"),
@@ -216,6 +217,12 @@ MEMBERS = {
     "CopySourceIfNoneMatch": Expected("*", fails=412),
     "CopySourceIfModifiedSince": Expected(FUTURE, fails=412),
     "CopySourceIfUnmodifiedSince": Expected(PAST, fails=412),
+    # Notifications. A rule with only one member is incomplete, and test_notifications.py has complete ones.
+    "SkipDestinationValidation": Expected(True),
+    **{f"NotificationConfiguration.{kind}Configurations.{name}": Expected(value, fails="MalformedXML")
+       for kind in ("Topic", "Queue", "LambdaFunction")
+       for name, value in {"Id": "a", f"{kind}Arn": "a", "Events": ["s3:ObjectCreated:*"],
+                           "Filter.Key.FilterRules.Name": "prefix", "Filter.Key.FilterRules.Value": "a"}.items()},
     # Batch deletes.
     "Delete.Objects.Key": Expected("dir/other", shows="current content"),
     "Delete.Objects.VersionId": Expected(lambda scene: scene.version, shows="\nold\n"),

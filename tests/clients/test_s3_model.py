@@ -167,6 +167,9 @@ def test_an_unsupported_operation_changes_nothing(runner, operation):
             assert response.code == "InvalidRequest"
         elif is_fixed and bucket == scene.new_bucket:
             assert response.code == "NoSuchBucket"
+        elif operation == "PutBucketNotification":
+            # The deprecated name of a supported operation. The sample rule has no destination.
+            assert response.code == "MalformedXML"
         elif is_fixed and method == "GET":
             assert response.status in (200, 404) and b"<ListBucketResult" not in response.body
         elif not (is_fixed and (method, response.status) == ("DELETE", 204)):

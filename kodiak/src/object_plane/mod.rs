@@ -9,3 +9,4 @@ pub(crate) mod shared;
 pub(crate) mod standalone;
 pub(crate) mod standalone_rings;
 pub(crate) mod users;
+pub(crate) mod webhooks;

@@ -12,7 +12,7 @@ use super::response::user;
 use super::xml::Xml;
 use crate::access::{Acl, Grant, Grantee, OBJECT_ACL, OBJECT_OWNER, ObjectOwner};
 use crate::http::{RequestBody, empty};
-use crate::store::{BucketNames, OpenObject, StoreError, Versioning, is_delete_marker, is_null};
+use crate::store::{BucketNames, EventAction, OpenObject, StoreError, Versioning, is_delete_marker, is_null};
 
 const ROOT: &str = "AccessControlPolicy";
 
@@ -80,7 +80,7 @@ impl S3Front {
             record.headers.push((OBJECT_ACL.into(), stored.clone()));
             Ok(())
         };
-        insert_version(&mut response, self.edit_requested(call, edit).await?.as_deref());
+        insert_version(&mut response, self.edit_as(call, EventAction::PutAcl, edit).await?.as_deref());
         Ok(response)
     }
 

@@ -30,6 +30,8 @@ pub(super) struct Call {
     pub(super) key: Option<String>,
     pub(super) query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
+    /// The request id and client address, for event notifications.
+    pub(super) context: Option<Arc<crate::http::RequestContext>>,
     pub(super) client: Client,
     pub(super) region: String,
     /// The default value, with an empty user, for an anonymous request.
@@ -85,6 +87,7 @@ impl Call {
             client: Client::of(&parts.extensions),
             headers: parts.headers,
             region: settings.region.clone(),
+            context: parts.extensions.get().cloned(),
             principal,
             scope,
             signature,

@@ -61,6 +61,7 @@ pub fn xml_body(body: &[u8]) {
     let _ = super::access::settings::parse_block(body);
     let _ = super::access::settings::parse_ownership(body);
     super::access::grants::fuzz(body);
+    let _ = super::notification::document::parse(body, "us-east-1");
     let _ = xml::parse::<CreateBucketConfiguration>(body);
 }
 

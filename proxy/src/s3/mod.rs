@@ -26,6 +26,7 @@ mod options;
 mod paging;
 mod policy;
 mod query;
+mod quota;
 mod response;
 mod storage_class;
 mod tagging;
@@ -192,6 +193,8 @@ impl Front for S3Front {
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
         let (mut parts, mut body) = request.into_parts();
         Client::default_to(&mut parts.extensions, context.peer.ip());
+        let context = Arc::new(context);
+        parts.extensions.insert(context.clone());
         let head = parts.method == Method::HEAD;
         // Who waits for "100 Continue" has sent nothing yet: the answer is enough.
         let waits = parts.headers.contains_key("expect");

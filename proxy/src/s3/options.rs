@@ -59,13 +59,12 @@ impl Kind {
             // Signing and client identification.
             "algorithm" | "api-version" | "cf-id" | "content-sha256" | "credential" | "date" | "expires"
             | "security-token" | "signature" | "signedheaders" | "user-agent" => Kind::Harmless,
-            // No bucket has requester pays, MFA delete, retention, annotations, archived objects or notifications.
+            // No bucket has requester pays, MFA delete, retention, annotations or archived objects.
             "bypass-governance-retention"
             | "mfa"
             | "object-annotation-directive"
             | "optional-object-attributes"
-            | "request-payer"
-            | "skip-destination-validation" => Kind::Harmless,
+            | "request-payer" => Kind::Harmless,
             // Offers to accept an MD5 after the body. The response does not announce one.
             "te" => Kind::Harmless,
             // Response headers, which s3cmd and others send back when they copy an object's metadata.
@@ -87,6 +86,7 @@ impl Kind {
             | "object-attributes"
             | "part-number-marker"
             | "sdk-checksum-algorithm"
+            | "skip-destination-validation"
             | "storage-class"
             | "tagging"
             | "tagging-directive"

@@ -5,7 +5,8 @@ use kodiak_storage_api::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 
-use super::call::Call;
+use super::S3Front;
+use super::call::{Call, bucket_of_host};
 use super::error::Answer;
 use super::xml::Xml;
 use crate::http::empty;
@@ -23,6 +24,18 @@ pub(super) fn user(xml: &mut Xml, element: &str, id: &str) {
     xml.element("ID", id);
     xml.element("DisplayName", id);
     xml.close(element);
+}
+
+impl S3Front {
+    /// The URL of the request's object, in the addressing style of the request.
+    pub(super) fn location(&self, call: &Call) -> String {
+        let (host, key) = (call.header("host").unwrap_or("localhost"), encoded(call.key(), true));
+        let scheme = call.client.scheme();
+        match bucket_of_host(host, &self.settings.domains) {
+            Some(_) => format!("{scheme}://{host}/{key}"),
+            None => format!("{scheme}://{host}/{}/{key}", call.bucket_as_sent()),
+        }
+    }
 }
 
 /// A name, percent-encoded if that was asked for.

@@ -11,6 +11,7 @@ use super::tags::{BUCKET, MAX_BUCKET, MAX_OBJECT, OBJECT, parse};
 use super::xml::Xml;
 use super::{S3Front, query};
 use crate::http::{RequestBody, empty};
+use crate::store::EventAction;
 
 fn document(stored: &str) -> Answer {
     let mut xml = Xml::root("Tagging");
@@ -36,12 +37,12 @@ impl S3Front {
     pub(super) async fn put_object_tags(&self, call: &Call, body: &mut RequestBody) -> Answer {
         self.bucket_record(call).await?;
         let tags = parse(&self.receive_xml(call, body).await?, MAX_OBJECT)?;
-        let version = self.edit_requested(call, set(tags)).await?;
+        let version = self.edit_as(call, EventAction::PutTags, set(tags)).await?;
         Ok(with_version(Response::builder(), version.as_deref()).header("content-length", 0).body(empty())?)
     }
 
     pub(super) async fn delete_object_tags(&self, call: &Call) -> Answer {
-        let version = self.edit_requested(call, set(String::new())).await?;
+        let version = self.edit_as(call, EventAction::DeleteTags, set(String::new())).await?;
         let mut response = gone()?;
         insert_version(&mut response, version.as_deref());
         Ok(response)

@@ -12,6 +12,7 @@ mod download;
 pub(crate) mod encryption;
 mod erasure;
 mod error;
+mod events;
 #[cfg(test)]
 mod fixture;
 mod garbage;
@@ -49,6 +50,10 @@ pub use accounts::{PARTS, UPLOADS};
 pub use affinity::{ReadAffinity, WriteAffinity};
 pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
+pub(crate) use events::{
+    Announced, ChangeError, Changed, DestinationKind, Effect, EventAction, EventOrigin, EventRule, EventRules,
+};
+pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
 pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use names::{AdoptError, BucketNames, NameCollision};
@@ -163,6 +168,7 @@ pub struct Store {
     readers: Arc<Readers>,
     shards: Shards,
     living: Living,
+    events: events::Events,
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
     reaper_pace: reaper::Pace,
@@ -268,6 +274,7 @@ impl Store {
             readers: Arc::new(Readers::default()),
             shards: Shards::new(),
             living: Living::default(),
+            events: events::Events::default(),
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),
             reaper_pace: reaper::Pace::default(),

@@ -16,8 +16,9 @@ const ACCOUNT: &str = "\0cluster";
 /// Level 1 enforces policies, object lock, encryption and notifications.
 const LEVEL: u32 = 1;
 const RETRY: Duration = Duration::from_millis(250);
-/// How long a request waits for a missing record. A new member appears in the map just before it writes its own.
-const GRACE: Duration = Duration::from_secs(2);
+/// How long after a change of members a request waits for a missing record. A new member appears in the map just
+/// before it writes its record.
+const GRACE: Duration = Duration::from_secs(3);
 
 /// Another member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,7 @@ struct Peers {
     peers: Vec<Peer>,
     /// Whether all of them have been seen to have this level.
     upgraded: AtomicBool,
+    grace_ends: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -51,8 +53,13 @@ impl Store {
     /// Names the other members of the cluster. A store without peers is never held back.
     pub fn set_peers(&self, peers: Vec<Peer>) {
         if self.upgrade.0.load().peers != peers {
-            self.upgrade.0.store(Arc::new(Peers { peers, upgraded: AtomicBool::new(false) }));
+            let grace_ends = Some(Instant::now() + GRACE);
+            self.upgrade.0.store(Arc::new(Peers { peers, upgraded: AtomicBool::new(false), grace_ends }));
         }
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        !self.upgrade.0.load().peers.is_empty()
     }
 
     /// Records the feature level of the member with this clock number, and retries until that succeeds.
@@ -72,14 +79,13 @@ impl Store {
         if known.peers.is_empty() || known.upgraded.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let deadline = Instant::now() + GRACE;
         loop {
             let behind = Box::pin(self.behind(&known.peers)).await?;
             if behind.is_empty() {
                 known.upgraded.store(true, Ordering::Relaxed);
                 return Ok(());
             }
-            if Instant::now() >= deadline {
+            if known.grace_ends.is_none_or(|end| Instant::now() >= end) {
                 let nodes = behind.join(", ");
                 return Err(StoreError::Refused(format!(
                     "Not every node supports {feature} yet. Upgrade and start these nodes, or remove them: {nodes}."

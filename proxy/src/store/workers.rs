@@ -9,7 +9,7 @@ use kodiak_storage_api::{DeviceIndex, Replica, StorageNode, Work, WorkItem, Work
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Precondition, Store, StoreError};
+use super::{Deletion, EventAction, Precondition, Store, StoreError};
 
 /// How soon an account knows its containers' totals.
 const TOTALS_EVERY: Duration = Duration::from_millis(100);
@@ -213,12 +213,15 @@ impl Store {
             }
             Work::Container { path } => self.confirm_totals(&path).await.map(|()| true),
             Work::Expire { path, timestamp } => {
-                let policy = match self.container(path.account(), path.container()).await {
-                    Ok(info) => info.directory.policy,
+                let container = match self.container(path.account(), path.container()).await {
+                    Ok(info) => info.directory,
                     Err(StoreError::NoContainer) => return Ok(true),
                     Err(error) => return Err(error),
                 };
-                match self.delete_object(&path, policy, Precondition::Is(timestamp)).await {
+                let event =
+                    self.announce(&container, &path, EventAction::Expire(None), Default::default).await?;
+                let deleted = self.delete_object(&path, container.policy, Precondition::Is(timestamp)).await;
+                match event.settle(deleted.map(|_| Deletion::PLAIN)).await {
                     Ok(_) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => Ok(true),
                     Err(error) => Err(error),
                 }

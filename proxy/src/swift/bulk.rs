@@ -129,6 +129,6 @@ impl SwiftFront {
             return Ok(self.store.delete_bucket(call.account(), call.container()).await?);
         };
         let container = self.container_for(call, Want::Write).await?;
-        self.delete_in(&container, &path, Precondition::None).await.map(drop)
+        self.delete_in(call, &container, &path, Precondition::None).await.map(drop)
     }
 }

@@ -179,6 +179,8 @@ pub(super) struct Call {
     pub(super) query: Query,
     pub(super) headers: HeaderMap,
     pub(super) client: Client,
+    /// The request id and client address, for event notifications.
+    pub(super) context: Option<std::sync::Arc<crate::http::RequestContext>>,
     /// Who asks; none: anybody.
     pub(super) principal: Option<Principal>,
     /// A signed URL has already decided what this request may do.
@@ -197,6 +199,7 @@ impl Call {
             method: parts.method,
             uri: parts.uri,
             headers: parts.headers,
+            context: parts.extensions.get().cloned(),
             principal: None,
             preauthorized: None,
             level: OnceLock::new(),

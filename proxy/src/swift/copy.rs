@@ -90,7 +90,7 @@ impl SwiftFront {
         upload.write_all(bytes.stream(range)).await?;
         let staged = upload.finish().await?;
         check_etag(call, &hex::encode(staged.md5()))?;
-        let written = self.store_in(&container, staged, new, condition).await?;
+        let written = self.store_in(call, &container, staged, new, condition).await?;
         let stored = &written.record;
         let answer = created_with(stored, &stored.etag, &copied_headers(&source, &record, stored));
         stamp(answer, written.version)

@@ -27,3 +27,24 @@ pub fn access_list(text: &str, referrer: &str) {
     list.listings();
     list.allows_referrer(Some(referrer));
 }
+
+/// A tar archive. Reading stops after a few files or pieces, since a sparse file can be very large.
+pub fn archive(bytes: &[u8]) {
+    use super::unpack::{Compression, unpack};
+    let (send, pieces) = tokio::sync::mpsc::channel(1);
+    let (files, mut unpacked) = tokio::sync::mpsc::channel(1);
+    assert!(send.try_send(bytes::Bytes::copy_from_slice(bytes)).is_ok());
+    drop(send);
+    std::thread::scope(|scope| {
+        scope.spawn(move || unpack(Compression::Plain, pieces, &files));
+        std::iter::from_fn(move || unpacked.blocking_recv()).take(64).for_each(drop);
+    });
+}
+
+/// A form with the boundary `b`.
+pub fn form(bytes: &[u8]) {
+    use futures_util::FutureExt;
+    let mut form = crate::http::form::Form::new(crate::http::RequestBody::full(bytes.to_vec()), "b");
+    let read = async { while let Ok(Some(_)) = form.next().await {} };
+    assert!(read.now_or_never().is_some(), "the parser waits although it has the whole body");
+}

@@ -20,6 +20,7 @@ mod cors;
 mod dlo;
 mod domain_remap;
 mod error;
+mod events;
 mod extract;
 mod formpost;
 #[doc(hidden)]
@@ -156,6 +157,8 @@ impl Front for SwiftFront {
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
         let (mut parts, mut body) = request.into_parts();
         crate::http::Client::default_to(&mut parts.extensions, context.peer.ip());
+        let context = Arc::new(context);
+        parts.extensions.insert(context.clone());
         let head = parts.method == Method::HEAD;
         let waits = parts.headers.contains_key("expect");
         let response = match self.answer(Request::from_parts(parts, ()), context.peer.ip(), &mut body).await {

@@ -112,7 +112,7 @@ impl SwiftFront {
             Some(list) => Precondition::Matches(crate::http::etags(list)),
             None => Precondition::None,
         };
-        self.delete_in(&container, &path, condition).await
+        self.delete_in(call, &container, &path, condition).await
     }
 }
 

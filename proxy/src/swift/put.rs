@@ -29,7 +29,7 @@ impl SwiftFront {
             self.check_quotas(call, &container, staged.size()).await?;
         }
         check_etag(call, &hex::encode(staged.md5()))?;
-        let written = self.store_in(&container, staged, object, condition).await?;
+        let written = self.store_in(call, &container, staged, object, condition).await?;
         stamp(created(&written.record, &written.record.etag), written.version)
     }
 

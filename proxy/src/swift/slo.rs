@@ -54,8 +54,8 @@ impl SwiftFront {
                     self.delete_one(&call.with_target(Method::DELETE, target), &mut report).await;
                 }
                 let deleted = match versions::requested(call)? {
-                    Some(version) => self.delete_requested(&container, object.path(), version).await,
-                    None => self.delete_in(&container, object.path(), Precondition::None).await,
+                    Some(version) => self.delete_requested(call, &container, object.path(), version).await,
+                    None => self.delete_in(call, &container, object.path(), Precondition::None).await,
                 };
                 report.count(call, deleted.map(drop));
             }

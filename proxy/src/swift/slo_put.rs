@@ -153,7 +153,7 @@ impl SwiftFront {
             self.store.upload(path, policy, false).in_container(&container).map_err(SwiftError::from)?;
         upload.write(manifest.into()).await.map_err(SwiftError::from)?;
         let staged = upload.finish().await.map_err(SwiftError::from)?;
-        let Written { record, version } = self.store_in(&container, staged, object, condition).await?;
+        let Written { record, version } = self.store_in(call, &container, staged, object, condition).await?;
         Ok(StoredSlo { record, version, etag: format!("\"{etag}\"") })
     }
 

@@ -167,7 +167,7 @@ impl SwiftFront {
         let policy = container.policy;
         let condition = self.condition(call, &path, policy).await?;
         let staged = self.store.upload(path, policy, false).finish().await?;
-        self.store_in(container, staged, object, condition).await
+        self.store_in(call, container, staged, object, condition).await
     }
 
     /// What a new static link stands for.

@@ -192,7 +192,9 @@ impl Claim {
         if of != region {
             let message = format!("The region '{of}' is wrong; expecting '{region}'");
             let code = malformed("").code;
-            return Err(S3Error::new(http::StatusCode::BAD_REQUEST, code, message).with("Region", region));
+            let error = S3Error::new(http::StatusCode::BAD_REQUEST, code, message).with("Region", region);
+            // The response to a HEAD has no body, so SDKs read the header.
+            return Err(error.with_header("x-amz-bucket-region", region));
         }
         self.check_time(date, now as i64)?;
         let key = keys.get(&self.access_key, secret, date, of);

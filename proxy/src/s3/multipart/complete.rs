@@ -28,9 +28,9 @@ use crate::s3::object::delete::AT_ONCE;
 use crate::s3::object::metadata::{self, keep_checksum};
 use crate::s3::object::put::condition;
 use crate::s3::object::versions;
-use crate::s3::response::{encoded, gone};
+use crate::s3::response::gone;
 use crate::s3::xml::{self, Xml};
-use crate::store::{Mode, NewObject, Precondition, StoreError, Written};
+use crate::store::{Changed, Effect, EventAction, Mode, NewObject, Precondition, StoreError, Written};
 
 /// Smallest part but the last.
 const MIN_PART: u64 = 5 << 20;
@@ -49,6 +49,7 @@ struct Assembly {
     extents: Vec<Extent>,
     etags: Md5,
     parts: u32,
+    size: u64,
     /// The algorithm of the object's checksum, and whether that is of the full object.
     checksum: Option<(Algorithm, bool)>,
     /// Values and lengths, if every part has one.
@@ -62,6 +63,12 @@ struct Assembled {
     /// What the name holds, if anything: the same, unless somebody has changed it since.
     stored: Option<Written>,
     checksum: Option<(Algorithm, String)>,
+}
+
+impl Changed for Assembled {
+    fn effect(&self) -> Effect<'_> {
+        self.written.effect()
+    }
 }
 
 /// The record that an assembly writes.
@@ -99,6 +106,12 @@ impl S3Front {
             && self.is_assembled(call, &begun, at).await?
         {
             let written = self.assembled(call, &begun, at).await?;
+            if let Some(own) = written.clone().filter(|written| is_of(&written.record, &begun.id)) {
+                // The earlier attempt may have ended before it confirmed the event.
+                let event =
+                    self.announce(call, &begun.bucket, &call.path(), EventAction::CompleteUpload).await?;
+                event.settle(Ok::<_, S3Error>(own)).await?;
+            }
             self.clean_up(call, &begun, written.as_ref()).await?;
             return match written.filter(|written| is_of(&written.record, &begun.id)) {
                 Some(Written { record, version }) => {
@@ -110,7 +123,10 @@ impl S3Front {
             };
         }
         let assembly = self.assembly(call, &begun, &wanted.parts).await?;
-        let Assembled { written, stored, checksum } = self.assemble(call, &begun, assembly).await?;
+        self.check_quotas(call, &begun.bucket, assembly.size).await?;
+        let event = self.announce(call, &begun.bucket, &call.path(), EventAction::CompleteUpload).await?;
+        let Assembled { written, stored, checksum } =
+            event.settle(self.assemble(call, &begun, assembly).await).await?;
         self.clean_up(call, &begun, stored.as_ref()).await?;
         let version = versions::written(begun.mode, written.version);
         self.completed(call, &written.record, checksum, version)
@@ -177,13 +193,8 @@ impl S3Front {
         checksum: Option<(Algorithm, String)>,
         version: Option<String>,
     ) -> Answer {
-        let host = call.header("host").unwrap_or("localhost");
-        let key = encoded(call.key(), true);
         let mut xml = Xml::root("CompleteMultipartUploadResult");
-        xml.element(
-            "Location",
-            &format!("{}://{host}/{}/{key}", call.client.scheme(), call.bucket_as_sent()),
-        );
+        xml.element("Location", &self.location(call));
         xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", call.key());
         xml.element("ETag", &format!("\"{}\"", record.etag));
@@ -224,6 +235,7 @@ impl S3Front {
             hex::decode_to_slice(&record.etag, &mut md5).map_err(|_| S3Error::internal())?;
             assembly.etags.update(&md5);
             assembly.parts += 1;
+            assembly.size += record.size;
             if let Layout::Extents(extents) = record.layout {
                 assembly.extents.extend(extents);
             }
@@ -252,6 +264,10 @@ impl S3Front {
             && let Some(value) = of_parts(algorithm, &assembly.checksums, full)
         {
             keep_checksum(&mut object, algorithm, value.clone(), full);
+            if !full {
+                let values: Vec<&str> = assembly.checksums.iter().map(|(value, _)| value.as_str()).collect();
+                object.headers.push((metadata::PART_CHECKSUMS.into(), values.join(",")));
+            }
             checksum = Some((algorithm, value));
         }
         completion::check_object(call, &meant(&object, &assembly.extents, Timestamp::ZERO))?;

@@ -6,6 +6,7 @@
 
 mod complete;
 pub(super) mod completion;
+mod listing;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use super::object::delete::AT_ONCE;
 use super::object::metadata::{self, CHECKSUM_TYPE, checksum};
 use super::object::versions;
 use super::paging::{max, url_encoded};
+use super::quota::declared_size;
 use super::response::{encoded, iso_millis, owner};
 use super::xml::Xml;
 use crate::http::{Ranges, RequestBody, RequestedRanges, empty, http_date};
@@ -97,7 +99,9 @@ impl S3Front {
             }
         }
         let mut id = [0; 16];
-        rand::rng().fill_bytes(&mut id);
+        // An id starts with the time, so that a key's uploads are listed oldest first.
+        id[..8].copy_from_slice(&self.store.clock().now().to_bytes()[..8]);
+        rand::rng().fill_bytes(&mut id[8..]);
         let id = hex::encode(id);
         let path = ObjectPath::new(&uploads_account(call), call.bucket(), &format!("{}\0{id}", call.key()));
         let staged = self.store.upload(path, policy, false).with_key(key).finish().await?;
@@ -143,6 +147,7 @@ impl S3Front {
     pub(super) async fn put_part(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let number = number(call)?;
         let begun = self.begun(call).await?;
+        self.check_quotas(call, &begun.bucket, declared_size(call).unwrap_or(0)).await?;
         let algorithm = begun.checksum().map(|(algorithm, _)| algorithm);
         let upload = self.upload_part(call, &begun, number).await?;
         let received = self.receive(call, body, upload, algorithm).await?;
@@ -197,6 +202,7 @@ impl S3Front {
                 }
             }
         };
+        self.check_quotas(call, &begun.bucket, range.end - range.start).await?;
         let algorithm = begun.checksum().map(|(algorithm, _)| algorithm);
         let upload = self.upload_part(call, &begun, number).await?;
         let (upload, value) = pump(upload, source.stream(range), algorithm).await?;
@@ -305,7 +311,7 @@ impl S3Front {
             limit: limit.max(1),
             ..ListQuery::default()
         };
-        let page = match self.store.list_objects(&uploads_account(call), call.bucket(), query).await {
+        let page = match self.upload_page(&uploads_account(call), call.bucket(), query).await {
             Err(StoreError::NoContainer) => Default::default(),
             Ok(_) if limit == 0 => Default::default(),
             other => other?,

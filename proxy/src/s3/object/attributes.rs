@@ -3,7 +3,7 @@
 use http::Response;
 use kodiak_storage_api::{Layout, ObjectRecord};
 
-use super::metadata::{CHECKSUM_TYPE, checksum, modified};
+use super::metadata::{CHECKSUM_TYPE, PART_CHECKSUMS, checksum, modified};
 use super::versions::{Opened, with_version};
 use crate::http::{Payload, full, http_date};
 use crate::s3::S3Front;
@@ -76,10 +76,14 @@ fn parts(xml: &mut Xml, call: &Call, record: &ObjectRecord) -> Result<(), S3Erro
     xml.value("NextPartNumberMarker", last);
     xml.value("MaxParts", max);
     xml.value("IsTruncated", last < extents.len());
+    let mut checksums = record.header(PART_CHECKSUMS).into_iter().flat_map(|all| all.split(',')).skip(marker);
     for (index, extent) in shown {
         xml.open("Part");
         xml.value("PartNumber", index + 1);
         xml.value("Size", part_size(record)(extent));
+        if let Some(((algorithm, _), value)) = checksum(record).zip(checksums.next()) {
+            xml.element(algorithm.element(), value);
+        }
         xml.close("Part");
     }
     xml.close("ObjectParts");

@@ -18,7 +18,7 @@ use crate::s3::error::{Answer, S3Error};
 use crate::s3::response::iso_millis;
 use crate::s3::tags;
 use crate::s3::xml::Xml;
-use crate::store::{ByteStream, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Upload};
+use crate::store::{ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Upload};
 
 /// What is copied.
 pub(in crate::s3) struct Source {
@@ -104,6 +104,7 @@ impl S3Front {
                 "The specified copy source is larger than the maximum allowable size for a copy source: 5368709120",
             ));
         }
+        self.check_quotas(call, &bucket, source.length()).await?;
         let mut object = copied(metadata::new_object(call, self.store.now())?, source.record(), replace);
         crate::s3::access::upload::stamp(call, &mut object);
         if !replaces(call, "x-amz-tagging-directive")? {
@@ -125,8 +126,9 @@ impl S3Front {
             keep_checksum(&mut object, algorithm, value.clone(), true);
         }
         let staged = upload.finish().await?;
+        let event = self.announce(call, &bucket, staged.path(), EventAction::Copy).await?;
         self.store.archive(&bucket, &call.path()).await?;
-        let written = self.store.commit_as(mode, staged, object, condition).await?;
+        let written = event.settle(self.store.commit_as(mode, staged, object, condition).await).await?;
         let record = written.record;
         let mut xml = Xml::root("CopyObjectResult");
         xml.element("LastModified", &iso_millis(record.timestamp));

@@ -18,6 +18,8 @@ const KEPT: [&str; 5] =
     ["cache-control", "content-disposition", "content-language", "expires", "x-robots-tag"];
 /// Whether a checksum is of the whole or of the parts' checksums.
 pub(in crate::s3) const CHECKSUM_TYPE: &str = "x-object-sysmeta-s3-checksum-type";
+/// The checksums of the parts of an object with a composite checksum, separated by commas.
+pub(in crate::s3) const PART_CHECKSUMS: &str = "x-object-sysmeta-s3-checksum-parts";
 
 /// What a request's headers store; `now` in seconds since 1970.
 pub(in crate::s3) fn new_object(call: &Call, now: u64) -> Result<NewObject, S3Error> {

@@ -68,14 +68,17 @@ fn refused(why: impl std::fmt::Display) -> S3Error {
 
 /// A policy whose signature is right: the least and most bytes of the file, if it allows the form.
 fn allowed(policy: &[u8], fields: &Fields, bucket: &str, now: u64) -> Result<(u64, u64), S3Error> {
-    let malformed = || {
-        let message = "Invalid Policy: not a valid JSON policy document.";
-        S3Error::new(StatusCode::BAD_REQUEST, "InvalidPolicyDocument", message)
+    let invalid = |why: &str| {
+        S3Error::new(StatusCode::BAD_REQUEST, "InvalidPolicyDocument", format!("Invalid Policy: {why}."))
     };
-    let policy = decode_text(policy).ok_or_else(malformed)?;
-    let policy: Value = serde_json::from_str(&policy).map_err(|_| malformed())?;
+    let malformed =
+        || invalid("conditions must be a list of exact matches, eq, starts-with and content-length-range");
+    let policy = decode_text(policy).ok_or_else(|| invalid("the text is not UTF-8"))?;
+    let policy: Value =
+        serde_json::from_str(&policy).map_err(|error| invalid(&format!("invalid JSON: {error}")))?;
     let expires = policy["expiration"].as_str().and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    if expires.ok_or_else(malformed)?.unix_timestamp() < now as i64 {
+    let expires = expires.ok_or_else(|| invalid("expiration must be a time such as 2030-01-31T12:00:00Z"))?;
+    if expires.unix_timestamp() < now as i64 {
         return Err(refused("Policy expired."));
     }
     let mut covered = vec!["bucket".to_owned()];
@@ -164,7 +167,7 @@ impl S3Front {
             self.put_object(&call, &mut body).await
         };
         let (stored, ()) = tokio::join!(store, form.send(sender));
-        done(&call, &fields, stored?)
+        done(&call, &fields, self.location(&call), stored?)
     }
 
     /// Verifies the signature of a form's policy. A form with neither is anonymous.
@@ -253,11 +256,13 @@ fn check_sent_headers(sent: &HeaderMap, fields: &HeaderMap) -> Result<(), S3Erro
 }
 
 /// What the form wants to be answered.
-fn done(call: &Call, fields: &Fields, mut stored: Response<crate::http::ResponseBody>) -> Answer {
+fn done(
+    call: &Call,
+    fields: &Fields,
+    location: String,
+    mut stored: Response<crate::http::ResponseBody>,
+) -> Answer {
     let etag = stored.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or("").to_owned();
-    let host = call.header("host").unwrap_or("localhost");
-    let location =
-        format!("{}://{host}/{}/{}", call.client.scheme(), call.bucket_as_sent(), encoded(call.key(), true));
     let redirect = fields.get("success_action_redirect").or(fields.get("redirect"));
     if let Some(url) = redirect.filter(|url| url.starts_with("http")) {
         let sign = if url.contains('?') { '&' } else { '?' };

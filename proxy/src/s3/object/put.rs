@@ -7,10 +7,12 @@ use super::metadata::{self, keep_checksum};
 use super::versions;
 use crate::http::{RequestBody, empty, etags};
 use crate::s3::S3Front;
+use crate::s3::auth::sigv4::Payload;
 use crate::s3::call::Call;
 use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
-use crate::store::{Precondition, StoreError};
+use crate::s3::quota::declared_size;
+use crate::store::{EventAction, Precondition, StoreError};
 
 impl S3Front {
     pub(in crate::s3) async fn put_object(&self, call: &Call, body: &mut RequestBody) -> Answer {
@@ -20,6 +22,8 @@ impl S3Front {
         let mut object = metadata::new_object(call, self.store.now())?;
         let condition = condition(call)?;
         let path = call.path();
+        let declared = declared_size(call);
+        self.check_quotas(call, &bucket, declared.unwrap_or(0)).await?;
         self.check_early(&path, policy, &condition).await?;
         let key = self.new_data_key(call, &bucket).await?;
         let received =
@@ -28,8 +32,15 @@ impl S3Front {
         if let Some((algorithm, value)) = &checksum {
             keep_checksum(&mut object, *algorithm, value.clone(), true);
         }
+        if declared.is_none() {
+            self.check_quotas(call, &bucket, received.staged.size()).await?;
+        }
+        let action =
+            if matches!(call.payload, Payload::Form { .. }) { EventAction::Post } else { EventAction::Put };
+        let event = self.announce(call, &bucket, received.staged.path(), action).await?;
         self.store.archive(&bucket, &call.path()).await?;
-        let written = self.store.commit_as(mode, received.staged, object, condition).await?;
+        let written =
+            event.settle(self.store.commit_as(mode, received.staged, object, condition).await).await?;
         let (record, version) = (written.record, versions::written(mode, written.version));
         let mut builder = versions::with_version(Response::builder(), version.as_deref())
             .status(StatusCode::OK)

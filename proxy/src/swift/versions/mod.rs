@@ -18,8 +18,8 @@ use super::error::{Answer, SwiftError};
 use super::put::created;
 use crate::http::RequestBody;
 use crate::store::{
-    self, Deletion, Location, Mode, NewObject, OpenObject, Precondition, Staged, StoreError, Versioning,
-    Written, is_delete_marker,
+    self, Deletion, EventAction, Location, Mode, NewObject, OpenObject, Precondition, Staged, StoreError,
+    Versioning, Written, is_delete_marker,
 };
 
 const ENABLED: &str = "x-versions-enabled";
@@ -80,31 +80,39 @@ impl SwiftFront {
     /// Stores an upload in the way of its container.
     pub(super) async fn store_in(
         &self,
+        call: &Call,
         container: &Directory,
         staged: Staged,
         object: NewObject,
         condition: Precondition,
     ) -> Result<Written, SwiftError> {
+        let is_copy = call.headers.contains_key("x-copy-from") || call.headers.contains_key("destination");
+        let action = if is_copy { EventAction::Copy } else { EventAction::Put };
+        let event = self.announce(call, container, staged.path(), action).await?;
         self.store.archive(container, staged.path()).await?;
         let mode = Versioning::of(container).mode(Mode::Replace);
-        Ok(self.store.commit_as(mode, staged, object, condition).await?)
+        Ok(event.settle(self.store.commit_as(mode, staged, object, condition).await).await?)
     }
 
     /// Deletes an object in the way of its container; 404 with the marker's id if there was none.
     pub(super) async fn delete_in(
         &self,
+        call: &Call,
         container: &Directory,
         path: &ObjectPath,
         condition: Precondition,
     ) -> Answer {
-        if self.is_virtual_segment(container, path).await?
-            || self.store.delete_archived(container, path, &condition).await?
-        {
+        if self.is_virtual_segment(container, path).await? {
             return done(StatusCode::NO_CONTENT);
         }
+        let event = self.announce(call, container, path, EventAction::Delete(None)).await?;
         let mode = Versioning::of(container).mode(Mode::Replace);
-        let deleted = self.store.delete_as(mode, path, container.policy, condition).await?;
-        match deleted {
+        let deleted = match self.store.delete_archived(container, path, &condition).await {
+            Ok(true) => Ok(Deletion::PLAIN),
+            Ok(false) => self.store.delete_as(mode, path, container.policy, condition).await,
+            Err(error) => Err(error),
+        };
+        match event.settle(deleted).await? {
             Deletion { existed: true, version, .. } => stamp(done(StatusCode::NO_CONTENT), version),
             Deletion { version, .. } => {
                 let missing = SwiftError::not_found();
@@ -186,7 +194,7 @@ impl SwiftFront {
         let container = self.container_for(call, want).await?;
         let (path, policy) = (call.object_path()?, container.policy);
         match (call.method.clone(), version) {
-            (Method::DELETE, version) => self.delete_requested(&container, &path, version).await,
+            (Method::DELETE, version) => self.delete_requested(call, &container, &path, version).await,
             (Method::PUT, Requested::Null) => Err(SwiftError::bad_request("Invalid version parameter")),
             (Method::PUT, Requested::Id(id)) => {
                 self.authorize_restore(call, &container).await?;
@@ -199,7 +207,8 @@ impl SwiftFront {
                     let message = "PUT version-id requests require a zero byte body";
                     return Err(SwiftError::bad_request(message));
                 }
-                let restored = self.store.restore(&path, policy, id).await;
+                let event = self.announce(call, &container, &path, EventAction::Put).await?;
+                let restored = event.settle(self.store.restore(&path, policy, id).await).await;
                 let missing = |error| match error {
                     StoreError::NoObject => {
                         SwiftError::new(StatusCode::NOT_FOUND, "The specified version does not exist")
@@ -219,6 +228,7 @@ impl SwiftFront {
     /// Deletes a version. What has no id is the object itself, even if that links to a version.
     pub(super) async fn delete_requested(
         &self,
+        call: &Call,
         container: &Directory,
         path: &ObjectPath,
         version: Requested,
@@ -226,18 +236,28 @@ impl SwiftFront {
         match version {
             Requested::Id(id) => {
                 require_versioned(container)?;
-                self.delete_version(path, container.policy, id).await
+                self.delete_version(call, container, path, id).await
             }
             Requested::Null if Versioning::of(container) == Versioning::Enabled => {
-                self.store.delete_object(path, container.policy, Precondition::None).await?;
+                let event = self.announce(call, container, path, EventAction::Delete(None)).await?;
+                let deleted = self.store.delete_object(path, container.policy, Precondition::None).await;
+                event.settle(deleted.map(|_| Deletion::PLAIN)).await?;
                 done(StatusCode::NO_CONTENT)
             }
-            Requested::Null => self.delete_in(container, path, Precondition::None).await,
+            Requested::Null => self.delete_in(call, container, path, Precondition::None).await,
         }
     }
 
-    async fn delete_version(&self, path: &ObjectPath, policy: PolicyIndex, id: VersionId) -> Answer {
-        match self.store.delete_version(path, policy, id, false).await {
+    async fn delete_version(
+        &self,
+        call: &Call,
+        container: &Directory,
+        path: &ObjectPath,
+        id: VersionId,
+    ) -> Answer {
+        let policy = container.policy;
+        let event = self.announce(call, container, path, EventAction::Delete(Some(id))).await?;
+        match event.settle(self.store.delete_version(path, policy, id, false).await).await {
             Ok(_) => {}
             Err(StoreError::NoObject) => {
                 return Err(SwiftError::not_found().with(VERSION_ID, &id.to_string()));

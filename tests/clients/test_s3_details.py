@@ -1,0 +1,67 @@
+"""Small parts of S3's responses that SDKs and tools depend on."""
+
+import urllib.parse
+
+import requests
+from signing import UNSIGNED, Signer
+
+
+def begin(s3, bucket, key, **options):
+    return s3.create_multipart_upload(Bucket=bucket, Key=key, **options)["UploadId"]
+
+
+def test_a_wrong_region_is_corrected_in_a_header(store, bucket):
+    signer = Signer(store.endpoints["s3"] | {"region": "elsewhere-1"})
+    response = signer.send("HEAD", f"/{bucket}", signer.headers("HEAD", f"/{bucket}", UNSIGNED))
+    assert (response.status, response.headers["x-amz-bucket-region"]) == (400, "us-east-1")
+
+
+def test_a_location_keeps_the_addressing_style(s3, store, bucket):
+    form = s3.generate_presigned_post(bucket, "k")
+    url = store.endpoints["s3"]["url"]
+    host = f"{bucket}.localhost:{urllib.parse.urlsplit(url).port}"
+    response = requests.post(url, headers={"Host": host}, data=form["fields"], files={"file": b"x"})
+    assert response.headers["Location"] == f"http://{host}/k"
+    upload = {"Bucket": bucket, "Key": "k", "UploadId": begin(s3, bucket, "k")}
+    parts = [{"PartNumber": 1, "ETag": s3.upload_part(PartNumber=1, Body=b"x", **upload)["ETag"]}]
+    assert s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)["Location"] == f"{url}/{bucket}/k"
+
+
+def test_uploads_are_listed_by_age_and_a_delimiter_applies_only_to_keys(s3, bucket):
+    uploads = [begin(s3, bucket, "k") for _ in range(8)]
+    delimiter = uploads[0][0]
+    for key in f"j{delimiter}x", f"j{delimiter}y", f"l{delimiter}":
+        begin(s3, bucket, key)
+    for size in 1, 3, 1000:
+        pages = list(s3.get_paginator("list_multipart_uploads").paginate(
+            Bucket=bucket, Delimiter=delimiter, PaginationConfig={"PageSize": size}))
+        assert [upload["UploadId"] for page in pages for upload in page.get("Uploads", [])] == uploads
+        prefixes = [prefix["Prefix"] for page in pages for prefix in page.get("CommonPrefixes", [])]
+        assert prefixes == [f"j{delimiter}", f"l{delimiter}"]
+
+
+def test_attributes_have_the_checksum_of_each_part(s3, bucket):
+    upload = {"Bucket": bucket, "Key": "k", "UploadId": begin(s3, bucket, "k", ChecksumAlgorithm="SHA256")}
+    parts = []
+    for number, body in (1, bytes(5 << 20)), (2, b"end"):
+        part = s3.upload_part(PartNumber=number, Body=body, ChecksumAlgorithm="SHA256", **upload)
+        parts.append({"PartNumber": number, "ETag": part["ETag"], "ChecksumSHA256": part["ChecksumSHA256"]})
+    s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
+    for marker in 0, 1:
+        shown = s3.get_object_attributes(Bucket=bucket, Key="k", ObjectAttributes=["ObjectParts"],
+                                         PartNumberMarker=marker)["ObjectParts"]["Parts"]
+        assert [part["ChecksumSHA256"] for part in shown] == [part["ChecksumSHA256"] for part in parts[marker:]]
+
+
+def test_a_form_policy_applies_to_the_expanded_file_name(s3, bucket):
+    form = s3.generate_presigned_post(bucket, "${filename}", Conditions=[["starts-with", "$key", "scan"]])
+    responses = [requests.post(form["url"], data=form["fields"], files={"file": (name, b"x")})
+                 for name in ("scan1.png", "other.png")]
+    assert [response.status_code for response in responses] == [204, 403]
+    assert responses[0].headers["Location"].endswith("/scan1.png")
+
+
+def test_content_encoding_is_kept_as_sent(s3, bucket):
+    for sent, kept in ("br, gzip", "br, gzip"), ("aws-chunked, gzip", "gzip"), ("aws-chunked", None):
+        s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentEncoding=sent)
+        assert s3.head_object(Bucket=bucket, Key="k").get("ContentEncoding") == kept
