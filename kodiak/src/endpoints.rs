@@ -85,6 +85,8 @@ impl Endpoints {
             .ok()
             .and_then(rustix::process::Pid::from_raw)
             .is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok())
+            && !std::fs::read_to_string(format!("/proc/{}/status", self.pid))
+                .is_ok_and(|text| is_exiting(&text))
     }
 
     /// What a person pastes.
@@ -155,4 +157,13 @@ pub fn remove(data: &Path) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Whether `/proc/PID/status` shows a killed process. It keeps its files and locks until its last thread has ended.
+fn is_exiting(status: &str) -> bool {
+    const SIGKILL_BIT: u64 = 1 << 8;
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    let pending = field("ShdPnd:").and_then(|mask| u64::from_str_radix(mask, 16).ok());
+    field("State:").is_some_and(|state| state.starts_with('Z'))
+        || pending.is_some_and(|mask| mask & SIGKILL_BIT != 0)
 }

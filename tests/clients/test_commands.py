@@ -1,6 +1,8 @@
 """`kodiak doctor`, `enable` and `connect`, and the address flags of `kodiak up`."""
 
+import fcntl
 import json
+import os
 import re
 import socket
 import subprocess
@@ -26,6 +28,21 @@ def remove_sections(data, *names):
     config = data / "kodiak.toml"
     config.write_text(re.sub(rf"^\[({'|'.join(names)})[.\]].*\n([^\[\n].*\n|\n)*", "", config.read_text(), flags=re.M))
     return config.read_text()
+
+
+def test_up_waits_for_a_killed_server_to_release_its_folder(data):
+    up(data)
+    endpoints = json.loads((data / "endpoints.json").read_text())
+    down(data)
+    # A killed server's main thread is a zombie while its other threads still hold the lock.
+    with subprocess.Popen(["true"]) as zombie, open(data / "kodiak.lock", "w") as lock:
+        os.waitid(os.P_PID, zombie.pid, os.WEXITED | os.WNOWAIT)
+        (data / "endpoints.json").write_text(json.dumps(endpoints | {"pid": zombie.pid}))
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        starting = subprocess.Popen(
+            [KODIAK, "up", "-d", "--data", data], text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        assert starting.stderr.readline().startswith("Waiting for another process")
+    assert starting.communicate()[0].startswith("Kodiak is up")
 
 
 def test_doctor_exits_with_its_verdict():

@@ -27,6 +27,7 @@ const EXAMPLES: &str = "Examples:
 
 /// How long a start in the background may take before it is given up.
 const PATIENCE: Duration = Duration::from_secs(120);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See `kodiak up --help`.
 #[derive(Args, Debug)]
@@ -74,7 +75,7 @@ pub fn run(arguments: Up) -> Result<()> {
     let shape = Shape { devices, replicas, listen, metrics, identity, services: arguments.services.clone() };
     let made = data::create(&folder, &shape)?;
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
-    let Some(lock) = data::lock(&folder)? else { return already(&folder, arguments.tls) };
+    let Some(lock) = lock_unless_up(&folder)? else { return already(&folder, arguments.tls) };
     if let Some(notes) = made {
         tell!(
             "Created a store in {}: {} devices, {} replicas. {notes}",
@@ -122,6 +123,22 @@ pub fn run(arguments: Up) -> Result<()> {
     endpoints::remove(&folder)?;
     drop(lock);
     served
+}
+
+/// Takes the folder's lock. Waits while its holder is not serving, because it is starting, stopping or was killed.
+fn lock_unless_up(folder: &Path) -> Result<Option<data::Lock>> {
+    let (begun, mut announced) = (Instant::now(), false);
+    loop {
+        let lock = data::lock(folder)?;
+        let is_up = || Endpoints::load(folder).is_some_and(|endpoints| endpoints.alive());
+        if lock.is_some() || is_up() || begun.elapsed() > LOCK_TIMEOUT {
+            return Ok(lock);
+        }
+        if !std::mem::replace(&mut announced, true) {
+            complain(format_args!("Waiting for another process that is using {}.", folder.display()));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 fn already(folder: &Path, wants_tls: bool) -> Result<()> {
