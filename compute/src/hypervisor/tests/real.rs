@@ -164,7 +164,9 @@ async fn a_guest_outlives_kodiak_and_every_daemon() {
     let checksum = lab.ssh(GUEST, read_image).await;
 
     lab.halt().await;
-    lab.ssh(GUEST, &format!("(sleep 1; {read_image} > /var/run/sum) >/dev/null 2>&1 &")).await;
+    // The read stalls the guest, so it starts only when the SSH session has ended.
+    let after_logout = "while kill -0 $PPID; do :; done";
+    lab.ssh(GUEST, &format!("({after_logout}; {read_image} > /var/run/sum) >/dev/null 2>&1 &")).await;
     let libvirt = lab.hypervisor.0.libvirt.connect().await.unwrap();
     let is_stalled = async || (libvirt.state(&guest.id).await.unwrap() == DomainState::Stalled).then_some(());
     until("the guest to stall", is_stalled).await;
