@@ -7,18 +7,20 @@ import swiftclient
 from botocore.exceptions import ClientError
 from conftest import configured, until
 
+# The fixtures log in as the first user.
 USERS = """
+[[user]]
+account = "operators"
+name = "reseller"
+key = "key-of-the-reseller"
+admin = true
+reseller_admin = true
+
 [[user]]
 account = "tenant"
 name = "owner"
 key = "key-of-the-owner"
 admin = true
-
-[[user]]
-account = "operators"
-name = "reseller"
-key = "key-of-the-reseller"
-reseller_admin = true
 """
 
 
@@ -63,12 +65,12 @@ def test_every_kind_of_upload_is_held_to_a_container_quota(s3, swift, bucket):
     assert refused(s3.put_object, Bucket=bucket, Key="third", Body=b"")
 
 
-def test_an_account_quota_applies_at_once(store):
+def test_an_account_quota_applies_at_once(store, swift):
     s3 = boto3.client("s3", endpoint_url=store.endpoints["s3"]["url"], region_name="us-east-1",
                       aws_access_key_id="tenant:owner", aws_secret_access_key="key-of-the-owner")
     s3.create_bucket(Bucket="limited")
     s3.put_object(Bucket="limited", Key="first", Body=bytes(60))
-    url, token = swiftclient.get_auth(store.endpoints["swift"]["auth_url"], "operators:reseller", "key-of-the-reseller")
+    url, token = swift.get_auth()
     url = url.rpartition("/")[0] + "/AUTH_tenant"
     swiftclient.post_account(url, token, {"X-Account-Quota-Bytes": "100"})
     until(lambda: swiftclient.head_account(url, token)["x-account-bytes-used"] == "60")
