@@ -156,6 +156,7 @@ pub fn settings(
             server: Default::default(),
             swift: Default::default(),
             s3: Default::default(),
+            website: Default::default(),
             read_affinity: Default::default(),
             write_affinity: Default::default(),
             reaper: Default::default(),

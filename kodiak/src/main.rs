@@ -13,6 +13,7 @@ mod metrics;
 mod object_plane;
 mod operator;
 mod output;
+mod s3_client;
 mod serve;
 mod settings;
 
@@ -60,6 +61,9 @@ enum Command {
     Connect(commands::connect::Connect),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
+    /// Create, list and revoke S3 keys that are limited to a bucket or prefix.
+    #[command(subcommand)]
+    Key(commands::key::KeyCommand),
     /// Create, change and inspect ring files.
     #[command(subcommand)]
     Ring(commands::ring::RingCommand),
@@ -94,6 +98,7 @@ fn main() -> std::process::ExitCode {
         Command::Doctor(doctor) => commands::doctor::run(doctor),
         Command::Connect(connect) => commands::connect::run(connect),
         Command::Run(run) => commands::run::run(run),
+        Command::Key(key) => commands::key::run(key),
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),
         Command::Node(node) => commands::node::run(node),

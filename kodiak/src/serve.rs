@@ -84,7 +84,7 @@ pub fn serve(
         let users = users(&settings, services.verifier.clone())?;
         let fronts = Fronts {
             swift: SwiftFront::new(store.clone(), users.clone(), settings.proxy.swift.clone()),
-            s3: S3Front::new(store.clone(), users, settings.proxy.s3.front()),
+            s3: s3_front(&settings, &store, users)?,
         };
         work(&settings, &opened, (&store, &jobs), member.is_some(), &stopped).await;
         let serving =
@@ -153,6 +153,13 @@ pub fn offline<T>(settings: &Settings, work: impl AsyncFnOnce(Arc<Store>) -> Res
     runtime.shutdown_timeout(Duration::from_secs(1));
     node.shutdown();
     done
+}
+
+fn s3_front(settings: &Settings, store: &Arc<Store>, users: Arc<Users>) -> Result<Arc<S3Front>> {
+    let front = S3Front::new(store.clone(), users, settings.proxy.s3.front());
+    front.enable_limited_keys(&key_bytes(settings)?);
+    front.serve_websites(settings.proxy.website.clone());
+    Ok(front)
 }
 
 /// Whom the store serves: those of the configuration, and those of a Keystone elsewhere or of this process.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
-use kodiak_proxy::s3::S3Settings;
+use kodiak_proxy::s3::{S3Settings, WebsiteSettings};
 use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::{BucketNames, EncryptionSettings, ReadAffinity, ReaperSettings, WriteAffinity};
 use kodiak_proxy::swift::SwiftSettings;
@@ -136,6 +136,9 @@ pub struct ProxySettings {
     /// S3.
     #[serde(default)]
     pub s3: S3Section,
+    /// Static websites.
+    #[serde(default)]
+    pub website: WebsiteSettings,
     /// Which regions and zones are asked first, `"r1z1=100, r1=200"`, the lower the sooner. Default: this
     /// machine's zone, its region, all others.
     #[serde(default)]
@@ -297,6 +300,9 @@ impl Settings {
             "[compute] requires [image] or [proxy.keystone]. Add one to the configuration"
         );
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
+        if let Err(why) = self.proxy.website.check(&self.proxy.s3.front().domains) {
+            bail!("proxy.website.domains: {why}");
+        }
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -90,7 +90,8 @@ impl Fronts {
             && !with_token
             && (matches!(path, "/info" | "/auth")
                 || path.starts_with("/auth/") && !path.starts_with("/auth/v1"));
-        if of_swift && !signed && !presigned && !bearer { &self.swift } else { &self.s3 }
+        let website = || header(request.headers(), "host").is_some_and(|host| self.s3.claims(host));
+        if of_swift && !signed && !presigned && !bearer && !website() { &self.swift } else { &self.s3 }
     }
 }
 

@@ -102,6 +102,12 @@ FIXED = {
     "replication", "requestPayment", "website",
 }
 
+# Operations whose members are covered by the tests of their feature.
+TESTED_ELSEWHERE = {
+    "GetBucketPolicyStatus",
+    *(f"{verb}Bucket{setting}" for verb in ("Get", "Put", "Delete") for setting in ("Policy", "Cors", "Website")),
+}
+
 KMS = {"ServerSideEncryption": "aws:kms"}
 REPLACE = {"MetadataDirective": "REPLACE", "TaggingDirective": "REPLACE"}
 STORED = {
@@ -112,6 +118,7 @@ STORED = {
     "ContentType": Expected("a/b", shows="content-type: a/b"),
     "Expires": Expected(FUTURE, shows="expires: Sat, 01 Jan 2101"),
     "Metadata": Expected({"album": "spring 1+1"}, shows="x-amz-meta-album: spring 1+1"),
+    "WebsiteRedirectLocation": Expected("/moved", shows="x-amz-website-redirect-location: /moved"),
     "Tagging": Expected("new-tag=a%20b", shows="<Key>new-tag</Key><Value>a b<"),
 }
 CHECKSUMS = {"CRC32": 4, "CRC32C": 4, "CRC64NVME": 8, "MD5": 16, "SHA1": 20, "SHA256": 32, "SHA512": 64}

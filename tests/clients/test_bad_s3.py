@@ -59,7 +59,7 @@ def test_unsigned_requests_may_do_nothing(signer, place):
     for method in ("GET", "PUT", "DELETE", "POST"):
         answer = signer.send(method, place, body=b"x" if method in ("PUT", "POST") else b"")
         assert (answer.status, answer.code) == (403, "AccessDenied"), method
-    assert signer.send("OPTIONS", place).status == 403
+    assert signer.send("OPTIONS", place).status == 400
     assert signer.send("GET", "/").code == "AccessDenied"
 
 

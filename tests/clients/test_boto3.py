@@ -388,7 +388,7 @@ def test_configuration_that_a_bucket_lacks_is_said_to_be_absent(s3, bucket):
     assert s3.get_bucket_request_payment(Bucket=bucket)["Payer"] == "BucketOwner"
     s3.get_bucket_notification_configuration(Bucket=bucket)
     s3.delete_bucket_policy(Bucket=bucket)
-    assert code(s3.put_bucket_policy, Bucket=bucket, Policy="{}") == "NotImplemented"
+    assert code(s3.put_bucket_policy, Bucket=bucket, Policy="{}") == "MalformedPolicy"
     assert code(s3.get_bucket_cors, Bucket="not-there-at-all") == "NoSuchBucket"
 
 

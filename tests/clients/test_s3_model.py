@@ -4,7 +4,7 @@ import copy
 import dataclasses
 
 import pytest
-from s3_expected import FIXED, FUTURE, MEMBERS, OPERATIONS, Expected
+from s3_expected import FIXED, FUTURE, MEMBERS, OPERATIONS, TESTED_ELSEWHERE, Expected
 from s3_scene import MODEL, Scene, element, text_of
 from signing import Signer
 
@@ -149,7 +149,7 @@ def test_an_operation_and_its_accepted_members_have_their_effects(runner, operat
     runner.verify_unchanged()
 
 
-@pytest.mark.parametrize("operation", sorted(set(MODEL.operation_names) - set(OPERATIONS)))
+@pytest.mark.parametrize("operation", sorted(set(MODEL.operation_names) - set(OPERATIONS) - TESTED_ELSEWHERE))
 def test_an_unsupported_operation_changes_nothing(runner, operation):
     scene, model = runner.scene, MODEL.operation_model(operation)
     method, subresource = model.http["method"], model.http["requestUri"].partition("?")[2]

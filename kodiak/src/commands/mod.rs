@@ -9,6 +9,7 @@ pub mod doctor;
 pub mod down;
 pub mod enable;
 pub mod identity;
+pub mod key;
 pub mod node;
 pub mod queue;
 pub mod ring;

@@ -102,6 +102,12 @@ impl S3Error {
         S3Error::new(StatusCode::NOT_IMPLEMENTED, "NotImplemented", message).with("Header", name)
     }
 
+    /// A configuration document that is longer than `max` bytes.
+    pub(super) fn too_long(what: &str, max: usize) -> S3Error {
+        let message = format!("The {what} is longer than {} KiB.", max >> 10);
+        S3Error::new(StatusCode::BAD_REQUEST, "MaxMessageLengthExceeded", message)
+    }
+
     /// `BadDigest` for one of the API's checksums.
     pub(super) fn wrong_checksum(algorithm: &str) -> S3Error {
         let message = format!("The {algorithm} checksum does not match the content.");
@@ -116,6 +122,10 @@ impl S3Error {
     pub(super) fn with_header(mut self, name: &'static str, value: impl Into<String>) -> S3Error {
         self.headers.push((name, value.into()));
         self
+    }
+
+    pub(super) fn details(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.details.iter().map(|(name, text)| (*name, text.as_str()))
     }
 
     pub(super) fn message(&self) -> &str {

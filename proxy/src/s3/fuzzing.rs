@@ -6,9 +6,13 @@ use kodiak_auth::Secret;
 use super::auth::chunked::ChunkedDecoder;
 use super::auth::sigv4::{Claim, SigningKeys, Verified};
 use super::bucket::CreateBucketConfiguration;
+use super::cors::Cors;
 use super::multipart::completion::CompleteMultipartUpload;
 use super::object::delete::Delete;
+use super::website::Website;
 use super::xml;
+use crate::policy::Policy;
+use crate::store::BucketSetting;
 
 /// An `aws-chunked` body that comes in pieces of `cut` bytes.
 pub fn chunked(body: &[u8], cut: usize, expected: u64, trailer: bool) {
@@ -63,6 +67,21 @@ pub fn xml_body(body: &[u8]) {
     super::access::grants::fuzz(body);
     let _ = super::notification::document::parse(body, "us-east-1");
     let _ = xml::parse::<CreateBucketConfiguration>(body);
+    // What is accepted must be readable after it is stored.
+    if let Ok(cors) = Cors::parse(body) {
+        assert!(Cors::decode(&cors.encode()).is_ok());
+    }
+    if let Ok(site) = Website::parse(body) {
+        assert_eq!(site.encode().ok().and_then(|stored| Website::decode(&stored).ok()), Some(site));
+    }
+}
+
+/// A policy for the bucket `b`, or a request for a limited key.
+pub fn policy(body: &[u8]) {
+    if let Ok((policy, stored)) = super::policy::parse_body(body, "b") {
+        assert_eq!(Policy::decode(&stored).map(|stored| stored.is_public()), Ok(policy.is_public()));
+    }
+    let _ = super::KeyLimits::parse(body);
 }
 
 /// Encryption headers, bucket encryption configurations, stored envelopes and root key files.

@@ -16,6 +16,7 @@ mod encryption;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod keys;
 mod lifecycle;
 mod lock;
 mod multipart;
@@ -34,11 +35,11 @@ mod tags;
 mod website;
 mod xml;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use http::header::CONNECTION;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response};
 use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
@@ -46,10 +47,15 @@ use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
 use crate::store::SharedStore;
 use auth::sigv4::SigningKeys;
 use call::Call;
+use cors::CorsState;
 pub use encryption::KEYRING_ROUTE;
 use error::{Answer, S3Error};
 use object::post;
 use operation::Operation;
+
+pub use auth::client::AdminClient;
+pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
+pub use website::WebsiteSettings;
 
 /// Settings of the S3 front.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,6 +79,8 @@ pub struct S3Front {
     authenticator: Arc<dyn Authenticator>,
     settings: S3Settings,
     keys: SigningKeys,
+    root_key: OnceLock<keys::RootKey>,
+    websites: OnceLock<WebsiteSettings>,
 }
 
 impl S3Front {
@@ -82,14 +90,29 @@ impl S3Front {
         authenticator: Arc<dyn Authenticator>,
         settings: S3Settings,
     ) -> Arc<S3Front> {
-        Arc::new(S3Front { store, authenticator, settings, keys: SigningKeys::default() })
+        Arc::new(S3Front {
+            store,
+            authenticator,
+            settings,
+            keys: SigningKeys::default(),
+            root_key: OnceLock::new(),
+            websites: OnceLock::new(),
+        })
     }
 
-    async fn answer(&self, request: Request<()>, body: &mut RequestBody) -> Answer {
+    async fn answer(
+        &self,
+        request: Request<()>,
+        body: &mut RequestBody,
+        cors: &mut CorsState,
+        id: &str,
+    ) -> Answer {
         let (mut parts, ()) = request.into_parts();
         if parts.method == Method::OPTIONS {
-            let message = "CORSResponse: CORS is not enabled for this bucket.";
-            return Err(S3Error::new(StatusCode::FORBIDDEN, "AccessForbidden", message));
+            return Box::pin(self.preflight(parts)).await;
+        }
+        if let Some(bucket) = self.website_bucket(&parts.headers) {
+            return Box::pin(self.serve_website(parts, &bucket, cors, id)).await;
         }
         if post::is_form(&parts) {
             let body = std::mem::replace(body, RequestBody::full(""));
@@ -101,6 +124,9 @@ impl S3Front {
         if call.bucket.is_none() && call.has(KEYRING_ROUTE) {
             return Box::pin(self.manage_keyring(&call, body)).await;
         }
+        if call.bucket.is_none() && call.has(keys::ROUTE) {
+            return Box::pin(self.manage_keys(&call, body)).await;
+        }
         let operation = match Operation::parse(&call) {
             Err(_) if call.is_anonymous() => return Err(S3Error::access_denied()),
             parsed => parsed?,
@@ -109,6 +135,9 @@ impl S3Front {
         // A bucket is always created in the signer's account.
         if operation != Operation::CreateBucket {
             self.resolve(&mut call).await?;
+            cors.bucket = call.record.clone();
+        } else {
+            self.refuse_existing_bucket(&call).await?;
         }
         self.authorize_request(&mut call, operation, body).await?;
         self.dispatch(operation, &call, body).await
@@ -190,6 +219,10 @@ impl Front for S3Front {
         "s3"
     }
 
+    fn claims(&self, host: &str) -> bool {
+        self.website_of_host(host).is_some()
+    }
+
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
         let (mut parts, mut body) = request.into_parts();
         Client::default_to(&mut parts.extensions, context.peer.ip());
@@ -199,7 +232,9 @@ impl Front for S3Front {
         // Who waits for "100 Continue" has sent nothing yet: the answer is enough.
         let waits = parts.headers.contains_key("expect");
         let no_continue = waits && body.length() == Some(0);
-        let mut response = match self.answer(Request::from_parts(parts, ()), &mut body).await {
+        let mut cors = CorsState::of(&parts);
+        let request = Request::from_parts(parts, ());
+        let mut response = match self.answer(request, &mut body, &mut cors, &context.id).await {
             Ok(response) => response,
             Err(error) => {
                 tracing::debug!(id = context.id, code = error.code, message = error.message(), "refused");
@@ -210,6 +245,7 @@ impl Front for S3Front {
             }
         };
         let headers = response.headers_mut();
+        self.add_cors_headers(cors, headers).await;
         if no_continue {
             // hyper sends no 100 Continue for an empty body. Many botocore versions then misread the next response on
             // the connection and wait for their timeout.

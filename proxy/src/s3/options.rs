@@ -95,6 +95,9 @@ impl Kind {
             "expected-bucket-owner" | "source-expected-bucket-owner" => Kind::Supported,
             "if-match-last-modified-time" | "if-match-size" => Kind::Condition(Condition::SizeOrTime),
             "if-match-initiated-time" => Kind::Condition(Condition::InitiatedTime),
+            "website-redirect-location" => Kind::Supported,
+            // No policy can lock the owner out.
+            "confirm-remove-self-bucket-access" => Kind::Only(&["false"]),
             "bucket-namespace" => Kind::Only(&["global"]),
             "bucket-object-lock-enabled" => Kind::Only(&["false"]),
             "object-ownership" => Kind::Supported,

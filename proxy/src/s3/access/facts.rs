@@ -80,6 +80,10 @@ impl Context for Facts<'_> {
         self.call.signature
     }
 
+    fn is_upload_step(&self) -> bool {
+        self.call.has("uploads") || self.call.method == http::Method::PUT && self.call.has("uploadId")
+    }
+
     fn existing_tags(&self) -> &[(String, String)] {
         self.existing_tags.get_or_init(|| self.check.object.tags())
     }

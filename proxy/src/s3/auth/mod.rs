@@ -2,6 +2,7 @@
 
 mod canonical;
 pub(super) mod chunked;
+pub(super) mod client;
 mod presigned;
 pub(super) mod sigv2;
 pub(super) mod sigv4;
@@ -126,8 +127,10 @@ impl S3Front {
         &self,
         access_key: &str,
     ) -> Result<(Credential, Option<Arc<Scope>>), S3Error> {
-        let scope = None;
-        Ok((self.credential(access_key).await?, scope))
+        match self.limited_key(access_key).await? {
+            Some((credential, scope)) => Ok((credential, Some(scope))),
+            None => Ok((self.credential(access_key).await?, None)),
+        }
     }
 
     pub(super) async fn credential(&self, access_key: &str) -> Result<Credential, S3Error> {

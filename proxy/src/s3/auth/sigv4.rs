@@ -16,7 +16,7 @@ use super::canonical::{Folding, SignedHeaders, canonical_request};
 use crate::http::header;
 use crate::s3::error::S3Error;
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// How far the time of a request may be from ours, seconds.
 const MAX_SKEW: i64 = 15 * 60;
 /// Longest life of a presigned URL, seconds.
@@ -276,7 +276,7 @@ pub(in crate::s3) fn signed_at(time: &str) -> Option<Timestamp> {
     Some(Timestamp::from_micros(u64::try_from(seconds(time)?).ok()? * 1_000_000, 0))
 }
 
-fn amz_time(seconds: Option<u64>) -> String {
+pub(super) fn amz_time(seconds: Option<u64>) -> String {
     let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
     let at = seconds.and_then(|seconds| time::OffsetDateTime::from_unix_timestamp(seconds as i64).ok());
     at.and_then(|at| at.format(&format).ok()).unwrap_or_default()

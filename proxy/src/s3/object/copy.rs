@@ -17,6 +17,7 @@ use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::response::iso_millis;
 use crate::s3::tags;
+use crate::s3::website;
 use crate::s3::xml::Xml;
 use crate::store::{ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Upload};
 
@@ -91,7 +92,8 @@ impl S3Front {
         let replace = replaces(call, "x-amz-metadata-directive")?;
         let same = source.named.bucket == call.bucket_as_sent()
             && source.named.key == call.key()
-            && source.named.version.is_none();
+            && source.named.version.is_none()
+            && call.header(website::REDIRECT_HEADER).is_none();
         let key = self.new_data_key(call, &bucket).await?;
         let reencrypts = || encryption::is_changed_by_copy(call, &bucket, source.record(), key.as_ref());
         if same && !replace && call.header("x-amz-checksum-algorithm").is_none() && !reencrypts() {
@@ -182,7 +184,8 @@ fn copied(new: NewObject, record: &ObjectRecord, replace: bool) -> NewObject {
             && name != crate::large::STATIC
             && name != crate::large::DYNAMIC
     };
-    let tags = new.headers.into_iter().filter(|(name, _)| name == tags::OBJECT);
+    let tags =
+        new.headers.into_iter().filter(|(name, _)| name == tags::OBJECT || name == website::STORED_REDIRECT);
     NewObject {
         content_type: record.content_type.clone(),
         headers: record.headers.iter().filter(|(name, _)| kept(name)).cloned().chain(tags).collect(),

@@ -9,6 +9,7 @@ use crate::s3::checksum::Algorithm;
 use crate::s3::error::S3Error;
 use crate::s3::storage_class::STANDARD;
 use crate::s3::tags;
+use crate::s3::website;
 use crate::store::{LISTED_MODIFIED, MODIFIED, NewObject};
 
 /// Longest user metadata, names and values together.
@@ -44,6 +45,8 @@ pub(in crate::s3) fn new_object(call: &Call, now: u64) -> Result<NewObject, S3Er
             keep_metadata(&mut object, format!("x-object-meta-{name}"), value);
         } else if KEPT.contains(&name.as_str()) {
             object.headers.push((name.as_str().to_owned(), value));
+        } else if name.as_str() == website::REDIRECT_HEADER {
+            object.headers.push(website::stored_redirect(value)?);
         } else if name.as_str() == "content-encoding" {
             // The transfer's own encoding is not the object's.
             let kept: Vec<&str> = value.split(',').filter(|coding| coding.trim() != "aws-chunked").collect();
@@ -121,6 +124,8 @@ pub(in crate::s3) fn record_headers(
             builder = builder.header(format!("x-amz-meta-{name}"), &*value_bytes(value));
         } else if KEPT.contains(&name.as_str()) || name == "content-encoding" {
             builder = builder.header(name.as_str(), &*value_bytes(value));
+        } else if name == website::STORED_REDIRECT {
+            builder = builder.header(website::REDIRECT_HEADER, &*value_bytes(value));
         } else if name == tags::OBJECT {
             builder = builder.header("x-amz-tagging-count", tags::count(value));
         }

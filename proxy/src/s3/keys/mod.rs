@@ -1,0 +1,171 @@
+//! Limited keys: S3 access keys that reach only one bucket or prefix.
+//!
+//! Each key is an empty container in a hidden account, so it is replicated, cached and revoked like a bucket setting.
+//! Its record holds no secret. The secret is derived from the cluster's key and the access key.
+//!
+//! A key acts as the user that created it. It stops working when the access key that created it does.
+
+mod routes;
+
+use std::sync::Arc;
+
+use kodiak_auth::{AuthError, Credential, Secret};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::S3Front;
+use super::call::Call;
+use super::error::S3Error;
+use crate::policy::Scope;
+use crate::store::{BucketSetting, StoreError};
+
+/// The query parameter that selects the key routes: `GET`, `POST` and `DELETE /?kodiak-keys`.
+pub const ROUTE: &str = "kodiak-keys";
+/// Clients cannot name an account that starts with a dot.
+const ACCOUNT: &str = ".kodiak-keys";
+/// An access key is this, a digest of its account, and a random part, all in uppercase.
+const ID_PREFIX: &str = "KDLK";
+const ACCOUNT_DIGEST_BYTES: usize = 6;
+const RANDOM_BYTES: usize = 8;
+const ID_LENGTH: usize = ID_PREFIX.len() + 2 * (ACCOUNT_DIGEST_BYTES + RANDOM_BYTES);
+/// 40 characters in hex, the length of a secret key of AWS.
+const SECRET_BYTES: usize = 20;
+/// Changing this would change every secret.
+const DERIVATION_CONTEXT: &str = "kodiak 2026-12-26 secrets of limited S3 keys v1";
+
+/// What a key may do. This is the body of a request to create one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyLimits {
+    /// A bucket in the caller's account.
+    pub bucket: String,
+    /// Object keys must start with this text.
+    #[serde(default)]
+    pub prefix: String,
+    /// Forbids uploads and deletions.
+    #[serde(default)]
+    pub read_only: bool,
+    /// A note for the operator.
+    #[serde(default)]
+    pub description: String,
+}
+
+/// A key, as the routes return it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LimitedKey {
+    /// The S3 access key ID.
+    pub access_key: String,
+    /// Present only in the response that creates the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_key: Option<Secret>,
+    /// What the key may do.
+    #[serde(flatten)]
+    pub limits: KeyLimits,
+    /// The user that the key acts as.
+    pub user: String,
+    /// The time of creation, in ISO 8601.
+    pub created: String,
+}
+
+/// The stored form of a key.
+#[derive(Serialize, Deserialize)]
+struct KeyRecord {
+    account: String,
+    user: String,
+    /// The access key that created this one.
+    parent: String,
+    limits: KeyLimits,
+    created: String,
+}
+
+/// A key's record, with its scope ready to share between requests.
+struct StoredKey {
+    record: KeyRecord,
+    scope: Arc<Scope>,
+}
+
+impl BucketSetting for StoredKey {
+    const HEADER: &'static str = "x-container-sysmeta-limited-key";
+
+    fn decode(stored: &str) -> Result<StoredKey, String> {
+        let record: KeyRecord = serde_json::from_str(stored).map_err(|error| error.to_string())?;
+        let KeyLimits { bucket, prefix, read_only, .. } = record.limits.clone();
+        Ok(StoredKey {
+            scope: Arc::new(Scope { account: record.account.clone(), bucket, prefix, read_only }),
+            record,
+        })
+    }
+}
+
+/// The key from which the secrets of all limited keys are derived.
+pub(super) struct RootKey(Zeroizing<[u8; 32]>);
+
+impl RootKey {
+    fn secret_of(&self, access_key: &str) -> Secret {
+        let digest = blake3::keyed_hash(&self.0, access_key.as_bytes());
+        Secret::new(hex::encode(&digest.as_bytes()[..SECRET_BYTES]))
+    }
+}
+
+/// The start of every access key of an account, which lets one listing find them.
+fn id_prefix(account: &str) -> String {
+    let digest = blake3::hash(account.as_bytes());
+    format!("{ID_PREFIX}{}", hex::encode_upper(&digest.as_bytes()[..ACCOUNT_DIGEST_BYTES]))
+}
+
+impl S3Front {
+    /// Turns limited keys on. Every node must pass the same `cluster_secret`. Only the first call has an effect.
+    pub fn enable_limited_keys(&self, cluster_secret: &[u8; 32]) {
+        self.root_key.get_or_init(|| RootKey(blake3::derive_key(DERIVATION_CONTEXT, cluster_secret).into()));
+    }
+
+    /// The credential and scope of a limited key. `None` for any other access key, and for a revoked one.
+    pub(super) async fn limited_key(
+        &self,
+        access_key: &str,
+    ) -> Result<Option<(Credential, Arc<Scope>)>, S3Error> {
+        let Some(root) = self.root_key.get() else { return Ok(None) };
+        let Some(key) = self.stored_key(access_key).await? else { return Ok(None) };
+        let principal = match self.authenticator.credential(&key.record.parent).await {
+            Ok(parent) => parent.principal,
+            Err(AuthError::Invalid) => return Ok(None),
+            Err(AuthError::Unavailable(why)) => {
+                tracing::warn!(why, "identity service unavailable");
+                return Err(S3Error::unavailable());
+            }
+        };
+        // The configuration may have given the parent's access key to another user since.
+        let same_user = principal.user == key.record.user && principal.account == key.record.account;
+        Ok(same_user
+            .then(|| (Credential { secret: root.secret_of(access_key), principal }, key.scope.clone())))
+    }
+
+    /// rclone creates the bucket before it uploads, and continues only if told that the bucket is already its own.
+    pub(super) async fn refuse_existing_bucket(&self, call: &Call) -> Result<(), S3Error> {
+        let (account, bucket) = (call.account(), call.bucket());
+        let is_own = call.scope.as_ref().is_some_and(|scope| scope.covers_bucket(account, bucket));
+        if is_own && self.store.find_bucket(account, bucket).await?.is_some() {
+            return Err(S3Error::bucket_exists().with("BucketName", bucket));
+        }
+        Ok(())
+    }
+
+    async fn stored_key(&self, access_key: &str) -> Result<Option<Arc<StoredKey>>, StoreError> {
+        if !is_limited(access_key) {
+            return Ok(None);
+        }
+        match self.store.container_record(ACCOUNT, access_key).await {
+            Ok(container) => self.store.setting(&container),
+            Err(StoreError::NoContainer) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether an access key has the form of a limited key.
+fn is_limited(access_key: &str) -> bool {
+    access_key.len() == ID_LENGTH
+        && access_key
+            .strip_prefix(ID_PREFIX)
+            .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}

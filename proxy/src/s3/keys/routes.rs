@@ -1,0 +1,166 @@
+//! Creates, lists and revokes the limited keys of the caller's account.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::{Method, Response, StatusCode};
+use kodiak_storage_api::ListQuery;
+use serde::Serialize;
+
+use super::{ACCOUNT, KeyLimits, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, id_prefix};
+use crate::http::{RequestBody, decode_text, full};
+use crate::s3::S3Front;
+use crate::s3::call::{Call, MAX_KEY};
+use crate::s3::error::{Answer, S3Error};
+use crate::s3::response::{gone, iso_millis};
+use crate::store::{BucketSetting, StoreError};
+
+/// The most keys of one account.
+const MAX_KEYS: usize = 1_000;
+const MAX_BODY: usize = 16 << 10;
+const MAX_DESCRIPTION_BYTES: usize = 256;
+/// The number of records that a listing reads at once.
+const CONCURRENT_READS: usize = 16;
+
+impl KeyLimits {
+    pub(in crate::s3) fn parse(body: &[u8]) -> Result<KeyLimits, S3Error> {
+        let invalid = |why: String| S3Error::invalid_argument(format!("Invalid key request: {why}."));
+        let text = Some(body).filter(|body| body.len() <= MAX_BODY).and_then(decode_text);
+        let text = text.ok_or_else(|| invalid(format!("expected at most {MAX_BODY} bytes of JSON")))?;
+        let limits: KeyLimits = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        if limits.bucket.is_empty() || limits.bucket.contains(['/', '\0']) {
+            return Err(S3Error::invalid_bucket_name().with("BucketName", limits.bucket));
+        }
+        for (name, value, max) in
+            [("prefix", &limits.prefix, MAX_KEY), ("description", &limits.description, MAX_DESCRIPTION_BYTES)]
+        {
+            if value.len() > max || value.contains(char::is_control) {
+                return Err(invalid(format!(
+                    "the {name} must have at most {max} bytes and no control characters"
+                )));
+            }
+        }
+        if limits.prefix.ends_with('*') {
+            return Err(invalid("the prefix is not a pattern, so omit the final *".into()));
+        }
+        Ok(limits)
+    }
+}
+
+impl KeyRecord {
+    fn describe(&self, access_key: String) -> LimitedKey {
+        let (limits, user, created) = (self.limits.clone(), self.user.clone(), self.created.clone());
+        LimitedKey { access_key, secret_key: None, limits, user, created }
+    }
+}
+
+impl S3Front {
+    pub(in crate::s3) async fn manage_keys(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        if call.scope.is_some() || !call.principal.owns(&call.principal.account) {
+            return Err(S3Error::denied(
+                "Only an owner of the account, with an unlimited key, can manage keys.",
+            ));
+        }
+        match (&call.method, call.query(ROUTE).unwrap_or("")) {
+            (&Method::GET, "") => self.list_keys(&call.principal.account).await,
+            (&Method::POST, "") => self.create_key(call, body).await,
+            (&Method::DELETE, access_key) => self.revoke_key(&call.principal.account, access_key).await,
+            _ => Err(S3Error::method_not_allowed()),
+        }
+    }
+
+    async fn create_key(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        let root = self.root_key.get().ok_or_else(S3Error::not_implemented)?;
+        let account = &call.principal.account;
+        let limits = KeyLimits::parse(&self.receive_xml(call, body).await?)?;
+        let parent = self.parent_key(call).await?;
+        self.store.require_upgraded("limited keys").await?;
+        self.store.container_record(account, &limits.bucket).await?;
+        if self.key_names(account).await?.len() >= MAX_KEYS {
+            return Err(S3Error::invalid_request(format!(
+                "The account has {MAX_KEYS} keys. Revoke one first."
+            )));
+        }
+        let access_key = id_prefix(account) + &hex::encode_upper(rand::random::<[u8; RANDOM_BYTES]>());
+        let created = iso_millis(self.store.clock().now());
+        let record = KeyRecord {
+            account: account.clone(),
+            user: call.principal.user.clone(),
+            parent,
+            limits,
+            created,
+        };
+        let stored = serde_json::to_string(&record).map_err(|_| S3Error::internal())?;
+        let policy = self.store.policies().default_index();
+        self.store
+            .create_container(ACCOUNT, &access_key, policy, vec![(StoredKey::HEADER.into(), stored)])
+            .await?;
+        tracing::info!(
+            access_key,
+            user = record.user,
+            bucket = record.limits.bucket,
+            "created a limited key"
+        );
+        json(&LimitedKey { secret_key: Some(root.secret_of(&access_key)), ..record.describe(access_key) })
+    }
+
+    /// The access key that signed the request.
+    async fn parent_key(&self, call: &Call) -> Result<String, S3Error> {
+        let unsigned =
+            || S3Error::invalid_request("Sign this request in an AWS4-HMAC-SHA256 Authorization header.");
+        let credential = call.header("authorization").and_then(|value| value.split_once("Credential="));
+        let (access_key, _) = credential.and_then(|(_, rest)| rest.split_once('/')).ok_or_else(unsigned)?;
+        if self.credential(access_key).await?.principal.user != call.principal.user {
+            return Err(unsigned());
+        }
+        Ok(access_key.to_owned())
+    }
+
+    async fn key_names(&self, account: &str) -> Result<Vec<String>, StoreError> {
+        // Concurrent creations can exceed the limit slightly.
+        let query = ListQuery { prefix: id_prefix(account), limit: 2 * MAX_KEYS, ..ListQuery::default() };
+        let page = self.store.list_containers(ACCOUNT, query).await?;
+        Ok(page.entries.iter().map(|entry| entry.name().to_owned()).collect())
+    }
+
+    async fn list_keys(&self, account: &str) -> Answer {
+        let reads = stream::iter(self.key_names(account).await?).map(|name| self.describe_key(account, name));
+        let keys: Vec<Option<LimitedKey>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
+        let mut keys: Vec<LimitedKey> = keys.into_iter().flatten().collect();
+        keys.sort_by(|a, b| a.created.cmp(&b.created));
+        json(&keys)
+    }
+
+    /// `None` unless the key exists and belongs to `account`.
+    async fn describe_key(
+        &self,
+        account: &str,
+        access_key: String,
+    ) -> Result<Option<LimitedKey>, StoreError> {
+        let key = self.stored_key(&access_key).await?.filter(|key| key.record.account == account);
+        Ok(key.map(|key| key.record.describe(access_key)))
+    }
+
+    async fn revoke_key(&self, account: &str, access_key: &str) -> Answer {
+        if self.describe_key(account, access_key.to_owned()).await?.is_none() {
+            let message = format!("The account has no limited key {access_key:?}.");
+            return Err(S3Error::new(StatusCode::NOT_FOUND, "NoSuchEntity", message));
+        }
+        // This needs only a quorum. Deleting the container can need every replica.
+        self.store
+            .update_container(ACCOUNT, access_key, vec![(StoredKey::HEADER.into(), String::new())])
+            .await?;
+        tracing::info!(access_key, "revoked a limited key");
+        if let Err(error) = self.store.delete_container(ACCOUNT, access_key).await {
+            tracing::warn!(access_key, %error, "failed to delete the empty record of a revoked key");
+        }
+        gone()
+    }
+}
+
+fn json(value: &impl Serialize) -> Answer {
+    let body = serde_json::to_string(value).map_err(|_| S3Error::internal())?;
+    let builder = Response::builder()
+        .header("content-type", "application/json")
+        .header("cache-control", "no-store")
+        .header("content-length", body.len());
+    Ok(builder.body(full(body))?)
+}
