@@ -111,8 +111,10 @@ def test_variables_give_a_user_a_home_folder(store):
     s3, bucket = client(store, "one:ada"), "homes"
     s3.create_bucket(Bucket=bucket)
     who, home = {"AWS": "arn:aws:iam::one:user/eve"}, "home/${aws:username}/*"
-    listing = statement(bucket, "", Principal=who, Action="s3:ListBucket", Condition={"StringLike": {"s3:prefix": home}})
-    s3.put_bucket_policy(Bucket=bucket, Policy=document(statement(bucket, f"/{home}", Principal=who, Action="s3:*Object"), listing))
+    inside = {"StringLike": {"s3:prefix": home}}
+    listing = statement(bucket, "", Principal=who, Action="s3:ListBucket", Condition=inside)
+    objects = statement(bucket, f"/{home}", Principal=who, Action="s3:*Object")
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(objects, listing))
     app = client(store, "one:eve")
     app.put_object(Bucket=bucket, Key="home/eve/a", Body=b"x")
     assert app.list_objects_v2(Bucket=bucket, Prefix="home/eve/")["KeyCount"] == 1

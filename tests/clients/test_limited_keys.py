@@ -169,6 +169,21 @@ def test_keys_survive_a_restart_but_not_their_user(tmp_path):
         assert error(client(store, orphan).list_buckets) == "InvalidAccessKeyId"
 
 
+def test_a_keystone_users_key_ends_with_its_credential(store, openstack):
+    credential = openstack("ec2", "credentials", "create")
+    parent = {"access_key": credential["access"], "secret_key": credential["secret"]}
+    client(store, parent).create_bucket(Bucket="of-a-project")
+    app = client(store, json.loads(remote(store, parent, "create", "--bucket", "of-a-project").stdout))
+    app.put_object(Bucket="of-a-project", Key="a", Body=b"x")
+    openstack("ec2", "credentials", "delete", credential["access"], prints=False)
+    assert error(app.get_object, Bucket="of-a-project", Key="a") == "InvalidAccessKeyId"
+
+
+def test_the_command_works_over_https(tls_store):
+    assert kodiak("key", "list", "--data", tls_store.data) == "No limited keys.\n"
+    assert remote(tls_store, tls_store.endpoints["s3"], "list").stdout == "[]\n"
+
+
 @pytest.mark.parametrize("tool", ["aws", "rclone", "restic"])
 def test_tools_work_within_a_prefix(store, bucket, tmp_path, tool):
     if tool != "aws" and not shutil.which(tool, path=store.environment["PATH"]):
