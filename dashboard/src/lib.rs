@@ -23,5 +23,5 @@ mod settings;
 pub mod status;
 mod ui;
 
-pub use server::{Upstream, router};
+pub use server::{Upstream, https_router, router};
 pub use settings::Settings;

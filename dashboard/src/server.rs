@@ -8,7 +8,9 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post, put};
 use axum::{Form, Json, Router};
+use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use kodiak_listener::Client;
 
 use crate::api::header;
 use crate::context::{Context, to_login};
@@ -64,24 +66,44 @@ impl App {
     }
 
     /// SameSite cookies are also sent by pages on other ports, such as HTML objects. `Origin` includes the port.
-    fn is_same_origin(&self, headers: &HeaderMap) -> bool {
+    fn is_same_origin(&self, headers: &HeaderMap, is_https: bool) -> bool {
+        let scheme = if is_https { "https://" } else { "http://" };
         let origin = header(headers, "origin");
         self.public_origin.as_deref() == Some(origin)
-            || origin.strip_prefix("http://").is_some_and(|host| host == header(headers, "host"))
+            || origin.strip_prefix(scheme).is_some_and(|host| host == header(headers, "host"))
     }
 }
 
 /// Builds the dashboard. `settings.listen` must have the port that the listener is bound to.
 pub fn router(settings: Settings, upstream: Upstream) -> Result<Router, String> {
+    let client = kodiak_service::client::client(upstream.ca_file.as_deref())
+        .map_err(|error| format!("cannot create the HTTP client: {error:?}"))?;
+    build(settings, upstream, client, false)
+}
+
+/// Like [`router`], for a listener with TLS. It calls the APIs with `client`, and does not read `upstream.ca_file`.
+pub fn https_router(
+    settings: Settings,
+    upstream: Upstream,
+    client: reqwest::Client,
+) -> Result<Router, String> {
+    build(settings, upstream, client, true)
+}
+
+fn build(
+    settings: Settings,
+    upstream: Upstream,
+    client: reqwest::Client,
+    has_tls: bool,
+) -> Result<Router, String> {
     settings.check()?;
     let public_origin = settings.public_origin();
-    let is_https = public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"));
+    let is_https = has_tls || public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"));
     // The port keeps the sessions of two dashboards on one host apart.
     let cookie_name =
         format!("{}kodiak_session_{}", if is_https { "__Host-" } else { "" }, settings.listen.port());
     let body_limit = DefaultBodyLimit::max(settings.server.max_body);
-    let client = kodiak_service::client::client(upstream.ca_file.as_deref())
-        .map_err(|error| format!("cannot create the HTTP client: {error:?}"))?;
+
     let app = Arc::new(App {
         settings,
         upstream,
@@ -118,7 +140,8 @@ pub fn router(settings: Settings, upstream: Upstream) -> Result<Router, String> 
 
 async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let is_allowed = is_read || app.is_same_origin(request.headers());
+    let is_https = request.extensions().get::<Client>().is_some_and(|client| client.secure);
+    let is_allowed = is_read || app.is_same_origin(request.headers(), is_https);
     let language = Language::of(request.headers());
     // A user's upload or change runs to its end, however long that takes.
     let has_timeout = is_read || request.uri().path() == "/login";
@@ -140,7 +163,21 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
+    if is_https {
+        secure_cookie(response.headers_mut());
+    }
     response
+}
+
+/// Behind a trusted proxy, only the request shows that the browser uses HTTPS.
+fn secure_cookie(headers: &mut HeaderMap) {
+    if let Some(cookie) = headers.get_mut(SET_COOKIE)
+        && let Ok(text) = cookie.to_str()
+        && !text.contains("; Secure")
+        && let Ok(secure) = HeaderValue::try_from(format!("{text}; Secure"))
+    {
+        *cookie = secure;
+    }
 }
 
 /// Serves a page inside the layout. An error takes the page's place.

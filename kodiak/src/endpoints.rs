@@ -101,7 +101,7 @@ impl Endpoints {
         let ca_file = self.ca_file.as_deref().map(shell_word);
         let trust = ca_file.as_deref().map(describe_trust).unwrap_or_default();
         let (s3cmd, rclone) = match &ca_file {
-            // rclone fails if AWS_CA_BUNDLE is set.
+            // rclone 1.60, which Debian 12 ships, fails if AWS_CA_BUNDLE is set.
             Some(file) => (format!("--ca-certs={file}"), format!("AWS_CA_BUNDLE= rclone --ca-cert {file}")),
             None => (if scheme == "https" { "--ssl" } else { "--no-ssl" }.to_owned(), "rclone".to_owned()),
         };

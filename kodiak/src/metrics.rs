@@ -1,6 +1,7 @@
 //! `/metrics` for Prometheus, and what only this program knows.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kodiak_listener::{Connection, Limits, Listener, WhenFull};
+use kodiak_listener::{Connection, Limits, Listener, Transport, WhenFull};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -52,6 +53,19 @@ pub struct Sources {
     pub node: Arc<Node>,
     pub jobs: Arc<Jobs>,
     pub probe: Probe,
+}
+
+/// Starts the metrics listener if it has an address, and returns the URL of `/metrics`.
+pub async fn start(
+    address: Option<SocketAddr>,
+    transport: &Transport,
+    sources: &Arc<Sources>,
+) -> Result<Option<String>> {
+    let Some(address) = address else { return Ok(None) };
+    let listener = crate::https::bind("metrics", address, transport).await?;
+    let url = listener.url()? + "/metrics";
+    tokio::spawn(serve(listener, sources.clone()));
+    Ok(Some(url))
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.

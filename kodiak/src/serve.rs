@@ -70,14 +70,11 @@ pub fn serve(
         let probe = Probe::new(store.clone(), opened.clone());
         let sources =
             Arc::new(metrics::Sources { recorder, node: opened.clone(), jobs: jobs.clone(), probe });
-        if let Some(address) = settings.metrics.listen {
-            let listener = https::bind("metrics", address, &transport).await?;
-            endpoints.metrics = Some(listener.url()? + "/metrics");
-            tokio::spawn(metrics::serve(listener, sources.clone()));
-        }
+        endpoints.metrics = metrics::start(settings.metrics.listen, &transport, &sources).await?;
         let mut control = Control::start(&settings, (&store, log), &stopped).await?;
+        let shared = (folder, control.as_ref());
         let services =
-            services::start(&settings, (folder, control.as_ref()), sources, &mut endpoints, &stopped).await?;
+            services::start(&settings, shared, sources, transport, &mut endpoints, &stopped).await?;
         if let Some(control) = &mut control {
             control.keep_copies((&settings, folder), &store, &stopped);
         }
@@ -279,7 +276,7 @@ fn endpoints(settings: &Settings, address: std::net::SocketAddr) -> Result<Endpo
         identity: None,
         services: Default::default(),
         metrics: None,
-        ca_file: settings.tls.as_ref().and_then(|tls| tls.ca_file.clone()),
+        ca_file: settings.ca_file().map(Path::to_owned),
         cluster: None,
         pid: std::process::id(),
         data: None,

@@ -265,6 +265,11 @@ impl Settings {
         if self.tls.is_some() { "https" } else { &self.proxy.swift.scheme }
     }
 
+    /// The certificate authority that clients must trust, unless it is a public one.
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.tls.as_ref()?.ca_file.as_deref()
+    }
+
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
         ensure!(!self.storage.devices.is_empty(), "storage.devices is empty");

@@ -1,5 +1,6 @@
 //! Asking others over HTTP.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,7 +37,16 @@ pub fn client(authorities: Option<&Path>) -> Result<reqwest::Client> {
     client.map_err(Error::internal)
 }
 
+/// A client with its own TLS configuration, which also bypasses the HTTPS proxy for the addresses in `direct`.
+pub fn client_with_tls(tls: rustls::ClientConfig, direct: &[IpAddr]) -> Result<reqwest::Client> {
+    builder_bypassing(direct).tls_backend_preconfigured(tls).build().map_err(Error::internal)
+}
+
 fn builder() -> ClientBuilder {
+    builder_bypassing(&[])
+}
+
+fn builder_bypassing(direct: &[IpAddr]) -> ClientBuilder {
     // Whoever was first has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = reqwest::Client::builder()
@@ -44,18 +54,19 @@ fn builder() -> ClientBuilder {
         .timeout(PATIENCE)
         .redirect(reqwest::redirect::Policy::none())
         .user_agent(concat!("kodiak/", env!("CARGO_PKG_VERSION")));
-    match https_proxy() {
+    match https_proxy(direct) {
         Some(proxy) => builder.proxy(proxy),
         None => builder,
     }
 }
 
-fn https_proxy() -> Option<Proxy> {
+fn https_proxy(direct: &[IpAddr]) -> Option<Proxy> {
     let url = first_variable(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"])?;
     // The error is not logged: it can contain the proxy's password.
     let proxy = Proxy::https(url).inspect_err(|_| tracing::warn!("ignoring an invalid HTTPS proxy URL"));
     let excluded = first_variable(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
-    Some(proxy.ok()?.no_proxy(NoProxy::from_string(&format!("{LOOPBACK},{excluded}"))))
+    let direct: String = direct.iter().map(|address| format!(",{address}")).collect();
+    Some(proxy.ok()?.no_proxy(NoProxy::from_string(&format!("{LOOPBACK}{direct},{excluded}"))))
 }
 
 fn first_variable(names: &[&str]) -> Option<String> {

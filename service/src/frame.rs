@@ -18,6 +18,7 @@ use http::header::{CONTENT_TYPE, HOST, VARY, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use kodiak_listener::{Client, access};
 use tracing::Instrument;
 use uuid::Uuid;
 
@@ -103,16 +104,24 @@ pub fn framed(service: Router, frame: Frame) -> Router {
         .layer(middleware::from_fn_with_state(Arc::new(frame), surround))
 }
 
-async fn surround(State(frame): State<Arc<Frame>>, mut request: Request, next: Next) -> Response {
-    let begun = Instant::now();
+async fn surround(State(frame): State<Arc<Frame>>, request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
+    let peer = request.extensions().get::<Peer>().map(|peer| peer.0);
+    let Some(entry) = access::Entry::begin(frame.api, &id, peer, &request) else {
+        return respond(&frame, id, request, next).await;
+    };
+    let request = request.map(|body| Body::new(entry.received().count(body)));
+    entry.record(Box::pin(respond(&frame, id, request, next))).await.map(Body::new)
+}
+
+async fn respond(frame: &Frame, id: Arc<str>, mut request: Request, next: Next) -> Response {
+    let begun = Instant::now();
     let peer = request.extensions().get::<Peer>().map(|peer| peer.0);
     let method = request.method().clone();
     if without_last_slash(request.uri_mut()) {
         request.extensions_mut().insert(LastSlash);
     }
-    let path = request.uri().path().to_owned();
-    let base = frame.base_url(request.headers());
+    let base = frame.base_url(&request);
     let leisure = Leisure::default();
     if let Ok(id) = HeaderValue::from_str(&id) {
         request.headers_mut().insert(REQUEST_ID, id);
@@ -138,20 +147,19 @@ async fn surround(State(frame): State<Arc<Frame>>, mut request: Request, next: N
         headers.insert(REQUEST_ID, id);
     }
     let (status, took) = (response.status().as_u16(), begun.elapsed());
-    // The path only: a query may hold what is nobody else's business.
-    tracing::info!(target: "kodiak::access", id = &*id, peer = peer.map(tracing::field::display), api = frame.api, %method, path, status, ?took);
     record(frame.api, &method, status, took);
     response
 }
 
 impl Frame {
-    fn base_url(&self, headers: &HeaderMap) -> Arc<str> {
+    fn base_url(&self, request: &Request) -> Arc<str> {
         if let Some(url) = &self.public_url {
             return url.trim_end_matches('/').into();
         }
-        let host = headers.get(HOST).and_then(|host| host.to_str().ok());
+        let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let host = host.filter(|host| host.len() <= MAX_HOST).unwrap_or("localhost");
-        format!("http://{host}").into()
+        let is_https = request.extensions().get::<Client>().is_some_and(|client| client.secure);
+        format!("{}://{host}", if is_https { "https" } else { "http" }).into()
     }
 
     /// Gives a failure its body.

@@ -55,8 +55,13 @@ pub struct Peer {
 impl Peer {
     /// The service of catalog type `kind` at `url`, which has no version at its end, called with a token that does not expire.
     pub fn at(kind: &'static str, url: &str, token: Secret) -> Result<Peer> {
+        Ok(Peer::with_client(kind, url, token, client(None)?))
+    }
+
+    /// Like [`Peer::at`], with a client that trusts the service's certificate.
+    pub fn with_client(kind: &'static str, url: &str, token: Secret, http: reqwest::Client) -> Peer {
         let url = Arc::new(OnceCell::from(url.trim_end_matches('/').to_owned()));
-        Ok(Peer { kind, http: client(None)?, url, credentials: Credentials::Token(token) })
+        Peer { kind, http, url, credentials: Credentials::Token(token) }
     }
 
     /// The service of this type in Keystone's catalog, called as the service user.

@@ -170,6 +170,7 @@ async fn guard(rule: &'static str, mut request: Request, next: Next) -> Response
         Ok(context) => context,
         Err(error) => return error.into_response(),
     };
+    kodiak_listener::access::set_user(&context.asker().user.id);
     let asked = context.clone();
     request.extensions_mut().insert(context);
     let response = next.run(request).await;

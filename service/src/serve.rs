@@ -1,9 +1,6 @@
 //! Accepts connections, bounds them, and ends gracefully.
 
 use std::convert::Infallible;
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -15,11 +12,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulShutdown;
+use kodiak_listener::{Connection, Limits, Listener, WhenFull};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tower::ServiceExt;
 
 use crate::frame::Peer;
@@ -54,14 +50,6 @@ impl Default for ServerSettings {
 
 /// Bytes of a request's head.
 const HEAD: usize = 64 << 10;
-/// Pause after the system refused to accept (no file descriptors left).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections that are told to come back later, at once; others are only closed.
-const REFUSALS: usize = 64;
-/// How long a client has to take the refusal.
-const REFUSAL_TIME: Duration = Duration::from_secs(1);
-const REFUSAL: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
 /// Serves until `stop` changes, then lets requests under way end.
 pub fn run(
@@ -70,59 +58,47 @@ pub fn run(
     settings: &ServerSettings,
     stop: watch::Receiver<bool>,
 ) -> BoxFuture<'_, ()> {
-    Box::pin(accept(listener, router, settings, stop))
+    run_on(listener.into(), router, settings, stop)
 }
 
-async fn accept(
-    listener: TcpListener,
+/// Like [`run`], on a listener that may have TLS and trusted proxies.
+///
+/// Each request gets the extensions [`Peer`] and [`kodiak_listener::Client`].
+pub fn run_on(
+    listener: Listener,
     router: Router,
     settings: &ServerSettings,
-    mut stop: watch::Receiver<bool>,
-) {
-    let connections = Arc::new(Semaphore::new(settings.max_connections));
-    let refusals = Arc::new(Semaphore::new(REFUSALS));
-    let head_time = Duration::from_secs(settings.header_timeout);
-    let graceful = GracefulShutdown::new();
-    loop {
-        let accepted = tokio::select! {
-            _ = stop.changed() => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => match connections.clone().try_acquire_owned() {
-                Ok(permit) => connection(&router, &graceful, (stream, peer), (permit, head_time)),
-                Err(_) => refuse(stream, &refusals),
-            },
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept connections");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-    drop(listener);
-    if tokio::time::timeout(Duration::from_secs(settings.drain), graceful.shutdown()).await.is_err() {
-        tracing::warn!("shutdown drain timed out with requests still in flight");
-    }
+    stop: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    let limits = Limits {
+        max_connections: settings.max_connections,
+        when_full: WhenFull::Refuse,
+        send_timeout: None,
+        drain: Duration::from_secs(settings.drain),
+    };
+    let header_timeout = Duration::from_secs(settings.header_timeout);
+    Box::pin(listener.run(limits, stop, move |accepted| connection(router.clone(), accepted, header_timeout)))
 }
 
-fn connection(
-    router: &Router,
-    graceful: &GracefulShutdown,
-    (stream, peer): (TcpStream, SocketAddr),
-    (permit, head_time): (OwnedSemaphorePermit, Duration),
+async fn connection(
+    router: Router,
+    Connection { stream, peer, shutdown }: Connection,
+    header_timeout: Duration,
 ) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
-        return;
-    }
-    let router = router.clone();
+    let address = peer.address();
     let service = service_fn(move |request: Request<Incoming>| {
         let waits = request.headers().contains_key(EXPECT);
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(Peer(peer));
-        let answered = router.clone().oneshot(request);
+        let (router, client) = (router.clone(), peer.client(request.headers_mut()));
         async move {
-            let mut response = answered.await?;
+            let mut response = match client {
+                Ok(client) => {
+                    request.extensions_mut().insert(Peer(client.address));
+                    request.extensions_mut().insert(client);
+                    router.oneshot(request).await?
+                }
+                Err(error) => error.response().map(Body::from),
+            };
             if waits && !response.status().is_success() {
                 // Who was never told to send a body goes on with the next request, whose first bytes would be taken for that.
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -132,40 +108,23 @@ fn connection(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(head_time)
+        .header_read_timeout(header_timeout)
         .max_buf_size(HEAD)
         .serve_connection(TokioIo::new(stream), service);
-    let connection = graceful.watch(connection);
-    tokio::spawn(async move {
-        let _permit = permit;
-        if let Err(error) = connection.await {
-            tracing::debug!(%peer, %error, "connection ended");
-        }
-    });
-}
-
-/// Says that the server is busy, without reading what is asked.
-fn refuse(mut stream: TcpStream, refusals: &Arc<Semaphore>) {
-    metrics::counter!("kodiak_connections_refused_total").increment(1);
-    let Ok(permit) = refusals.clone().try_acquire_owned() else { return };
-    tokio::spawn(async move {
-        let _permit = permit;
-        let told = async {
-            stream.write_all(REFUSAL).await?;
-            stream.shutdown().await?;
-            // Closed with bytes unread, the connection would be reset, and the refusal lost.
-            let mut ignored = [0; 4096];
-            while stream.read(&mut ignored).await? > 0 {}
-            io::Result::Ok(())
-        };
-        let _ = tokio::time::timeout(REFUSAL_TIME, told).await;
-    });
+    if let Err(error) = shutdown.watch(connection).await {
+        tracing::debug!(peer = %address, %error, "connection ended");
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+
     use axum::routing::{get, post};
     use http::StatusCode;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
     use tokio::sync::Notify;
 
     use super::*;

@@ -8,6 +8,8 @@ import ssl
 import subprocess
 
 import pytest
+import requests
+import urllib3
 from conftest import KODIAK, PATIENCE, kodiak
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -148,10 +150,10 @@ def test_an_existing_folder_gets_https_and_its_certificate_is_renewed(tmp_path):
         second = served_certificate(store.endpoints["s3"]["url"], context, "cloud.example")
         # The same certificate, but ten days from its end.
         key = serialization.load_pem_private_key((data / "tls/ca.key").read_bytes(), None)
-        ends = second.not_valid_before_utc + (second.not_valid_after_utc - second.not_valid_before_utc) / 8
-        old = x509.CertificateBuilder(
-            second.issuer, second.subject, second.public_key(), 1, second.not_valid_before_utc, ends, [*second.extensions]
-        ).sign(key, second.signature_hash_algorithm)
+        begins = second.not_valid_before_utc
+        ends = begins + (second.not_valid_after_utc - begins) / 8
+        fields = (second.issuer, second.subject, second.public_key(), 1, begins, ends, [*second.extensions])
+        old = x509.CertificateBuilder(*fields).sign(key, second.signature_hash_algorithm)
         (data / "tls/server.crt").write_bytes(old.public_bytes(serialization.Encoding.PEM))
         hang_up(store, "reloaded the TLS certificate")
         renewed = served_certificate(store.endpoints["s3"]["url"], context)
@@ -182,5 +184,21 @@ def test_the_printed_commands_work(tls_store, tmp_path):
     assert len(commands) == 2
     environment = {"PATH": tls_store.environment["PATH"], "HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true"}
     for command in [*commands, "swift list", "aws s3 ls"]:
-        done = subprocess.run(["sh", "-c", "\n".join([*exports, command])], env=environment, text=True, capture_output=True)
+        script = "\n".join([*exports, command])
+        done = subprocess.run(["sh", "-c", script], env=environment, text=True, capture_output=True)
         assert "printed" in done.stdout, f"{command}: {done.stderr}"
+
+
+def test_services_accept_their_own_certificate_and_commands_no_other(own):
+    pair = leaf()
+    install(own.data, pair.pem, pair.key_pem())
+    hang_up(own, "reloaded the TLS certificate")
+    url, login = own.endpoints["dashboard"], own.endpoints["identity"]
+    form = {"user": login["user"], "password": login["password"], "domain": "Default"}
+    with pytest.warns(urllib3.exceptions.InsecureRequestWarning):
+        response = requests.post(url + "/login", form, headers={"Origin": url}, verify=False, allow_redirects=False)
+    assert response.status_code == 303
+    # Without a reload, the server's certificate is no longer the configured one.
+    other = leaf()
+    install(own.data, other.pem, other.key_pem())
+    assert "invalid peer certificate" in kodiak("cluster", "status", "--data", own.data)

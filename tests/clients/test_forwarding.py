@@ -1,13 +1,14 @@
 """Trusted proxies, and the access log. The tests play the proxy from 127.0.0.2."""
 
 import hmac
+import json
 import os
 import time
 import urllib.parse
 
 import botocore.exceptions
 import pytest
-from tls_support import access_line, create, s3_client, send, started, swift_login
+from tls_support import access_line, create, dashboard_login, s3_client, send, started, swift_login
 
 PROXY = "127.0.0.2"
 OUTER = {"X-Forwarded-Proto": "https", "X-Forwarded-Host": "cloud.example", "X-Forwarded-For": "192.0.2.7"}
@@ -89,3 +90,39 @@ def test_the_access_log_has_user_and_bytes(behind):
         assert (line["user"], int(line["sent"])) == (user, len(response.text))
     text = (behind.data / "kodiak.log").read_text()
     assert token not in text and behind.endpoints["s3"]["secret_key"] not in text
+
+
+def password_login(store, client, password=None):
+    login = store.endpoints["identity"]
+    user = {"name": login["user"], "domain": {"id": "default"}, "password": password or login["password"]}
+    body = json.dumps({"auth": {"identity": {"methods": ["password"], "password": {"user": user}}}})
+    headers = {"Content-Type": "application/json", "X-Forwarded-For": client}
+    return send(login["auth_url"] + "/auth/tokens", "POST", headers, body, PROXY)
+
+
+def test_a_lockout_affects_only_the_client_that_failed(behind):
+    for _ in range(10):
+        assert password_login(behind, "192.0.2.66", "wrong").status == 401
+    assert password_login(behind, "192.0.2.66").status == 401
+    assert password_login(behind, "192.0.2.7").status == 201
+
+
+def test_services_link_to_the_forwarded_address(behind):
+    for url in (behind.endpoints["identity"]["auth_url"], behind.endpoints["image"], behind.endpoints["volume"]):
+        assert '"https://cloud.example/v' in send(url, headers=OUTER, source=PROXY).text
+        assert "cloud.example" not in send(url, headers=OUTER).text
+
+
+def test_services_log_user_and_bytes(behind):
+    login = password_login(behind, "192.0.2.7")
+    line = access_line(behind, login.headers["X-Openstack-Request-Id"])
+    assert (line["peer"], int(line["sent"])) == ("192.0.2.7:0", len(login.text)) and int(line["received"]) > 100
+    user, token = json.loads(login.text)["token"]["user"]["id"], {"X-Auth-Token": login.headers["X-Subject-Token"]}
+    shown = send(f"{behind.endpoints['identity']['auth_url']}/users/{user}", headers=token)
+    assert access_line(behind, shown.headers["X-Openstack-Request-Id"])["user"] == user
+
+
+def test_the_dashboard_follows_the_forwarded_scheme(behind):
+    response = dashboard_login(behind, {**OUTER, "Origin": "https://cloud.example"}, source=PROXY)
+    assert "; Secure" in response.headers["Set-Cookie"]
+    assert dashboard_login(behind, {**OUTER, "Origin": "http://cloud.example"}, source=PROXY).status == 403

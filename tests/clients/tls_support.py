@@ -113,6 +113,13 @@ def swift_login(store):
     return {"X-Auth-User": store.endpoints["swift"]["user"], "X-Auth-Key": store.endpoints["swift"]["key"]}
 
 
+def dashboard_login(store, headers, **options):
+    login = store.endpoints["identity"]
+    form = urllib.parse.urlencode({"user": login["user"], "password": login["password"], "domain": "Default"})
+    headers = {"Content-Type": "application/x-www-form-urlencoded", **headers}
+    return send(store.endpoints["dashboard"] + "/login", "POST", headers, form, **options)
+
+
 def access_line(store, request_id):
     """The fields of a request's only line in the access log."""
 

@@ -16,12 +16,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kodiak_listener::{Connection, Limits, Listener, Stream, WhenFull};
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
@@ -31,6 +31,8 @@ use crate::{Compute, store};
 
 /// Connections at once, open consoles included.
 const MAX_CONNECTIONS: usize = 1024;
+/// Consoles close at once when the server stops, so this only covers dropping their tasks.
+const DRAIN: Duration = Duration::from_secs(5);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest message from a browser, in bytes. Only pasted text comes near it.
 const MAX_MESSAGE: usize = 1 << 20;
@@ -44,32 +46,32 @@ struct Session {
 
 impl Compute {
     /// Serves the console page and its WebSocket until `stop` is set.
-    pub fn serve_console(
-        self,
-        listener: TcpListener,
-        mut stop: watch::Receiver<bool>,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let mut connections = JoinSet::new();
-            loop {
+    pub fn serve_console(self, listener: TcpListener, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        self.serve_console_on(listener.into(), stop)
+    }
+
+    /// Like [`Compute::serve_console`], on a listener that may have TLS.
+    pub fn serve_console_on(self, listener: Listener, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        let limits = Limits {
+            max_connections: MAX_CONNECTIONS,
+            when_full: WhenFull::Wait,
+            send_timeout: None,
+            drain: DRAIN,
+        };
+        Box::pin(listener.run(limits, stop.clone(), move |Connection { stream, shutdown, .. }| {
+            let (compute, mut stop) = (self.clone(), stop.clone());
+            async move {
+                let _shutdown = shutdown;
                 tokio::select! {
-                    _ = stop.changed() => return,
-                    Some(_) = connections.join_next() => {}
-                    accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                        Ok((stream, _)) => drop(connections.spawn(serve(self.clone(), stream))),
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot accept console connections");
-                            tokio::time::sleep(Duration::from_millis(100)).await;
-                        }
-                    },
+                    () = serve(compute, stream) => {}
+                    _ = stop.changed() => {}
                 }
             }
-        })
+        }))
     }
 }
 
-async fn serve(compute: Compute, stream: TcpStream) {
-    stream.set_nodelay(true).ok();
+async fn serve(compute: Compute, stream: Stream) {
     let session = Arc::new(Mutex::new(None));
     let service = service_fn(|request| {
         let (compute, session) = (compute.clone(), session.clone());

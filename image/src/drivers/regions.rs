@@ -66,8 +66,12 @@ impl Regions {
     /// Those in the catalog of a Keystone at `…/v3`. Its certificates, and those of the image services, are of the authorities
     /// in this file, or of those that the system trusts.
     pub fn new(keystone: &str, authorities: Option<&Path>) -> Result<Regions> {
-        let keystone = keystone.trim_end_matches('/').to_owned();
-        Ok(Regions { http: client(authorities)?, keystone })
+        Ok(Regions::with_client(keystone, client(authorities)?))
+    }
+
+    /// Like [`Regions::new`], with a client that trusts the certificates of Keystone and the image services.
+    pub fn with_client(keystone: &str, http: reqwest::Client) -> Regions {
+        Regions { http, keystone: keystone.trim_end_matches('/').to_owned() }
     }
 
     /// The address of an image.

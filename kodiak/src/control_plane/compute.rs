@@ -109,8 +109,12 @@ fn vault(wiring: &Wiring<'_>, folder: &Path) -> Result<Vault> {
 async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let own = wiring.settings.compute.clone().context("the configuration has no section [compute]")?;
     let server = own.server.clone();
-    let console =
-        Bound::new("compute.console", Address::new(own.console.listen, &own.console.public_url)).await?;
+    let console = Bound::new(
+        "compute.console",
+        Address::new(own.console.listen, &own.console.public_url),
+        &wiring.transport,
+    )
+    .await?;
     wiring.endpoints.services.insert("console".into(), console.url.clone());
     let Control { database, queue, chunks, .. } = wiring.control;
     let dependencies = Dependencies {
@@ -127,8 +131,8 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     };
     let compute = kodiak_compute::open(own, dependencies).await?;
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(compute.clone().serve_console(console.listener, wiring.stopped.clone()));
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(compute.clone().serve_console_on(console.listener, wiring.stopped.clone()));
     wiring.tasks.spawn(compute.clone().background(wiring.stopped.clone()));
     wiring.compute = Some(compute);
     Ok(())

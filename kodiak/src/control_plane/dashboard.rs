@@ -7,7 +7,7 @@ use kodiak_service::serve;
 
 use crate::admin;
 use crate::control_plane::descriptor::{Address, Descriptor};
-use crate::control_plane::wiring::{Bound, Wiring, local_url};
+use crate::control_plane::wiring::{Bound, Wiring};
 use crate::endpoints::Endpoints;
 
 /// The web dashboard.
@@ -44,12 +44,16 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         (Some(external), _) => (external.url.trim_end_matches('/').to_owned(), external.ca_file.clone()),
         (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
     };
-    let admin = format!("{}{}", local_url(own.listen), admin::PREFIX);
+    let admin = format!("{}{}", bound.listener.url()?, admin::PREFIX);
     let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
     let server = own.server.clone();
-    let pages = kodiak_dashboard::router(own, upstream).map_err(anyhow::Error::msg)?;
+    let pages = match wiring.https_client.clone() {
+        Some(client) => kodiak_dashboard::https_router(own, upstream, client),
+        None => kodiak_dashboard::router(own, upstream),
+    };
+    let pages = pages.map_err(anyhow::Error::msg)?;
     let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
     let stop = wiring.stopped.clone();
-    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(())
 }

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use kodiak_auth::Secret;
 use kodiak_identity::{Bootstrap, CatalogEntry, Identity};
+use kodiak_listener::Transport;
 use kodiak_service::context::Verifier;
 use kodiak_service::db::Database;
 use kodiak_service::serve;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::control_plane::descriptor::{self, Descriptor};
 use crate::data::{random_text, write_secret};
+use crate::endpoints::shell_word;
 use crate::settings::Settings;
 
 /// Region of the catalog.
@@ -63,25 +64,27 @@ impl Serving {
         settings: &Settings,
         database: Database,
         (folder, others): (Option<&Path>, &BTreeMap<&str, String>),
+        transport: &Transport,
         stopped: &watch::Receiver<bool>,
     ) -> Result<Option<Serving>> {
         let Some(own) = &settings.identity else { return Ok(None) };
-        let listener = TcpListener::bind(own.listen).await;
-        let listener =
-            listener.with_context(|| format!("cannot listen on {} (identity.listen)", own.listen))?;
-        let own_url = format!("http://{}", listener.local_addr()?);
+        let listener = crate::https::bind("identity", own.listen, transport).await?;
+        let own_url = listener.url()?;
         let url = own.public_url.clone().unwrap_or(own_url.clone());
         let identity = open(settings, database).await?;
         let urls = Urls::listening(settings, &own_url, others);
         let login = match folder {
-            Some(folder) => administrator(&identity, folder, (&url, &urls), &own.admin_project).await?,
+            Some(folder) => {
+                administrator(&identity, folder, (&url, &urls), &own.admin_project, settings.ca_file())
+                    .await?
+            }
             None => None,
         };
         let (router, server, stop) = (identity.router()?, own.server.clone(), stopped.clone());
         let admin_project = identity.admin_project_id().await?;
         let verifier = Arc::new(identity.clone());
         let mut tasks = JoinSet::new();
-        tasks.spawn(async move { serve::run(listener, router, &server, stop).await });
+        tasks.spawn(async move { serve::run_on(listener, router, &server, stop).await });
         tasks.spawn(identity.background(stopped.clone()));
         tracing::info!(url, "identity service started");
         Ok(Some(Serving { tasks, own_url, verifier, login, admin_project }))
@@ -136,15 +139,17 @@ impl Urls {
     pub fn of(settings: &Settings) -> Result<Urls> {
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
         let (proxy, scheme) = (&settings.proxy, settings.proxy_scheme());
+        let own_scheme = if settings.tls.is_some() { "https" } else { "http" };
         let mut services = Vec::new();
         for (service, address) in descriptor::enabled(settings) {
             if !service.catalog.is_empty() {
-                services.push((service, url(&address.public_url, address.listen, ("http", service.name))?));
+                services
+                    .push((service, url(&address.public_url, address.listen, (own_scheme, service.name))?));
             }
         }
         Ok(Urls {
             services,
-            identity: url(&own.public_url, own.listen, ("http", "identity"))?,
+            identity: url(&own.public_url, own.listen, (own_scheme, "identity"))?,
             store: url(&proxy.public_url, proxy.listen, (scheme, "proxy"))?,
         })
     }
@@ -205,6 +210,7 @@ async fn administrator(
     folder: &Path,
     (url, urls): (&str, &Urls),
     project: &str,
+    ca_file: Option<&Path>,
 ) -> Result<Option<Login>> {
     let (openrc, clouds) = (folder.join(OPENRC), folder.join(CLOUDS));
     let known = std::fs::read_to_string(&openrc).ok();
@@ -216,7 +222,7 @@ async fn administrator(
         project: project.to_owned(),
         clouds: clouds.display().to_string(),
     };
-    for (path, text) in [(&openrc, login.openrc()), (&clouds, login.clouds_yaml())] {
+    for (path, text) in [(&openrc, login.openrc(ca_file)), (&clouds, login.clouds_yaml(ca_file))] {
         if std::fs::read_to_string(path).ok().as_ref() != Some(&text) {
             write_secret(path, text.as_bytes())?;
         }
@@ -233,7 +239,9 @@ async fn administrator(
 }
 
 impl Login {
-    fn openrc(&self) -> String {
+    fn openrc(&self, ca_file: Option<&Path>) -> String {
+        let trust =
+            ca_file.map(|file| format!("export OS_CACERT={}\n", shell_word(file))).unwrap_or_default();
         let Login { auth_url, user, password, project, .. } = self;
         format!(
             "# Administrator credentials. Usage: . openrc && openstack user list
@@ -245,11 +253,14 @@ export OS_USERNAME={user}
 export OS_USER_DOMAIN_ID=default
 export OS_PROJECT_NAME={project}
 export OS_PROJECT_DOMAIN_ID=default
-"
+{trust}"
         )
     }
 
-    fn clouds_yaml(&self) -> String {
+    fn clouds_yaml(&self, ca_file: Option<&Path>) -> String {
+        // A JSON string is valid YAML.
+        let quoted = ca_file.map(|file| serde_json::json!(file.to_string_lossy()));
+        let trust = quoted.map(|file| format!("    cacert: {file}\n")).unwrap_or_default();
         let Login { auth_url, user, password, project, .. } = self;
         format!(
             "# Administrator credentials. Usage: openstack --os-cloud kodiak user list
@@ -264,7 +275,7 @@ clouds:
       project_domain_id: default
     region_name: {REGION}
     identity_api_version: 3
-"
+{trust}"
         )
     }
 

@@ -29,9 +29,13 @@ pub const SERVICE: Descriptor = Descriptor {
 
 /// The client for the catalog that lists the image services of other regions.
 fn regions(wiring: &Wiring<'_>) -> Result<Regions> {
-    let regions = match (&wiring.settings.proxy.keystone, wiring.local_urls.get("identity")) {
-        (Some(external), _) => Regions::new(&external.url, external.ca_file.as_deref()),
-        (None, own) => Regions::new(&format!("{}/v3", own.map_or("", String::as_str)), None),
+    let (url, ca_file) = match (&wiring.settings.proxy.keystone, wiring.local_urls.get("identity")) {
+        (Some(external), _) => (external.url.clone(), external.ca_file.as_deref()),
+        (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
+    };
+    let regions = match wiring.https_client.clone() {
+        Some(client) => Ok(Regions::with_client(&url, client)),
+        None => Regions::new(&url, ca_file),
     };
     regions.context("cannot create the client for cross-region image import")
 }
@@ -59,7 +63,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         });
     }
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(images.clone().background(wiring.stopped.clone()));
     wiring.images = Some(images);
     Ok(())

@@ -35,7 +35,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         networks.bootstrap(project).await.context("cannot create the default networks")?;
     }
     let (router, stop) = (networks.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(networks.background(wiring.stopped.clone()));
     Ok(())
 }

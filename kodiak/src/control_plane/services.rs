@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use kodiak_listener::Transport;
 use kodiak_service::context::Verifier;
 use kodiak_service::keystone::Keystone;
 use tokio::sync::watch;
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::control_plane::control::Control;
 use crate::control_plane::insiders::Insiders;
-use crate::control_plane::wiring::{Bound, Wiring, local_url};
+use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{descriptor, identity};
 use crate::endpoints::Endpoints;
 use crate::metrics::Sources;
@@ -33,6 +34,7 @@ pub async fn start(
     settings: &Settings,
     (folder, control): (Option<&Path>, Option<&Control>),
     sources: Arc<Sources>,
+    transport: Transport,
     endpoints: &mut Endpoints,
     stopped: &watch::Receiver<bool>,
 ) -> Result<Services> {
@@ -42,13 +44,19 @@ pub async fn start(
     let mut local_urls = BTreeMap::from([("proxy", endpoints.s3.url.clone())]);
     let mut listeners = Vec::new();
     for (service, address) in descriptor::enabled(settings) {
-        let bound = Bound::new(service.name, address).await?;
-        local_urls.insert(service.name, local_url(bound.listener.local_addr()?));
+        let bound = Bound::new(service.name, address, &transport).await?;
+        local_urls.insert(service.name, bound.listener.url()?);
         endpoints.services.insert(service.name.into(), bound.url.clone());
         listeners.push((service, bound));
     }
-    let identity =
-        identity::Serving::start(settings, control.database.clone(), (folder, &local_urls), stopped).await?;
+    let identity = identity::Serving::start(
+        settings,
+        control.database.clone(),
+        (folder, &local_urls),
+        &transport,
+        stopped,
+    )
+    .await?;
     endpoints.identity = identity.as_ref().and_then(|identity| identity.login.clone());
     local_urls.extend(identity.as_ref().map(|identity| ("identity", identity.own_url.clone())));
     let users = external.or(identity.as_ref().map(|identity| identity.verifier.clone()));
@@ -57,6 +65,8 @@ pub async fn start(
     let mut wiring = Wiring {
         settings,
         control,
+        https_client: crate::https::service_client(settings, &transport)?,
+        transport,
         sources,
         stopped,
         token: insiders.token(),

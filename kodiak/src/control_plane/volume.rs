@@ -73,7 +73,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         volumes.send_events_to(compute);
     }
     let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
     Ok(())
 }

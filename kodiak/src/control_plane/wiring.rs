@@ -1,16 +1,15 @@
 //! What a service is given when it starts.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kodiak_auth::Secret;
+use kodiak_listener::{Listener, Transport};
 use kodiak_service::context::Verifier;
 use kodiak_service::keystone::Keystone;
 use kodiak_service::peer::Peer;
 use kodiak_service::vault::Vault;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -23,24 +22,22 @@ use crate::settings::Settings;
 /// A listener that is bound before any service starts, because the catalog and the peers need its address.
 pub struct Bound {
     /// The listener.
-    pub listener: TcpListener,
+    pub listener: Listener,
     /// The URL that clients use.
     pub url: String,
 }
 
 impl Bound {
     /// Listens on the address of a section.
-    pub async fn new(section: &str, Address { listen, public_url }: Address) -> Result<Bound> {
-        let listener = TcpListener::bind(listen).await;
-        let listener = listener.with_context(|| format!("cannot listen on {listen} ({section}.listen)"))?;
-        let url = public_url.unwrap_or(local_url(listener.local_addr()?));
+    pub async fn new(
+        section: &str,
+        Address { listen, public_url }: Address,
+        transport: &Transport,
+    ) -> Result<Bound> {
+        let listener = crate::https::bind(section, listen, transport).await?;
+        let url = public_url.unwrap_or(listener.url()?);
         Ok(Bound { listener, url })
     }
-}
-
-/// The URL by which this process reaches one of its own listeners.
-pub fn local_url(address: SocketAddr) -> String {
-    format!("http://{address}")
 }
 
 /// The parts that services share while they start.
@@ -49,6 +46,10 @@ pub struct Wiring<'a> {
     pub settings: &'a Settings,
     /// The database, the job queue and the chunk store.
     pub control: &'a Control,
+    /// The TLS certificate and the trusted proxies of every listener.
+    pub transport: Transport,
+    /// With TLS, the client that trusts the listeners of this process.
+    pub https_client: Option<reqwest::Client>,
     /// The metrics, devices and background jobs of this node.
     pub sources: Arc<Sources>,
     /// Becomes true when the server stops.
@@ -79,10 +80,11 @@ impl Wiring<'_> {
     /// A client for a service in this process or, failing that, in the external Keystone's catalog.
     pub fn peer(&self, service: &Descriptor) -> Result<Option<Peer>> {
         let kind = service.catalog.first().map_or(service.name, |entry| entry.kind);
-        match self.local_urls.get(service.name) {
-            Some(url) => Ok(Some(Peer::at(kind, url, self.token.clone())?)),
-            None => Ok(self.keystone.clone().map(|keystone| Peer::in_catalog(kind, keystone))),
-        }
+        Ok(match (self.local_urls.get(service.name), self.https_client.clone()) {
+            (Some(url), Some(client)) => Some(Peer::with_client(kind, url, self.token.clone(), client)),
+            (Some(url), None) => Some(Peer::at(kind, url, self.token.clone())?),
+            (None, _) => self.keystone.clone().map(|keystone| Peer::in_catalog(kind, keystone)),
+        })
     }
 
     /// Encrypts with identity's master key, if identity runs in this process.

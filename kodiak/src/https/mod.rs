@@ -127,6 +127,17 @@ pub async fn bind(section: &str, address: SocketAddr, transport: &Transport) -> 
     Ok(Listener::new(socket, transport.clone()))
 }
 
+/// With TLS, the client with which services call each other and the endpoints in the catalog.
+pub fn service_client(settings: &Settings, transport: &Transport) -> Result<Option<reqwest::Client>> {
+    let Some(tls) = &transport.tls else { return Ok(None) };
+    // As without TLS, the authority of an external Keystone replaces the system's trust store.
+    let external = settings.proxy.keystone.as_ref().and_then(|keystone| keystone.ca_file.as_deref());
+    let authorities = Vec::from_iter(settings.ca_file().into_iter().chain(external));
+    let config = tls.client_config(&authorities, external.is_none())?;
+    let own: Vec<_> = names::addresses(settings).iter().map(|address| address.listen.ip()).collect();
+    Ok(Some(kodiak_service::client::client_with_tls(config, &own)?))
+}
+
 /// A client with which a command calls the listeners of the running server.
 pub fn command_client(settings: &Settings) -> Result<reqwest::Client> {
     // An error means that it is already installed.

@@ -15,14 +15,14 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     ("kodiak-storage-node", &["kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-cluster", &["kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-proxy", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
-    ("kodiak-service", &["kodiak-auth"]),
+    ("kodiak-service", &["kodiak-auth", "kodiak-listener"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
     ("kodiak-volume", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-host", &[]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
-    ("kodiak-compute", &["kodiak-auth", "kodiak-host", "kodiak-service"]),
-    ("kodiak-dashboard", &["kodiak-auth", "kodiak-service"]),
+    ("kodiak-compute", &["kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
+    ("kodiak-dashboard", &["kodiak-auth", "kodiak-listener", "kodiak-service"]),
     (
         "kodiak",
         &[
