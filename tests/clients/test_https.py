@@ -31,6 +31,10 @@ def test_swift_returns_an_https_storage_url(tls_store):
     endpoints = tls_store.endpoints
     login = send(endpoints["swift"]["auth_url"], headers=swift_login(tls_store), ca_file=endpoints["ca_file"])
     assert login.headers["X-Storage-Url"] == endpoints["s3"]["url"] + "/v1/AUTH_kodiak"
+    site, token = login.headers["X-Storage-Url"] + "/site", {"X-Auth-Token": login.headers["X-Auth-Token"]}
+    public = {"X-Container-Read": ".r:*,.rlistings", "X-Container-Meta-Web-Listings": "true"}
+    send(site, "PUT", token | public, ca_file=endpoints["ca_file"])
+    assert send(site, ca_file=endpoints["ca_file"]).headers["Location"] == site + "/"
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

@@ -212,7 +212,8 @@ impl SwiftFront {
     fn with_slash(&self, call: &Call) -> SwiftError {
         let host = call.header("host").unwrap_or("localhost");
         let path = utf8_percent_encode(call.uri.path(), CONTROLS);
-        let location = format!("{}://{host}{path}/", self.settings.scheme);
+        let scheme = if call.client.secure { "https" } else { &self.settings.scheme };
+        let location = format!("{scheme}://{host}{path}/");
         SwiftError::status(StatusCode::MOVED_PERMANENTLY).with(header::LOCATION, &location)
     }
 }
