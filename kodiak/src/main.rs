@@ -64,6 +64,9 @@ enum Command {
     /// Create, list and revoke S3 keys that are limited to a bucket or prefix.
     #[command(subcommand)]
     Key(commands::key::KeyCommand),
+    /// Create, list, rotate and back up the master keys of encryption at rest.
+    #[command(subcommand)]
+    Keyring(commands::keyring::KeyringCommand),
     /// Create, change and inspect ring files.
     #[command(subcommand)]
     Ring(commands::ring::RingCommand),
@@ -104,6 +107,7 @@ fn main() -> std::process::ExitCode {
         Command::Node(node) => commands::node::run(node),
         Command::Device(device) => commands::device::run(device),
         Command::Identity(identity) => commands::identity::run(identity),
+        Command::Keyring(keyring) => commands::keyring::run(keyring),
         Command::Queue(queue) => commands::queue::run(queue),
         Command::Config(config) => commands::config::run(config),
         Command::Version => {

@@ -10,6 +10,7 @@ pub mod down;
 pub mod enable;
 pub mod identity;
 pub mod key;
+pub mod keyring;
 pub mod node;
 pub mod queue;
 pub mod ring;
