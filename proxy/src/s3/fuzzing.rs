@@ -66,6 +66,9 @@ pub fn xml_body(body: &[u8]) {
     let _ = super::access::settings::parse_ownership(body);
     super::access::grants::fuzz(body);
     let _ = super::notification::document::parse(body, "us-east-1");
+    let _ = super::lock::parse_configuration(body);
+    let _ = super::lock::parse_retention(body, 1_700_000_000_000);
+    let _ = super::lock::parse_legal_hold(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
     // What is accepted must be readable after it is stored.
     if let Ok(cors) = Cors::parse(body) {

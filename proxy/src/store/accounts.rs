@@ -127,6 +127,9 @@ impl Store {
     /// it has is deleted later.
     pub async fn delete_account(&self, account: &str) -> Result<(), StoreError> {
         let info = self.account(account).await?;
+        if info.directory.header(super::versions::ACCOUNT).is_some() {
+            self.refuse_locked_buckets(account).await?;
+        }
         // The mark is newer than everything that the record says.
         self.clock.observe(info.directory.created.max(info.directory.deleted));
         self.mark(account, self.clock.now()).await?;

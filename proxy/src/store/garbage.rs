@@ -295,6 +295,31 @@ impl Store {
         Ok(free)
     }
 
+    /// Of the extents that a part left behind, those that no completed object references. An UploadPart or an abort
+    /// that races with the completion replaces a part whose blocks the object has taken over.
+    pub(super) async fn without_completed(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        extents: Vec<Extent>,
+    ) -> Result<Vec<Extent>, StoreError> {
+        if !path.account().starts_with(super::PARTS) {
+            return Ok(extents);
+        }
+        let mut free = Vec::with_capacity(extents.len());
+        for extent in extents {
+            let named = match self.owner_of(policy, &extent).await? {
+                Some(owner) if parse(&owner).is_some() => self.ask_owner(&owner, policy).await?,
+                _ => Some(HashSet::new()),
+            };
+            // In doubt the blocks are left to the garbage collector.
+            if named.is_some_and(|named| !named.contains(&extent.data)) {
+                free.push(extent);
+            }
+        }
+        Ok(free)
+    }
+
     /// Whom the blocks of an extent were uploaded for; none if there are no blocks.
     async fn owner_of(&self, policy: PolicyIndex, extent: &Extent) -> Result<Option<ObjectPath>, StoreError> {
         let key = self.map().block(policy, extent.data, 0)?;

@@ -22,6 +22,7 @@ mod listing;
 mod locks;
 mod md5;
 mod names;
+mod object_lock;
 mod open;
 mod partial;
 mod quorum;
@@ -58,6 +59,10 @@ pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use names::{AdoptError, BucketNames, NameCollision};
 pub(crate) use names::{is_user_account, valid_bucket_name};
+pub(crate) use object_lock::{
+    Bypass, DefaultRetention, LockChange, LockConfiguration, LockMode, ObjectLock, Period, Retention,
+    refuse_suspension,
+};
 pub use open::OpenObject;
 pub use reaper::ReaperSettings;
 pub(crate) use settings::BucketSetting;
@@ -68,7 +73,7 @@ pub use versions::{
     DELETE_MARKER, Deletion, ENABLED, LOCATION, LOCATION_MODE, Location, Mode, VersionEntry, VersionMarker,
     VersionPage, VersionQuery, VersionRow, Versioning, Written, is_delete_marker, is_null, is_null_row,
 };
-pub(crate) use versions::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
+pub(crate) use versions::{Edited, LISTED_MODIFIED, MODIFIED, Removal, WhichVersion};
 pub use workers::Waits;
 
 use accounts::Living;

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::accounts::{Life, PARTS, UPLOADS, owner_of};
 use super::register::{Draft, Register};
-use super::{Store, StoreError, quorum};
+use super::{Bypass, Store, StoreError, quorum};
 
 /// How the reaper goes about it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -223,6 +223,13 @@ impl Store {
         let exactly = |seen: Option<&kodiak_storage_api::StoredVersion>| {
             if seen.map(|stored| stored.stamp.ballot) != ballot {
                 return Err(StoreError::PreconditionFailed);
+            }
+            // An account with object lock cannot be deleted, but a lock can race with the deletion.
+            // The lock headers of a multipart upload take effect only on completion.
+            if let Some(record) = seen.and_then(|stored| stored.version.live())
+                && !path.account().starts_with(UPLOADS)
+            {
+                self.require_unlocked(record, Bypass::None)?;
             }
             Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None })
         };

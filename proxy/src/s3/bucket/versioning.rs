@@ -7,8 +7,9 @@ use crate::http::{RequestBody, empty};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
+use crate::s3::lock::invalid_bucket_state;
 use crate::s3::xml::{self, Xml};
-use crate::store::{ENABLED, Location, Versioning};
+use crate::store::{ENABLED, Location, Versioning, refuse_suspension};
 
 #[derive(Deserialize)]
 enum Request {
@@ -54,6 +55,9 @@ impl S3Front {
             Some(Status::Suspended) => "False",
             Some(Status::Disabled) | None => return Err(S3Error::malformed_xml()),
         };
+        if enabled == "False" && refuse_suspension(&bucket).is_err() {
+            return Err(invalid_bucket_state("Versioning cannot be suspended on a bucket with object lock."));
+        }
         if Location::of(&bucket).is_some() {
             return Err(S3Error::invalid_request(
                 "Cannot configure versioning: the bucket uses Swift's legacy versioning (X-Versions-Location).",

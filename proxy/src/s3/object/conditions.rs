@@ -62,12 +62,13 @@ impl S3Front {
         path: ObjectPath,
         target: &Target<'_>,
     ) -> Result<Deletion, S3Error> {
+        let bypass = self.bypass(call, target.key);
         // The store checks the ETag of a current object itself.
         let in_store = target.etags.is_none() || target.version.is_none();
         if in_store && target.size.is_none() && target.modified.is_none() {
             let condition =
                 target.etags.map_or(Precondition::None, |list| Precondition::Matches(etags(list)));
-            return self.delete_requested((&path, bucket), target.version, condition).await;
+            return self.delete_requested((&path, bucket), target.version, condition, bypass).await;
         }
         if target.version == Some(Requested::Null) && Versioning::of(bucket) == Versioning::Suspended {
             // A write can replace this version between the check and the delete. Other versions never change.
@@ -82,7 +83,7 @@ impl S3Front {
         match self.open_requested(&object, target.version).await {
             Ok(opened) if target.matches(&opened)? => {
                 let unchanged = Precondition::Is(last_write.unwrap_or(Timestamp::ZERO));
-                self.delete_requested((&path, bucket), target.version, unchanged).await
+                self.delete_requested((&path, bucket), target.version, unchanged, bypass).await
             }
             Ok(_) => Err(S3Error::precondition_failed()),
             Err(error) => match error.code {

@@ -13,8 +13,8 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::store::{
-    Deletion, Edited, Mode, OpenObject, Precondition, StoreError, Versioning, WhichVersion, is_delete_marker,
-    is_null, is_null_row,
+    Bypass, Deletion, Edited, Mode, OpenObject, Precondition, Removal, StoreError, Versioning, WhichVersion,
+    is_delete_marker, is_null, is_null_row,
 };
 
 const VERSION_ID: &str = "x-amz-version-id";
@@ -218,15 +218,18 @@ impl S3Front {
         (path, bucket): (&ObjectPath, &Directory),
         requested: Option<Requested>,
         condition: Precondition,
+        bypass: Bypass,
     ) -> Result<Deletion, S3Error> {
         let policy = bucket.policy;
         let versioned = Versioning::of(bucket) != Versioning::Never;
         let any = matches!(&condition, Precondition::Matches(etags) if etags.iter().any(|etag| etag == "*"));
         let needed = matches!(condition, Precondition::Matches(_)) && requested.is_none();
         let deleted = match requested {
-            Some(Requested::Id(id)) if versioned => self.store.delete_version(path, policy, id, true).await,
+            Some(Requested::Id(id)) if versioned => {
+                self.store.delete_version_with(path, policy, id, Removal { promote: true, bypass }).await
+            }
             Some(Requested::Id(_)) => Err(StoreError::NoObject),
-            Some(Requested::Null) if versioned => self.store.delete_null(path, policy).await,
+            Some(Requested::Null) if versioned => self.store.delete_null_with(path, policy, bypass).await,
             _ => match self.store.delete_archived(bucket, path, &condition).await {
                 Ok(true) => Ok(Deletion { existed: true, version: None, marker: false }),
                 Ok(false) => self.store.delete_as(mode(bucket), path, policy, condition).await,

@@ -58,6 +58,28 @@ impl Store {
         }
     }
 
+    /// One page of the names of an account's containers that have, or have had, versions.
+    pub(in crate::store) async fn versioned_containers(
+        &self,
+        account: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<String>, StoreError> {
+        let prefix = versions_container("");
+        let query = ListQuery {
+            prefix: prefix.clone(),
+            marker: after.map(versions_container),
+            limit: PAGE,
+            ..ListQuery::default()
+        };
+        let page = self.list_all_containers(account, query).await?;
+        Ok(page
+            .entries
+            .iter()
+            .filter_map(|entry| entry.name().strip_prefix(&prefix))
+            .map(str::to_owned)
+            .collect())
+    }
+
     /// Bytes of all versions of a container's objects, but those without an id.
     pub async fn version_bytes(&self, info: &DirectoryInfo) -> Result<u64, StoreError> {
         if Versioning::of(&info.directory) == Versioning::Never {

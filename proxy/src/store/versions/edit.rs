@@ -6,16 +6,17 @@ use bytes::Bytes;
 use kodiak_storage_api::{Layout, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Version, VersionId};
 
 use super::version_path;
-use crate::store::commit::{WRITTEN, written_at};
+use super::write::link_to;
+use crate::store::commit::{Change, WRITTEN, written_at};
 use crate::store::register::{Draft, Register};
-use crate::store::{Store, StoreError};
+use crate::store::{Precondition, Store, StoreError};
 
 /// S3's `Last-Modified` in microseconds since 1970, stored once the record has been edited.
 pub(crate) const MODIFIED: &str = "x-object-sysmeta-s3-modified";
 /// The same value in the listing entry.
 pub(crate) const LISTED_MODIFIED: &str = "-modified";
 /// How often an edit starts again because another node replaced the key.
-pub(super) const ATTEMPTS: usize = 8;
+const ATTEMPTS: usize = 8;
 
 /// Selects one version of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,8 +88,42 @@ impl Store {
         }
     }
 
+    /// The id of a version in a versioned bucket. An object from before versioning first gets a record among the
+    /// versions, and a link takes its place.
+    pub(in crate::store) async fn version_with_record(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        which: WhichVersion,
+    ) -> Result<VersionId, StoreError> {
+        let _lock = self.locks.lock(self.map().object(path, policy)?.hash).await;
+        for _ in 0..ATTEMPTS {
+            if let Some(id) = self.resolve_version(path, policy, which).await? {
+                return Ok(id);
+            }
+            let held = self.record_at(path, policy).await?;
+            let Some(held) = held.filter(|held| !matches!(held.layout, Layout::Version(_))) else { continue };
+            self.keep_null(path, policy).await?;
+            let id = VersionId(held.timestamp);
+            let linked = async {
+                let mut record = self.head_version(path, policy, id).await?;
+                keep_modified(&mut record);
+                let change =
+                    Change { condition: Precondition::Is(held.timestamp), ..Change::of(path, policy) };
+                self.put(change, link_to(&record, id, held.expires_at)).await
+            };
+            match linked.await {
+                Ok(_) => return Ok(id),
+                // Another node has changed the key.
+                Err(StoreError::NoObject | StoreError::PreconditionFailed) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(StoreError::Overloaded)
+    }
+
     /// The id under which a version is stored, or `None` if it is stored directly under its key.
-    pub(super) async fn resolve_version(
+    async fn resolve_version(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
@@ -112,7 +147,7 @@ impl Store {
     }
 
     /// Edits a version's own record and keeps its timestamp. The link to it holds no headers, so it stays valid.
-    pub(super) async fn edit_stored_version(
+    pub(in crate::store) async fn edit_stored_version(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,

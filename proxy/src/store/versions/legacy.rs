@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{DELETE_MARKER, Mode, Versioning};
 use crate::store::encryption::Envelope;
-use crate::store::{NewObject, OpenObject, Precondition, Store, StoreError};
+use crate::store::{NewObject, ObjectLock, OpenObject, Precondition, Store, StoreError};
 
 /// Header of a container: where copies are kept, percent-encoded.
 pub const LOCATION: &str = "x-container-sysmeta-versions-location";
@@ -75,7 +75,7 @@ impl Store {
         while let Some(data) = stream.next().await {
             upload.write(data?).await?;
         }
-        let copy = NewObject {
+        let mut copy = NewObject {
             content_type: record.content_type.clone(),
             headers: record.headers.clone(),
             listing: record.listing.clone(),
@@ -83,6 +83,8 @@ impl Store {
             etag: Some(record.etag.clone()),
             timestamp: None,
         };
+        // A copy does not inherit the lock.
+        ObjectLock::default().write_to(&mut copy.headers);
         self.commit_as(mode, upload.finish().await?, copy, Precondition::None).await?;
         Ok(())
     }

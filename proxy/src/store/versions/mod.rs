@@ -33,16 +33,18 @@ pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};
 pub use remove::Deletion;
+pub(crate) use remove::Removal;
 
 #[cfg(doc)]
 use super::Store;
+use super::object_lock::has_object_lock;
 #[cfg(doc)]
 use kodiak_storage_api::Layout;
 
 /// Header of a container that keeps versions, or has kept some: `True` or `False`.
 pub const ENABLED: &str = "x-container-sysmeta-versions-enabled";
 /// Header of an account that has such containers.
-const ACCOUNT: &str = "x-account-sysmeta-versions";
+pub(super) const ACCOUNT: &str = "x-account-sysmeta-versions";
 /// Content type of delete markers.
 pub const DELETE_MARKER: &str = "application/x-deleted;swift_versions_deleted=1";
 /// Listing field of a version that had no id when it was current.
@@ -66,6 +68,7 @@ impl Versioning {
         match container.header(ENABLED) {
             None => Versioning::Never,
             Some("True") => Versioning::Enabled,
+            Some(_) if has_object_lock(container) => Versioning::Enabled,
             Some(_) => Versioning::Suspended,
         }
     }

@@ -14,7 +14,8 @@ use super::{
     version_path, versions_container, versions_prefix,
 };
 use crate::store::commit::{Change, new_record};
-use crate::store::{NewObject, Precondition, Store, StoreError};
+use crate::store::register::{Draft, Register};
+use crate::store::{Bypass, NewObject, Precondition, Store, StoreError};
 
 /// MD5 of nothing.
 const EMPTY: &str = "d41d8cd98f00b204e9800998ecf8427e";
@@ -30,6 +31,14 @@ pub struct Deletion {
     pub version: Option<VersionId>,
     /// Whether that is a delete marker.
     pub marker: bool,
+}
+
+/// How a version is deleted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Removal {
+    /// Whether the next older version becomes current in its place.
+    pub(crate) promote: bool,
+    pub(crate) bypass: Bypass,
 }
 
 impl Store {
@@ -102,10 +111,21 @@ impl Store {
         id: VersionId,
         promote: bool,
     ) -> Result<Deletion, StoreError> {
+        self.delete_version_with(path, policy, id, Removal { promote, bypass: Bypass::None }).await
+    }
+
+    /// As [`Store::delete_version`], for a caller that may bypass governance retention.
+    pub(crate) async fn delete_version_with(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+        removal: Removal,
+    ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            store.remove_version(&path, policy, id, promote).await
+            store.remove_version(&path, policy, id, removal).await
         })
         .await
     }
@@ -115,6 +135,16 @@ impl Store {
         self: &Arc<Self>,
         path: &ObjectPath,
         policy: PolicyIndex,
+    ) -> Result<Deletion, StoreError> {
+        self.delete_null_with(path, policy, Bypass::None).await
+    }
+
+    /// As [`Store::delete_null`], for a caller that may bypass governance retention.
+    pub(crate) async fn delete_null_with(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        bypass: Bypass,
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
@@ -127,7 +157,8 @@ impl Store {
                 store.step_back(&path, policy, (VersionId(record.timestamp), true), true).await?;
             }
             for id in store.nulls(&path).await? {
-                let removed = store.remove_version(&path, policy, id, true).await?;
+                let removed =
+                    store.remove_version(&path, policy, id, Removal { promote: true, bypass }).await?;
                 gone.marker |= !gone.existed && removed.marker;
                 gone.existed = true;
             }
@@ -142,13 +173,13 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         id: VersionId,
-        promote: bool,
+        Removal { promote, bypass }: Removal,
     ) -> Result<Deletion, StoreError> {
-        let of = version_path(path, id);
-        let record = self.record_at(&of, policy).await?.ok_or(StoreError::NoObject)?;
+        let record = self.record_at(&version_path(path, id), policy).await?.ok_or(StoreError::NoObject)?;
         let marker = is_delete_marker(&record);
         match self.record_at(path, policy).await?.map(|held| held.layout) {
             Some(Layout::Version(current)) if current == id => {
+                self.begin_delete(path, policy, id, bypass).await?;
                 self.step_back(path, policy, (id, true), promote).await?;
             }
             None if marker && promote && self.newest_versions(path).await?.first().is_some_and(is(id)) => {
@@ -156,8 +187,24 @@ impl Store {
             }
             _ => {}
         }
-        self.write(Change::of(&of, policy), Version::Deleted(Timestamp::ZERO)).await?;
+        self.erase_version(path, policy, id, |record| self.require_unlocked(record, bypass)).await?;
         Ok(Deletion { existed: true, version: Some(id), marker })
+    }
+
+    /// Deletes a version's record if `check` allows it, atomically with the check.
+    pub(super) async fn erase_version(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+        check: impl Fn(&ObjectRecord) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let register = Register::of(self, &version_path(path, id), policy)?;
+        let swapped = register.swap(false, |seen| {
+            seen.and_then(|stored| stored.version.live()).map_or(Ok(()), &check)?;
+            Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None })
+        });
+        swapped.await.map(drop)
     }
 
     /// Makes what was before a version the current one, in one write: the newest other version with
@@ -221,8 +268,14 @@ impl Store {
         before: Timestamp,
     ) -> Result<(), StoreError> {
         for id in self.nulls(path).await?.into_iter().filter(|id| id.0 < before) {
-            self.write(Change::of(&version_path(path, id), policy), Version::Deleted(Timestamp::ZERO))
-                .await?;
+            match self
+                .erase_version(path, policy, id, |record| self.require_unlocked(record, Bypass::None))
+                .await
+            {
+                // The write began before the bucket had object lock. The locked version stays beside it.
+                Err(error) if error.is_locked() => {}
+                erased => erased?,
+            }
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::edit::live_copy;
 use super::{Mode, NULL, Written, is_delete_marker, version_path};
 use crate::store::commit::{Change, new_record};
 use crate::store::register::{Draft, Register};
-use crate::store::{NewObject, Precondition, Staged, Store, StoreError};
+use crate::store::{Bypass, NewObject, Precondition, Staged, Store, StoreError};
 
 impl Store {
     /// Stores an upload under its name in the way of its container.
@@ -28,7 +28,8 @@ impl Store {
             self.replaced(mode, &path, policy, &record).await?;
             return Ok(Written { record, version: None });
         }
-        let record = staged.record(object);
+        let mut record = staged.record(object);
+        self.lock_new_version(&path, &mut record).await?;
         self.make_versions_container(path.account(), path.container(), policy).await?;
         let store = self.clone();
         self.finish_even_if_dropped(async move {
@@ -62,7 +63,8 @@ impl Store {
         }
         let size = object.content_length(&extents);
         let etag = object.etag.clone().unwrap_or_default();
-        let record = new_record(object, etag, size, Layout::Extents(extents));
+        let mut record = new_record(object, etag, size, Layout::Extents(extents));
+        self.lock_new_version(&path, &mut record).await?;
         self.make_versions_container(path.account(), path.container(), policy).await?;
         let store = self.clone();
         self.finish_even_if_dropped(async move {
@@ -147,18 +149,7 @@ impl Store {
         id: VersionId,
         expires_at: Option<u64>,
     ) -> Result<(), StoreError> {
-        let listing = version.listing.iter().filter(|(name, _)| name != NULL).cloned().collect();
-        let link = ObjectRecord {
-            timestamp: Timestamp::ZERO,
-            size: version.size,
-            etag: version.etag.clone(),
-            content_type: version.content_type.clone(),
-            headers: Vec::new(),
-            listing,
-            expires_at,
-            layout: Layout::Version(id),
-        };
-        self.put(Change::of(path, policy), link).await.map(drop)
+        self.put(Change::of(path, policy), link_to(version, id, expires_at)).await.map(drop)
     }
 
     /// Gives the object at a name a record among the versions, if it has none. The caller holds the
@@ -202,6 +193,7 @@ impl Store {
         // A compare-and-set, so that an edit on another node is not overwritten.
         let swapped = register.swap(true, |seen| {
             let (mut record, inline) = live_copy(seen)?;
+            self.require_unlocked(&record, Bypass::None)?;
             record.expires_at = link.expires_at;
             edit(&mut record)?;
             ends = record.expires_at.take();
@@ -210,5 +202,19 @@ impl Store {
         let record = swapped.await?.live().cloned().ok_or(StoreError::NoObject)?;
         self.link((path, policy), &record, id, ends).await?;
         Ok(ObjectRecord { expires_at: ends, ..record })
+    }
+}
+
+/// The record that makes a version the current one.
+pub(super) fn link_to(version: &ObjectRecord, id: VersionId, expires_at: Option<u64>) -> ObjectRecord {
+    ObjectRecord {
+        timestamp: Timestamp::ZERO,
+        size: version.size,
+        etag: version.etag.clone(),
+        content_type: version.content_type.clone(),
+        headers: Vec::new(),
+        listing: version.listing.iter().filter(|(name, _)| name != NULL).cloned().collect(),
+        expires_at,
+        layout: Layout::Version(id),
     }
 }

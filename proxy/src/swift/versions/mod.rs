@@ -300,6 +300,8 @@ impl SwiftFront {
         let enabled = is_true(wanted);
         if enabled {
             self.store.prepare_versions(call.account(), call.container(), policy).await?;
+        } else if let Some(info) = info {
+            store::refuse_suspension(&info.directory)?;
         }
         changes.push((store::ENABLED.into(), if enabled { "True" } else { "False" }.into()));
         Ok(())

@@ -1,0 +1,146 @@
+use bytes::Bytes;
+use kodiak_storage_api::{Layout, ObjectPath, VersionId};
+
+use super::*;
+use crate::store::fixture::{Fixture, POLICY, content};
+use crate::store::{
+    BucketSetting, ENABLED, Mode, NewObject, PARTS, Precondition, Store, Versioning, WhichVersion,
+};
+
+const HOLD: LockChange = LockChange::LegalHold(true);
+
+fn path() -> ObjectPath {
+    ObjectPath::new("a", "c", "k")
+}
+
+async fn locked_bucket() -> Fixture {
+    let fixture = Fixture::with(|_: &mut Store| {}).await;
+    let store = &fixture.store;
+    let headers = store.prepare_object_lock("a", "c", POLICY, LockConfiguration::default()).await.unwrap();
+    store.update_container("a", "c", headers).await.unwrap();
+    fixture
+}
+
+async fn put(fixture: &Fixture) -> VersionId {
+    let mut upload = fixture.store.upload(path(), POLICY, false);
+    upload.write(Bytes::from_static(b"content")).await.unwrap();
+    let staged = upload.finish().await.unwrap();
+    let written = fixture.store.commit_as(Mode::Keep, staged, NewObject::default(), Precondition::None).await;
+    written.unwrap().version.unwrap()
+}
+
+#[test]
+fn a_binding_retention_can_only_be_extended() {
+    use LockMode::{Compliance, Governance};
+    let until = |mode, until| Some(Retention { mode, until });
+    // The old retention, the new one, and whether the change is allowed without and with a bypass.
+    let cases = [
+        (until(Governance, 20), until(Governance, 20), true, true),
+        (until(Governance, 20), until(Governance, 19), false, true),
+        (until(Governance, 20), until(Compliance, 30), false, true),
+        (until(Governance, 20), None, false, true),
+        (until(Compliance, 20), until(Compliance, 21), true, true),
+        (until(Compliance, 20), until(Compliance, 19), false, false),
+        (until(Compliance, 20), until(Governance, 30), false, false),
+        (until(Compliance, 20), None, false, false),
+        (until(Compliance, 10), None, true, true),
+    ];
+    for (retention, new, plain, bypassed) in cases {
+        let lock = ObjectLock { retention, legal_hold: None };
+        let allowed = |bypass| LockChange::Retention(new, bypass).apply(lock, 10).is_ok();
+        assert_eq!(
+            (allowed(Bypass::None), allowed(Bypass::Governance)),
+            (plain, bypassed),
+            "{retention:?} {new:?}"
+        );
+    }
+}
+
+#[test]
+fn an_unreadable_retention_protects_the_version() {
+    assert!(Retention::decode("SOMETHING new").binds(u64::MAX - 1, Bypass::Governance));
+}
+
+#[test]
+fn default_retention_counts_calendar_years() {
+    const DAY: u64 = 86_400_000;
+    let leap_day_2028 = 21_243 * DAY;
+    let default = |years| DefaultRetention { mode: LockMode::Compliance, period: Period::Years(years) };
+    assert_eq!(default(1).starting(leap_day_2028).until, leap_day_2028 + 366 * DAY);
+    assert_eq!(default(4).starting(leap_day_2028).until, leap_day_2028 + 1461 * DAY);
+    assert_eq!(default(1).starting(leap_day_2028 + DAY).until, leap_day_2028 + 366 * DAY);
+    let configuration = LockConfiguration { default: Some(default(7)) };
+    assert_eq!(LockConfiguration::decode(&configuration.encode()), Ok(configuration));
+}
+
+#[test]
+fn the_indirect_headers_are_those_of_manifests_and_symlinks() {
+    use crate::large::{DYNAMIC, STATIC, symlink};
+    assert_eq!(enforce::INDIRECT, [STATIC, DYNAMIC, symlink::TARGET]);
+}
+
+#[tokio::test]
+async fn a_version_cannot_be_locked_once_its_delete_has_begun() {
+    let fixture = locked_bucket().await;
+    let (store, id) = (&fixture.store, put(&fixture).await);
+    store.begin_delete(&path(), POLICY, id, Bypass::None).await.unwrap();
+    let refused = store.change_lock(&path(), POLICY, WhichVersion::Id(id), HOLD).await.unwrap_err();
+    assert_eq!(refused, StoreError::Refused("The version is being deleted.".into()));
+    assert!(store.delete_version(&path(), POLICY, id, true).await.unwrap().existed);
+}
+
+#[tokio::test]
+async fn a_suspension_that_raced_with_the_lock_has_no_effect() {
+    let fixture = locked_bucket().await;
+    fixture.store.update_container("a", "c", vec![(ENABLED.into(), "False".into())]).await.unwrap();
+    assert_eq!(Versioning::of(&fixture.store.container_record("a", "c").await.unwrap()), Versioning::Enabled);
+}
+
+#[tokio::test]
+async fn a_write_that_began_before_versioning_spares_a_locked_null_version() {
+    let fixture = locked_bucket().await;
+    let store = &fixture.store;
+    for lock in [true, false] {
+        let staged = store.upload(path(), POLICY, false).finish().await.unwrap();
+        store.commit_as(Mode::ReplaceNull, staged, NewObject::default(), Precondition::None).await.unwrap();
+        if lock {
+            store.change_lock(&path(), POLICY, WhichVersion::Current, HOLD).await.unwrap();
+        }
+    }
+    assert!(store.delete_null(&path(), POLICY).await.unwrap_err().is_locked());
+    let record = store.head_of(&path(), POLICY, WhichVersion::Null).await.unwrap();
+    assert_eq!(ObjectLock::of(&record).legal_hold, Some(true));
+}
+
+#[tokio::test]
+async fn the_reaper_spares_a_version_that_was_locked_while_its_account_was_deleted() {
+    let fixture = locked_bucket().await;
+    let store = &fixture.store;
+    let (free, held) = (put(&fixture).await, put(&fixture).await);
+    store.change_lock(&path(), POLICY, WhichVersion::Id(held), HOLD).await.unwrap();
+    assert!(store.delete_account("a").await.unwrap_err().is_locked());
+    store.mark("a", store.clock.now()).await.unwrap();
+    assert!(store.reap_account("a").await.unwrap_err().is_locked());
+    assert_eq!(store.head_version(&path(), POLICY, free).await, Err(StoreError::NoObject));
+    assert!(store.head_version(&path(), POLICY, held).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_part_that_is_deleted_after_the_completion_leaves_its_blocks() {
+    let fixture = locked_bucket().await;
+    let (store, account) = (&fixture.store, format!("{PARTS}a"));
+    store.create_container(&account, "c", POLICY, Vec::new()).await.unwrap();
+    let part = ObjectPath::new(&account, "c", "upload\u{0}00001");
+    let mut upload = store.upload(part.clone(), POLICY, true).part_of(&path());
+    upload.write(content(1, 1000)).await.unwrap();
+    let record = store.commit(upload.finish().await.unwrap(), NewObject::default(), Precondition::None).await;
+    let Layout::Extents(extents) = record.unwrap().layout else { panic!("a part is stored as blocks") };
+    let object = (NewObject::default(), store.clock.now());
+    let written =
+        store.assemble_as(Mode::Keep, (path(), POLICY), extents.clone(), object, Precondition::None);
+    let id = written.await.unwrap().version.unwrap();
+    store.delete_object(&part, POLICY, Precondition::None).await.unwrap();
+    assert_eq!(store.without_completed(&part, POLICY, extents.clone()).await, Ok(Vec::new()));
+    store.delete_version(&path(), POLICY, id, true).await.unwrap();
+    assert_eq!(store.without_completed(&part, POLICY, extents.clone()).await, Ok(extents));
+}
