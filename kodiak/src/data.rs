@@ -162,6 +162,7 @@ pub fn settings(
             reaper: Default::default(),
             encryption: Default::default(),
             webhooks: Default::default(),
+            lifecycle: Default::default(),
             token_life: 86_400,
             listing_rows: LISTING_ROWS,
         },

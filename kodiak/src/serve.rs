@@ -191,6 +191,8 @@ async fn work(
     let waits = Waits { free, ..Waits::default() };
     let work = (&**jobs, repair_settings.queue_rate);
     store.run_workers(&own, &node.local_devices(), work, waits, stopped);
+    store.set_lifecycle(settings.proxy.lifecycle);
+    kodiak_proxy::s3::run_lifecycle(store, jobs, stopped);
     if is_member || standalone_rings::needs_repair(node, &store.current_map()).await {
         repair(settings, node, (store, jobs), stopped);
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
 use kodiak_proxy::s3::{S3Settings, WebsiteSettings};
 use kodiak_proxy::server::ServerSettings;
-use kodiak_proxy::store::{BucketNames, EncryptionSettings, ReadAffinity, ReaperSettings, WriteAffinity};
+use kodiak_proxy::store::{BucketNames, EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity};
 use kodiak_proxy::swift::SwiftSettings;
 use kodiak_service::chunks::ChunkSettings;
 use kodiak_service::db::DatabaseSettings;
@@ -156,6 +156,9 @@ pub struct ProxySettings {
     /// The destinations of event notifications, by name.
     #[serde(default, rename = "webhook", skip_serializing_if = "BTreeMap::is_empty")]
     pub webhooks: BTreeMap<String, WebhookSettings>,
+    /// The job that applies lifecycle rules.
+    #[serde(default, skip_serializing_if = "LifecycleSettings::is_default")]
+    pub lifecycle: LifecycleSettings,
     /// Seconds that a log-in is good for, on every machine of the cluster.
     #[serde(default = "token_life")]
     pub token_life: u64,
@@ -273,6 +276,8 @@ impl Settings {
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
         ensure!(!self.storage.devices.is_empty(), "storage.devices is empty");
+        let LifecycleSettings { day, rate } = self.proxy.lifecycle;
+        ensure!(day > 0 && rate > 0, "proxy.lifecycle.day and proxy.lifecycle.rate must be positive");
         let (rings, policies) = (self.cluster.object_rings.len(), self.proxy.swift.policies.len());
         match (&self.cluster.folder, self.cluster.listen) {
             (Some(_), Some(_)) => {

@@ -69,6 +69,7 @@ pub fn xml_body(body: &[u8]) {
     let _ = super::lock::parse_configuration(body);
     let _ = super::lock::parse_retention(body, 1_700_000_000_000);
     let _ = super::lock::parse_legal_hold(body);
+    let _ = super::lifecycle::parse(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
     // What is accepted must be readable after it is stored.
     if let Ok(cors) = Cors::parse(body) {

@@ -18,6 +18,7 @@ mod fixture;
 mod garbage;
 mod handoff;
 mod hedge;
+mod lifecycle;
 mod listing;
 mod locks;
 mod md5;
@@ -59,6 +60,8 @@ pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use names::{AdoptError, BucketNames, NameCollision};
 pub(crate) use names::{is_user_account, valid_bucket_name};
+pub use lifecycle::LifecycleSettings;
+pub(crate) use lifecycle::Scheduled;
 pub(crate) use object_lock::{
     Bypass, DefaultRetention, LockChange, LockConfiguration, LockMode, ObjectLock, Period, Retention,
     refuse_suspension,
@@ -73,7 +76,9 @@ pub use versions::{
     DELETE_MARKER, Deletion, ENABLED, LOCATION, LOCATION_MODE, Location, Mode, VersionEntry, VersionMarker,
     VersionPage, VersionQuery, VersionRow, Versioning, Written, is_delete_marker, is_null, is_null_row,
 };
-pub(crate) use versions::{Edited, LISTED_MODIFIED, MODIFIED, Removal, WhichVersion};
+pub(crate) use versions::{
+    Edited, LISTED_MODIFIED, MAX_RETAINED, MODIFIED, Noncurrent, Removal, WhichVersion,
+};
 pub use workers::Waits;
 
 use accounts::Living;
@@ -177,6 +182,7 @@ pub struct Store {
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
     reaper_pace: reaper::Pace,
+    lifecycle: ArcSwap<LifecycleSettings>,
     /// Stray containers are emptied one at a time.
     strays: Arc<Semaphore>,
     write_affinity: ArcSwap<WriteAffinity>,
@@ -283,6 +289,7 @@ impl Store {
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),
             reaper_pace: reaper::Pace::default(),
+            lifecycle: ArcSwap::default(),
             strays: Arc::new(Semaphore::new(1)),
             write_affinity: ArcSwap::default(),
             data_ids: DataIds::new(testing.seed),

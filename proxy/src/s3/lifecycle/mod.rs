@@ -1,20 +1,141 @@
-//! Lifecycle configuration.
+//! Lifecycle rules: the `?lifecycle` subresource, the headers that announce an expiry, and the job that applies them.
+
+mod expire;
+mod job;
+mod parse;
+mod render;
+mod rules;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use kodiak_storage_api::{Directory, ObjectRecord, Timestamp};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+pub use job::run_lifecycle;
+pub(super) use parse::parse;
 
 use super::S3Front;
 use super::call::Call;
-use super::error::Answer;
-use crate::http::RequestBody;
+use super::error::{Answer, S3Error};
+use super::object::metadata::modified;
+use super::response::gone;
+use super::xml::Xml;
+use crate::http::{RequestBody, empty};
+use rules::{Day, Expiry, Lifecycle, Subject};
+
+/// The size limit of a stored configuration: about 260 bytes for each of 1,000 rules.
+const MAX_STORED: usize = 256 << 10;
+const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+/// Its values. The first is the default.
+const TRANSITION_MINIMUMS: [&str; 2] = ["all_storage_classes_128K", "varies_by_storage_class"];
+/// The last second of the year 9999. HTTP dates end there.
+const LAST_DATE: u64 = 253_402_300_799;
+/// Rule IDs are percent-encoded in headers.
+const RULE_ID: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 impl S3Front {
     pub(super) async fn get_lifecycle(&self, call: &Call) -> Answer {
-        self.fixed_configuration(call).await
+        let bucket = self.bucket_record(call).await?;
+        let Some(lifecycle) = self.store.setting::<Lifecycle>(&bucket)? else {
+            let message = "The bucket has no lifecycle configuration.";
+            let error = S3Error::new(StatusCode::NOT_FOUND, "NoSuchLifecycleConfiguration", message);
+            return Err(error.with("BucketName", call.bucket()));
+        };
+        let mut xml = Xml::root("LifecycleConfiguration");
+        lifecycle.rules.iter().for_each(|rule| render::rule(&mut xml, rule));
+        let mut response = xml.answer("LifecycleConfiguration")?;
+        insert(response.headers_mut(), TRANSITION_MINIMUM, transition_minimum(&lifecycle));
+        Ok(response)
     }
 
-    pub(super) async fn put_lifecycle(&self, call: &Call, _body: &mut RequestBody) -> Answer {
-        self.fixed_configuration(call).await
+    pub(super) async fn put_lifecycle(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        let bucket = self.bucket_record(call).await?;
+        let mut lifecycle = parse(&self.receive_xml(call, body).await?)?;
+        lifecycle.transition_minimum = call.header(TRANSITION_MINIMUM).map(str::to_owned);
+        if !TRANSITION_MINIMUMS.contains(&transition_minimum(&lifecycle)) {
+            let values = TRANSITION_MINIMUMS.join(" or ");
+            return Err(S3Error::invalid_request(format!("{TRANSITION_MINIMUM} must be {values}.")));
+        }
+        let stored = serde_json::to_string(&lifecycle).map_err(|_| S3Error::internal())?;
+        if stored.len() > MAX_STORED {
+            let size = stored.len();
+            let message =
+                format!("The lifecycle rules take {size} bytes to store, and the limit is {MAX_STORED}.");
+            return Err(S3Error::new(StatusCode::BAD_REQUEST, "MaxMessageLengthExceeded", message));
+        }
+        self.store.require_upgraded("lifecycle rules").await?;
+        // The first entry ensures that no crash leaves rules unscheduled. The second restarts a scan by the old rules.
+        self.store.schedule_scan(&bucket.name).await?;
+        self.store.put_setting::<Lifecycle>(&bucket, stored).await?;
+        self.store.schedule_scan(&bucket.name).await?;
+        let builder = Response::builder().header(TRANSITION_MINIMUM, transition_minimum(&lifecycle));
+        Ok(builder.header("content-length", 0).body(empty())?)
     }
 
     pub(super) async fn delete_lifecycle(&self, call: &Call) -> Answer {
-        self.fixed_configuration(call).await
+        let bucket = self.bucket_record(call).await?;
+        self.store.put_setting::<Lifecycle>(&bucket, String::new()).await?;
+        gone()
+    }
+
+    /// Adds `x-amz-expiration` if a rule expires the current version before Swift's `X-Delete-At` does.
+    pub(super) fn add_expiration(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+        record: &ObjectRecord,
+        headers: &mut HeaderMap,
+    ) {
+        let Some(lifecycle) = self.announced_rules(bucket).filter(|_| !call.has("versionId")) else { return };
+        let expiry = lifecycle.current(Subject::of(call.key(), record), modified(record), self.day());
+        let first = expiry.filter(|expiry| record.expires_at.is_none_or(|at| expiry.at < at));
+        if let Some((date, rule)) = first.and_then(shown) {
+            insert(headers, "x-amz-expiration", &format!("expiry-date=\"{date}\", rule-id=\"{rule}\""));
+        }
+    }
+
+    /// Adds `x-amz-abort-date` and `x-amz-abort-rule-id` if a rule aborts the multipart upload.
+    pub(super) fn add_abort_date(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+        initiated: Timestamp,
+        headers: &mut HeaderMap,
+    ) {
+        let Some(lifecycle) = self.announced_rules(bucket) else { return };
+        if let Some((date, rule)) = lifecycle.upload(call.key(), initiated, self.day()).and_then(shown) {
+            insert(headers, "x-amz-abort-date", &date);
+            insert(headers, "x-amz-abort-rule-id", &rule);
+        }
+    }
+
+    /// Rules that cannot be read expire nothing, so there is nothing to announce. The job reports them.
+    fn announced_rules(&self, bucket: &Directory) -> Option<Arc<Lifecycle>> {
+        self.store.setting(bucket).ok().flatten()
+    }
+
+    fn day(&self) -> Day {
+        Day(self.store.lifecycle_settings().day)
+    }
+}
+
+fn transition_minimum(lifecycle: &Lifecycle) -> &str {
+    lifecycle.transition_minimum.as_deref().unwrap_or(TRANSITION_MINIMUMS[0])
+}
+
+/// The date and rule ID of an expiry, as headers show them.
+fn shown(Expiry { at, rule }: Expiry<'_>) -> Option<(String, String)> {
+    let date = (at <= LAST_DATE).then(|| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(at)))?;
+    Some((date, utf8_percent_encode(rule, RULE_ID).to_string()))
+}
+
+fn insert(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        headers.insert(name, value);
     }
 }

@@ -21,6 +21,9 @@
 
 mod containers;
 mod edit;
+mod expire;
+#[cfg(test)]
+mod expire_tests;
 mod legacy;
 mod list;
 mod read;
@@ -30,6 +33,7 @@ mod write;
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Row, VersionId};
 
 pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
+pub(crate) use expire::{MAX_RETAINED, Noncurrent};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};
 pub use remove::Deletion;

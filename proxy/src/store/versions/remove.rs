@@ -86,7 +86,7 @@ impl Store {
         .await
     }
 
-    async fn put_marker(
+    pub(super) async fn put_marker(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
@@ -209,7 +209,7 @@ impl Store {
 
     /// Makes what was before a version the current one, in one write: the newest other version with
     /// `promote` and if it is no marker, else nothing. `held`: there is a record at the name.
-    async fn step_back(
+    pub(super) async fn step_back(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
@@ -237,7 +237,7 @@ impl Store {
     }
 
     /// The two newest versions of an object.
-    async fn newest_versions(&self, path: &ObjectPath) -> Result<Vec<Row>, StoreError> {
+    pub(super) async fn newest_versions(&self, path: &ObjectPath) -> Result<Vec<Row>, StoreError> {
         let query = ListQuery { prefix: versions_prefix(path.object()), limit: 2, ..ListQuery::default() };
         let page = self.list_objects(path.account(), &versions_container(path.container()), query).await?;
         Ok(page.entries.into_iter().filter_map(row).collect())
