@@ -22,6 +22,7 @@ GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfspr
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
 SMOKE += notifications archives saved_files quotas s3_details https_services
+SMOKE += object_lock lifecycle
 SMOKE += bucket_policy cors website
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";

@@ -8,7 +8,9 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
 use kodiak_proxy::s3::{S3Settings, WebsiteSettings};
 use kodiak_proxy::server::ServerSettings;
-use kodiak_proxy::store::{BucketNames, EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity};
+use kodiak_proxy::store::{
+    BucketNames, EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity,
+};
 use kodiak_proxy::swift::SwiftSettings;
 use kodiak_service::chunks::ChunkSettings;
 use kodiak_service::db::DatabaseSettings;

@@ -50,6 +50,7 @@ use call::Call;
 use cors::CorsState;
 pub use encryption::KEYRING_ROUTE;
 use error::{Answer, S3Error};
+pub use lifecycle::run_lifecycle;
 use object::post;
 use operation::Operation;
 

@@ -59,12 +59,10 @@ impl Kind {
             // Signing and client identification.
             "algorithm" | "api-version" | "cf-id" | "content-sha256" | "credential" | "date" | "expires"
             | "security-token" | "signature" | "signedheaders" | "user-agent" => Kind::Harmless,
-            // No bucket has requester pays, MFA delete, retention, annotations or archived objects.
-            "bypass-governance-retention"
-            | "mfa"
-            | "object-annotation-directive"
-            | "optional-object-attributes"
-            | "request-payer" => Kind::Harmless,
+            // No bucket has requester pays, MFA delete, annotations or archived objects.
+            "mfa" | "object-annotation-directive" | "optional-object-attributes" | "request-payer" => {
+                Kind::Harmless
+            }
             // Offers to accept an MD5 after the body. The response does not announce one.
             "te" => Kind::Harmless,
             // Response headers, which s3cmd and others send back when they copy an object's metadata.
@@ -91,6 +89,14 @@ impl Kind {
             | "tagging"
             | "tagging-directive"
             | "trailer" => Kind::Supported,
+            "bucket-object-lock-enabled"
+            | "bypass-governance-retention"
+            | "object-lock-legal-hold"
+            | "object-lock-mode"
+            | "object-lock-retain-until-date"
+            | "transition-default-minimum-object-size" => Kind::Supported,
+            // AWS no longer requires it to enable object lock on an existing bucket.
+            "bucket-object-lock-token" => Kind::Harmless,
             "copy-source-range" => Kind::CopyRange,
             "expected-bucket-owner" | "source-expected-bucket-owner" => Kind::Supported,
             "if-match-last-modified-time" | "if-match-size" => Kind::Condition(Condition::SizeOrTime),
@@ -99,7 +105,6 @@ impl Kind {
             // No policy can lock the owner out.
             "confirm-remove-self-bucket-access" => Kind::Only(&["false"]),
             "bucket-namespace" => Kind::Only(&["global"]),
-            "bucket-object-lock-enabled" => Kind::Only(&["false"]),
             "object-ownership" => Kind::Supported,
             "grant-read" | "grant-write" | "grant-read-acp" | "grant-write-acp" | "grant-full-control" => {
                 Kind::Supported

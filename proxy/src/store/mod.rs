@@ -58,10 +58,10 @@ pub(crate) use events::{
 pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
 pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
-pub use names::{AdoptError, BucketNames, NameCollision};
-pub(crate) use names::{is_user_account, valid_bucket_name};
 pub use lifecycle::LifecycleSettings;
 pub(crate) use lifecycle::Scheduled;
+pub use names::{AdoptError, BucketNames, NameCollision};
+pub(crate) use names::{is_user_account, valid_bucket_name};
 pub(crate) use object_lock::{
     Bypass, DefaultRetention, LockChange, LockConfiguration, LockMode, ObjectLock, Period, Retention,
     refuse_suspension,

@@ -163,6 +163,7 @@ impl S3Front {
             Err(error) => return Err(error.into()),
         }
         headers.extend(self.initial_access(call, access).await?);
+        headers.extend(self.lock_new_bucket(call, policy).await?);
         self.store.create_container(account, bucket, policy, headers).await?;
         let builder =
             Response::builder().header("location", format!("/{bucket}")).header("content-length", 0);

@@ -9,7 +9,9 @@ use super::scan::Candidate;
 use crate::s3::multipart::mark_aborting;
 use crate::s3::object::metadata::modified;
 use crate::s3::object::versions::mode;
-use crate::store::{Noncurrent, PARTS, Precondition, SharedStore, StoreError, UPLOADS};
+use crate::store::{
+    EventAction, EventOrigin, Noncurrent, PARTS, Precondition, SharedStore, StoreError, UPLOADS,
+};
 
 const PARTS_PAGE: usize = 1000;
 
@@ -29,18 +31,24 @@ pub(super) async fn expire(
             let due = move |record: &ObjectRecord| {
                 is_due(lifecycle.current(Subject::of(&key, record), modified(record), day), now)
             };
-            store.expire_current(&path, bucket.policy, mode(&bucket), due).await.map(drop)
+            let event =
+                store.announce(&bucket, &path, EventAction::Expire(None), EventOrigin::default).await?;
+            event.settle(store.expire_current(&path, bucket.policy, mode(&bucket), due).await).await.map(drop)
         }
         Candidate::Noncurrent { key, id } => {
             let path = ObjectPath::new(account, name, &key);
             let due = move |record: &ObjectRecord, standing: Noncurrent| {
                 is_due(lifecycle.noncurrent(Subject::of(&key, record), standing, day), now)
             };
-            store.expire_noncurrent(&path, bucket.policy, id, due).await.map(drop)
+            let event =
+                store.announce(&bucket, &path, EventAction::Expire(Some(id)), EventOrigin::default).await?;
+            event.settle(store.expire_noncurrent(&path, bucket.policy, id, due).await).await.map(drop)
         }
         Candidate::Marker { key, id } if is_due(lifecycle.marker(&key, id.0, day), now) => {
             let path = ObjectPath::new(account, name, &key);
-            store.expire_marker(&path, bucket.policy, id).await.map(drop)
+            let event =
+                store.announce(&bucket, &path, EventAction::Expire(Some(id)), EventOrigin::default).await?;
+            event.settle(store.expire_marker(&path, bucket.policy, id).await).await.map(drop)
         }
         Candidate::Marker { .. } => Err(StoreError::PreconditionFailed),
         Candidate::Upload { key, id } => abort(store, &bucket, lifecycle, key, &id).await,

@@ -1,9 +1,10 @@
 //! The request and response headers of object lock.
 
-use http::response::Builder;
+use http::{HeaderMap, HeaderValue};
 use kodiak_storage_api::{Directory, ObjectRecord, PolicyIndex};
 
 use super::document::{format_date, hold_status, invalid, parse_date, parse_hold_status};
+use crate::policy::Action;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
@@ -65,26 +66,32 @@ impl S3Front {
     }
 
     /// Governance retention is bypassed only on request, and only with the permission for this key.
-    pub(in crate::s3) fn bypass(&self, call: &Call, _key: &str) -> Bypass {
+    pub(in crate::s3) fn bypass(&self, call: &Call, key: &str) -> Bypass {
         let requested = call.header(BYPASS).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        if requested { Bypass::Governance } else { Bypass::None }
+        if requested && self.permit(call, Action::BypassGovernanceRetention, key).is_ok() {
+            Bypass::Governance
+        } else {
+            Bypass::None
+        }
     }
 
     /// Adds the parts of a version's lock that the caller may read.
-    pub(in crate::s3) fn lock_headers(
-        &self,
-        _call: &Call,
-        mut builder: Builder,
-        record: &ObjectRecord,
-    ) -> Builder {
+    pub(in crate::s3) fn add_lock(&self, call: &Call, record: &ObjectRecord, headers: &mut HeaderMap) {
         let lock = ObjectLock::of(record);
-        if let Some(retention) = lock.retention {
-            builder = builder.header(MODE, retention.mode.name()).header(UNTIL, format_date(retention.until));
+        let may = |action| self.permit(call, action, call.key()).is_ok();
+        if let Some(retention) = lock.retention
+            && may(Action::GetObjectRetention)
+        {
+            headers.insert(MODE, HeaderValue::from_static(retention.mode.name()));
+            if let Ok(date) = HeaderValue::try_from(format_date(retention.until)) {
+                headers.insert(UNTIL, date);
+            }
         }
-        if let Some(held) = lock.legal_hold {
-            builder = builder.header(LEGAL_HOLD, hold_status(held));
+        if let Some(held) = lock.legal_hold
+            && may(Action::GetObjectLegalHold)
+        {
+            headers.insert(LEGAL_HOLD, HeaderValue::from_static(hold_status(held)));
         }
-        builder
     }
 }
 

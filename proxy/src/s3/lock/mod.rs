@@ -17,7 +17,7 @@ use super::object::versions::{edited_version, which, with_version};
 use super::xml::Xml;
 use crate::http::{RequestBody, empty};
 use crate::store::{
-    LockChange, LockConfiguration, ObjectLock, Period, StoreError, Versioning, is_delete_marker,
+    EventAction, LockChange, LockConfiguration, ObjectLock, Period, StoreError, Versioning, is_delete_marker,
 };
 
 impl S3Front {
@@ -70,7 +70,8 @@ impl S3Front {
         let bucket = self.bucket_with_lock(call).await?;
         let retention = parse_retention(&self.receive_xml(call, body).await?, self.store.now_millis())?;
         let change = LockChange::Retention(retention, self.bypass(call, call.key()));
-        self.change_lock(call, &bucket, change).await
+        let event = self.announce(call, &bucket, &call.path(), EventAction::PutRetention).await?;
+        changed(event.settle(self.change_lock(call, &bucket, change).await).await?)
     }
 
     pub(super) async fn get_legal_hold(&self, call: &Call) -> Answer {
@@ -83,7 +84,7 @@ impl S3Front {
     pub(super) async fn put_legal_hold(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_with_lock(call).await?;
         let held = parse_legal_hold(&self.receive_xml(call, body).await?)?;
-        self.change_lock(call, &bucket, LockChange::LegalHold(held)).await
+        changed(self.change_lock(call, &bucket, LockChange::LegalHold(held)).await?)
     }
 
     async fn bucket_with_lock(&self, call: &Call) -> Result<Arc<Directory>, S3Error> {
@@ -108,13 +109,22 @@ impl S3Front {
         }
     }
 
-    async fn change_lock(&self, call: &Call, bucket: &Directory, change: LockChange) -> Answer {
-        let version = match self.store.change_lock(&call.path(), bucket.policy, which(call)?, change).await {
-            Ok(edited) => edited_version(bucket, &edited),
-            Err(error) => return Err(self.version_error(call, error).await),
-        };
-        Ok(with_version(Response::builder(), version.as_deref()).header("content-length", 0).body(empty())?)
+    /// Returns the `x-amz-version-id` of the changed version.
+    async fn change_lock(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+        change: LockChange,
+    ) -> Result<Option<String>, S3Error> {
+        match self.store.change_lock(&call.path(), bucket.policy, which(call)?, change).await {
+            Ok(edited) => Ok(edited_version(bucket, &edited)),
+            Err(error) => Err(self.version_error(call, error).await),
+        }
     }
+}
+
+fn changed(version: Option<String>) -> Answer {
+    Ok(with_version(Response::builder(), version.as_deref()).header("content-length", 0).body(empty())?)
 }
 
 pub(super) fn invalid_bucket_state(message: &'static str) -> S3Error {

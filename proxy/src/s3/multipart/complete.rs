@@ -12,7 +12,7 @@
 use std::collections::HashSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_storage_api::{DataId, Extent, Layout, ObjectPath, ObjectRecord, Timestamp, VersionId};
+use kodiak_storage_api::{DataId, Directory, Extent, Layout, ObjectPath, ObjectRecord, Timestamp, VersionId};
 use md5_simd::Md5;
 
 use super::completion::{self, CompleteMultipartUpload, NamedPart};
@@ -117,7 +117,13 @@ impl S3Front {
                 Some(Written { record, version }) => {
                     completion::check_object(call, &record)?;
                     let checksum = owned_checksum(&record);
-                    self.completed(call, &record, checksum, versions::written(begun.mode, version))
+                    self.completed(
+                        call,
+                        &begun.bucket,
+                        &record,
+                        checksum,
+                        versions::written(begun.mode, version),
+                    )
                 }
                 None => Err(S3Error::no_such_upload()),
             };
@@ -129,7 +135,7 @@ impl S3Front {
             event.settle(self.assemble(call, &begun, assembly).await).await?;
         self.clean_up(call, &begun, stored.as_ref()).await?;
         let version = versions::written(begun.mode, written.version);
-        self.completed(call, &written.record, checksum, version)
+        self.completed(call, &begun.bucket, &written.record, checksum, version)
     }
 
     /// Whether an earlier attempt has written the object, at the time that it chose.
@@ -180,7 +186,7 @@ impl S3Front {
             Ok(object) if is_of(object.record(), call.query("uploadId").unwrap_or("")) => {
                 completion::check_object(call, object.record())?;
                 let version = versions::written(versions::mode(&bucket), object.version());
-                self.completed(call, object.record(), owned_checksum(object.record()), version)
+                self.completed(call, &bucket, object.record(), owned_checksum(object.record()), version)
             }
             _ => Err(error),
         }
@@ -189,6 +195,7 @@ impl S3Front {
     fn completed(
         &self,
         call: &Call,
+        bucket: &Directory,
         record: &ObjectRecord,
         checksum: Option<(Algorithm, String)>,
         version: Option<String>,
@@ -204,6 +211,7 @@ impl S3Front {
         }
         let mut response = xml.answer("CompleteMultipartUploadResult")?;
         versions::insert_version(&mut response, version.as_deref());
+        self.add_expiration(call, bucket, record, response.headers_mut());
         encryption::reported(response, call, record)
     }
 
@@ -411,16 +419,7 @@ impl S3Front {
         {
             return Err(S3Error::precondition_failed());
         }
-        let edit = |record: &mut ObjectRecord| {
-            if record.header(COMPLETING).is_some() {
-                return Err(StoreError::Refused("The upload is being completed.".into()));
-            }
-            if record.header(ABORTING).is_none() {
-                record.headers.push((ABORTING.into(), "yes".into()));
-            }
-            Ok(())
-        };
-        match self.store.update_object(&begun.path, begun.policy, edit).await {
+        match self.store.update_object(&begun.path, begun.policy, mark_aborting).await {
             Ok(_) => {}
             Err(StoreError::NoObject) => return Err(S3Error::no_such_upload()),
             Err(error) => return Err(error.into()),
@@ -428,6 +427,17 @@ impl S3Front {
         self.clean_up(call, &begun, None).await?;
         gone()
     }
+}
+
+/// Marks an upload's record as being aborted, unless its completion has begun.
+pub(in crate::s3) fn mark_aborting(record: &mut ObjectRecord) -> Result<(), StoreError> {
+    if record.header(COMPLETING).is_some() {
+        return Err(StoreError::Refused("The upload is being completed.".into()));
+    }
+    if record.header(ABORTING).is_none() {
+        record.headers.push((ABORTING.into(), "yes".into()));
+    }
+    Ok(())
 }
 
 /// Whether an object is what became of an upload.

@@ -15,6 +15,8 @@ use http::Response;
 use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Row};
 use rand::RngCore;
 
+pub(super) use complete::mark_aborting;
+
 use super::S3Front;
 use super::call::Call;
 use super::checksum::Algorithm;
@@ -83,6 +85,7 @@ impl S3Front {
         let policy = bucket.policy;
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;
+        self.lock_upload(call, &bucket, &mut object)?;
         let chosen = chosen_checksum(call)?;
         if let Some((algorithm, full)) = chosen {
             let kind = if full { "FULL_OBJECT" } else { "COMPOSITE" };
@@ -111,6 +114,7 @@ impl S3Front {
         xml.element("Key", call.key());
         xml.element("UploadId", &id);
         let mut response = xml.answer("InitiateMultipartUploadResult")?;
+        self.add_abort_date(call, &bucket, record.timestamp, response.headers_mut());
         if let Some((algorithm, full)) = chosen {
             let headers = response.headers_mut();
             headers.insert("x-amz-checksum-algorithm", http::HeaderValue::from_static(algorithm.name()));
@@ -290,7 +294,9 @@ impl S3Front {
             }
             xml.close("Part");
         }
-        xml.answer("ListPartsResult")
+        let mut response = xml.answer("ListPartsResult")?;
+        self.add_abort_date(call, &begun.bucket, begun.record.timestamp, response.headers_mut());
+        Ok(response)
     }
 
     pub(super) async fn list_uploads(&self, call: &Call) -> Answer {

@@ -109,6 +109,7 @@ impl S3Front {
         self.check_quotas(call, &bucket, source.length()).await?;
         let mut object = copied(metadata::new_object(call, self.store.now())?, source.record(), replace);
         crate::s3::access::upload::stamp(call, &mut object);
+        self.lock_upload(call, &bucket, &mut object)?;
         if !replaces(call, "x-amz-tagging-directive")? {
             object.headers.retain(|(name, _)| name != tags::OBJECT);
             let kept = source.record().headers.iter().find(|(name, _)| name == tags::OBJECT);
@@ -142,6 +143,7 @@ impl S3Front {
         let mut response = xml.answer("CopyObjectResult")?;
         versions::insert_version(&mut response, versions::written(mode, written.version).as_deref());
         versions::insert_source(&mut response, source.version.as_deref());
+        self.add_expiration(call, &bucket, &record, response.headers_mut());
         encryption::reported(response, call, &record)
     }
 }

@@ -88,6 +88,11 @@ impl S3Front {
             return Err(S3Error::invalid_range().with("ActualObjectSize", bytes.length().to_string()));
         }
         let mut response = payload(builder, &record.content_type, bytes, ranges, call.is_head()).await?;
+        // The lock and expiry of a symlink's target say nothing about the symlink.
+        if object.path().object() == call.key() && object.path().container() == call.bucket() {
+            self.add_lock(call, record, response.headers_mut());
+            self.add_expiration(call, &*self.bucket_record(call).await?, record, response.headers_mut());
+        }
         self.withhold(call, response.headers_mut());
         for (parameter, name) in RESPONSES {
             if let Some(value) = call.query(parameter) {

@@ -20,6 +20,7 @@ impl S3Front {
         let (policy, mode) = (bucket.policy, versions::mode(&bucket));
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;
+        self.lock_upload(call, &bucket, &mut object)?;
         let condition = condition(call)?;
         let path = call.path();
         let declared = declared_size(call);
@@ -49,7 +50,9 @@ impl S3Front {
         if let Some((algorithm, value)) = checksum {
             builder = builder.header(algorithm.header(), value).header("x-amz-checksum-type", "FULL_OBJECT");
         }
-        encryption::reported(builder.body(empty())?, call, &record)
+        let mut response = builder.body(empty())?;
+        self.add_expiration(call, &bucket, &record, response.headers_mut());
+        encryption::reported(response, call, &record)
     }
 
     /// Looks at a condition before a body is read for nothing; it is looked at again when it counts.
