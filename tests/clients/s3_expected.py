@@ -109,6 +109,13 @@ TESTED_ELSEWHERE = {
 }
 
 KMS = {"ServerSideEncryption": "aws:kms"}
+# Operations whose members are covered by the tests of their feature: test_object_lock.py and test_lifecycle.py.
+TESTED_ELSEWHERE = {
+    "DeleteBucketLifecycle", "GetBucketLifecycle", "GetBucketLifecycleConfiguration", "PutBucketLifecycle",
+    "PutBucketLifecycleConfiguration", "GetObjectLegalHold", "GetObjectLockConfiguration", "GetObjectRetention",
+    "PutObjectLegalHold", "PutObjectLockConfiguration", "PutObjectRetention",
+}
+
 REPLACE = {"MetadataDirective": "REPLACE", "TaggingDirective": "REPLACE"}
 STORED = {
     "CacheControl": Expected("no-store", shows="cache-control: no-store"),
@@ -194,6 +201,10 @@ MEMBERS = {
         "ApplyServerSideEncryptionByDefault.KMSMasterKeyID": Expected("key", shows="<KMSMasterKeyID>key<"),
         "BucketKeyEnabled": Expected(True, shows="<BucketKeyEnabled>true<"),
         "BlockedEncryptionTypes.EncryptionType": Expected(["SSE-C"], shows="<EncryptionType>SSE-C<")}.items()},
+    # Object lock, which the scene's bucket does not have.
+    "ObjectLockEnabledForBucket": Expected(True, shows="<ObjectLockEnabled>"),
+    **{f"ObjectLock{name}": Expected(value, fails="InvalidRequest")
+       for name, value in {"Mode": "COMPLIANCE", "RetainUntilDate": FUTURE, "LegalHoldStatus": "ON"}.items()},
     # Checksums.
     "ContentMD5": wrong_digest(16),
     **{f"Checksum{name}": wrong_digest(length) for name, length in CHECKSUMS.items()},

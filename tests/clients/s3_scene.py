@@ -80,6 +80,7 @@ class Scene:
                  "?versioning", "-empty?location", "-new?acl", "-new?tagging"]
         reads += ["/k?acl", "?ownershipControls", "?publicAccessBlock", "-new?ownershipControls"]
         reads.append("?encryption")
+        reads.append("-new?object-lock")
         responses = [self.request("GET", suffix, headers={"x-amz-checksum-mode": "ENABLED"}) for suffix in reads]
         return self.normalize("".join(map(text_of, responses)))
 

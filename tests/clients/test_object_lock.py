@@ -227,7 +227,7 @@ def test_an_object_from_before_versioning_can_be_locked(s3, bucket, send):
 def test_swift_cannot_remove_or_change_a_locked_version(s3, locked, send):
     version, path = put(s3, locked, **COMPLIANCE), f"/{locked}/k"
     assert send("DELETE", f"{path}?version-id={version['VersionId']}").status_code == 403
-    for headers in ({"X-Delete-After": "1"}, {"X-Object-Manifest": "other/"}, {"X-Object-Meta-A": "b"}):
+    for headers in ({"X-Delete-After": "1"}, {"X-Object-Manifest": "other/prefix"}, {"X-Object-Meta-A": "b"}):
         assert send("POST", path, headers).status_code == 403
     assert s3.head_object(Bucket=locked, Key="k")["VersionId"] == version["VersionId"]
     # Each of these hides the version, as an S3 write or delete without a version ID does.
@@ -267,6 +267,7 @@ def test_manifests_and_symlinks_cannot_be_locked(s3, locked, send):
     send("DELETE", f"/{locked}/static?multipart-manifest=delete")
     assert_intact(s3, segment)
     configure(s3, locked, Mode="COMPLIANCE", Days=1)
+    put(s3, locked, "segment")
     for target, (headers, data) in writes.items():
         assert send("PUT", f"/{locked}/{target}", headers, data).status_code == 403
 

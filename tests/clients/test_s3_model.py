@@ -163,9 +163,7 @@ def test_an_unsupported_operation_changes_nothing(runner, operation):
     # A request that fell through to DeleteBucket or CreateBucket would succeed on the last two.
     for bucket in (scene.bucket, scene.empty_bucket, scene.new_bucket):
         response = scene.call(operation, arguments | address(model.input_shape, bucket))
-        if subresource in ("legal-hold", "retention"):
-            assert response.code == "InvalidRequest"
-        elif is_fixed and bucket == scene.new_bucket:
+        if is_fixed and bucket == scene.new_bucket:
             assert response.code == "NoSuchBucket"
         elif operation == "PutBucketNotification":
             # The deprecated name of a supported operation. The sample rule has no destination.

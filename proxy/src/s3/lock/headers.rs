@@ -75,21 +75,16 @@ impl S3Front {
         }
     }
 
-    /// Adds the parts of a version's lock that the caller may read.
-    pub(in crate::s3) fn add_lock(&self, call: &Call, record: &ObjectRecord, headers: &mut HeaderMap) {
+    /// Adds a version's lock. [`S3Front::withhold`] then removes what the caller may not read.
+    pub(in crate::s3) fn add_lock(&self, record: &ObjectRecord, headers: &mut HeaderMap) {
         let lock = ObjectLock::of(record);
-        let may = |action| self.permit(call, action, call.key()).is_ok();
-        if let Some(retention) = lock.retention
-            && may(Action::GetObjectRetention)
-        {
+        if let Some(retention) = lock.retention {
             headers.insert(MODE, HeaderValue::from_static(retention.mode.name()));
             if let Ok(date) = HeaderValue::try_from(format_date(retention.until)) {
                 headers.insert(UNTIL, date);
             }
         }
-        if let Some(held) = lock.legal_hold
-            && may(Action::GetObjectLegalHold)
-        {
+        if let Some(held) = lock.legal_hold {
             headers.insert(LEGAL_HOLD, HeaderValue::from_static(hold_status(held)));
         }
     }

@@ -90,7 +90,7 @@ impl S3Front {
         let mut response = payload(builder, &record.content_type, bytes, ranges, call.is_head()).await?;
         // The lock and expiry of a symlink's target say nothing about the symlink.
         if object.path().object() == call.key() && object.path().container() == call.bucket() {
-            self.add_lock(call, record, response.headers_mut());
+            self.add_lock(record, response.headers_mut());
             self.add_expiration(call, &*self.bucket_record(call).await?, record, response.headers_mut());
         }
         self.withhold(call, response.headers_mut());
