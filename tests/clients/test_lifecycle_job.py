@@ -9,6 +9,7 @@ import time
 import boto3
 import pytest
 from conftest import configured, down, until, up
+from receiver import Receiver
 from test_metrics import metrics, total
 
 PAST = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
@@ -18,8 +19,15 @@ MARKERS = {"Expiration": {"ExpiredObjectDeleteMarker": True}}
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory):
-    with configured(tmp_path_factory.mktemp("lifecycle") / "data", "[proxy.lifecycle]\nday = 1\n") as short_days:
+def receiver():
+    with Receiver() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory, receiver):
+    settings = f'[proxy.lifecycle]\nday = 1\n[proxy.webhook.main]\nurl = "{receiver.url}"\n'
+    with configured(tmp_path_factory.mktemp("lifecycle") / "data", settings) as short_days:
         yield short_days
 
 
@@ -141,6 +149,18 @@ def test_a_locked_version_expires_only_after_its_lock(store, s3, bucket):
     assert versions(s3, bucket) == [held, retained] and counter(store, "waiting") >= 2
     s3.put_object_legal_hold(Bucket=bucket, Key="k", VersionId=held, LegalHold={"Status": "OFF"})
     until(lambda: versions(s3, bucket) == [retained])
+
+
+def test_retention_and_expiry_send_events(s3, bucket, receiver):
+    s3.delete_bucket(Bucket=bucket)
+    s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    queue = {"QueueArn": "arn:aws:sqs:::main", "Events": ["s3:LifecycleExpiration:*", "s3:ObjectRetention:Put"]}
+    s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": [queue]})
+    s3.put_object(Bucket=bucket, Key="k")
+    s3.put_object_retention(Bucket=bucket, Key="k", Retention={})
+    configure(s3, bucket, rule(SOON, NONCURRENT))
+    expected = {"ObjectRetention:Put", "LifecycleExpiration:DeleteMarkerCreated", "LifecycleExpiration:Delete"}
+    until(lambda: {record["eventName"] for record in receiver.records(bucket)} == expected)
 
 
 def test_incomplete_uploads_are_aborted(store, s3, bucket):
