@@ -106,16 +106,12 @@ FIXED = {
 TESTED_ELSEWHERE = {
     "GetBucketPolicyStatus",
     *(f"{verb}Bucket{setting}" for verb in ("Get", "Put", "Delete") for setting in ("Policy", "Cors", "Website")),
-}
-
-KMS = {"ServerSideEncryption": "aws:kms"}
-# Operations whose members are covered by the tests of their feature: test_object_lock.py and test_lifecycle.py.
-TESTED_ELSEWHERE = {
     "DeleteBucketLifecycle", "GetBucketLifecycle", "GetBucketLifecycleConfiguration", "PutBucketLifecycle",
     "PutBucketLifecycleConfiguration", "GetObjectLegalHold", "GetObjectLockConfiguration", "GetObjectRetention",
     "PutObjectLegalHold", "PutObjectLockConfiguration", "PutObjectRetention",
 }
 
+KMS = {"ServerSideEncryption": "aws:kms"}
 REPLACE = {"MetadataDirective": "REPLACE", "TaggingDirective": "REPLACE"}
 STORED = {
     "CacheControl": Expected("no-store", shows="cache-control: no-store"),

@@ -103,7 +103,10 @@ impl S3Front {
     async fn requested_lock(&self, call: &Call) -> Result<ObjectLock, S3Error> {
         let bucket = self.bucket_with_lock(call).await?;
         match self.store.head_of(&call.path(), bucket.policy, which(call)?).await {
-            Ok(record) if !is_delete_marker(&record) => Ok(ObjectLock::of(&record)),
+            Ok(record) if !is_delete_marker(&record) => {
+                self.check_object(call, Some(&record))?;
+                Ok(ObjectLock::of(&record))
+            }
             Ok(_) => Err(self.version_error(call, StoreError::NoObject).await),
             Err(error) => Err(self.version_error(call, error).await),
         }
