@@ -148,3 +148,16 @@ def test_conditions_see_the_signature_and_the_headers(store, s3, bucket):
     assert unsigned(store, f"{bucket}/a", Referer="https://example.org/page") == 403
     assert s3.get_object(Bucket=bucket, Key="a")["ContentLength"] == 1
     assert unsigned(store, Signer(store.endpoints["s3"]).presign(f"/{bucket}/a", 60)[1:]) == 403
+
+
+def test_every_spelling_of_a_copy_source_meets_a_deny(store):
+    s3, bucket = client(store, "one:ada"), "copies"
+    s3.create_bucket(Bucket=bucket)
+    for key in ("secret", "open"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    secret = {"StringEquals": {"s3:x-amz-copy-source": "copies/secret"}}
+    deny = statement(bucket, Effect="Deny", Action="s3:PutObject", Condition=secret)
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(deny))
+    for source in ("copies/secret", "/copies/secret", "AUTH_one__copies/secret", "copies/secret?versionId=null"):
+        assert error(s3.copy_object, Bucket=bucket, Key="copy", CopySource=source) == "AccessDenied", source
+    s3.copy_object(Bucket=bucket, Key="copy", CopySource="AUTH_one__copies/open")

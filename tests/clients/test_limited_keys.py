@@ -8,7 +8,7 @@ import subprocess
 import boto3
 import pytest
 import requests
-from accounts import KEY, running
+from accounts import KEY, running, s3_client
 from botocore.exceptions import ClientError
 from conftest import KODIAK, Store, down, kodiak, up
 
@@ -92,6 +92,7 @@ def test_a_key_stays_in_its_bucket_and_prefix(store, s3, bucket):
         (app.list_multipart_uploads, {}),
         (app.copy_object, {"Key": "in/c", "CopySource": f"{bucket}/out/a"}),
         (app.copy_object, {"Key": "in/c", "CopySource": f"{other}/in/a"}),
+        (app.copy_object, {"Key": "in/c", "CopySource": "no-such-bucket/in/a"}),
         (app.upload_part_copy, {**part, "UploadId": own, "CopySource": f"{bucket}/out/a"}),
         (app.abort_multipart_upload, {"Key": "out/big", "UploadId": foreign}),
         (app.put_object, {"Key": "in/c", "ACL": "public-read"}),
@@ -149,6 +150,12 @@ def test_only_owners_manage_their_own_accounts_keys(store, bucket):
     login = {"X-Auth-User": key["access_key"], "X-Auth-Key": key["secret_key"]}
     assert requests.get(store.endpoints["swift"]["auth_url"], headers=login, timeout=60).status_code == 401
     client(store, key).head_bucket(Bucket=bucket)
+
+
+def test_a_version_2_url_cannot_be_turned_into_a_key_listing(store):
+    owner = s3_client(store.endpoints["s3"]["url"], "two:bob", signature_version="s3")
+    url = owner.generate_presigned_url("list_buckets")
+    assert [requests.get(url + extra, timeout=60).status_code for extra in ("", "&kodiak-keys")] == [200, 403]
 
 
 def test_keys_survive_a_restart_but_not_their_user(tmp_path):

@@ -199,13 +199,7 @@ impl Key {
         let context = request.context;
         Some(match self {
             Key::CopySource => {
-                // Compared in decoded form, or a client could avoid a Deny by encoding the name differently.
-                Value::Text(
-                    match percent_decode_str(context.header("x-amz-copy-source")?).decode_utf8_lossy() {
-                        Cow::Borrowed(source) => source.trim_start_matches('/').into(),
-                        Cow::Owned(source) => source.trim_start_matches('/').to_owned().into(),
-                    },
-                )
+                Value::Text(copy_source(context.header("x-amz-copy-source")?, request.account))
             }
             Key::RemainingRetentionDays => {
                 let seconds = parse_time(context.header(RETAIN_UNTIL)?)? - context.now().seconds() as f64;
@@ -255,6 +249,19 @@ impl Value<'_> {
             Value::Time(seconds) => Some(*seconds as f64),
             _ => None,
         }
+    }
+}
+
+/// A copy source as `bucket/key`. All spellings of a source in `account` give one value, so none avoids a Deny.
+fn copy_source<'a>(header: &'a str, account: &str) -> Cow<'a, str> {
+    fn bare<'t>(source: &'t str, account: &str) -> &'t str {
+        let source = source.trim_start_matches('/');
+        source.strip_prefix(account).and_then(|rest| rest.strip_prefix("__")).unwrap_or(source)
+    }
+    let path = header.split_once('?').map_or(header, |(path, _version)| path);
+    match percent_decode_str(path).decode_utf8_lossy() {
+        Cow::Borrowed(source) => bare(source, account).into(),
+        Cow::Owned(source) => bare(&source, account).to_owned().into(),
     }
 }
 

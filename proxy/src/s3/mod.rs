@@ -122,10 +122,15 @@ impl S3Front {
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
         let sender = self.authenticate(&mut parts, &query).await?;
         let mut call = Call::new(parts, query, &self.settings, sender)?;
-        if call.bucket.is_none() && call.has(KEYRING_ROUTE) {
+        let is_admin = call.bucket.is_none() && (call.has(KEYRING_ROUTE) || call.has(keys::ROUTE));
+        // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
+        if is_admin && call.signature.is_some_and(|signature| !signature.v4) {
+            return Err(S3Error::denied("This route requires signature version 4."));
+        }
+        if is_admin && call.has(KEYRING_ROUTE) {
             return Box::pin(self.manage_keyring(&call, body)).await;
         }
-        if call.bucket.is_none() && call.has(keys::ROUTE) {
+        if is_admin {
             return Box::pin(self.manage_keys(&call, body)).await;
         }
         let operation = match Operation::parse(&call) {

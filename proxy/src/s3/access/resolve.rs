@@ -65,6 +65,7 @@ impl S3Front {
     fn require_bucket(&self, call: &Call) -> Result<(), S3Error> {
         match call.record {
             Some(_) => Ok(()),
+            None if call.scope.is_some() => Err(S3Error::access_denied()),
             None if self.reveals_missing_buckets() || call.principal.reads(call.account()) => {
                 Err(call.missing_bucket())
             }
