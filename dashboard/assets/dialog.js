@@ -37,10 +37,28 @@ function showWords(output, text) {
   output.replaceChildren(...text.split(/(\s+)/).map((piece) => (piece.trim() ? wrap(piece) : piece)));
 }
 
+/**
+ * Asks the server for the command, one request at a time, until it matches the fields.
+ * @param {HTMLFormElement} form
+ * @param {Element} output
+ */
+async function computeCommand(form, output) {
+  if (output.ariaBusy) return;
+  output.ariaBusy = "true";
+  for (let sent = null; form.isConnected && sent !== String(fields(form)); ) {
+    sent = String(fields(form));
+    const response = request("PUT", form.getAttribute("action") ?? "", fields(form));
+    // Submitting the form reports the same error.
+    showWords(output, await response.then((it) => it.json()).catch(() => ""));
+  }
+  output.ariaBusy = null;
+}
+
 /** @param {HTMLFormElement} form */
 function showCommand(form) {
   const output = form.querySelector(".command code");
   if (!output) return;
+  if ("computed" in form.dataset) return void computeCommand(form, output);
   /** @type {import("./command.js").Values} */
   const values = {};
   for (const [name, value] of Object.entries(JSON.parse(form.dataset.bound ?? "{}"))) values[name] = value ? [value] : [];

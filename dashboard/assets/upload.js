@@ -1,11 +1,12 @@
 // Uploads. The browser reads each file from disk as it sends it, so memory does not grow with the file's size.
 
-import { Failure, csrfToken, find, instantiate, on, randomId, request, showError } from "./dom.js";
+import { Failure, csrfToken, find, instantiate, on, request, showError } from "./dom.js";
 import { refresh } from "./navigate.js";
 
 const CONCURRENT_FILES = 3;
-/** The object store's limit on the parts of one object. */
+/** The dashboard's limit on the parts of one object, and S3's on their size. */
 const MAX_PARTS = 1000;
+const MIN_PART_SIZE = 5 << 20;
 const ATTEMPTS = 3;
 
 /** @typedef {{signal: AbortSignal, progress: (bytes: number) => void}} Transfer */
@@ -14,6 +15,8 @@ const ATTEMPTS = 3;
 /** @type {(() => Promise<void>)[]} */
 const waiting = [];
 let running = 0;
+/** The URLs of the multipart uploads in progress. @type {Set<string>} */
+const unfinished = new Set();
 
 /**
  * `fetch` cannot report the progress of an upload.
@@ -52,31 +55,38 @@ async function putWithRetries(url, body, transfer) {
 }
 
 /**
+ * Deletes an upload's parts, even while the tab closes. If this fails, the bucket's settings list the upload.
  * @param {string} url
+ */
+function abort(url) {
+  return fetch(url, { method: "DELETE", headers: { "x-csrf-token": csrfToken() }, keepalive: true }).catch(() => {});
+}
+
+/**
+ * @param {Folder} folder
+ * @param {string} query Names the object.
  * @param {File} file
- * @param {number} partSize
  * @param {Transfer} transfer
  */
-async function putInParts(url, file, partSize, { signal, progress }) {
-  const size = Math.max(partSize, Math.ceil(file.size / MAX_PARTS));
+async function putInParts(folder, query, file, { signal, progress }) {
+  const started = await request("POST", `${folder.url}/uploads${query}&type=${encodeURIComponent(file.type)}`);
+  const url = `${folder.url}/parts${query}&upload=${encodeURIComponent(await started.json())}`;
+  const size = Math.max(folder.partSize, MIN_PART_SIZE, Math.ceil(file.size / MAX_PARTS));
   const sizes = [];
+  unfinished.add(url);
   try {
     for (let offset = 0; offset < file.size; offset += size) {
       const part = file.slice(offset, offset + size);
-      await putWithRetries(`${url}&part=${sizes.length}`, part, { signal, progress: (sent) => progress(offset + sent) });
       sizes.push(part.size);
+      await putWithRetries(`${url}&part=${sizes.length}`, part, { signal, progress: (sent) => progress(offset + sent) });
     }
+    await request("POST", url, new Blob([JSON.stringify({ sizes })], { type: "application/json" }));
   } catch (error) {
-    // If this fails too, the parts expire.
-    await request("DELETE", url).catch(() => {});
+    await abort(url);
     throw error;
+  } finally {
+    unfinished.delete(url);
   }
-  const completion = new Blob([JSON.stringify({ sizes, content_type: file.type })], { type: "application/json" });
-  await request("POST", url, completion).catch(async (error) => {
-    // The parts no longer expire. Only a refusal shows that no object will need them.
-    if (error instanceof Failure && error.status >= 400 && error.status < 500) await request("DELETE", url).catch(() => {});
-    throw error;
-  });
 }
 
 async function work() {
@@ -139,14 +149,14 @@ function uploadObject(folder, path, file) {
     });
     if (exists && !confirm(find("#uploads").dataset.replace?.replace("{}", () => path))) return;
     if (file.size <= folder.partSize) return putWithRetries(`${folder.url}/data${query}`, file, transfer);
-    return putInParts(`${folder.url}/parts${query}&upload=${randomId()}`, file, folder.partSize, transfer);
+    return putInParts(folder, query, file, transfer);
   });
 }
 
 /** @returns {Folder} */
 function currentFolder() {
   const { upload = "", prefix = "", partSize } = find("#main").dataset;
-  return { url: upload, prefix, partSize: Number(partSize) };
+  return { url: upload, prefix, partSize: Number(partSize ?? Infinity) };
 }
 
 /**
@@ -191,5 +201,6 @@ export function startUploads() {
     };
     return Promise.all([...(event.dataTransfer?.items ?? [])].map(start));
   });
+  addEventListener("pagehide", () => unfinished.forEach(abort));
   addEventListener("beforeunload", (event) => running > 0 && event.preventDefault());
 }

@@ -109,7 +109,7 @@ impl Service {
             query: Vec::new(),
             headers: Vec::new(),
             json: None,
-            stream: None,
+            body: None,
         }
     }
 
@@ -147,13 +147,24 @@ pub struct Call {
     query: Vec<(&'static str, String)>,
     headers: Vec<(&'static str, String)>,
     pub json: Option<Value>,
-    stream: Option<reqwest::Body>,
+    body: Option<reqwest::Body>,
 }
 
 impl Call {
     /// Adds a query parameter, unless its value is empty.
     pub fn query(mut self, name: &'static str, value: impl Into<String>) -> Call {
         self.query.extend(Some((name, value.into())).filter(|(_, value)| !value.is_empty()));
+        self
+    }
+
+    /// Adds a query parameter without a value, such as an S3 subresource.
+    pub fn flag(mut self, name: &'static str) -> Call {
+        self.query.push((name, String::new()));
+        self
+    }
+
+    pub fn text(mut self, body: String) -> Call {
+        self.body = Some(body.into());
         self
     }
 
@@ -169,7 +180,7 @@ impl Call {
 
     /// Forwards a request body without buffering it.
     pub fn stream(mut self, body: axum::body::Body) -> Call {
-        self.stream = Some(reqwest::Body::wrap_stream(body.into_data_stream()));
+        self.body = Some(reqwest::Body::wrap_stream(body.into_data_stream()));
         self
     }
 
@@ -179,7 +190,7 @@ impl Call {
         if self.path.split('/').skip(1).any(|segment| matches!(segment, "" | "." | "..")) {
             return Err(Error::not_found());
         }
-        let is_transfer = self.stream.is_some() || self.service == Service::Swift;
+        let is_transfer = self.body.is_some() || self.service == Service::Swift;
         let mut request = client.request(self.method, format!("{endpoint}{}", self.path)).query(&self.query);
         request = request.timeout(if is_transfer { TRANSFER_TIMEOUT } else { CALL_TIMEOUT });
         let version = self.microversion.map(|version| ("openstack-api-version", version.to_owned()));
@@ -189,8 +200,8 @@ impl Call {
         if let Some(json) = &self.json {
             request = request.json(json);
         }
-        if let Some(stream) = self.stream {
-            request = request.body(stream);
+        if let Some(body) = self.body {
+            request = request.body(body);
         }
         request.send().await.map_err(|error| {
             if error.is_builder() {

@@ -64,8 +64,19 @@ impl Context {
     pub async fn send(&self, call: Call) -> Result<reqwest::Response> {
         let missing = || Error::new(StatusCode::NOT_FOUND, t("This service is not running."));
         let endpoint = self.session.endpoints.get(&call.service).ok_or_else(missing)?;
-        let call = call.header("x-auth-token", self.session.token.expose());
+        let token = self.session.token.expose();
+        let call = match call.service {
+            Service::S3 => call.header("authorization", format!("Bearer {token}")),
+            _ => call.header("x-auth-token", token),
+        };
         api::successful(call.send(&self.app.client, &endpoint.internal).await?).await
+    }
+
+    /// The headers of a path as a client without credentials gets them, if it may read it.
+    pub async fn head_anonymously(&self, service: Service, path: &str) -> Option<http::HeaderMap> {
+        let endpoint = self.session.endpoints.get(&service)?;
+        let response = service.head(path).send(&self.app.client, &endpoint.internal).await.ok()?;
+        response.status().is_success().then(|| response.headers().clone())
     }
 
     /// Makes a call and parses the member `key` of its response.

@@ -6,6 +6,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::i18n::t;
+use crate::s3::Element;
 use crate::ui::Html;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -49,8 +50,9 @@ impl Error {
     /// Reads the message and request id of an API's error response.
     pub async fn from_response(response: reqwest::Response) -> Error {
         let status = response.status();
-        let id =
-            ["x-openstack-request-id", "x-trans-id"].iter().find_map(|name| response.headers().get(*name));
+        let id = ["x-openstack-request-id", "x-trans-id", "x-amz-request-id"]
+            .iter()
+            .find_map(|name| response.headers().get(*name));
         let request_id = id.and_then(|id| id.to_str().ok()).map(str::to_owned);
         let message = message(&response.text().await.unwrap_or_default());
         let message = if message.is_empty() { status.to_string() } else { message };
@@ -66,12 +68,17 @@ impl Error {
     }
 }
 
-/// OpenStack's APIs nest `message` under different keys. Swift sends text or a short HTML page.
+/// OpenStack's APIs nest `message` under different keys. S3 sends XML, and Swift text or a short HTML page.
 fn message(body: &str) -> String {
     if let Ok(Value::Object(object)) = serde_json::from_str(body) {
         let nested = object.values().find_map(|inner| inner.get("message"));
         let message = object.get("message").or(nested).and_then(Value::as_str).unwrap_or(body);
         return without_exception(message).to_owned();
+    }
+    if body.starts_with("<?xml")
+        && let Ok(error) = Element::parse(body)
+    {
+        return error.get("Message").to_owned();
     }
     let paragraph = body.strip_prefix("<html>").and_then(|page| page.split_once("<p>")?.1.split_once("</p>"));
     paragraph.map_or(body, |(text, _)| text).trim().to_owned()
@@ -113,6 +120,7 @@ mod tests {
             r#"{"message": "no", "code": "400 Bad Request"}"#,
             "<html><h1>Conflict</h1><p>no</p></html>",
             r#"{"overLimit": {"message": "VolumeLimitExceeded: no"}}"#,
+            "<?xml version=\"1.0\"?><Error><Code>Bad</Code><Message>no</Message></Error>",
             "no\n",
         ] {
             assert_eq!(message(body), "no");

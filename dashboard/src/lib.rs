@@ -17,6 +17,7 @@ mod i18n;
 mod navigation;
 mod pages;
 mod resource;
+mod s3;
 mod server;
 mod session;
 mod settings;

@@ -16,7 +16,9 @@ use crate::api::header;
 use crate::context::{Context, to_login};
 use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
-use crate::pages::{access, health, images, login, objects, overview, servers, topology, transfer};
+use crate::pages::{
+    access, health, images, login, multipart, objects, overview, servers, topology, transfer,
+};
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
 use crate::ui::{Done, Html, Page};
@@ -121,9 +123,10 @@ fn build(
         .route("/buckets/{id}", page(handler!(objects::browse)))
         .route("/buckets/{id}/object", page(handler!(objects::show)))
         .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
+        .route("/buckets/{id}/uploads", post(multipart::start))
         .route(
             "/buckets/{id}/parts",
-            put(transfer::upload_part).post(transfer::complete).delete(transfer::abort),
+            put(multipart::upload_part).post(multipart::complete).delete(multipart::abort),
         )
         .route("/images/{id}/data", put(images::upload_data))
         .route("/servers/{id}/console", page(handler!(servers::console)))
@@ -131,7 +134,7 @@ fn build(
         .route("/account", page(handler!(access::page)))
         .route("/account/{file}", get(access::download))
         .route("/health", page(handler!(health::page)))
-        .route("/forms/{kind}/{action}", get(open_form).post(submit_form))
+        .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
         .route("/{kind}", page(handler!(resource::list_page)))
         .route("/{kind}/{id}", page(handler!(resource::detail_page)))
         .fallback(async || Error::not_found());
@@ -201,4 +204,9 @@ async fn open_form(cx: Context) -> Result<Html> {
 /// The form is built again, so its fields and its target never come from the browser.
 async fn submit_form(cx: Context, Form(values): Form<Vec<(String, String)>>) -> Result<Json<Done>> {
     resource::form(cx.clone()).await?.submit(cx, &values).await.map(Json)
+}
+
+/// Returns the form's equivalent command for these values, and changes nothing.
+async fn preview_command(cx: Context, Form(values): Form<Vec<(String, String)>>) -> Result<Json<String>> {
+    resource::form(cx).await?.preview(&values).map(Json)
 }

@@ -15,6 +15,7 @@ pub struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_url: Option<String>,
     /// Files larger than this are uploaded in parts of this size, in bytes. From 1 MiB to 5 GiB. Default 1 GiB.
+    /// S3 needs parts of at least 5 MiB, so a smaller value only lowers the threshold.
     pub part_size: u64,
     /// Limits of the listener.
     pub server: ServerSettings,

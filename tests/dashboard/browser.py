@@ -84,6 +84,7 @@ class Dashboard:
                 control.fill(str(value))
 
     def command(self):
+        expect(self.dialog.locator("[aria-busy]")).to_have_count(0)
         return self.dialog.locator(".command code").text_content()
 
     def send(self, fields=None, check=None):

@@ -14,6 +14,7 @@ KODIAK = os.environ["KODIAK"]
 TIMEOUT = 120
 # Part of most names in these tests. If a page took it for markup, the page would have an <xss> element.
 MARKUP = "<xss a='1'>\"&amp;"
+WEBHOOK = "arn:aws:sqs:::tests"
 VERSIONS = {"block-storage": "volume 3.71", "compute": "compute 2.96"}
 SUFFIXES = {"image": "/v2", "network": "/v2.0"}
 
@@ -59,6 +60,8 @@ class Cloud:
             if keys is None:
                 text = re.sub(rf"^\[{name}(\..*)?\]\n([^\[\n].*\n|\n)*", "", text, flags=re.MULTILINE)
                 continue
+            if f"[{section}]" not in text:
+                text += f"\n[{section}]\n"
             found = re.search(rf"^\[{name}\]\n(([^\[\n].*\n|\n)*)", text, flags=re.MULTILINE)
             kept = [line for line in found[1].splitlines() if line.split(" =")[0] not in keys]
             added = [f"{key} = {json.dumps(value)}" for key, value in keys.items() if value is not None]

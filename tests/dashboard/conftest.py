@@ -1,9 +1,11 @@
 """One cloud and one browser for all tests. Each test gets a project and a browser profile of its own."""
 
+import http.server
 import json
 import os
 import shutil
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -14,10 +16,28 @@ from playwright.sync_api import sync_playwright
 CLIENTS = Path(os.environ["KODIAK_CLIENTS"]) / "bin"
 
 
+class AcceptEvents(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(204)
+        self.end_headers()
+
+
 @pytest.fixture(scope="session")
-def cloud(tmp_path_factory):
+def webhook():
+    """The URL of a receiver. Saving a notification rule sends it a test event."""
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), AcceptEvents) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()
+
+
+@pytest.fixture(scope="session")
+def cloud(tmp_path_factory, webhook):
     """Its servers have no guests, and files above 1 MiB are uploaded in parts."""
     settings = {"dashboard": {"part_size": 1 << 20}, "compute.hypervisor": {"driver": "test"}}
+    settings["proxy.encryption"] = {"customer_keys_over_http": True}
+    settings["proxy.webhook.tests"] = {"url": webhook}
     cloud = Cloud(tmp_path_factory.mktemp("kodiak") / "data", settings)
     yield cloud
     cloud.down()

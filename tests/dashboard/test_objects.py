@@ -35,6 +35,10 @@ def keys(user, bucket="files"):
     return [entry["name"] for entry in user.get("object-store", f"/{bucket}", format="json")]
 
 
+def public_link(ui):
+    return ui.main.locator(".code", has_text="Public link").locator("code")
+
+
 def share(ui, row):
     ui.choose("Share link", row)
     ui.send({"Expires in": "1 hour"})
@@ -94,56 +98,45 @@ def test_a_listing_is_paged_and_searched_by_prefix(ui, user, s3):
     expect(ui.main.locator("tbody tr")).to_have_count(8)
 
 
-def test_a_large_file_goes_in_parts_that_end_with_the_object(ui, user, s3, tmp_path):
-    file = tmp_path / "large.bin"
+def uploads(s3):
+    return s3.list_multipart_uploads(Bucket="files").get("Uploads", [])
+
+
+def test_a_large_file_goes_in_parts(ui, user, s3, tmp_path):
+    file = tmp_path / "large 100%.mp4"
     ui.goto("/buckets/files")
     ui.page.on("dialog", lambda question: question.accept())
     for seed in (1, 2):
-        file.write_bytes(random.Random(seed).randbytes((3 << 20) + 1))
+        file.write_bytes(random.Random(seed).randbytes((10 << 20) + 1))
         ui.upload(file)
-        assert read(s3, "large.bin") == file.read_bytes()
-        parts = keys(user, "files_segments")
-        assert len(parts) == 4
-        assert not any(
-            "X-Delete-At" in user.call("HEAD", "object-store", f"/files_segments/{it}").headers for it in parts
-        )
-    assert requests.get(share(ui, "large.bin")).content == file.read_bytes()
+        assert read(s3, file.name) == file.read_bytes()
+    found = s3.head_object(Bucket="files", Key=file.name)
+    assert found["ETag"].endswith('-3"') and found["ContentType"] == "video/mp4" and uploads(s3) == []
+    assert requests.get(share(ui, file.name)).content == file.read_bytes()
     ui.choose("Change access")
     ui.submit({"Anyone with a link can read the objects": True})
-    assert requests.get(user.urls["object-store"] + "/files/large.bin").content == file.read_bytes()
-    user.call("COPY", "object-store", "/files/large.bin", headers={"Destination": "files/copy"})
-    ui.choose("Delete", "copy")
-    ui.submit()
-    assert read(s3, "large.bin") == file.read_bytes()
-    ui.choose("Delete", "large.bin")
-    ui.submit()
-    assert keys(user) == keys(user, "files_segments") == []
+    ui.follow(file.name)
+    assert requests.get(public_link(ui).text_content()).content == file.read_bytes()
 
 
-def test_parts_are_never_listed_in_public_and_follow_the_buckets_acl(ui, user, s3, tmp_path):
-    (tmp_path / "large.bin").write_bytes(bytes(3 << 20))
+@pytest.mark.parametrize("ending", ["cancel", "leave"])
+def test_an_abandoned_upload_leaves_nothing(ui, user, s3, tmp_path, ending):
+    (tmp_path / "large.bin").write_bytes(bytes(15 << 20))
     ui.goto("/buckets/files")
-    ui.page.on("dialog", lambda question: question.accept())
-    for acl, expected in [("public-read", ".r:*"), ("private", None)]:
-        s3.put_bucket_acl(Bucket="files", ACL=acl)
-        ui.upload(tmp_path / "large.bin")
-        assert user.call("HEAD", "object-store", "/files_segments").headers.get("X-Container-Read") == expected
-
-
-def test_a_cancelled_upload_leaves_nothing(ui, user, s3, tmp_path):
-    (tmp_path / "large.bin").write_bytes(bytes(3 << 20))
-    ui.goto("/buckets/files")
-    ui.page.route("**/parts?*part=1", lambda route: None)
-    with ui.page.expect_request("**/parts?*part=1"):
+    ui.page.route("**/parts?*part=2", lambda route: None)
+    with ui.page.expect_request("**/parts?*part=2"):
         ui.page.locator("#files").set_input_files(tmp_path / "large.bin")
     expect(ui.page.locator(".upload")).to_contain_text("33%")
-    [part] = keys(user, "files_segments")
-    assert "X-Delete-At" in user.call("HEAD", "object-store", f"/files_segments/{part}").headers
-    ui.section("Buckets")
-    ui.check("uploading")
-    with ui.page.expect_response(lambda response: response.request.method == "DELETE"):
+    assert len(uploads(s3)) == 1
+    if ending == "cancel":
+        ui.section("Buckets")
+        ui.check("uploading")
         ui.page.locator(".upload").get_by_role("button", name="Cancel").click()
-    assert keys(user) == keys(user, "files_segments") == []
+    else:
+        ui.page.on("dialog", lambda question: question.accept())
+        ui.goto("/")
+    until(lambda: not uploads(s3), "the upload to be aborted")
+    assert keys(user) == []
 
 
 def test_replacing_an_object_asks_first(ui, s3, tmp_path):
@@ -182,18 +175,19 @@ def test_versions_are_listed_restored_and_deleted(ui, user, s3, tmp_path):
     assert read(s3, "report") == large
     ui.choose("Delete", "Current version")
     ui.submit()
-    assert keys(user, "files_segments") == []
+    assert "Versions" not in s3.list_object_versions(Bucket="files")
 
 
-def test_parts_outlive_an_object_that_legacy_versioning_archives(ui, user, s3, tmp_path):
+def test_a_large_upload_does_not_bypass_legacy_versioning(ui, user, s3, tmp_path):
+    s3.put_object(Bucket="files", Key="large.bin", Body=b"old")
     user.call("PUT", "object-store", "/archive")
     user.call("POST", "object-store", "/files", headers={"X-History-Location": "archive"})
     (tmp_path / "large.bin").write_bytes(bytes(2 << 20))
     ui.goto("/buckets/files")
-    ui.upload(tmp_path / "large.bin")
-    ui.choose("Delete", "large.bin")
-    ui.submit()
-    assert keys(user) == [] and len(keys(user, "files_segments")) == 2
+    ui.page.on("dialog", lambda question: question.accept())
+    ui.page.locator("#files").set_input_files(tmp_path / "large.bin")
+    expect(ui.page.locator(".upload").get_by_role("alert")).to_contain_text("cannot archive")
+    assert read(s3, "large.bin") == b"old"
 
 
 def test_links_are_public_or_signed(ui, user, s3):
@@ -211,7 +205,8 @@ def test_links_are_public_or_signed(ui, user, s3):
         ui.submit({"Anyone with a link can read the objects": is_public})
         assert requests.get(plain).status_code == status
         ui.goto(f"/buckets/files/object?key={quote(key, safe='')}")
-        expect(ui.main.get_by_text(plain)).to_have_count(int(is_public))
+        shown = public_link(ui).all_text_contents()
+        assert [requests.get(it).content for it in shown] == [PIXEL] * is_public
     ui.check("object")
 
 

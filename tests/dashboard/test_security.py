@@ -11,6 +11,8 @@ WRITES = [
     ("POST", "/logout"),
     ("POST", "/switch?id=x"),
     ("PUT", "/buckets/files/data?key=x"),
+    ("PUT", "/forms/bucket-settings/policy?id=files"),
+    ("POST", "/buckets/files/uploads?key=x"),
     ("PUT", "/buckets/files/parts?key=x"),
     ("POST", "/buckets/files/parts?key=x"),
     ("DELETE", "/buckets/files/parts?key=x"),

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::resource::{Kind, View, action, view};
-use crate::ui::{Cell, Choice, Code, Facts, Field, Form, Page, Reveal};
+use crate::ui::{Cell, Choice, Code, Facts, Field, Form, Page, Reveal, quote};
 
 /// The account has a page of its own. This kind only holds its forms.
 pub static ACCOUNT: Kind = Kind {
@@ -91,13 +91,6 @@ impl From<Credential> for View {
             .column(t("Expires"), credential.expires_at.map_or(t("Never").into(), Cell::time))
             .fact(t("Description"), credential.description)
     }
-}
-
-/// Quotes a word for a POSIX shell.
-fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty()
-        && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn exports(variables: &[(&str, &str)]) -> String {
@@ -277,18 +270,4 @@ async fn switch_project(cx: Context) -> Result<Form> {
     let mut projects: Vec<Named> = cx.fetch(Identity.get("/auth/projects"), "projects").await?;
     projects.sort_by_key(|project| project.name.to_lowercase());
     Ok(Form::new(t("Switch project")).content(&ProjectList { projects, current: cx.project() }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quote;
-
-    #[test]
-    fn a_shell_reads_a_quoted_word_back_unchanged() {
-        for word in ["plain", "", "a b", "it's", "$(id) `id` \\ \"x\"\n*"] {
-            let output =
-                std::process::Command::new("sh").arg("-c").arg(format!("printf %s {}", quote(word))).output();
-            assert_eq!(output.unwrap().stdout, word.as_bytes());
-        }
-    }
 }

@@ -3,7 +3,6 @@
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
-use super::transfer::segments_of;
 use crate::api::{Id, Named, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
@@ -84,15 +83,18 @@ impl Bucket {
         self.0.contains_key(VERSIONING)
     }
 
-    /// Whether a replaced or deleted object may live on, by either kind of Swift's versioning.
-    pub fn may_keep_old_objects(&self) -> bool {
-        [VERSIONING, "x-versions-location", "x-history-location"]
-            .iter()
-            .any(|name| self.0.contains_key(*name))
+    /// Whether Swift's legacy versioning moves replaced objects to another container. S3 writes bypass it.
+    pub fn has_archive(&self) -> bool {
+        ["x-versions-location", "x-history-location"].iter().any(|name| self.0.contains_key(*name))
     }
 }
 
-/// S3's rules for bucket names. Swift allows more, but S3 clients could not reach such a bucket.
+/// The container in which the `swift` client stores the parts of a bucket's large objects.
+fn segments_of(bucket: &Id) -> Id {
+    Id(format!("{}_segments", bucket.0))
+}
+
+/// S3's rules for bucket names. Swift allows more, but many S3 clients refuse such a name.
 fn is_s3_name(name: &str) -> bool {
     let is_label = |label: &str| {
         let is_plain =

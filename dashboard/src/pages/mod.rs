@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod backups;
+mod bucket_settings;
 pub mod buckets;
 mod chart;
 pub mod flavors;
@@ -12,8 +13,10 @@ pub mod images;
 pub mod keypairs;
 mod launch;
 pub mod login;
+pub mod multipart;
 pub mod networks;
 mod object_actions;
+mod object_protection;
 pub mod objects;
 pub mod overview;
 pub mod projects;
@@ -37,6 +40,7 @@ pub static KINDS: &[&Kind] = &[
     &access::S3_KEYS,
     &backups::BACKUPS,
     &backups::SNAPSHOTS,
+    &bucket_settings::SETTINGS,
     &buckets::BUCKETS,
     &flavors::FLAVORS,
     &flavors::HYPERVISORS,

@@ -9,8 +9,8 @@ use sha2::Sha256;
 use time::OffsetDateTime;
 
 use super::buckets::{self, Bucket};
+use super::object_protection::{legal_hold, retention};
 use super::objects::{Object, folder_href};
-use super::transfer::Parts;
 use crate::api::{Id, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
@@ -30,6 +30,8 @@ pub static OBJECTS: Kind = Kind {
         action!(create_folder, t("Create folder")),
         action!(share, t("Share link")),
         action!(restore, t("Restore")),
+        action!(retention, t("Retention")),
+        action!(legal_hold, t("Legal hold")),
         action!(delete, t("Delete")),
         action!(delete_folder, t("Delete")),
     ],
@@ -124,12 +126,7 @@ fn warn_of_parts(form: Form, bucket: &Id) -> Form {
 }
 
 async fn remove(cx: &Context, object: Object) -> Result<()> {
-    let parts = Parts::only_used_by(cx, &object).await?;
-    optional(cx.send(object.call(Method::DELETE)).await)?;
-    match parts {
-        Some(parts) => parts.delete(cx).await,
-        None => Ok(()),
-    }
+    optional(cx.send(object.call(Method::DELETE)).await).map(drop)
 }
 
 async fn delete_folder(cx: Context) -> Result<Form> {
@@ -154,7 +151,7 @@ async fn delete_folder(cx: Context) -> Result<Form> {
 }
 
 /// Lists up to 1,000 objects with a prefix, after `marker`.
-pub async fn objects_under(cx: &Context, bucket: &Id, prefix: &str, marker: &str) -> Result<Vec<Object>> {
+async fn objects_under(cx: &Context, bucket: &Id, prefix: &str, marker: &str) -> Result<Vec<Object>> {
     #[derive(Deserialize)]
     struct Entry {
         name: String,

@@ -6,13 +6,16 @@ use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::{Rfc2822, Rfc3339};
 
+use super::bucket_settings::{self, Exposure};
 use super::buckets::{self, BUCKETS, Bucket};
 use super::object_actions::OBJECTS;
+use super::object_protection;
 use super::transfer::Preview;
 use crate::api::{self, Call, Id, Service, encode, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
+use crate::s3::Target;
 use crate::ui::{
     Badge, Button, Cell, Code, Facts, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, bytes,
 };
@@ -44,6 +47,11 @@ impl Object {
 
     pub fn call(&self, method: Method) -> Call {
         Service::Swift.call(method, self.path()).query("version-id", &self.version)
+    }
+
+    /// The same object in the S3 API.
+    pub fn target(&self, cx: &Context) -> Target {
+        Target::bucket(cx, &self.bucket).object(&self.key, &self.version)
     }
 
     pub async fn head(&self, cx: &Context) -> Result<Option<HeaderMap>> {
@@ -174,38 +182,54 @@ fn table(cx: &Context, bucket: &Id, prefix: &str, mut entries: Vec<Entry>) -> Ta
     table
 }
 
+/// The heading, menu and tabs that a bucket's objects, versions and settings share.
+async fn frame(cx: &Context, id: &Id, prefix: &str) -> Result<(Page, Bucket)> {
+    let (bucket, exposure) = tokio::join!(Bucket::get(cx, id), Exposure::of(cx, id));
+    let (bucket, mut page) = (bucket?, page_in(id, prefix));
+    page.status = Some(if exposure.is_public(&bucket) {
+        Badge::new(t("Public"), Tone::Warning)
+    } else {
+        Badge::new(t("Private"), Tone::Neutral)
+    });
+    if prefix.is_empty() {
+        let button = |slug| BUCKETS.button(slug, &[("id", &id.0), ("then", "list")]);
+        page.menu = BUCKETS.actions.iter().map(|it| button(it.slug)).collect();
+    }
+    let tabs = [
+        ("", t("Objects"), true),
+        ("versions", t("Versions"), bucket.has_versions()),
+        ("settings", t("Settings"), prefix.is_empty() && cx.has(Service::S3)),
+    ];
+    for (tab, label, _) in tabs.into_iter().filter(|(.., is_offered)| *is_offered) {
+        let href = api::url(&BUCKETS.href(id), &[("prefix", prefix), ("tab", tab)]);
+        page.tabs.push(Link::new(label, href).current(cx.param("tab") == tab));
+    }
+    if page.tabs.len() == 1 {
+        page.tabs.clear();
+    }
+    Ok((page, bucket))
+}
+
 pub async fn browse(cx: Context) -> Result<Page> {
     let (id, prefix, with_versions) = (buckets::id(&cx)?, cx.param("prefix"), cx.param("tab") == "versions");
+    if cx.param("tab") == "settings" {
+        let (mut page, bucket) = frame(&cx, &id, "").await?;
+        page.blocks = bucket_settings::sections(&cx, &bucket).await;
+        return Ok(page);
+    }
     let searched = format!("{prefix}{}", cx.param("q"));
-    let (bucket, entries) = tokio::join!(Bucket::get(&cx, &id), list(&cx, &id, &searched, with_versions));
-    let (bucket, mut entries) = (bucket?, entries?);
+    let (frame, entries) = tokio::join!(frame(&cx, &id, prefix), list(&cx, &id, &searched, with_versions));
+    let ((page, _), mut entries) = (frame?, entries?);
     entries.retain(|entry| with_versions || entry.key() != prefix || entry.bytes > 0);
     let table = match cx.param("q") {
         "" => table(&cx, &id, prefix, entries)
             .empty("upload", t("No objects here yet. Drop files on this page, or choose Upload.")),
         _ => table(&cx, &id, prefix, entries).empty("search", t("Nothing matches your search.")),
     };
-    let mut page = page_in(&id, prefix).block(&table);
-    page.status = Some(if bucket.is_public() {
-        Badge::new(t("Public"), Tone::Warning)
-    } else {
-        Badge::new(t("Private"), Tone::Neutral)
-    });
+    let mut page = page.block(&table);
     page.search = Some(t("Search by prefix"));
     page.upload = Some(BUCKETS.href(&id));
     page.buttons = vec![OBJECTS.button("create_folder", &[("id", &id.0), ("prefix", prefix)])];
-    if prefix.is_empty() {
-        page.menu = BUCKETS
-            .actions
-            .iter()
-            .map(|it| BUCKETS.button(it.slug, &[("id", &id.0), ("then", "list")]))
-            .collect();
-    }
-    if bucket.has_versions() {
-        let href = |tab| api::url(&BUCKETS.href(&id), &[("prefix", prefix), ("tab", tab)]);
-        page.tabs.push(Link::new(t("Objects"), href("")).current(!with_versions));
-        page.tabs.push(Link::new(t("Versions"), href("versions")).current(with_versions));
-    }
     Ok(page)
 }
 
@@ -227,7 +251,7 @@ pub async fn show(cx: Context) -> Result<Page> {
     }
     let mut page = page_in(&object.bucket, &object.key);
     match headers {
-        Some(headers) => page = describe(&cx, page, &object, &headers, bucket.is_public()).await?,
+        Some(headers) => page = describe(&cx, page, &object, &headers, &bucket).await?,
         None if versions.is_empty() => {
             return Err(Error::new(
                 StatusCode::NOT_FOUND,
@@ -254,7 +278,7 @@ async fn describe(
     mut page: Page,
     object: &Object,
     headers: &HeaderMap,
-    is_public: bool,
+    bucket: &Bucket,
 ) -> Result<Page> {
     let modified = OffsetDateTime::parse(header(headers, "last-modified"), &Rfc2822).ok();
     let size = header(headers, "content-length").parse().unwrap_or(0);
@@ -281,23 +305,45 @@ async fn describe(
     if !metadata.is_empty() {
         page = page.block(&Facts::new(t("Metadata"), metadata));
     }
-    if is_public {
-        page = page.block(&Code::new(
-            t("Public link"),
-            format!("{}{}", cx.public_url(Service::Swift), object.path()),
-        ));
+    let (protection, exposure) =
+        tokio::join!(object_protection::section(cx, object, headers), Exposure::of(cx, &object.bucket));
+    // S3 may not be running, and no URL can name a key such as `..` in its API.
+    if let Some(section) = optional(protection).transpose() {
+        page = page.block(&section.unwrap_or_else(|error| Facts::failed(t("Protection and expiry"), &error)));
+    }
+    if exposure.is_public(bucket)
+        && let Some(link) = public_link(cx, object, headers).await
+    {
+        page = page.block(&Code::new(t("Public link"), link));
     }
     Ok(match Preview::of(content_type).filter(|_| size > 0 && !headers.contains_key("content-encoding")) {
         Some(Preview::Text) => {
             let title =
                 if size > MAX_TEXT_PREVIEW as u64 { t("Preview of the first 64 KiB") } else { t("Preview") };
-            page.block(&Code::new(title, beginning(cx, object).await?))
+            match beginning(cx, object).await {
+                Ok(text) => page.block(&Code::new(title, text)),
+                Err(error) => page.block(&Facts::failed(t("Preview"), &error)),
+            }
         }
         Some(preview) => {
             page.block(&Media { preview, href: object.href("data") + "&inline=1", name: &object.key })
         }
         None => page,
     })
+}
+
+/// A URL at which a client without credentials gets this object. Another account may hold the bucket's name in S3.
+async fn public_link(cx: &Context, object: &Object, headers: &HeaderMap) -> Option<String> {
+    let path = object.path();
+    for service in [Service::S3, Service::Swift] {
+        let Some(public) = cx.head_anonymously(service, &path).await else { continue };
+        let is_equal =
+            |name| header(&public, name).trim_matches('"') == header(headers, name).trim_matches('"');
+        if is_equal("last-modified") && is_equal("content-length") && is_equal("etag") {
+            return Some(format!("{}{path}", cx.public_url(service)));
+        }
+    }
+    None
 }
 
 async fn beginning(cx: &Context, object: &Object) -> Result<String> {

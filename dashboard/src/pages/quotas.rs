@@ -153,9 +153,7 @@ pub async fn quotas(cx: Context) -> Result<Form> {
         return Ok(form.note(t("-1 means no limit.")).send(set.call(&cx, http::Method::PUT), set.key));
     }
     let form = form.fields(limits.into_iter().flat_map(size_fields));
-    let form = form.note(t(
-        "Leave it empty for no limit. This quota applies to Swift and the dashboard, but not to S3 uploads.",
-    ));
+    let form = form.note(t("Leave it empty for no limit."));
     let call = set.call(&cx, http::Method::POST);
     let url = match project.id == *cx.project() {
         true => cx.public_url(Service::Swift).to_owned(),

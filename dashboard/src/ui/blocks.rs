@@ -3,7 +3,8 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 
-use super::{Button, Cell, Link, Tone, icon};
+use super::{Button, Cell, Html, Link, Tone, icon};
+use crate::error::Error;
 use crate::i18n::{Text, t};
 
 /// A list of properties.
@@ -14,12 +15,24 @@ pub struct Facts {
     facts: Vec<(String, Cell)>,
     buttons: Vec<Button>,
     is_compact: bool,
+    /// Preformatted text below the properties.
+    document: String,
+    error: Option<Html>,
 }
 
 impl Facts {
     pub fn new<L: Into<String>>(title: Text, facts: impl IntoIterator<Item = (L, Cell)>) -> Facts {
         let facts = facts.into_iter().map(|(label, cell)| (label.into(), cell)).collect();
-        Facts { title, facts, buttons: Vec::new(), is_compact: false }
+        Facts { title, facts, buttons: Vec::new(), is_compact: false, document: String::new(), error: None }
+    }
+
+    /// A section that could not be loaded.
+    pub fn failed(title: Text, error: &Error) -> Facts {
+        Facts { error: Some(Html::of(error)), ..Facts::new::<String>(title, []) }
+    }
+
+    pub fn document(self, document: String) -> Facts {
+        Facts { document, ..self }
     }
 
     /// Makes it one of several sections of a page, with short values and buttons of its own.

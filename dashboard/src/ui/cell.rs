@@ -15,6 +15,8 @@ pub enum Cell {
     Text(String),
     /// Ids, addresses and keys, in a fixed-width font. Each entry is a line.
     Code(Vec<String>),
+    /// Short phrases, one on each line.
+    List(Vec<String>),
     Link(Link),
     /// Another resource. [`crate::resource::resolve`] turns it into a link.
     Reference(&'static Kind, Id),

@@ -18,6 +18,13 @@ impl Choice {
     pub fn new(value: impl Into<String>, label: impl Into<String>) -> Choice {
         Choice { value: value.into(), label: label.into() }
     }
+
+    /// The usual choices, and any stored value that is not among them, so that saving the form keeps it.
+    pub fn including<'a>(usual: &[(&str, Text)], stored: impl IntoIterator<Item = &'a str>) -> Vec<Choice> {
+        let is_unusual = |value: &&str| !value.is_empty() && usual.iter().all(|(name, _)| name != value);
+        let unusual = stored.into_iter().filter(is_unusual).map(|value| Choice::new(value, value));
+        usual.iter().map(|(value, label)| Choice::new(*value, *label)).chain(unusual).collect()
+    }
 }
 
 impl From<&Named> for Choice {
@@ -30,6 +37,9 @@ enum Control {
     Text,
     Password,
     Lines,
+    /// A large text area, with an example as its placeholder.
+    Document(String),
+    Date,
     Number(i64),
     Check,
     Select(Vec<Choice>),
@@ -79,6 +89,15 @@ impl Field {
         Field::new(name, label, Control::Lines)
     }
 
+    pub fn document(name: &'static str, label: Text, example: String) -> Field {
+        Field::new(name, label, Control::Document(example))
+    }
+
+    /// A day, as `YYYY-MM-DD`.
+    pub fn date(name: &'static str, label: Text) -> Field {
+        Field::new(name, label, Control::Date)
+    }
+
     pub fn number(name: &'static str, label: Text, minimum: i64) -> Field {
         Field::new(name, label, Control::Number(minimum))
     }
@@ -91,7 +110,7 @@ impl Field {
         Field::new(name, label, Control::Select(choices.into_iter().collect()))
     }
 
-    /// Any number of choices. `value` preselects one.
+    /// Any number of choices. Each line of `value` preselects one.
     pub fn checks(name: &'static str, label: Text, choices: Vec<Choice>) -> Field {
         Field::new(name, label, Control::Checks(choices))
     }
@@ -117,6 +136,10 @@ impl Field {
         Field { is_advanced: true, ..self }
     }
 
+    fn is_chosen(&self, choice: &Choice) -> bool {
+        self.value.lines().any(|line| line == choice.value)
+    }
+
     /// The typed value. An empty field is omitted, unless the user has cleared a text.
     fn read(&self, values: &[(String, String)]) -> Result<Option<Value>> {
         let sent = || values.iter().filter(|(name, _)| name == self.name).map(|(_, value)| value.as_str());
@@ -139,7 +162,12 @@ impl Field {
                 Some(text.parse::<i64>().ok().filter(|number| number >= minimum).ok_or_else(invalid)?.into())
             }
             Control::Select(choices) => Some(chosen(choices, text)?),
-            Control::Text | Control::Password | Control::Lines | Control::File => Some(text.into()),
+            Control::Text
+            | Control::Password
+            | Control::Lines
+            | Control::Document(_)
+            | Control::Date
+            | Control::File => Some(text.into()),
         })
     }
 }
@@ -156,6 +184,11 @@ impl Input {
         Ok(Input(input))
     }
 
+    /// Leaves out the fields that are missing or invalid.
+    pub(super) fn read_valid(fields: &[Field], values: &[(String, String)]) -> Input {
+        Input(fields.iter().filter_map(|it| Some((it.name.to_owned(), it.read(values).ok()??))).collect())
+    }
+
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).and_then(Value::as_str).unwrap_or_default()
     }
@@ -166,6 +199,11 @@ impl Input {
 
     pub fn number(&self, name: &str) -> Option<i64> {
         self.0.get(name).and_then(Value::as_i64)
+    }
+
+    /// A number as text, or "" if the field is empty.
+    pub fn digits(&self, name: &str) -> String {
+        self.number(name).map(|number| number.to_string()).unwrap_or_default()
     }
 
     pub fn is_checked(&self, name: &str) -> bool {

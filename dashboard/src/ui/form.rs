@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
 
 type Submit = Box<dyn FnOnce(Context, Input) -> BoxFuture<'static, Result<Done>> + Send>;
+type Compute = Box<dyn FnOnce(&Input) -> String + Send>;
 
 #[derive(Template)]
 #[template(path = "form.html")]
@@ -28,6 +29,8 @@ pub struct Form {
     content: Option<Html>,
     /// The equivalent command, as a template for `assets/command.js`.
     command: &'static str,
+    /// Builds a command that a template cannot express. The script requests it whenever a field changes.
+    compute: Option<Compute>,
     /// Values for the command that are not fields.
     bound: BTreeMap<&'static str, String>,
     redirect: Option<String>,
@@ -71,6 +74,7 @@ impl Form {
             fields: Vec::new(),
             content: None,
             command: "",
+            compute: None,
             bound: BTreeMap::new(),
             redirect: None,
             submit: None,
@@ -115,6 +119,15 @@ impl Form {
     /// See `assets/command.js` for the syntax.
     pub fn command(self, command: &'static str) -> Form {
         Form { command, ..self }
+    }
+
+    pub fn computed_command(self, compute: impl FnOnce(&Input) -> String + Send + 'static) -> Form {
+        Form { compute: Some(Box::new(compute)), ..self }
+    }
+
+    /// The computed command for what the user has entered so far.
+    pub fn preview(self, values: &[(String, String)]) -> Result<String> {
+        Ok(self.compute.ok_or_else(Error::not_found)?(&Input::read_valid(&self.fields, values)))
     }
 
     pub fn bind(mut self, name: &'static str, value: &str) -> Form {
@@ -176,4 +189,25 @@ impl Form {
 
 async fn perform(cx: Context, call: Call) -> Result<Done> {
     cx.send(call).await.map(|_| Done::default())
+}
+
+/// Quotes a word for a POSIX shell.
+pub fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty()
+        && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::quote;
+
+    #[test]
+    fn a_shell_reads_a_quoted_word_back_unchanged() {
+        for word in ["plain", "", "a b", "it's", "$(id) `id` \\ \"x\"\n*"] {
+            let output =
+                std::process::Command::new("sh").arg("-c").arg(format!("printf %s {}", quote(word))).output();
+            assert_eq!(output.unwrap().stdout, word.as_bytes());
+        }
+    }
 }

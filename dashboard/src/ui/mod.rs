@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 pub use blocks::{Code, Facts, Meter, Meters, Notice};
 pub use cell::{Badge, Cell, Tone, bytes, count, gibibytes, mebibytes};
 pub use field::{Choice, Field, Input};
-pub use form::{Done, Form, Reveal};
+pub use form::{Done, Form, Reveal, quote};
 pub use page::Page;
 use serde::Serialize;
 pub use table::{PAGE_SIZE, Pager, Row, Table};

@@ -1,0 +1,94 @@
+//! Settings that are lists of rules. Each form changes one rule, and writes the others back as it read them.
+
+use http::StatusCode;
+
+use super::{SETTINGS, cors, lifecycle, notifications, target};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::i18n::{Text, t};
+use crate::s3::{Element, Setting};
+use crate::ui::{Cell, Field, Form, Html, Input, Pager, Row, Table};
+
+pub struct Rules {
+    pub setting: Setting,
+    pub title: Text,
+    /// The title of one rule's form.
+    pub one: Text,
+    pub empty: Text,
+    pub note: Text,
+    /// The name of a new rule's element.
+    pub element: &'static str,
+    pub columns: &'static [Text],
+    pub cells: fn(&Element) -> Vec<Cell>,
+    pub fields: fn(&Element) -> Vec<Field>,
+    /// Changes only the elements that `fields` shows.
+    pub edit: fn(&mut Element, &Input),
+}
+
+/// Identifies a rule by its content, so that a stale page cannot change another rule.
+fn digest(rule: &Element) -> String {
+    blake3::hash(rule.to_string().as_bytes()).to_hex()[..32].to_owned()
+}
+
+fn name(rule: &Element) -> &str {
+    rule.find("ID").or(rule.find("Id")).map_or("", |id| &id.text)
+}
+
+impl Rules {
+    fn of(cx: &Context) -> Result<&'static Rules> {
+        let all = [&cors::RULES, &lifecycle::RULES, &notifications::RULES];
+        all.into_iter().find(|it| it.setting.resource == cx.param("setting")).ok_or_else(Error::not_found)
+    }
+
+    pub async fn section(&self, cx: Context) -> Result<Html> {
+        let mut rules = self.setting.get(&cx, &target(&cx)?).await?.children;
+        let button = |action, rule: &str| {
+            SETTINGS
+                .button(action, &[("id", cx.param("id")), ("setting", self.setting.resource), ("rule", rule)])
+        };
+        let mut table = Table::new(self.title, self.columns.iter().copied()).empty("", self.empty);
+        table.pager = Pager::cut_whole(&cx, &mut rules, digest);
+        let rows = rules.iter().map(|rule| {
+            let menu = ["edit_rule", "delete_rule"].map(|action| button(action, &digest(rule)));
+            Row::new(name(rule), (self.cells)(rule)).menu(menu.into())
+        });
+        Ok(Html::of(&table.rows(rows).section([button("add_rule", "")])))
+    }
+}
+
+fn position(cx: &Context, document: &Element) -> Result<usize> {
+    let changed =
+        || Error::new(StatusCode::CONFLICT, t("This rule has been changed or deleted. Reload the page."));
+    document.children.iter().position(|rule| digest(rule) == cx.param("rule")).ok_or_else(changed)
+}
+
+pub async fn add_rule(cx: Context) -> Result<Form> {
+    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
+    let document = rules.setting.get(&cx, &target).await?;
+    let fields = (rules.fields)(&Element::new(rules.element));
+    let form = Form::edit(rules.one, cx.param("id")).note(rules.note).fields(fields);
+    Ok(rules.setting.save(form, target, document, move |document, input| {
+        let mut rule = Element::new(rules.element);
+        (rules.edit)(&mut rule, input);
+        document.children.push(rule);
+    }))
+}
+
+pub async fn edit_rule(cx: Context) -> Result<Form> {
+    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
+    let document = rules.setting.get(&cx, &target).await?;
+    let at = position(&cx, &document)?;
+    let form =
+        Form::edit(rules.one, cx.param("id")).note(rules.note).fields((rules.fields)(&document.children[at]));
+    Ok(rules
+        .setting
+        .save(form, target, document, move |document, input| (rules.edit)(&mut document.children[at], input)))
+}
+
+pub async fn delete_rule(cx: Context) -> Result<Form> {
+    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
+    let mut document = rules.setting.get(&cx, &target).await?;
+    let rule = document.children.remove(position(&cx, &document)?);
+    let form = Form::delete(format!("{} {}", rules.one, name(&rule)).trim());
+    Ok(rules.setting.save(form, target, document, |_, _| {}))
+}
