@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard \
+	dashboard-smoke dashboard bench-dashboard applications \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -62,7 +62,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients applications hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -116,6 +116,9 @@ soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 clients: dev ## Run all tests with real clients
 	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx
 	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
+
+applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, AWS's JavaScript SDK and a browser upload
+	@tests/applications/run tests/applications
 
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results
 	@$(TEST_ENV) tests/swift/run
