@@ -45,6 +45,34 @@ def test_objects_inherit_a_public_bucket_unless_they_have_an_acl(site):
     assert requests.get(f"{site.url}/{bucket}/link").status_code == 403
 
 
+def test_a_canned_acl_on_an_upload_does_not_undo_the_sharing_of_the_bucket(site):
+    bucket = site.bucket()
+    site.swift("owner", "POST", bucket, {"X-Container-Read": ".r:*,two:bob"}).raise_for_status()
+    for acl in "private", "public-read":
+        site.owner.put_object(Bucket=bucket, Key=acl, Body=b"x", ACL=acl)
+
+    def readers(key):
+        return {role for role in (None, "plain", "other") if site.swift(role, "GET", f"{bucket}/{key}").ok}
+
+    assert readers("private") == {"other"} and readers("public-read") == {None, "plain", "other"}
+    assert ("two:bob", "READ") in grants(site.owner.get_object_acl(Bucket=bucket, Key="private"))
+    site.owner.put_object_acl(Bucket=bucket, Key="private", ACL="private")
+    assert readers("private") == set()
+    site.owner.put_bucket_acl(Bucket=bucket, ACL="private")
+    assert readers("public-read") == set()
+
+
+def test_an_acl_does_not_apply_in_the_archive_container(site):
+    bucket, archive = site.bucket(), site.bucket()
+    site.swift("owner", "POST", bucket, {"X-Versions-Location": archive}).raise_for_status()
+    site.owner.put_object(Bucket=bucket, Key="k", Body=b"public", ACL="public-read")
+    site.owner.put_object(Bucket=bucket, Key="k", Body=b"private")
+    copy = site.swift("owner", "GET", archive).text.strip()
+    assert site.swift(None, "GET", f"{archive}/{copy}").status_code == 401
+    site.swift("owner", "DELETE", f"{bucket}/k").raise_for_status()
+    assert site.swift(None, "GET", f"{bucket}/k").content == b"public"
+
+
 def test_each_version_has_its_own_acl(site):
     bucket = site.bucket()
     site.owner.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -144,7 +172,7 @@ def test_object_ownership(site):
 def test_the_public_access_block_covers_the_acls_of_both_apis(site):
     bucket = site.bucket(ACL="public-read")
     site.owner.put_object(Bucket=bucket, Key="inherits", Body=b"x")
-    site.owner.put_object(Bucket=bucket, Key="own", Body=b"x", ACL="public-read")
+    site.owner.put_object(Bucket=bucket, Key="own", Body=b"x", GrantRead=f"uri={EVERYONE}")
 
     def reads():
         return {answer.ok for key in ("", "/inherits", "/own")

@@ -270,3 +270,50 @@ def test_a_reader_learns_nothing_beyond_its_actions(site):
     for method in "GET", "PUT":
         assert site.swift("other", method, f"{bucket}/k?version-id={old}").status_code == 403
     assert site.swift("owner", "PUT", f"{bucket}/k?version-id={old}").ok
+
+
+def test_the_null_version_is_no_way_around_a_deny(site):
+    bucket = site.bucket()
+    site.owner.put_object(Bucket=bucket, Key="k", Body=b"x")
+    site.swift("owner", "POST", bucket, {"X-Container-Read": ".r:*", "X-Container-Write": "two:bob"})
+    assert site.swift(None, "GET", f"{bucket}/k?version-id=null").ok
+    site.set_policy(bucket, statement("Deny", ["s3:GetObject", "s3:DeleteObject"], bucket))
+    assert site.swift(None, "GET", f"{bucket}/k?version-id=null").status_code == 401
+    assert site.swift("other", "DELETE", f"{bucket}/k?version-id=null").status_code == 403
+
+
+def test_a_writer_cannot_delete_a_version_as_a_manifest(site):
+    bucket = site.bucket()
+    site.swift("owner", "POST", bucket, {"X-Container-Write": "two:bob", "X-Versions-Enabled": "true"})
+    site.owner.put_object(Bucket=bucket, Key="segment", Body=b"x")
+    manifest = json.dumps([{"path": f"/{bucket}/segment"}])
+    stored = site.swift("owner", "PUT", f"{bucket}/k?multipart-manifest=put", data=manifest)
+    site.set_policy(bucket, statement("Allow", "s3:GetObjectVersion", bucket, "/*", BOB))
+    path = f"{bucket}/k?version-id={stored.headers['X-Object-Version-Id']}"
+    assert site.swift("other", "DELETE", f"{path}&multipart-manifest=delete").status_code == 403
+    assert site.swift("other", "GET", f"{path}&multipart-manifest=get").ok
+
+
+def test_a_post_cannot_satisfy_a_write_once_policy(site):
+    bucket = site.bucket()
+    site.set_policy(bucket, statement("Deny", "s3:PutObject", bucket, Null={"s3:if-none-match": "true"}))
+    once = {"If-None-Match": "*"}
+    assert site.swift("owner", "PUT", f"{bucket}/k", once).status_code == 201
+    assert site.swift("owner", "POST", f"{bucket}/k", once | {"X-Object-Manifest": f"{bucket}/x"}).status_code == 403
+
+
+def test_conditions_see_the_referer_of_a_form(site):
+    bucket = site.bucket()
+    site.set_policy(bucket, statement("Allow", "s3:PutObject", bucket, StringLike={"aws:Referer": "https://app/*"}))
+    form = {"key": (None, "k"), "file": ("name", b"x")}
+    for referer, status in ("https://app/page", 204), ("https://elsewhere/", 403):
+        assert requests.post(f"{site.url}/{bucket}", files=form, headers={"Referer": referer}).status_code == status
+
+
+def test_a_dynamic_large_object_cannot_list_a_denied_prefix(site):
+    bucket, links = site.bucket(), site.bucket()
+    site.owner.put_object(Bucket=bucket, Key="secret", Body=b"x")
+    site.swift("owner", "PUT", f"{links}/k", {"X-Object-Manifest": f"{bucket}/s"}).raise_for_status()
+    site.set_policy(bucket, statement("Deny", "s3:ListBucket", bucket, ""))
+    assert site.swift("owner", "HEAD", f"{links}/k").status_code == 403
+    assert outcome(site.owner.get_object, Bucket=links, Key="k") == DENIED

@@ -7,13 +7,37 @@
 use kodiak_storage_api::{Directory, ObjectRecord};
 
 use super::container_acl::{ANY_USER, AccessList, READ, WRITE};
-use super::{Ownership, PublicAccessBlock};
+use super::{OBJECT_OWNER, Ownership, PublicAccessBlock};
 
 pub(crate) const OBJECT_ACL: &str = "x-object-sysmeta-s3-acl";
 const BUCKET_ACL: &str = "x-container-sysmeta-s3-acl";
 /// The first item of a stored ACL, so that an empty ACL differs from none.
 const PLAIN: &str = "plain";
 const MIRRORED: &str = "mirrored";
+/// An object ACL that leaves the users who are named in the container's read ACL their access.
+const WITH_READERS: &str = "with-readers";
+/// Prefixes the headers that are set aside while an object is in an archive container.
+const ARCHIVED: &str = "x-object-sysmeta-s3-archived-";
+
+/// Sets aside the owner and ACL of an object that is copied to its container's archive, where they must not apply.
+pub(crate) fn archive_acl(headers: &mut Vec<(String, String)>) {
+    let had_acl = headers.iter().any(|(name, _)| name == OBJECT_ACL);
+    headers.retain(|(name, _)| !name.starts_with(ARCHIVED));
+    for (name, _) in headers.iter_mut().filter(|(name, _)| name == OBJECT_ACL || name == OBJECT_OWNER) {
+        name.insert_str(0, ARCHIVED);
+    }
+    if had_acl {
+        headers.push((OBJECT_ACL.into(), Acl::private().encode_with_readers()));
+    }
+}
+
+/// Undoes [`archive_acl`].
+pub(crate) fn restore_acl(headers: &mut Vec<(String, String)>) {
+    headers.retain(|(name, _)| name != OBJECT_ACL && name != OBJECT_OWNER);
+    for (name, _) in headers.iter_mut().filter(|(name, _)| name.starts_with(ARCHIVED)) {
+        name.replace_range(..ARCHIVED.len(), "");
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permission {
@@ -131,6 +155,10 @@ impl Acl {
         self.grants.iter().any(|grant| grant.grantee.is_public())
     }
 
+    pub(crate) fn is_readable_by_everyone(&self) -> bool {
+        self.grants.contains(&Grant::new(Grantee::Everyone, Permission::Read))
+    }
+
     /// Whether it grants anything beyond the owners of the object and the bucket.
     pub(crate) fn is_shared(&self) -> bool {
         self.grants.iter().any(|grant| !matches!(grant.grantee, Grantee::Owner | Grantee::BucketOwner))
@@ -144,6 +172,15 @@ impl Acl {
 
     pub(crate) fn encode(&self) -> String {
         self.encode_as(PLAIN)
+    }
+
+    pub(crate) fn encode_with_readers(&self) -> String {
+        self.encode_as(WITH_READERS)
+    }
+
+    /// Whether the object's own ACL is extended by the users in the container's read ACL.
+    pub(super) fn keeps_readers(object: &ObjectRecord) -> bool {
+        object.header(OBJECT_ACL).is_some_and(|stored| stored.starts_with(WITH_READERS))
     }
 
     fn encode_as(&self, kind: &str) -> String {
@@ -220,7 +257,12 @@ impl Acl {
     }
 
     pub(crate) fn of_object(bucket: &Directory, object: &ObjectRecord) -> Acl {
-        Acl::own(object).unwrap_or_else(|| Acl::inherited(bucket))
+        let Some(mut acl) = Acl::own(object) else { return Acl::inherited(bucket) };
+        if Acl::keeps_readers(object) {
+            let inherited = Acl::inherited(bucket).grants.into_iter();
+            acl.grants.extend(inherited.filter(|grant| matches!(grant.grantee, Grantee::User(_))));
+        }
+        acl
     }
 
     /// The grants that the bucket's settings leave in force.

@@ -15,7 +15,7 @@ use kodiak_auth::Principal;
 use kodiak_storage_api::{Directory, ObjectRecord};
 use percent_encoding::percent_decode_str;
 
-pub(crate) use acl::{Acl, Grant, Grantee, OBJECT_ACL, Permission};
+pub(crate) use acl::{Acl, Grant, Grantee, OBJECT_ACL, Permission, archive_acl, restore_acl};
 pub(crate) use owner::{
     BUCKET_CREATOR, LISTED_OWNER, OBJECT_OWNER, ObjectOwner, account_of, bucket_owner_id,
 };
@@ -215,26 +215,30 @@ fn by_acl(requester: &Requester<'_>, action: Action, resource: &Resource<'_>, co
         };
         acl.grants.iter().any(|grant| grant.permission.includes(wanted) && includes(&grant.grantee))
     };
-    let container = |header, lists: bool| {
+    let container = |header, lists: bool, public: bool| {
         let list = AccessList::parse(bucket.header(header).unwrap_or(""));
-        let list = if ignore_public { list.without_public() } else { list };
+        let list = if ignore_public || !public { list.without_public() } else { list };
         requester.principal.is_some_and(|principal| list.names(principal, resource.account))
             || (!lists || list.listings()) && list.allows_referrer(context.header("referer"))
     };
     match (bucket_permission(action, resource.object), object_permission(action)) {
         (Some(wanted), _) => {
             grants(Acl::beyond_container_acl(bucket), wanted)
-                || wanted == Permission::Read && container(container_acl::READ, true)
-                || wanted == Permission::Write && container(container_acl::WRITE, false)
+                || wanted == Permission::Read && container(container_acl::READ, true, true)
+                || wanted == Permission::Write && container(container_acl::WRITE, false, true)
         }
-        (None, Some(wanted)) => match resource.object.record().and_then(Acl::own) {
-            Some(acl) => grants(acl, wanted),
+        (None, Some(wanted)) => {
             // The container ACL covers current objects only.
-            None => {
+            let inherits = |public| {
                 matches!(action, Action::GetObject | Action::GetObjectAttributes)
-                    && container(container_acl::READ, false)
+                    && container(container_acl::READ, false, public)
+            };
+            let record = resource.object.record();
+            match record.and_then(Acl::own) {
+                Some(acl) => grants(acl, wanted) || record.is_some_and(Acl::keeps_readers) && inherits(false),
+                None => inherits(true),
             }
-        },
+        }
         (None, None) => false,
     }
 }

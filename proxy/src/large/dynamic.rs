@@ -25,7 +25,9 @@ pub(super) async fn open(
     let mut charge = Charge::default();
     let mut md5 = Md5::new();
     let policy = match guard::container(store, account, container).await {
-        Ok(container) if access(&container, Reading { key: prefix, record: None }) => Some(container.policy),
+        Ok(container) if access(&container, Reading { key: prefix, record: None, lists: true }) => {
+            Some(container.policy)
+        }
         Ok(_) => return Err(StoreError::Denied),
         Err(StoreError::NoContainer) => None,
         Err(error) => return Err(error),

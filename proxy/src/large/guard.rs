@@ -19,6 +19,8 @@ pub(crate) struct Reading<'a> {
     pub(super) key: &'a str,
     /// `None` for a prefix or a missing object.
     pub(super) record: Option<&'a ObjectRecord>,
+    /// Whether `key` is a prefix that will be listed. A policy that denies the listing forbids it.
+    pub(crate) lists: bool,
 }
 
 impl<'a> Reading<'a> {
@@ -45,7 +47,7 @@ pub(super) async fn open(
     let opened = store.open(path, container.policy).await;
     let record = opened.as_ref().ok().map(OpenObject::record);
     let decided = matches!(opened, Ok(_) | Err(StoreError::NoObject));
-    if decided && !guard(&container, Reading { key: path.object(), record }) {
+    if decided && !guard(&container, Reading { key: path.object(), record, lists: false }) {
         return Err(StoreError::Denied);
     }
     opened

@@ -77,7 +77,12 @@ impl Context for Facts<'_> {
 
     /// Swift ignores S3's headers, so they must not satisfy a condition.
     fn header(&self, name: &str) -> Option<&str> {
-        let honoured = matches!(name, "referer" | "user-agent" | "if-none-match");
+        let honoured = match name {
+            "referer" | "user-agent" => true,
+            // A POST and the restore of a version ignore it.
+            "if-none-match" => self.call.method == Method::PUT && version(self.call).is_none(),
+            _ => false,
+        };
         self.call.header(name).filter(|_| honoured)
     }
 
@@ -162,7 +167,9 @@ impl SwiftFront {
         let by_acl = || Check { action: current, ..check }.decide(&self.store, call, container, None);
         match self.decide(call, container, check).await? {
             Verdict::Allowed => Ok(()),
-            Verdict::NotGranted if by_acl() == Verdict::Allowed => Ok(()),
+            Verdict::NotGranted if by_acl() == Verdict::Allowed => {
+                self.refuse_denied(call, container, Check { action: current, ..check })
+            }
             Verdict::NotGranted | Verdict::Denied => Err(denied(call)),
         }
     }
@@ -181,6 +188,9 @@ impl SwiftFront {
             Want::List => {
                 let prefix = super::listing::prefix(call);
                 self.authorize_listing(call, container, prefix.as_deref()).await
+            }
+            Want::Write if deletes && version(call).is_some_and(|id| id != "null") => {
+                self.permit(call, container, on_object(Action::DeleteObjectVersion)).await
             }
             Want::Write if deletes && version(call).is_some() => {
                 let check = on_object(Action::DeleteObjectVersion);
@@ -271,7 +281,9 @@ impl SwiftFront {
             let Ok(policy) = store.setting::<Policy>(container) else { return false };
             let Resource { key, object, .. } = reading.resource(container, None);
             let check = Check { action: Action::GetObject, key, object, prefix: None };
-            check.decide(&store, &call, container, policy.as_deref()) == Verdict::Allowed
+            let decide = |check: Check<'_>| check.decide(&store, &call, container, policy.as_deref());
+            let listing = Check { prefix: key, ..Check::on_container(Action::ListBucket) };
+            decide(check) == Verdict::Allowed && !(reading.lists && decide(listing) == Verdict::Denied)
         })
     }
 

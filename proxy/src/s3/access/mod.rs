@@ -238,8 +238,13 @@ impl S3Front {
             let resource = reading.resource(container, policy.as_deref());
             let Resource { key, object, .. } = resource;
             let check = Check { action: Action::GetObject, key, version: None, object, prefix: None };
-            let facts = Facts::new(&store, &call, check);
-            access::authorize(&call.requester(), check.action, &resource, &facts) == Verdict::Allowed
+            let decide = |check: Check<'_>| {
+                let (resource, facts) =
+                    (Resource { key: check.key, ..resource }, Facts::new(&store, &call, check));
+                access::authorize(&call.requester(), check.action, &resource, &facts)
+            };
+            let listing = Check { action: Action::ListBucket, key: None, prefix: key, ..check };
+            decide(check) == Verdict::Allowed && !(reading.lists && decide(listing) == Verdict::Denied)
         })
     }
 }

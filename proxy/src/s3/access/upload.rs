@@ -6,14 +6,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::grants::{self, Owners};
 use super::{Check, facts, require};
 use crate::access::{
-    Acl, LISTED_OWNER, OBJECT_ACL, OBJECT_OWNER, Object, ObjectOwner, Ownership, Verdict, decode_tags,
+    Acl, Grantee, LISTED_OWNER, OBJECT_ACL, OBJECT_OWNER, Object, ObjectOwner, Ownership, Verdict,
+    decode_tags,
 };
 use crate::policy::Action;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::s3::operation::Operation;
-use crate::store::NewObject;
+use crate::store::{BucketNames, NewObject};
 
 /// Stored with a multipart upload in a bucket that has a policy: its options and [`INITIATOR`], as a query string.
 const UPLOAD_FACTS: &str = "x-object-sysmeta-s3-upload-facts";
@@ -121,10 +122,19 @@ impl S3Front {
             self.store.require_upgraded("objects that another account owns").await?;
             headers.push((OBJECT_OWNER.into(), writer.encode()));
         }
-        if let Some(acl) = acl {
-            headers
-                .extend(self.admit_object_acl(call, bucket, &acl).await?.map(|acl| (OBJECT_ACL.into(), acl)));
+        let Some(acl) = acl else { return Ok(headers) };
+        let Some(mut stored) = self.admit_object_acl(call, bucket, &acl).await? else { return Ok(headers) };
+        // Some clients send a canned ACL with every upload, which must not undo the sharing of the bucket.
+        let is_canned = call.headers.contains_key("x-amz-acl");
+        if is_canned && writer.is_none() && self.store.bucket_names() == BucketNames::PerAccount {
+            if call.header("x-amz-acl") == Some("public-read")
+                && Acl::inherited(bucket).is_readable_by_everyone()
+            {
+                return Ok(headers);
+            }
+            stored = acl.encode_with_readers();
         }
+        headers.push((OBJECT_ACL.into(), stored));
         Ok(headers)
     }
 
@@ -136,7 +146,12 @@ impl S3Front {
         acl: &Acl,
     ) -> Result<Option<String>, S3Error> {
         grants::check_allowed(bucket, acl)?;
-        let inherited = acl.same_as(&Acl::inherited(bucket));
+        let mut of_bucket = Acl::inherited(bucket);
+        if call.action == Some(Action::PutObject) {
+            // An upload's canned ACL leaves the named readers their access.
+            of_bucket.grants.retain(|grant| !matches!(grant.grantee, Grantee::User(_)));
+        }
+        let inherited = acl.same_as(&of_bucket);
         // A bucket that is public already has had its chance to claim the name.
         if acl.is_public() && !inherited {
             self.claim_name(call).await?;

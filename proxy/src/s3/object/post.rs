@@ -131,7 +131,10 @@ impl S3Front {
         let sender = self.form_sender(&fields).await?;
         let key = fields.get("key").unwrap_or("").to_owned();
         let sent = std::mem::take(&mut parts.headers);
-        parts.headers.extend(sent.get(HOST).map(|host| (HOST, host.clone())));
+        // Policy conditions test the last two.
+        for name in [HOST, http::header::REFERER, http::header::USER_AGENT] {
+            parts.headers.extend(sent.get(&name).map(|value| (name.clone(), value.clone())));
+        }
         set_headers(&mut parts, &fields)?;
         check_sent_headers(&sent, &parts.headers)?;
         if !sender.principal.user.is_empty() {

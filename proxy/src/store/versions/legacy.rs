@@ -11,6 +11,7 @@ use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, PolicyIndex, R
 use percent_encoding::percent_decode_str;
 
 use super::{DELETE_MARKER, Mode, Versioning};
+use crate::access::{archive_acl, restore_acl};
 use crate::store::encryption::Envelope;
 use crate::store::{NewObject, ObjectLock, OpenObject, Precondition, Store, StoreError};
 
@@ -60,13 +61,21 @@ impl Store {
             Err(error) => return Err(error),
         };
         let name = format!("{}{}", prefix(path.object()), object.record().timestamp);
-        self.copy_whole(&object, &ObjectPath::new(path.account(), &location.container(), &name)).await
+        self.copy_whole(&object, &ObjectPath::new(path.account(), &location.container(), &name), archive_acl)
+            .await
     }
 
-    /// Stores an object again under another name, with all its metadata.
-    async fn copy_whole(self: &Arc<Self>, object: &OpenObject, to: &ObjectPath) -> Result<(), StoreError> {
+    /// Stores an object again under another name, with its metadata as `adjust` leaves it.
+    async fn copy_whole(
+        self: &Arc<Self>,
+        object: &OpenObject,
+        to: &ObjectPath,
+        adjust: fn(&mut Vec<(String, String)>),
+    ) -> Result<(), StoreError> {
         let (policy, mode) = self.place_of(to).await?;
         let record = object.record();
+        let mut headers = record.headers.clone();
+        adjust(&mut headers);
         // A copy of an encrypted object stays encrypted, whatever the other container's default is.
         let container = self.container_record(to.account(), to.container()).await?;
         let scheme = Envelope::of(record)?.map(|envelope| envelope.scheme);
@@ -77,7 +86,7 @@ impl Store {
         }
         let mut copy = NewObject {
             content_type: record.content_type.clone(),
-            headers: record.headers.clone(),
+            headers,
             listing: record.listing.clone(),
             expires_at: record.expires_at,
             etag: Some(record.etag.clone()),
@@ -185,7 +194,7 @@ impl Store {
     ) -> Result<bool, StoreError> {
         let (policy, _) = self.place_of(copy).await?;
         match self.open(copy, policy).await {
-            Ok(object) => self.copy_whole(&object, path).await.map(|()| true),
+            Ok(object) => self.copy_whole(&object, path, restore_acl).await.map(|()| true),
             Err(StoreError::NoObject) => Ok(false),
             Err(error) => Err(error),
         }
