@@ -33,8 +33,12 @@ def test_rules_are_returned_as_they_were_written(s3, bucket):
         EXPIRE | {"ID": "all"},
         EXPIRE | {"ID": "prefix", "Filter": {"Prefix": " ü/"}, "Expiration": {"ExpiredObjectDeleteMarker": True}},
         EXPIRE | {"ID": "tag", "Filter": {"Tag": TAG}},
-        EXPIRE | {"ID": "and", "Filter": {"And": {"Prefix": "a", "Tags": [TAG, {"Key": "b", "Value": ""}], **sizes}},
-                  "NoncurrentVersionExpiration": {"NoncurrentDays": 3, "NewerNoncurrentVersions": 100}},
+        EXPIRE
+        | {
+            "ID": "and",
+            "Filter": {"And": {"Prefix": "a", "Tags": [TAG, {"Key": "b", "Value": ""}], **sizes}},
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 3, "NewerNoncurrentVersions": 100},
+        },
     ]
     configure(s3, bucket, *rules, EXPIRE, TransitionDefaultMinimumObjectSize="varies_by_storage_class")
     shown = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
@@ -51,21 +55,31 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket):
     retain = {"NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 1}}
     invalid = {
         "MalformedXML": [
-            [], [EXPIRE | {"Status": "enabled"}], [EXPIRE | {"Prefix": "a"}], [EXPIRE | {"Expiration": {}}],
-            [{"Status": "Enabled", **ABORT}], [EXPIRE | {"Filter": {"Prefix": "a", "Tag": TAG}}],
-            [EXPIRE | {"Expiration": {"Days": 1, "Date": DATE}}], [EXPIRE | {"NoncurrentVersionExpiration": {}}],
+            [],
+            [EXPIRE | {"Status": "enabled"}],
+            [EXPIRE | {"Prefix": "a"}],
+            [EXPIRE | {"Expiration": {}}],
+            [{"Status": "Enabled", **ABORT}],
+            [EXPIRE | {"Filter": {"Prefix": "a", "Tag": TAG}}],
+            [EXPIRE | {"Expiration": {"Days": 1, "Date": DATE}}],
+            [EXPIRE | {"NoncurrentVersionExpiration": {}}],
             [EXPIRE | {"Expiration": {"Days": 1, "ExpiredObjectDeleteMarker": True}}],
         ],
         "InvalidArgument": [
-            [EXPIRE | {"ID": "x" * 256}], [EXPIRE | {"ID": "same"}] * 2, [EXPIRE | {"Expiration": {"Days": 0}}],
+            [EXPIRE | {"ID": "x" * 256}],
+            [EXPIRE | {"ID": "same"}] * 2,
+            [EXPIRE | {"Expiration": {"Days": 0}}],
             [EXPIRE | {"Expiration": {"Date": DATE.replace(hour=1)}}],
             [EXPIRE | {"NoncurrentVersionExpiration": {"NoncurrentDays": -1}}],
             [EXPIRE | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 101}}],
             [EXPIRE | {"Transitions": [{"Date": DATE.replace(hour=1), "StorageClass": "GLACIER"}]}],
         ],
         "InvalidRequest": [
-            [*most, EXPIRE], [{"Status": "Enabled", "Filter": {}}], [{"Status": "Enabled", "Prefix": "", **retain}],
-            [EXPIRE | ABORT | {"Filter": {"Tag": TAG}}], [EXPIRE | markers | {"Filter": {"Tag": TAG}}],
+            [*most, EXPIRE],
+            [{"Status": "Enabled", "Filter": {}}],
+            [{"Status": "Enabled", "Prefix": "", **retain}],
+            [EXPIRE | ABORT | {"Filter": {"Tag": TAG}}],
+            [EXPIRE | markers | {"Filter": {"Tag": TAG}}],
             [EXPIRE | {"Filter": {"And": {"Tags": [TAG, TAG]}}}],
             [EXPIRE | {"Filter": {"And": {"ObjectSizeGreaterThan": 5, "ObjectSizeLessThan": 5}}}],
         ],
@@ -83,7 +97,8 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket):
 
 def test_responses_announce_the_earliest_expiry(s3, swift, bucket):
     configure(
-        s3, bucket,
+        s3,
+        bucket,
         {"ID": "logs & more", "Status": "Enabled", "Prefix": "logs/", "Expiration": {"Days": 3}, **ABORT},
         EXPIRE | {"ID": "tagged", "Filter": {"Tag": {"Key": "a", "Value": "1"}}, "Expiration": {"Date": DATE}},
         EXPIRE | {"Status": "Disabled"},
@@ -97,7 +112,9 @@ def test_responses_announce_the_earliest_expiry(s3, swift, bucket):
     start = s3.list_multipart_uploads(Bucket=bucket)["Uploads"][0]["Initiated"]
     for response in (created, s3.list_parts(**upload)):
         assert (response["AbortDate"], response["AbortRuleId"]) == (midnight_after(start, 2), "logs%20%26%20more")
-    responses.append(s3.complete_multipart_upload(MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}, **upload))
+    responses.append(
+        s3.complete_multipart_upload(MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}, **upload)
+    )
     date = email.utils.format_datetime(midnight_after(start, 3).astimezone(datetime.UTC), usegmt=True)
     assert {response["Expiration"] for response in responses} == {f'expiry-date="{date}", rule-id="logs%20%26%20more"'}
     tagged = s3.put_object(Bucket=bucket, Key="other", Tagging="a=1")["Expiration"]

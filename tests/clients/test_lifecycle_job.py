@@ -65,20 +65,33 @@ def settle(store):
 
 
 def test_filters_select_what_expires(store, s3, swift, bucket):
-    expiring = {"days/a": {}, "date/a": {}, "tag": {"Tagging": "x=1&t=a%20b"}, "and/a": {"Tagging": "a=1&b=2", "Body": b"123"}}
+    expiring = {
+        "days/a": {},
+        "date/a": {},
+        "tag": {"Tagging": "x=1&t=a%20b"},
+        "and/a": {"Tagging": "a=1&b=2", "Body": b"123"},
+    }
     staying = {
-        "day": {}, "future/a": {}, "off/a": {}, "tag-value": {"Tagging": "t=a"}, "retagged": {"Tagging": "t=a%20b"},
-        "and/one-tag": {"Tagging": "a=1", "Body": b"123"}, "and/small": {"Tagging": "a=1&b=2", "Body": b"12"},
+        "day": {},
+        "future/a": {},
+        "off/a": {},
+        "tag-value": {"Tagging": "t=a"},
+        "retagged": {"Tagging": "t=a%20b"},
+        "and/one-tag": {"Tagging": "a=1", "Body": b"123"},
+        "and/small": {"Tagging": "a=1&b=2", "Body": b"12"},
         "and/large": {"Tagging": "a=1&b=2", "Body": b"1234"},
     }
     for key, arguments in (expiring | staying).items():
         s3.put_object(Bucket=bucket, Key=key, **arguments)
     s3.delete_object_tagging(Bucket=bucket, Key="retagged")
     swift.put_object(bucket, "small/plain", b"")
-    swift.put_object(bucket, "small/manifest", json.dumps([{"path": f"/{bucket}/and/large"}]), query_string="multipart-manifest=put")
+    swift.put_object(
+        bucket, "small/manifest", json.dumps([{"path": f"/{bucket}/and/large"}]), query_string="multipart-manifest=put"
+    )
     both = [{"Key": "a", "Value": "1"}, {"Key": "b", "Value": "2"}]
     configure(
-        s3, bucket,
+        s3,
+        bucket,
         {"Status": "Enabled", "Prefix": "days/", **SOON},
         rule({"Expiration": {"Date": PAST}}, Prefix="date/"),
         rule({"Expiration": {"Date": PAST.replace(year=2099)}}, Prefix="future/"),
@@ -141,8 +154,10 @@ def test_a_locked_version_expires_only_after_its_lock(store, s3, bucket):
     s3.delete_bucket(Bucket=bucket)
     s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
     retention = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": PAST.replace(year=2099)}
-    retained, _, held = (s3.put_object(Bucket=bucket, Key="k", **lock)["VersionId"]
-                         for lock in (retention, {}, {"ObjectLockLegalHoldStatus": "ON"}))
+    retained, _, held = (
+        s3.put_object(Bucket=bucket, Key="k", **lock)["VersionId"]
+        for lock in (retention, {}, {"ObjectLockLegalHoldStatus": "ON"})
+    )
     configure(s3, bucket, rule(SOON, NONCURRENT))
     until(lambda: not keys(s3, bucket))
     settle(store)
@@ -177,8 +192,13 @@ def test_incomplete_uploads_are_aborted(store, s3, bucket):
 def test_a_slow_scan_spares_what_changed_after_its_listing_and_survives_a_restart(tmp_path):
     def connect(endpoints):
         login = endpoints["s3"]
-        return boto3.client("s3", endpoint_url=login["url"], region_name=login["region"],
-                            aws_access_key_id=login["access_key"], aws_secret_access_key=login["secret_key"])
+        return boto3.client(
+            "s3",
+            endpoint_url=login["url"],
+            region_name=login["region"],
+            aws_access_key_id=login["access_key"],
+            aws_secret_access_key=login["secret_key"],
+        )
 
     with configured(tmp_path / "data", "[proxy.lifecycle]\nday = 1\nrate = 5\n") as slow:
         s3 = connect(slow.endpoints)

@@ -57,7 +57,8 @@ def send(swift):
     """Sends a Swift request for a path in the account."""
     url, token = swift.get_auth()
     return lambda method, path, headers=None, data=None: requests.request(
-        method, url + path, headers={"X-Auth-Token": token, **(headers or {})}, data=data, timeout=60)
+        method, url + path, headers={"X-Auth-Token": token, **(headers or {})}, data=data, timeout=60
+    )
 
 
 def test_a_versioned_bucket_can_get_object_lock_and_then_stays_versioned(s3, bucket, send):
@@ -73,9 +74,15 @@ def test_a_versioned_bucket_can_get_object_lock_and_then_stays_versioned(s3, buc
     for method in ("POST", "PUT"):
         assert send(method, f"/{bucket}", {"X-Versions-Enabled": "false"}).status_code == 403
         assert send(method, f"/{bucket}", {"X-Versions-Location": "other"}).status_code == 400
-        send(method, f"/{bucket}", {"X-Container-Sysmeta-S3-Object-Lock": "", "X-Remove-Container-Sysmeta-S3-Object-Lock": "x"})
+        send(
+            method,
+            f"/{bucket}",
+            {"X-Container-Sysmeta-S3-Object-Lock": "", "X-Remove-Container-Sysmeta-S3-Object-Lock": "x"},
+        )
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
-    assert s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"] == {"ObjectLockEnabled": "Enabled"}
+    assert s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"] == {
+        "ObjectLockEnabled": "Enabled"
+    }
 
 
 def test_an_invalid_configuration_leaves_the_previous_one(s3, locked):
@@ -91,7 +98,10 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, locked):
     ]:
         assert error(configure, s3=s3, bucket=locked, **default) == (400, code), default
     disabled = {"ObjectLockEnabled": "Disabled"}
-    assert error(s3.put_object_lock_configuration, Bucket=locked, ObjectLockConfiguration=disabled) == (400, "MalformedXML")
+    assert error(s3.put_object_lock_configuration, Bucket=locked, ObjectLockConfiguration=disabled) == (
+        400,
+        "MalformedXML",
+    )
     rule = s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"]["Rule"]
     assert rule == {"DefaultRetention": {"Mode": "GOVERNANCE", "Years": 2}}
 
@@ -145,7 +155,9 @@ def test_governance_retention_yields_to_a_bypass(s3, locked):
     batch = {"Objects": [{"Key": "k", "VersionId": version["VersionId"]} for version in (first, second)]}
     result = s3.delete_objects(Bucket=locked, Delete=batch)
     assert [entry["VersionId"] for entry in result["Deleted"]] == [first["VersionId"]]
-    assert [(entry["VersionId"], entry["Code"]) for entry in result["Errors"]] == [(second["VersionId"], "AccessDenied")]
+    assert [(entry["VersionId"], entry["Code"]) for entry in result["Errors"]] == [
+        (second["VersionId"], "AccessDenied")
+    ]
     assert s3.head_object(Bucket=locked, Key="k")["VersionId"] == second["VersionId"]
     assert "Errors" not in s3.delete_objects(Bucket=locked, Delete=batch, BypassGovernanceRetention=True)
     s3.delete_bucket(Bucket=locked)
@@ -153,7 +165,9 @@ def test_governance_retention_yields_to_a_bypass(s3, locked):
 
 def test_a_legal_hold_outlasts_retention_and_bypass(s3, locked):
     end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=2)
-    version = put(s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=end, ObjectLockLegalHoldStatus="ON")
+    version = put(
+        s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=end, ObjectLockLegalHoldStatus="ON"
+    )
     until(lambda: time.time() > end.timestamp())
     assert error(s3.delete_object, BypassGovernanceRetention=True, **version) == DENIED
     s3.put_object_legal_hold(LegalHold={"Status": "OFF"}, **version)
@@ -171,8 +185,11 @@ def test_every_kind_of_upload_takes_a_lock(s3, locked):
     etag = s3.upload_part(PartNumber=1, Body=CONTENT, **upload)["ETag"]
     s3.complete_multipart_upload(MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}, **upload)
     assert error(s3.abort_multipart_upload, **upload) == (404, "NoSuchUpload")
-    fields = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": SOON.isoformat(),
-              "x-amz-object-lock-legal-hold": "ON"}
+    fields = {
+        "x-amz-object-lock-mode": "COMPLIANCE",
+        "x-amz-object-lock-retain-until-date": SOON.isoformat(),
+        "x-amz-object-lock-legal-hold": "ON",
+    }
     form = s3.generate_presigned_post(locked, "form", dict(fields), [{name: value} for name, value in fields.items()])
     assert requests.post(form["url"], data=form["fields"], files={"file": CONTENT}, timeout=60).status_code == 204
     for key in ("put", "copy", "multipart", "form"):

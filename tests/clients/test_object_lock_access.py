@@ -5,8 +5,11 @@ import datetime
 import pytest
 from accounts import outcome, running, statement
 
-LOCK = {"ObjectLockMode": "GOVERNANCE", "ObjectLockLegalHoldStatus": "OFF",
-        "ObjectLockRetainUntilDate": datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC)}
+LOCK = {
+    "ObjectLockMode": "GOVERNANCE",
+    "ObjectLockLegalHoldStatus": "OFF",
+    "ObjectLockRetainUntilDate": datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC),
+}
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +31,10 @@ def test_a_writer_cannot_set_read_or_bypass_a_lock(accounts):
         (writer.put_object_retention, {"Retention": {}, "BypassGovernanceRetention": True, **version}),
         (writer.put_object_legal_hold, {"LegalHold": {"Status": "ON"}, **version}),
         (writer.get_object_retention, version),
-        (writer.put_object_lock_configuration, {"Bucket": bucket, "ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}}),
+        (
+            writer.put_object_lock_configuration,
+            {"Bucket": bucket, "ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}},
+        ),
         (writer.put_bucket_lifecycle_configuration, {"Bucket": bucket, "LifecycleConfiguration": rules}),
     ]:
         assert outcome(call, **arguments) == "AccessDenied", call
@@ -36,10 +42,15 @@ def test_a_writer_cannot_set_read_or_bypass_a_lock(accounts):
 
 def test_a_bypass_is_permitted_key_by_key(accounts):
     bucket = accounts.bucket(ObjectLockEnabledForBucket=True)
-    versions = [{"Key": key, "VersionId": accounts.owner.put_object(Bucket=bucket, Key=key, **LOCK)["VersionId"]}
-                for key in ("kept", "tmp/a")]
-    accounts.set_policy(bucket, statement("Allow", "s3:DeleteObjectVersion", bucket),
-                        statement("Allow", "s3:BypassGovernanceRetention", bucket, "/tmp/*"))
+    versions = [
+        {"Key": key, "VersionId": accounts.owner.put_object(Bucket=bucket, Key=key, **LOCK)["VersionId"]}
+        for key in ("kept", "tmp/a")
+    ]
+    accounts.set_policy(
+        bucket,
+        statement("Allow", "s3:DeleteObjectVersion", bucket),
+        statement("Allow", "s3:BypassGovernanceRetention", bucket, "/tmp/*"),
+    )
     result = accounts.other.delete_objects(Bucket=bucket, Delete={"Objects": versions}, BypassGovernanceRetention=True)
     assert [entry["Key"] for entry in result["Deleted"]] == ["tmp/a"]
     assert [(entry["Key"], entry["Code"]) for entry in result["Errors"]] == [("kept", "AccessDenied")]

@@ -15,8 +15,13 @@ RETENTION = {"Mode": "COMPLIANCE", "RetainUntilDate": datetime.datetime(2099, 1,
 
 def connect(machine):
     s3 = machine.endpoints["s3"]
-    return boto3.client("s3", endpoint_url=s3["url"], region_name=s3["region"],
-                        aws_access_key_id=s3["access_key"], aws_secret_access_key=s3["secret_key"])
+    return boto3.client(
+        "s3",
+        endpoint_url=s3["url"],
+        region_name=s3["region"],
+        aws_access_key_id=s3["access_key"],
+        aws_secret_access_key=s3["secret_key"],
+    )
 
 
 def outcome(call, **arguments):
