@@ -288,6 +288,21 @@ def test_a_full_backlog_refuses_changes_until_it_drains(s3, bucket, receiver, st
     until(lambda: receiver.keys(bucket) == {"k1", "k2", "k3", "k4"})
 
 
+def test_objects_expire_while_the_backlog_is_full(s3, swift, bucket, receiver, store):
+    subscribe(s3, bucket, rule("small", events=["s3:ObjectCreated:*", "s3:LifecycleExpiration:*"], prefix="k"))
+    receiver.statuses["/small"] = 503
+    once = client(store.endpoints)
+    for key in "k1", "k2", "k3":
+        once.put_object(Bucket=bucket, Key=key, Body=b"")
+    assert error(once.put_object, Bucket=bucket, Key="k4", Body=b"") == "SlowDown"
+    swift.post_object(bucket, "k1", {"X-Delete-After": "1"})
+    until(lambda: [entry["name"] for entry in swift.get_container(bucket)[1]] == ["k2", "k3"])
+    until(lambda: metric(store.endpoints, "kodiak_notification_backlog", "small") == 4)
+    del receiver.statuses["/small"]
+    until(lambda: ("LifecycleExpiration:Delete", "k1") in summary(receiver.records(bucket)))
+    until(lambda: metric(store.endpoints, "kodiak_notification_backlog", "small") == 0)
+
+
 def write_until_killed(s3, writer, acknowledged):
     for number in itertools.count():
         try:

@@ -104,7 +104,8 @@ struct Pending {
 }
 
 impl Store {
-    /// Prepares the events of a change. Fails with [`StoreError::Overloaded`] while a webhook's backlog is full.
+    /// Prepares the events of a change. Fails with [`StoreError::Overloaded`] while a webhook's backlog is full,
+    /// unless the change is an expiry.
     pub(crate) async fn announce(
         self: &Arc<Self>,
         bucket: &Directory,
@@ -129,7 +130,7 @@ impl Store {
                 continue;
             }
             let queue = self.events.queue(&rule.webhook);
-            queue.admit(self).await?;
+            queue.admit(self, &change.action).await?;
             let entry = Entry { change: change.clone(), index, rule: rule.id.clone(), events, outcome: None };
             entries.push((queue, entry));
         }

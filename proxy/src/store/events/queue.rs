@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::entry::Entry;
+use super::entry::EventAction;
 use super::{DEFAULT_BACKLOG, Events};
 use crate::store::{NewObject, Precondition, Store, StoreError};
 
@@ -60,7 +61,7 @@ pub(super) fn age(store: &Store, time: Timestamp) -> Duration {
 
 impl Queue {
     /// Makes sure that the queue exists and has room for one more entry.
-    pub(super) async fn admit(&self, store: &Store) -> Result<(), StoreError> {
+    pub(super) async fn admit(&self, store: &Store, action: &EventAction) -> Result<(), StoreError> {
         // Another node may be able to deliver to a webhook that this one does not know.
         let limit = store.webhook(&self.name).map_or(DEFAULT_BACKLOG, |webhook| webhook.max_backlog);
         if let Some(count) = &mut *self.count.lock()
@@ -71,7 +72,8 @@ impl Queue {
             return Ok(());
         }
         let backlog = self.note(&container(store, &self.name).await?, 1);
-        if backlog < limit {
+        // A refused expiry would stay at the head of its device's queue and block those of all other tenants.
+        if backlog < limit || matches!(action, EventAction::Expire(_)) {
             return Ok(());
         }
         self.count_outcome("refused");
