@@ -244,6 +244,7 @@ def test_an_object_from_before_versioning_can_be_locked(s3, bucket, send):
 def test_swift_cannot_remove_or_change_a_locked_version(s3, locked, send):
     version, path = put(s3, locked, **COMPLIANCE), f"/{locked}/k"
     assert send("DELETE", f"{path}?version-id={version['VersionId']}").status_code == 403
+    assert send("DELETE", f"{path}?version-id=null").status_code == 403
     for headers in ({"X-Delete-After": "1"}, {"X-Object-Manifest": "other/prefix"}, {"X-Object-Meta-A": "b"}):
         assert send("POST", path, headers).status_code == 403
     assert s3.head_object(Bucket=locked, Key="k")["VersionId"] == version["VersionId"]
@@ -252,7 +253,6 @@ def test_swift_cannot_remove_or_change_a_locked_version(s3, locked, send):
         ("PUT", path, None, b"other"),
         ("PUT", path, {"X-Copy-From": path, "Range": "bytes=0-1"}, None),
         ("DELETE", path, None, None),
-        ("DELETE", f"{path}?version-id=null", None, None),
         ("POST", "?bulk-delete", {"Content-Type": "text/plain"}, f"{path}\n/{locked}".encode()),
     ]:
         assert send("PUT", f"{path}?version-id={version['VersionId']}", data=b"").status_code == 201
@@ -260,6 +260,24 @@ def test_swift_cannot_remove_or_change_a_locked_version(s3, locked, send):
         assert_intact(s3, version)
     assert send("DELETE", f"/{locked}").status_code == 409
     assert error(s3.delete_bucket, Bucket=locked) == (409, "BucketNotEmpty")
+
+
+def test_swift_can_unlink_a_version_that_is_not_locked(s3, locked, send):
+    version = put(s3, locked)
+    assert [send("DELETE", f"/{locked}/k?version-id=null").status_code for _ in range(2)] == [204, 404]
+    assert s3.get_object(**version)["Body"].read() == CONTENT
+
+
+def test_the_content_type_of_delete_markers_is_refused(s3, locked, send):
+    marker = "application/x-deleted;swift_versions_deleted=1"
+    version = put(s3, locked)
+    target = {"Bucket": locked, "Key": "k", "ContentType": marker}
+    assert error(s3.put_object, **target) == DENIED
+    assert error(s3.create_multipart_upload, **target) == DENIED
+    assert error(s3.copy_object, CopySource=version, MetadataDirective="REPLACE", **target) == DENIED
+    for method, headers in ("PUT", {}), ("PUT", {"X-Copy-From": f"/{locked}/k"}), ("POST", {}):
+        assert send(method, f"/{locked}/k", {"Content-Type": marker, **headers}, b"").status_code == 403
+    assert s3.head_object(Bucket=locked, Key="k")["VersionId"] == version["VersionId"]
 
 
 def test_swift_expiry_only_hides_a_locked_version(s3, locked, send):

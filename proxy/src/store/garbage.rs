@@ -60,6 +60,9 @@ const OWNERS_FOR: Duration = Duration::from_secs(300);
 /// Versions of one object that are looked at; of more, nothing is decided.
 const VERSIONS: usize = 100_000;
 
+/// Stored with a multipart upload once its completion has begun: the timestamp that its object will have.
+pub(crate) const COMPLETING: &str = "x-object-sysmeta-s3-upload-completing";
+
 /// Joins the path of a part and of the object that it is for, in the owner of its blocks.
 const HEIR: &str = "\0\0";
 
@@ -77,6 +80,14 @@ fn parse(owner: &ObjectPath) -> Option<(ObjectPath, ObjectPath)> {
     let (part, heir) = owner.object().split_once(HEIR)?;
     let part = ObjectPath::new(owner.account(), owner.container(), part);
     Some((part, ObjectPath::parse(heir).ok()?))
+}
+
+/// The multipart upload that a part belongs to. `None` if the path is not that of a part.
+fn upload_of(part: &ObjectPath, object: &ObjectPath) -> Option<ObjectPath> {
+    let account = part.account().strip_prefix(super::PARTS)?;
+    let (id, _) = part.object().split_once('\0')?;
+    let name = format!("{}\0{id}", object.object());
+    Some(ObjectPath::new(&format!("{}{account}", super::UPLOADS), part.container(), &name))
 }
 
 /// What owners' records name, for a while.
@@ -409,6 +420,7 @@ impl Store {
         policy: PolicyIndex,
     ) -> Result<Option<HashSet<DataId>>, StoreError> {
         let Some((record, object)) = parse(owner) else { return Ok(None) };
+        let upload = upload_of(&record, &object);
         let object = match self.weakness {
             Weakness::NoHeirs => record.clone(),
             _ => object_of(&object),
@@ -416,6 +428,14 @@ impl Store {
         let mut named = HashSet::new();
         if record != object {
             add(&mut named, self.newest_of_all(&record, policy).await?.as_ref());
+        }
+        // A completion may be about to take over a part that has been replaced. One that sets its mark after this
+        // read checks its parts again, and one that has removed the upload has written the object.
+        if let Some(upload) = upload
+            && let Some(stored) = self.newest_of_all(&upload, policy).await?
+            && stored.version.live().is_some_and(|upload| upload.header(COMPLETING).is_some())
+        {
+            return Ok(None);
         }
         let first = self.newest_of_all(&object, policy).await?;
         add(&mut named, first.as_ref());

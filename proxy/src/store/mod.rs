@@ -56,6 +56,7 @@ pub(crate) use events::{
     Announced, ChangeError, Changed, DestinationKind, Effect, EventAction, EventOrigin, EventRule, EventRules,
 };
 pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
+pub(crate) use garbage::COMPLETING;
 pub use garbage::{Collector, GarbageCursor};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
@@ -64,7 +65,7 @@ pub use names::{AdoptError, BucketNames, NameCollision};
 pub(crate) use names::{is_user_account, valid_bucket_name};
 pub(crate) use object_lock::{
     Bypass, DefaultRetention, LockChange, LockConfiguration, LockMode, ObjectLock, Period, Retention,
-    refuse_suspension,
+    refuse_marker_type, refuse_suspension,
 };
 pub use open::OpenObject;
 pub use reaper::ReaperSettings;

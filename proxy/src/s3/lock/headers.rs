@@ -24,6 +24,7 @@ impl S3Front {
         bucket: &Directory,
         object: &mut NewObject,
     ) -> Result<(), S3Error> {
+        crate::store::refuse_marker_type(bucket, &object.content_type)?;
         let [mode, until, hold] = [MODE, UNTIL, LEGAL_HOLD].map(|name| text(call, name));
         if mode.is_none() && until.is_none() && hold.is_none() {
             return Ok(());

@@ -30,14 +30,14 @@ use crate::s3::object::put::condition;
 use crate::s3::object::versions;
 use crate::s3::response::gone;
 use crate::s3::xml::{self, Xml};
-use crate::store::{Changed, Effect, EventAction, Mode, NewObject, Precondition, StoreError, Written};
+use crate::store::{
+    COMPLETING, Changed, Effect, EventAction, Mode, NewObject, Precondition, StoreError, Written,
+};
 
 /// Smallest part but the last.
 const MIN_PART: u64 = 5 << 20;
 /// Parts that are looked up at once.
 const PAGE: usize = 1000;
-/// Stored with an upload once its completion has begun: `T`.
-const COMPLETING: &str = "x-object-sysmeta-s3-upload-completing";
 /// Stored with an upload that is being aborted.
 const ABORTING: &str = "x-object-sysmeta-s3-upload-aborting";
 /// Stored with an object: the upload that it was.
@@ -47,6 +47,8 @@ const UPLOAD_ID: &str = "x-object-sysmeta-s3-upload-id";
 #[derive(Default)]
 struct Assembly {
     extents: Vec<Extent>,
+    /// The path of each part, and its timestamp when it was read.
+    read: Vec<(ObjectPath, Timestamp)>,
     etags: Md5,
     parts: u32,
     size: u64,
@@ -54,6 +56,14 @@ struct Assembly {
     checksum: Option<(Algorithm, bool)>,
     /// Values and lengths, if every part has one.
     checksums: Vec<(String, u64)>,
+}
+
+/// The mark of an upload that is being completed.
+struct Mark {
+    /// The timestamp that the object will have.
+    at: Timestamp,
+    /// Whether this request has set it.
+    own: bool,
 }
 
 /// What a completion has come to.
@@ -221,8 +231,8 @@ impl S3Front {
         let algorithm = checksum.map(|(algorithm, _)| algorithm);
         let mut assembly = Assembly { checksum, ..Assembly::default() };
         for (index, named) in wanted.iter().enumerate() {
-            let record = match self.store.head(&part_path(call, &begun.id, named.number), begun.policy).await
-            {
+            let path = part_path(call, &begun.id, named.number);
+            let record = match self.store.head(&path, begun.policy).await {
                 Ok(record) => record,
                 Err(StoreError::NoObject) => return Err(S3Error::invalid_part()),
                 Err(error) => return Err(error.into()),
@@ -242,6 +252,7 @@ impl S3Front {
             let mut md5 = [0; 16];
             hex::decode_to_slice(&record.etag, &mut md5).map_err(|_| S3Error::internal())?;
             assembly.etags.update(&md5);
+            assembly.read.push((path, record.timestamp));
             assembly.parts += 1;
             assembly.size += record.size;
             if let Layout::Extents(extents) = record.layout {
@@ -280,7 +291,7 @@ impl S3Front {
         }
         completion::check_object(call, &meant(&object, &assembly.extents, Timestamp::ZERO))?;
         self.store.archive(&begun.bucket, &call.path()).await?;
-        let mut at = self.mark(begun, &call.path(), None).await?;
+        let mut at = self.pin_parts(call, begun, &assembly.read).await?;
         let assembled = loop {
             let (place, extents) = ((call.path(), begun.policy), assembly.extents.clone());
             let (mode, made) = (begun.mode, (object.clone(), at));
@@ -291,7 +302,7 @@ impl S3Front {
             {
                 break assembled;
             }
-            at = self.mark(begun, &call.path(), Some(at)).await?;
+            at = self.mark(begun, &call.path(), Some(at)).await?.at;
         };
         let meant = meant(&object, &assembly.extents, at);
         match assembled {
@@ -324,6 +335,37 @@ impl S3Front {
         }
     }
 
+    /// Marks the upload, which keeps the blocks of its parts from being freed, and returns the object's timestamp.
+    /// A part that was replaced before the mark may have lost its blocks, so the client must then retry.
+    async fn pin_parts(
+        &self,
+        call: &Call,
+        begun: &Begun,
+        read: &[(ObjectPath, Timestamp)],
+    ) -> Result<Timestamp, S3Error> {
+        let Mark { at, own } = self.mark(begun, &call.path(), None).await?;
+        let checks: Vec<_> = read.iter().map(|(path, seen)| self.check_part(path, begun, *seen)).collect();
+        let checked = stream::iter(checks).buffer_unordered(AT_ONCE).try_collect::<()>().await;
+        // A concurrent retry of this completion may have written the object and removed the parts.
+        if let Err(error) = checked
+            && !self.is_assembled(call, begun, at).await?
+        {
+            if own {
+                self.unmark(begun).await?;
+            }
+            return Err(error.into());
+        }
+        Ok(at)
+    }
+
+    async fn check_part(&self, path: &ObjectPath, begun: &Begun, seen: Timestamp) -> Result<(), StoreError> {
+        match self.store.head(path, begun.policy).await {
+            Ok(part) if part.timestamp == seen => Ok(()),
+            Ok(_) | Err(StoreError::NoObject) => Err(StoreError::Overloaded),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Marks an upload as being completed, at the timestamp that an earlier attempt chose, if any; but not at the one that came
     /// `too_early`.
     async fn mark(
@@ -331,7 +373,7 @@ impl S3Front {
         begun: &Begun,
         object: &ObjectPath,
         too_early: Option<Timestamp>,
-    ) -> Result<Timestamp, S3Error> {
+    ) -> Result<Mark, S3Error> {
         // What is there already is to be replaced, however far ahead the clock of its proxy was.
         if let Some(last) = self.store.last_write(object, begun.policy).await? {
             self.store.clock().observe(last);
@@ -349,7 +391,10 @@ impl S3Front {
             Ok(())
         };
         match self.store.update_object(&begun.path, begun.policy, edit).await {
-            Ok(record) => Ok(completing(&record).unwrap_or(fresh)),
+            Ok(record) => {
+                let at = completing(&record).unwrap_or(fresh);
+                Ok(Mark { at, own: at == fresh })
+            }
             Err(StoreError::NoObject) => Err(S3Error::no_such_upload()),
             Err(error) => Err(error.into()),
         }

@@ -84,6 +84,14 @@ pub(in crate::store) fn has_object_lock(bucket: &Directory) -> bool {
     bucket.header(LockConfiguration::HEADER).is_some()
 }
 
+/// Fails if a client's object would pass for a delete marker in a bucket with object lock.
+pub(crate) fn refuse_marker_type(bucket: &Directory, content_type: &str) -> Result<(), StoreError> {
+    if content_type == crate::store::DELETE_MARKER && has_object_lock(bucket) {
+        return Err(protected(&format!("the content type {content_type} is reserved for delete markers.")));
+    }
+    Ok(())
+}
+
 /// Fails if the bucket's versioning cannot be suspended. A suspension that races with enabling object lock has no
 /// effect, because [`crate::store::Versioning::of`] gives the lock precedence.
 pub(crate) fn refuse_suspension(bucket: &Directory) -> Result<(), StoreError> {

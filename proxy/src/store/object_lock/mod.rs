@@ -12,7 +12,7 @@ mod tests;
 use kodiak_storage_api::ObjectRecord;
 
 pub(super) use bucket::has_object_lock;
-pub(crate) use bucket::{DefaultRetention, LockConfiguration, Period, refuse_suspension};
+pub(crate) use bucket::{DefaultRetention, LockConfiguration, Period, refuse_marker_type, refuse_suspension};
 pub(crate) use enforce::LockChange;
 
 use super::StoreError;

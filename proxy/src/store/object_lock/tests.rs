@@ -4,7 +4,8 @@ use kodiak_storage_api::{Layout, ObjectPath, VersionId};
 use super::*;
 use crate::store::fixture::{Fixture, POLICY, content};
 use crate::store::{
-    BucketSetting, ENABLED, Mode, NewObject, PARTS, Precondition, Store, Versioning, WhichVersion,
+    BucketSetting, COMPLETING, DELETE_MARKER, ENABLED, Mode, NewObject, PARTS, Precondition, Store, UPLOADS,
+    Versioning, WhichVersion,
 };
 
 const HOLD: LockChange = LockChange::LegalHold(true);
@@ -143,4 +144,45 @@ async fn a_part_that_is_deleted_after_the_completion_leaves_its_blocks() {
     assert_eq!(store.without_completed(&part, POLICY, extents.clone()).await, Ok(Vec::new()));
     store.delete_version(&path(), POLICY, id, true).await.unwrap();
     assert_eq!(store.without_completed(&part, POLICY, extents.clone()).await, Ok(extents));
+}
+
+#[tokio::test]
+async fn a_replaced_part_keeps_its_blocks_while_its_upload_is_being_completed() {
+    let store = locked_bucket().await.store;
+    let part = ObjectPath::new(&format!("{PARTS}a"), "c", "upload\u{0}00001");
+    let upload = ObjectPath::new(&format!("{UPLOADS}a"), "c", "k\0upload");
+    for hidden in [&part, &upload] {
+        store.create_container(hidden.account(), "c", POLICY, Vec::new()).await.unwrap();
+    }
+    let mut layouts = Vec::new();
+    for seed in [1, 2] {
+        let mut data = store.upload(part.clone(), POLICY, true).part_of(&path());
+        data.write(content(seed, 1000)).await.unwrap();
+        let record =
+            store.commit(data.finish().await.unwrap(), NewObject::default(), Precondition::None).await;
+        layouts.push(record.unwrap().layout);
+    }
+    let Layout::Extents(replaced) = layouts.remove(0) else { panic!("a part is stored as blocks") };
+    for (headers, freed) in
+        [(vec![(COMPLETING.into(), "00".into())], Vec::new()), (Vec::new(), replaced.clone())]
+    {
+        let staged = store.upload(upload.clone(), POLICY, false).finish().await.unwrap();
+        store
+            .commit(staged, NewObject { headers, ..NewObject::default() }, Precondition::None)
+            .await
+            .unwrap();
+        assert_eq!(store.without_completed(&part, POLICY, replaced.clone()).await, Ok(freed));
+    }
+}
+
+#[tokio::test]
+async fn a_locked_version_with_the_content_type_of_a_marker_does_not_expire() {
+    let store = locked_bucket().await.store;
+    let mut object = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
+    ObjectLock { retention: None, legal_hold: Some(true) }.write_to(&mut object.headers);
+    let staged = store.upload(path(), POLICY, false).finish().await.unwrap();
+    let id = store.commit_as(Mode::Keep, staged, object, Precondition::None).await.unwrap().version.unwrap();
+    store.delete_object(&path(), POLICY, Precondition::None).await.unwrap();
+    assert!(store.expire_marker(&path(), POLICY, id).await.unwrap_err().is_locked());
+    assert!(store.head_version(&path(), POLICY, id).await.is_ok());
 }

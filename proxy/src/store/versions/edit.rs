@@ -16,7 +16,7 @@ pub(crate) const MODIFIED: &str = "x-object-sysmeta-s3-modified";
 /// The same value in the listing entry.
 pub(crate) const LISTED_MODIFIED: &str = "-modified";
 /// How often an edit starts again because another node replaced the key.
-const ATTEMPTS: usize = 8;
+pub(super) const ATTEMPTS: usize = 8;
 
 /// Selects one version of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

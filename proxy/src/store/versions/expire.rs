@@ -14,11 +14,15 @@ use crate::store::{Bypass, Precondition, Store, StoreError};
 
 /// The most noncurrent versions that a rule can retain.
 pub(crate) const MAX_RETAINED: usize = 100;
+/// When the version was last restored. A restored version is current although newer ones exist.
+const RESTORED: &str = "x-object-sysmeta-s3-restored";
+/// When a scan first found the version noncurrent with neither a successor nor a tombstone to date that.
+const NONCURRENT_SINCE: &str = "x-object-sysmeta-s3-noncurrent-since";
 
 /// Where a noncurrent version stands among those of its key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Noncurrent {
-    /// When its successor was written.
+    /// When it stopped being current, or later if that time is not known.
     pub(crate) since: Timestamp,
     /// The number of newer noncurrent versions, counted up to [`MAX_RETAINED`] at least.
     pub(crate) newer: usize,
@@ -26,6 +30,23 @@ pub(crate) struct Noncurrent {
 
 fn require(condition: bool) -> Result<(), StoreError> {
     if condition { Ok(()) } else { Err(StoreError::PreconditionFailed) }
+}
+
+/// The time in a header of the version. An older time than the version's own was copied from another object.
+fn noted(record: &ObjectRecord, header: &str, id: VersionId) -> Option<Timestamp> {
+    let mut bytes = [0; Timestamp::ENCODED_LEN];
+    hex::decode_to_slice(record.header(header)?, &mut bytes).ok()?;
+    Some(Timestamp::from_bytes(bytes)).filter(|at| *at > id.0)
+}
+
+fn note(record: &mut ObjectRecord, header: &str, at: Timestamp) {
+    record.headers.retain(|(name, _)| name != header);
+    record.headers.push((header.into(), hex::encode(at.to_bytes())));
+}
+
+/// Whether a scan has recorded since when the version is noncurrent.
+pub(super) fn is_dated(record: &ObjectRecord) -> bool {
+    record.header(NONCURRENT_SINCE).is_some()
 }
 
 impl Store {
@@ -75,10 +96,11 @@ impl Store {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let marker = is_delete_marker(&store.head_version(&path, policy, id).await?);
-            let standing = store.noncurrent(&path, policy, id, marker).await?;
+            let seen = store.head_version(&path, policy, id).await?;
+            let marker = is_delete_marker(&seen);
+            let standing = store.noncurrent(&path, policy, id, &seen).await?;
             let check = |record: &ObjectRecord| {
-                require(due(record, standing))?;
+                require(record.header(RESTORED) == seen.header(RESTORED) && due(record, standing))?;
                 store.require_unlocked(record, Bypass::None)
             };
             store.erase_version(&path, policy, id, check).await?;
@@ -104,10 +126,73 @@ impl Store {
             let versions = store.newest_versions(&path).await?;
             require(matches!(&versions[..], [only] if only.name == version_path(&path, id).object()))?;
             require(store.record_at(&path, policy).await?.is_none())?;
-            store.erase_version(&path, policy, id, |record| require(is_delete_marker(record))).await?;
+            let check = |record: &ObjectRecord| {
+                require(is_delete_marker(record))?;
+                store.require_unlocked(record, Bypass::None)
+            };
+            store.erase_version(&path, policy, id, check).await?;
             Ok(Deletion { existed: true, version: Some(id), marker: true })
         })
         .await
+    }
+
+    /// Records that a version is about to become current again. The caller holds the key's lock.
+    pub(super) async fn note_restore(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+    ) -> Result<(), StoreError> {
+        // The time must follow every version so far, whichever node's clock dated it.
+        self.clock.observe(self.last_write(path, policy).await?.map_or(id.0, |last| last.max(id.0)));
+        let now = self.clock.now();
+        let mut edit = |record: &mut ObjectRecord| {
+            record.headers.retain(|(name, _)| name != NONCURRENT_SINCE);
+            note(record, RESTORED, now);
+            Ok(())
+        };
+        self.edit_stored_version(path, policy, id, &mut edit).await.map(drop)
+    }
+
+    /// Up to `limit` versions of a key that are newer than a time, oldest first.
+    async fn versions_after(
+        &self,
+        path: &ObjectPath,
+        after: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<VersionId>, StoreError> {
+        let start = version_path(path, VersionId(after));
+        let query = ListQuery {
+            prefix: versions_prefix(path.object()),
+            marker: Some(start.object().to_owned()),
+            limit,
+            reverse: true,
+            ..ListQuery::default()
+        };
+        let entries = self.list_objects(start.account(), start.container(), query).await?.entries;
+        Ok(entries.iter().filter_map(|entry| parse_version(entry.name())).map(|(_, id)| id).collect())
+    }
+
+    /// The time at which a scan first found the version noncurrent. The first call records it.
+    async fn first_seen_noncurrent(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+        seen: &ObjectRecord,
+    ) -> Result<Timestamp, StoreError> {
+        if let Some(since) = noted(seen, NONCURRENT_SINCE, id) {
+            return Ok(since);
+        }
+        self.clock.observe(id.0);
+        let now = self.clock.now();
+        let mut edit = |record: &mut ObjectRecord| {
+            require(record.header(RESTORED) == seen.header(RESTORED))?;
+            note(record, NONCURRENT_SINCE, now);
+            Ok(())
+        };
+        self.edit_stored_version(path, policy, id, &mut edit).await?;
+        Ok(now)
     }
 
     /// Fails if the version is the current one.
@@ -116,18 +201,9 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         id: VersionId,
-        marker: bool,
+        record: &ObjectRecord,
     ) -> Result<Noncurrent, StoreError> {
-        let version = version_path(path, id);
-        // Newer versions sort first, so this lists the successor and then ever newer ones.
-        let query = ListQuery {
-            prefix: versions_prefix(path.object()),
-            marker: Some(version.object().to_owned()),
-            limit: MAX_RETAINED + 1,
-            reverse: true,
-            ..ListQuery::default()
-        };
-        let newer = self.list_objects(version.account(), version.container(), query).await?.entries;
+        let newer = self.versions_after(path, id.0, MAX_RETAINED + 1).await?;
         let stored = self.newest(path, policy, false).await?.map(|stored| stored.version);
         let held = stored.as_ref().and_then(Version::live);
         let unversioned = held.filter(|held| !matches!(held.layout, Layout::Version(_)));
@@ -135,12 +211,20 @@ impl Store {
             Some(held) => {
                 held.layout == Layout::Version(id) || unversioned.is_some() && held.timestamp == id.0
             }
-            None => marker && newer.is_empty(),
+            None => is_delete_marker(record) && newer.is_empty(),
         };
         require(!is_current)?;
-        let successor = newer.first().and_then(|entry| parse_version(entry.name())).map(|(_, id)| id.0);
+        let restored = noted(record, RESTORED, id);
+        let successor = match restored {
+            Some(at) => self.versions_after(path, at, 1).await?.first().copied(),
+            None => newer.first().copied(),
+        };
         // Without a successor, the last write of the key has displaced it.
-        let since = successor.or(stored.as_ref().map(Version::timestamp)).map_or(id.0, |at| at.max(id.0));
+        let since = match successor.map(|id| id.0).or(stored.as_ref().map(Version::timestamp)) {
+            Some(at) => at.max(restored.unwrap_or(id.0)),
+            // The key's tombstone has been reclaimed.
+            None => self.first_seen_noncurrent(path, policy, id, record).await?,
+        };
         Ok(Noncurrent { since, newer: (newer.len() + usize::from(unversioned.is_some())).saturating_sub(1) })
     }
 }

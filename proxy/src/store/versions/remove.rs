@@ -8,7 +8,8 @@ use kodiak_storage_api::{
     VersionId,
 };
 
-use super::edit::keep_modified;
+use super::edit::{ATTEMPTS, keep_modified};
+use super::expire::is_dated;
 use super::{
     DELETE_MARKER, Mode, NULL, Versioning, is_delete_marker, is_marker_row, is_null_row, parse_version,
     version_path, versions_container, versions_prefix,
@@ -84,6 +85,33 @@ impl Store {
             Ok(Deletion { existed, version: Some(id), marker: true })
         })
         .await
+    }
+
+    /// Deletes what a key holds without leaving a delete marker, unless its current version is locked.
+    pub(crate) async fn unlink(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<Deletion, StoreError> {
+        for _ in 0..ATTEMPTS {
+            let held = self.record_at(path, policy).await?.filter(|held| !held.expired(self.now()));
+            let Some(held) = held else {
+                // An interrupted delete may have left its listing entry.
+                Register::of(self, path, policy)?.show().await?;
+                return Err(StoreError::NoObject);
+            };
+            let unchanged = Precondition::Is(held.timestamp);
+            match self.head_linked(path, policy, held).await {
+                Ok(current) => self.require_unlocked(&current, Bypass::None)?,
+                Err(StoreError::NoObject) => {}
+                Err(error) => return Err(error),
+            }
+            match self.delete_object(path, policy, unchanged).await {
+                Err(StoreError::PreconditionFailed) => {}
+                deleted => return deleted.map(|_| Deletion::PLAIN),
+            }
+        }
+        Err(StoreError::Overloaded)
     }
 
     pub(super) async fn put_marker(
@@ -183,6 +211,7 @@ impl Store {
                 self.step_back(path, policy, (id, true), promote).await?;
             }
             None if marker && promote && self.newest_versions(path).await?.first().is_some_and(is(id)) => {
+                self.require_unlocked(&record, bypass)?;
                 self.step_back(path, policy, (id, false), promote).await?;
             }
             _ => {}
@@ -220,6 +249,9 @@ impl Store {
         let next = newest.iter().find(|row| !is(leaving)(row)).filter(|row| !is_marker_row(row));
         if let Some((_, id)) = next.and_then(|row| parse_version(&row.name)) {
             let mut record = self.head_version(path, policy, id).await?;
+            if is_dated(&record) {
+                self.note_restore(path, policy, id).await?;
+            }
             // The listing shows when the version was written, not when it became current again.
             keep_modified(&mut record);
             return self.link((path, policy), &record, id, None).await;

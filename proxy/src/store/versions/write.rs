@@ -11,7 +11,7 @@ use super::edit::live_copy;
 use super::{Mode, NULL, Written, is_delete_marker, version_path};
 use crate::store::commit::{Change, new_record};
 use crate::store::register::{Draft, Register};
-use crate::store::{Bypass, NewObject, Precondition, Staged, Store, StoreError};
+use crate::store::{Bypass, NewObject, Precondition, Staged, Store, StoreError, refuse_marker_type};
 
 impl Store {
     /// Stores an upload under its name in the way of its container.
@@ -94,6 +94,7 @@ impl Store {
                 return Err(StoreError::NoObject);
             }
             store.keep_null(&path, policy).await?;
+            store.note_restore(&path, policy, id).await?;
             store.link((&path, policy), &record, id, None).await?;
             Ok(Written { record, version: Some(id) })
         })
@@ -189,6 +190,7 @@ impl Store {
         F: FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
     {
         let register = Register::of(self, &version_path(path, id), policy)?;
+        let bucket = self.container_record(path.account(), path.container()).await?;
         let mut ends = None;
         // A compare-and-set, so that an edit on another node is not overwritten.
         let swapped = register.swap(true, |seen| {
@@ -196,6 +198,7 @@ impl Store {
             self.require_unlocked(&record, Bypass::None)?;
             record.expires_at = link.expires_at;
             edit(&mut record)?;
+            refuse_marker_type(&bucket, &record.content_type)?;
             ends = record.expires_at.take();
             Ok(Draft { version: Version::Live(record), inline, at: None })
         });

@@ -88,6 +88,7 @@ impl SwiftFront {
     ) -> Result<Written, SwiftError> {
         let is_copy = call.headers.contains_key("x-copy-from") || call.headers.contains_key("destination");
         let action = if is_copy { EventAction::Copy } else { EventAction::Put };
+        store::refuse_marker_type(container, &object.content_type)?;
         let event = self.announce(call, container, staged.path(), action).await?;
         self.store.archive(container, staged.path()).await?;
         let mode = Versioning::of(container).mode(Mode::Replace);
@@ -240,8 +241,7 @@ impl SwiftFront {
             }
             Requested::Null if Versioning::of(container) == Versioning::Enabled => {
                 let event = self.announce(call, container, path, EventAction::Delete(None)).await?;
-                let deleted = self.store.delete_object(path, container.policy, Precondition::None).await;
-                event.settle(deleted.map(|_| Deletion::PLAIN)).await?;
+                event.settle(self.store.unlink(path, container.policy).await).await?;
                 done(StatusCode::NO_CONTENT)
             }
             Requested::Null => self.delete_in(call, container, path, Precondition::None).await,
