@@ -82,11 +82,6 @@ impl Bucket {
     pub fn has_versions(&self) -> bool {
         self.0.contains_key(VERSIONING)
     }
-
-    /// Whether Swift's legacy versioning moves replaced objects to another container. S3 writes bypass it.
-    pub fn has_archive(&self) -> bool {
-        ["x-versions-location", "x-history-location"].iter().any(|name| self.0.contains_key(*name))
-    }
 }
 
 /// The container in which the `swift` client stores the parts of a bucket's large objects.

@@ -6,7 +6,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde::Deserialize;
 
 use super::bucket_settings::SETTINGS;
-use super::buckets::{self, Bucket};
+use super::buckets;
 use super::objects::Object;
 use super::transfer::{current, forward};
 use crate::api::Call;
@@ -28,11 +28,6 @@ fn upload_call(cx: &Context, method: Method) -> Result<Call> {
 /// Starts an upload and returns its id.
 pub async fn start(cx: Context) -> Result<Json<String>> {
     let object = current(&cx)?;
-    if Bucket::get(&cx, &object.bucket).await?.has_archive() && object.head(&cx).await?.is_some() {
-        let message =
-            t("A large upload cannot archive the object that it replaces. Use the swift client for it.");
-        return Err(Error::new(StatusCode::CONFLICT, message));
-    }
     let content_type =
         Some(cx.param("type")).filter(|it| !it.is_empty()).unwrap_or("application/octet-stream");
     let call = object.target(&cx).call(Method::POST).flag("uploads").header("content-type", content_type);
