@@ -28,9 +28,9 @@ impl ChangeError for S3Error {
 
 /// Tools such as Terraform recognise this message.
 fn unusable(rule: &EventRule, why: &str) -> S3Error {
-    S3Error::invalid_argument("Unable to validate the following destination configurations")
-        .with("ArgumentName1", &rule.arn)
-        .with("ArgumentValue1", why)
+    // Most clients show only the message.
+    let message = format!("Unable to validate the following destination configurations: {}: {why}", rule.arn);
+    S3Error::invalid_argument(message).with("ArgumentName1", &rule.arn).with("ArgumentValue1", why)
 }
 
 impl S3Front {
