@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard applications \
+	dashboard-smoke dashboard bench-dashboard bench-s3 applications \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -165,6 +165,9 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/identity/timing "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
+
+bench-s3: build ## Measure the cost of bucket policies and encryption (ARGS="--before OTHER-KODIAK")
+	@$(ENV) bench/s3/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-dashboard: build ## Measure the dashboard's page times, first load and upload memory
 	@$(ENV) bench/dashboard/run "$$CARGO_TARGET_DIR/release" $(ARGS)
