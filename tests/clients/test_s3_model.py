@@ -2,6 +2,8 @@
 
 import copy
 import dataclasses
+import re
+from pathlib import Path
 
 import pytest
 from s3_expected import FIXED, FUTURE, MEMBERS, OPERATIONS, TESTED_ELSEWHERE, Expected
@@ -173,3 +175,12 @@ def test_an_unsupported_operation_changes_nothing(runner, operation):
         elif not (is_fixed and (method, response.status) == ("DELETE", 204)):
             assert (response.status, response.code) == (501, "NotImplemented")
     runner.verify_unchanged()
+
+
+def test_the_manual_lists_each_operation_once():
+    page = (Path(__file__).parents[2] / "docs/s3-operations.md").read_text()
+    page = re.sub(r"`[^`]*`", "", page)
+    named = [word for word in re.findall(r"\w+", page) if word in MODEL.operation_names]
+    assert sorted(named) == sorted(MODEL.operation_names)
+    supported = set(re.findall(r"\w+", page.partition("## Fixed")[0]))
+    assert supported >= set(OPERATIONS) | TESTED_ELSEWHERE

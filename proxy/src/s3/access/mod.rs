@@ -9,6 +9,8 @@ mod facts;
 pub(super) mod grants;
 mod resolve;
 pub(super) mod settings;
+#[cfg(test)]
+mod table;
 pub(super) mod upload;
 
 use std::sync::Arc;

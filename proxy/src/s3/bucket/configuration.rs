@@ -10,18 +10,7 @@ use crate::s3::response::gone;
 use crate::s3::xml::Xml;
 
 /// Subresources that a bucket does not have: what a GET of them answers.
-const ABSENT: [(&str, &str); 10] = [
-    ("policy", "NoSuchBucketPolicy"),
-    ("policyStatus", "NoSuchBucketPolicy"),
-    ("cors", "NoSuchCORSConfiguration"),
-    ("lifecycle", "NoSuchLifecycleConfiguration"),
-    ("encryption", "ServerSideEncryptionConfigurationNotFoundError"),
-    ("website", "NoSuchWebsiteConfiguration"),
-    ("object-lock", "ObjectLockConfigurationNotFoundError"),
-    ("replication", "ReplicationConfigurationNotFoundError"),
-    ("ownershipControls", "OwnershipControlsNotFoundError"),
-    ("publicAccessBlock", "NoSuchPublicAccessBlockConfiguration"),
-];
+const ABSENT: [(&str, &str); 1] = [("replication", "ReplicationConfigurationNotFoundError")];
 /// Subresources of which a bucket may have many, by `id`: what a listing of them is called.
 const NAMED: [(&str, &str); 4] = [
     ("analytics", "ListBucketAnalyticsConfigurationsResult"),
@@ -30,10 +19,9 @@ const NAMED: [(&str, &str); 4] = [
     ("metrics", "ListMetricsConfigurationsResult"),
 ];
 /// Subresources that every bucket has, switched off: the root of what a GET of them answers.
-const OFF: [(&str, &str); 4] = [
+const OFF: [(&str, &str); 3] = [
     ("accelerate", "AccelerateConfiguration"),
     ("logging", "BucketLoggingStatus"),
-    ("notification", "NotificationConfiguration"),
     ("requestPayment", "RequestPaymentConfiguration"),
 ];
 
@@ -72,10 +60,7 @@ impl S3Front {
 }
 
 fn absent(call: &Call, name: &str, code: &'static str) -> S3Error {
-    let message = match name {
-        "object-lock" => "Object Lock configuration does not exist for this bucket".to_owned(),
-        _ => format!("The bucket has no {name} configuration."),
-    };
+    let message = format!("The bucket has no {name} configuration.");
     S3Error::new(StatusCode::NOT_FOUND, code, message).with("BucketName", call.bucket())
 }
 
