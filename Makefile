@@ -167,7 +167,7 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
 
 bench-s3: build ## Measure the cost of bucket policies and encryption (ARGS="--before OTHER-KODIAK")
-	@$(ENV) bench/s3/run "$$CARGO_TARGET_DIR/release" $(ARGS)
+	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-dashboard: build ## Measure the dashboard's page times, first load and upload memory
 	@$(ENV) bench/dashboard/run "$$CARGO_TARGET_DIR/release" $(ARGS)
