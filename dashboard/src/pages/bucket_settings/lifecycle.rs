@@ -111,6 +111,36 @@ fn edit(rule: &mut Element, input: &Input) {
     if may_expire_by_age(rule) {
         rule.set(EXPIRATION, &input.digits("days"));
     }
+    // Without its days, `NewerNoncurrentVersions` would delete all older versions immediately.
+    if rule.find(NONCURRENT).is_some() && input.number("noncurrent").is_none() {
+        rule.remove("NoncurrentVersionExpiration");
+    }
     rule.set(NONCURRENT, &input.digits("noncurrent"));
     rule.set(UPLOADS, &input.digits("uploads"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEEP_TWO: &str = "<NewerNoncurrentVersions>2</NewerNoncurrentVersions>";
+
+    /// Saves a rule with this noncurrent action while every field is empty, and returns the resulting action.
+    fn save_without_days(action: &str) -> Option<Element> {
+        let document =
+            format!("<Rule><NoncurrentVersionExpiration>{action}</NoncurrentVersionExpiration></Rule>");
+        let mut rule = Element::parse(&document).unwrap();
+        edit(&mut rule, &Input(serde_json::Map::new()));
+        rule.find("NoncurrentVersionExpiration").cloned()
+    }
+
+    #[test]
+    fn clearing_noncurrent_days_removes_the_whole_action() {
+        assert_eq!(save_without_days(&format!("<NoncurrentDays>30</NoncurrentDays>{KEEP_TWO}")), None);
+    }
+
+    #[test]
+    fn a_noncurrent_action_without_days_is_kept() {
+        assert_eq!(save_without_days(KEEP_TWO).unwrap().get("NewerNoncurrentVersions"), "2");
+    }
 }
