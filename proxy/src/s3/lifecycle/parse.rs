@@ -208,13 +208,19 @@ fn filter(filter: FilterXml) -> Result<Filter, S3Error> {
     let size = |size: i64| {
         u64::try_from(size).map_err(|_| S3Error::invalid_request("An object size cannot be negative."))
     };
-    Ok(Filter {
+    let parsed = Filter {
         form,
         prefix: conditions.prefix,
         tags: conditions.tag.into_iter().map(|tag| (tag.key, tag.value)).collect(),
         larger_than: conditions.object_size_greater_than.map(size).transpose()?,
         smaller_than: conditions.object_size_less_than.map(size).transpose()?,
-    })
+    };
+    if form == Form::And && !parsed.has_conditions() {
+        return Err(malformed(
+            "An And needs at least one condition. To select all objects, use an empty Filter.",
+        ));
+    }
+    Ok(parsed)
 }
 
 fn expiration(expiration: ExpirationXml) -> Result<Expiration, S3Error> {

@@ -10,8 +10,9 @@ pub(super) fn rule(xml: &mut Xml, rule: &Rule) {
     xml.element("ID", &rule.id);
     let wrappers: &[&str] = match rule.filter.form {
         Form::Legacy => &[],
-        Form::Single => &["Filter"],
-        Form::And => &["Filter", "And"],
+        Form::And if rule.filter.has_conditions() => &["Filter", "And"],
+        // A stored rule may have an empty `And`, which a client could not send back.
+        Form::Single | Form::And => &["Filter"],
     };
     wrappers.iter().for_each(|name| xml.open(name));
     conditions(xml, &rule.filter);

@@ -113,6 +113,14 @@ impl<'a> Subject<'a> {
 }
 
 impl Filter {
+    /// An empty `Prefix` element counts as a condition.
+    pub(super) fn has_conditions(&self) -> bool {
+        self.prefix.is_some()
+            || !self.tags.is_empty()
+            || self.larger_than.is_some()
+            || self.smaller_than.is_some()
+    }
+
     pub(super) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or("")
     }

@@ -54,3 +54,37 @@ fn a_misspelt_or_bare_filter_does_not_select_everything() {
         assert_eq!(parse(document.as_bytes()).unwrap_err().code, "MalformedXML", "{filter}");
     }
 }
+
+fn parse_filter(filter: &str) -> Result<Lifecycle, &'static str> {
+    let rule = format!(
+        "<Rule><Status>Enabled</Status><Filter>{filter}</Filter><Expiration><Days>1</Days></Expiration></Rule>"
+    );
+    parse(format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>").as_bytes())
+        .map_err(|error| error.code)
+}
+
+#[test]
+fn and_needs_at_least_one_condition() {
+    for filter in ["<And/>", "<And>\n</And>"] {
+        assert_eq!(parse_filter(filter), Err("MalformedXML"), "{filter}");
+    }
+    for condition in [
+        "<Prefix>logs/</Prefix>",
+        "<Prefix/>",
+        "<Tag><Key>k</Key><Value>v</Value></Tag>",
+        "<ObjectSizeGreaterThan>1</ObjectSizeGreaterThan>",
+        "<ObjectSizeLessThan>1</ObjectSizeLessThan>",
+    ] {
+        assert!(parse_filter(&format!("<And>{condition}</And>")).is_ok(), "{condition}");
+    }
+}
+
+#[test]
+fn a_stored_empty_and_is_returned_as_an_empty_filter() {
+    let stored = r#"{"rules":[{"id":"a","enabled":true,"filter":{"form":"and"},"expiration":{"days":1}}]}"#;
+    let mut xml = Xml::root("LifecycleConfiguration");
+    render::rule(&mut xml, &Lifecycle::decode(stored).unwrap().rules[0]);
+    xml.close("LifecycleConfiguration");
+    let expected = rules(&[("a", "<Filter/><Expiration><Days>1</Days></Expiration>")]);
+    assert_eq!(parse(xml.finish().as_bytes()), Ok(expected));
+}
