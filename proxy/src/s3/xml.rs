@@ -135,7 +135,7 @@ fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
     Encoding::for_label(label.ok()?.as_bytes()).map(Encoding::output_encoding)
 }
 
-/// Checks the document's structure and returns its root element without namespace declarations, which serde would
+/// Checks the document's structure and returns its root element without attributes, which serde would
 /// take for unknown fields. A document type is refused, because its entities can expand without limit.
 fn root_element(text: &str, expected: Option<&str>) -> Option<String> {
     let mut reader = Reader::from_str(text);
@@ -173,17 +173,23 @@ fn root_element(text: &str, expected: Option<&str>) -> Option<String> {
     }
 }
 
-/// Appends a start tag up to its last attribute.
+/// Appends `<` and the tag's name. Returns `None` if the tag has an attribute that S3 does not define: serde ignores
+/// the attributes of a text element, and would read `<Prefix value="logs/"/>` as an empty prefix.
 fn push_tag(out: &mut String, tag: &BytesStart<'_>) -> Option<()> {
-    out.push('<');
-    out.push_str(tag.name().as_ref());
+    let is_grantee = tag.local_name().into_inner() == "Grantee";
     for attribute in tag.attributes().with_checks(false) {
-        let attribute = attribute.ok()?;
-        let name = attribute.key.as_ref();
-        if attribute.key.as_namespace_binding().is_none() && name != "xsi:schemaLocation" {
-            write!(out, " {name}=\"{}\"", attribute.value.replace('"', "&quot;")).ok()?;
+        let key = attribute.ok()?.key;
+        let name = key.into_inner();
+        let is_declaration = key.as_namespace_binding().is_some() || name == "xsi:schemaLocation";
+        // Clients may bind the schema instance namespace to any prefix.
+        let is_type = key.local_name().into_inner() == "type" || name.starts_with("xsi:");
+        let is_allowed = is_declaration || (is_grantee && is_type);
+        if !is_allowed {
+            return None;
         }
     }
+    out.push('<');
+    out.push_str(tag.name().as_ref());
     Some(())
 }
 
@@ -251,5 +257,36 @@ mod tests {
         assert!(parse::<Root>(bomb.as_bytes()).is_err());
         assert!(parse::<Root>(b"<Root><Item></Root>").is_err());
         assert!(parse::<Root>(b"\xff").is_err());
+    }
+
+    #[test]
+    fn unknown_attributes_are_refused() {
+        for item in [
+            "<Item value='logs/'/>",
+            "<Item type='a'>b</Item>",
+            "<Item xsi:nil='true'/>",
+            "<Grantee id='a'/>",
+        ] {
+            let document = format!("<Root>{item}</Root>");
+            assert_eq!(root_element(&document, None), None, "{item}");
+        }
+    }
+
+    #[test]
+    fn namespaces_and_grantee_types_are_accepted() {
+        for attributes in [
+            "xmlns:xsi='urn:i' xsi:type='Group'",
+            "xmlns:i='urn:i' i:type='Group'",
+            "type='Group'",
+            "xsi:nil='false'",
+        ] {
+            let document =
+                format!("<Root xmlns='urn:s' xsi:schemaLocation='a b'><Grantee {attributes}/></Root>");
+            assert_eq!(
+                root_element(&document, None).as_deref(),
+                Some("<Root><Grantee/></Root>"),
+                "{attributes}"
+            );
+        }
     }
 }

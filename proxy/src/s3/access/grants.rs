@@ -231,8 +231,6 @@ struct Party {
     email: Option<String>,
     #[serde(rename = "DisplayName")]
     _name: Option<IgnoredAny>,
-    #[serde(rename = "@type", alias = "@xsi:type")]
-    _kind: Option<IgnoredAny>,
     /// MinIO's SDK sends the type as an element too.
     #[serde(rename = "Type")]
     _kind_element: Option<IgnoredAny>,

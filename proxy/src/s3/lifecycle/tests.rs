@@ -88,3 +88,8 @@ fn a_stored_empty_and_is_returned_as_an_empty_filter() {
     let expected = rules(&[("a", "<Filter/><Expiration><Days>1</Days></Expiration>")]);
     assert_eq!(parse(xml.finish().as_bytes()), Ok(expected));
 }
+
+#[test]
+fn a_prefix_in_an_attribute_is_refused() {
+    assert_eq!(parse_filter("<Prefix value='logs/'/>"), Err("MalformedXML"));
+}
