@@ -25,18 +25,21 @@ const MAX_KEY: usize = 128;
 const MAX_VALUE: usize = 256;
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Tagging {
     #[serde(rename = "TagSet")]
     set: TagSet,
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct TagSet {
     #[serde(rename = "Tag", default)]
     tags: Vec<Tag>,
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Tag {
     #[serde(rename = "Key")]
     key: String,
@@ -145,5 +148,28 @@ mod tests {
             assert_eq!(stored(&tags, MAX_OBJECT).expect_err("a bad tag").code, "InvalidTag", "{tags:?}");
         }
         assert_eq!(stored(&[pair("a", ""), pair("a", "b")], 2).expect_err("twice").code, "InvalidTag");
+    }
+
+    #[test]
+    fn misspelled_elements_are_refused() {
+        for content in [
+            "<TagSet><tag><Key>k</Key><Value>v</Value></tag></TagSet>",
+            "<TagSet><Tag><Key>k</Key><value>v</value></Tag></TagSet>",
+            "<TagSet/><Tag><Key>k</Key><Value>v</Value></Tag>",
+            "<TagSet>k=v</TagSet>",
+        ] {
+            let parsed = of_document(&format!("<Tagging>{content}</Tagging>"));
+            assert_eq!(parsed.map_err(|error| error.code), Err("MalformedXML"), "{content}");
+        }
+    }
+
+    #[test]
+    fn namespaces_and_indentation_are_accepted() {
+        let tag = "<Tag xmlns='urn:s'>\n  <Key>k</Key>\n  <Value>v</Value>\n </Tag>";
+        for (tags, expected) in [(tag, "k=v"), ("", "")] {
+            let document =
+                format!("<Tagging xmlns='urn:s'>\n<TagSet xmlns=''>\n {tags}\n</TagSet>\n</Tagging>");
+            assert_eq!(of_document(&document).as_deref(), Ok(expected));
+        }
     }
 }
