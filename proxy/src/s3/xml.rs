@@ -120,6 +120,10 @@ pub(super) fn parse_root<T: DeserializeOwned>(text: &[u8], root: &str) -> Result
 
 fn deserialize<T: DeserializeOwned>(bytes: &[u8], root: Option<&str>) -> Option<T> {
     let text = decode_text_as(bytes, declared_encoding(bytes)?)?;
+    // XML cannot represent NUL, so a stored value that contained one could not be parsed again.
+    if text.contains('\0') {
+        return None;
+    }
     if memchr::memchr_iter(b'<', text.as_bytes()).count() > MAX_TAGS {
         return None;
     }
@@ -287,6 +291,16 @@ mod tests {
                 Some("<Root><Grantee/></Root>"),
                 "{attributes}"
             );
+        }
+    }
+
+    #[test]
+    fn nul_is_refused_in_every_form() {
+        for text in ["a\0b", "<![CDATA[\0]]>", "&#0;", "&#x0;"] {
+            let document = format!("\u{feff}<Root><Item>{text}</Item></Root>");
+            let utf16: Vec<u8> = document.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            assert!(parse::<Root>(document.as_bytes()).is_err(), "{text:?}");
+            assert!(parse::<Root>(&utf16).is_err(), "{text:?} in UTF-16");
         }
     }
 }
