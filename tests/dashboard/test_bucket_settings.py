@@ -194,6 +194,36 @@ def test_cors_and_website_forms_keep_other_rules(ui, user, aws):
     assert stored(s3.get_bucket_website, name) == {**site, "ErrorDocument": {"Key": MARKUP}}
 
 
+def test_saving_claims_a_free_bucket_name_and_works_with_a_taken_one(ui, user, cloud):
+    s3, other = user.s3(), cloud.member().s3()
+    free, taken = f"free-{user.project_id}", f"taken-{user.project_id}"
+    theirs = {"CORSRules": [{"AllowedOrigins": ["https://other.test"], "AllowedMethods": ["GET"]}]}
+    for name in (free, taken):
+        s3.create_bucket(Bucket=name)
+        other.create_bucket(Bucket=name)
+    other.put_bucket_cors(Bucket=taken, CORSConfiguration=theirs)
+    for name in (free, taken):
+        ui.goto(f"/buckets/{name}?tab=settings")
+        press(ui, "CORS rules", "Add rule")
+        ui.submit({"Origins": "https://own.test"})
+        assert stored(s3.get_bucket_cors, name)["CORSRules"][0]["AllowedOrigins"] == ["https://own.test"]
+    assert stored(other.get_bucket_cors, taken) == theirs
+    for name, origin in ((free, "https://own.test"), (taken, "https://other.test")):
+        preflight = {"Origin": origin, "Access-Control-Request-Method": "GET"}
+        assert requests.options(f"{user.urls['s3']}/{name}/key", headers=preflight).status_code == 200
+
+
+def test_buckets_named_like_swift_paths_have_settings(ui, user):
+    s3 = user.s3()
+    for name in ("healthcheck", "v1", "v1.0", "auth"):
+        user.call("PUT", "object-store", f"/{name}")
+        ui.goto(f"/buckets/{name}?tab=settings")
+        expect(ui.main.get_by_role("alert")).to_have_count(0)
+        press(ui, "Default encryption")
+        ui.submit({"Encryption": "SSE-S3"})
+        assert s3.put_object(Bucket=name, Key="secret")["ServerSideEncryption"] == "AES256"
+
+
 def test_a_notification_is_added_edited_and_deleted(ui, s3, aws):
     read = s3.get_bucket_notification_configuration
     other = {"Id": "copies", "TopicArn": WEBHOOK.replace("sqs", "sns"), "Events": ["s3:ObjectRemoved:Delete"]}

@@ -36,8 +36,12 @@ impl Target {
 
     pub fn call(&self, method: Method) -> Call {
         let key = if self.key.is_empty() { String::new() } else { format!("/{}", encode(&self.key)) };
-        let call =
-            Service::S3.call(method, format!("/{}{key}", self.bucket)).query("versionId", &self.version);
+        // The qualified name works if another account holds the bare name, and is never one of Swift's paths, such as
+        // `/healthcheck`. The proxy still claims the bare name if it is free.
+        let account = self.owner.as_ref().map(|owner| format!("AUTH_{owner}__")).unwrap_or_default();
+        let call = Service::S3
+            .call(method, format!("/{account}{}{key}", self.bucket))
+            .query("versionId", &self.version);
         self.owner.iter().fold(call, |call, owner| call.header("x-amz-expected-bucket-owner", owner))
     }
 
