@@ -162,6 +162,24 @@ def test_lifecycle_forms_keep_what_they_do_not_show(ui, s3, aws):
     assert stored(s3.get_bucket_lifecycle_configuration) is None
 
 
+def test_lifecycle_forms_keep_the_transition_minimum(ui, s3, aws):
+    read = s3.get_bucket_lifecycle_configuration
+    option, value = "TransitionDefaultMinimumObjectSize", "varies_by_storage_class"
+    rule = {"ID": "first", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 30}}
+    s3.put_bucket_lifecycle_configuration(Bucket="files", LifecycleConfiguration={"Rules": [rule]}, **{option: value})
+    ui.goto(SETTINGS)
+    press(ui, "Lifecycle rules", "Add rule")
+    ui.submit({"Name": "second", "Days until objects expire": 7})
+    assert stored(read)[option] == value
+    ui.choose("Edit", "second")
+    ui.submit({"Days until objects expire": 8})
+    assert stored(read)[option] == value
+    ui.choose("Delete", "first")
+    ui.submit()
+    assert stored(read)[option] == value
+    assert_command_saves_the_same(ui, aws, read, lambda: s3.delete_bucket_lifecycle(Bucket="files"))
+
+
 def test_cors_and_website_forms_keep_other_rules(ui, user, aws):
     s3, name = user.s3(), f"site-{user.project_id}"
     s3.create_bucket(Bucket=name)

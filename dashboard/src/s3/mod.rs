@@ -8,10 +8,13 @@ use http::Method;
 use md5::{Digest, Md5};
 pub use xml::Element;
 
-use crate::api::{Call, Id, Service, encode};
+use crate::api::{Call, Id, Service, encode, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::ui::{Form, Input, quote};
+
+const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+const DEFAULT_TRANSITION_MINIMUM: &str = "all_storage_classes_128K";
 
 /// A bucket, or one version of an object.
 #[derive(Clone)]
@@ -21,12 +24,20 @@ pub struct Target {
     version: String,
     /// The id of the project's account. S3 could otherwise resolve the name to another account's bucket.
     owner: Option<String>,
+    /// A lifecycle option that S3 takes as a header and resets if a PUT omits it. [`Setting::load`] fills it in.
+    transition_minimum: Option<String>,
 }
 
 impl Target {
     pub fn bucket(cx: &Context, bucket: &Id) -> Target {
         let owner = cx.public_url(Service::Swift).rsplit_once("/AUTH_").map(|(_, id)| id.to_owned());
-        Target { bucket: bucket.clone(), key: String::new(), version: String::new(), owner }
+        Target {
+            bucket: bucket.clone(),
+            key: String::new(),
+            version: String::new(),
+            owner,
+            transition_minimum: None,
+        }
     }
 
     /// An empty version means the current one.
@@ -63,7 +74,11 @@ pub fn with_body(call: Call, body: String) -> Call {
 
 /// Makes a call and parses its response.
 pub async fn fetch(cx: &Context, call: Call) -> Result<Element> {
-    let document = Element::parse(&cx.send(call).await?.text().await.map_err(Error::unexpected)?)?;
+    parse_response(cx.send(call).await?).await
+}
+
+async fn parse_response(response: reqwest::Response) -> Result<Element> {
+    let document = Element::parse(&response.text().await.map_err(Error::unexpected)?)?;
     // CompleteMultipartUpload may report an error after the status 200.
     if document.name == "Error" { Err(Error::unexpected(document.get("Message"))) } else { Ok(document) }
 }
@@ -84,15 +99,29 @@ pub struct Setting {
 impl Setting {
     /// The document, which is empty if the setting is not set.
     pub async fn get(&self, cx: &Context, target: &Target) -> Result<Element> {
-        let found = optional(fetch(cx, target.call(Method::GET).flag(self.resource)).await)?;
-        Ok(Element { children: found.unwrap_or_default().children, ..Element::new(self.root) })
+        Ok(self.load(cx, target.clone()).await?.1)
+    }
+
+    /// Like [`Setting::get`], and also returns a target that keeps the setting's header options when it is saved.
+    pub async fn load(&self, cx: &Context, mut target: Target) -> Result<(Target, Element)> {
+        let mut document = Element::new(self.root);
+        let call = target.call(Method::GET).flag(self.resource);
+        let Some(response) = optional(cx.send(call).await)? else { return Ok((target, document)) };
+        let minimum = header(response.headers(), TRANSITION_MINIMUM).to_owned();
+        target.transition_minimum = Some(minimum).filter(|value| !value.is_empty());
+        document.children = parse_response(response).await?.children;
+        Ok((target, document))
     }
 
     pub fn call(&self, target: &Target, document: &Element) -> Call {
         if self.is_deletable && document.children.is_empty() {
             return target.call(Method::DELETE).flag(self.resource);
         }
-        with_body(target.call(Method::PUT).flag(self.resource), document.to_string())
+        let mut call = target.call(Method::PUT).flag(self.resource);
+        if let Some(minimum) = &target.transition_minimum {
+            call = call.header(TRANSITION_MINIMUM, minimum);
+        }
+        with_body(call, document.to_string())
     }
 
     pub fn command(&self, target: &Target, document: &Element) -> String {
@@ -104,7 +133,11 @@ impl Setting {
             _ => format!("put-{}", self.operation),
         };
         let json = serde_json::Value::Object(document.cli_members()).to_string();
-        format!("{} {} {}", target.command(&operation), self.option, quote(&json))
+        let command = format!("{} {} {}", target.command(&operation), self.option, quote(&json));
+        match target.transition_minimum.as_deref() {
+            None | Some(DEFAULT_TRANSITION_MINIMUM) => command,
+            Some(minimum) => format!("{command} --transition-default-minimum-object-size {}", quote(minimum)),
+        }
     }
 
     /// Makes a form apply `edit` to `document` and save it. The form's command saves the same document.

@@ -63,8 +63,8 @@ fn position(cx: &Context, document: &Element) -> Result<usize> {
 }
 
 pub async fn add_rule(cx: Context) -> Result<Form> {
-    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
-    let document = rules.setting.get(&cx, &target).await?;
+    let rules = Rules::of(&cx)?;
+    let (target, document) = rules.setting.load(&cx, target(&cx)?).await?;
     let fields = (rules.fields)(&Element::new(rules.element));
     let form = Form::edit(rules.one, cx.param("id")).note(rules.note).fields(fields);
     Ok(rules.setting.save(form, target, document, move |document, input| {
@@ -75,8 +75,8 @@ pub async fn add_rule(cx: Context) -> Result<Form> {
 }
 
 pub async fn edit_rule(cx: Context) -> Result<Form> {
-    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
-    let document = rules.setting.get(&cx, &target).await?;
+    let rules = Rules::of(&cx)?;
+    let (target, document) = rules.setting.load(&cx, target(&cx)?).await?;
     let at = position(&cx, &document)?;
     let form =
         Form::edit(rules.one, cx.param("id")).note(rules.note).fields((rules.fields)(&document.children[at]));
@@ -86,8 +86,8 @@ pub async fn edit_rule(cx: Context) -> Result<Form> {
 }
 
 pub async fn delete_rule(cx: Context) -> Result<Form> {
-    let (rules, target) = (Rules::of(&cx)?, target(&cx)?);
-    let mut document = rules.setting.get(&cx, &target).await?;
+    let rules = Rules::of(&cx)?;
+    let (target, mut document) = rules.setting.load(&cx, target(&cx)?).await?;
     let rule = document.children.remove(position(&cx, &document)?);
     let form = Form::delete(format!("{} {}", rules.one, name(&rule)).trim());
     Ok(rules.setting.save(form, target, document, |_, _| {}))
