@@ -4,6 +4,7 @@
 //! upload `key NUL id` in the container of its bucket's name of the account [`UPLOADS`], its parts
 //! `id NUL number` in that of [`PARTS`]. A part's bytes are always blocks, so that completing takes them over as they are.
 
+mod cleanup;
 mod complete;
 pub(super) mod completion;
 mod listing;
@@ -15,7 +16,7 @@ use http::Response;
 use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Row};
 use rand::RngCore;
 
-pub(super) use complete::mark_aborting;
+pub(super) use cleanup::mark_aborting;
 
 use super::S3Front;
 use super::call::Call;
