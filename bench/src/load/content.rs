@@ -1,13 +1,9 @@
 //! What objects hold, so that every answer can be checked: 16 bytes of number and generation, then a slice
 //! of one random buffer whose place follows from both.
 
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::ops::Range;
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
-use sha2::{Digest, Sha256};
 
 use crate::random::{Random, mix};
 use crate::units::Sizes;
@@ -18,6 +14,10 @@ const HEADER: usize = 16;
 const SPREAD: u64 = 1 << 20;
 /// The buffer holds at most this much more; larger objects go around it.
 const LARGEST_SLICE: u64 = 64 << 20;
+/// Makes the buffer's length odd, so that a store cannot deduplicate the blocks of an object that goes around it.
+const PADDING: u64 = 4099;
+/// Sampled verification compares this many bytes of each piece received.
+const SAMPLE: usize = 64;
 
 /// One object in one of its generations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +53,7 @@ pub struct Content {
 impl Content {
     /// The content of a seed.
     pub fn new(seed: u64, sizes: Sizes) -> Content {
-        let length = SPREAD + sizes.largest().min(LARGEST_SLICE);
+        let length = SPREAD + PADDING + sizes.largest().min(LARGEST_SLICE);
         Content { seed, buffer: Random::new(seed).bytes(length as usize).into(), sizes }
     }
 
@@ -80,7 +80,15 @@ impl Content {
             header: [0; HEADER],
             place: 0,
             wrong: None,
+            sampled: false,
         }
+    }
+
+    /// Checks a response for part of an object. The range must not begin or end within the first 16 bytes.
+    pub fn range_verifier(&self, object: Object, range: &Range<u64>) -> Verifier<'_> {
+        let offset = self.place(object) as u64 + range.start.saturating_sub(HEADER as u64);
+        let place = (offset % self.buffer.len() as u64) as usize;
+        Verifier { done: range.start, size: range.end, place, ..self.verifier(object) }
     }
 
     fn place(&self, object: Object) -> usize {
@@ -103,48 +111,27 @@ impl Payload {
         self.head.len() as u64 + self.left
     }
 
-    /// SHA-256 of what is left.
-    pub fn sha256(&self) -> [u8; 32] {
-        let mut digest = Sha256::new();
-        let mut copy = self.clone();
-        while let Some(slice) = copy.next_slice() {
-            digest.update(&slice);
+    /// Removes up to `length` bytes from the front.
+    pub fn take(&mut self, length: u64) -> Vec<Bytes> {
+        let mut length = length.min(self.remaining());
+        let mut slices = Vec::new();
+        while length > 0 {
+            let slice = self.next_slice(length);
+            length -= slice.len() as u64;
+            slices.push(slice);
         }
-        digest.finalize().into()
+        slices
     }
 
-    fn next_slice(&mut self) -> Option<Bytes> {
+    fn next_slice(&mut self, limit: u64) -> Bytes {
         if !self.head.is_empty() {
-            return Some(std::mem::take(&mut self.head));
+            return self.head.split_to(limit.min(self.head.len() as u64) as usize);
         }
-        if self.left == 0 {
-            return None;
-        }
-        let length = (self.buffer.len() - self.place).min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let length = limit.min((self.buffer.len() - self.place) as u64) as usize;
         let slice = self.buffer.slice(self.place..self.place + length);
         self.left -= length as u64;
-        self.place = 0;
-        Some(slice)
-    }
-}
-
-impl Body for Payload {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.next_slice().map(|slice| Ok(Frame::data(slice))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.remaining() == 0
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.remaining())
+        self.place = (self.place + length) % self.buffer.len();
+        slice
     }
 }
 
@@ -167,6 +154,8 @@ pub struct Verifier<'a> {
     header: [u8; HEADER],
     place: usize,
     wrong: Option<Wrong>,
+    /// Whether to compare only the start of each piece. The length and the object's identity are always checked.
+    pub sampled: bool,
 }
 
 impl Verifier<'_> {
@@ -214,7 +203,8 @@ impl Verifier<'_> {
     fn feed_slice(&mut self, data: &[u8]) -> usize {
         let buffer = &self.content.buffer;
         let taken = data.len().min(buffer.len() - self.place);
-        if data[..taken] != buffer[self.place..self.place + taken] {
+        let compared = if self.sampled { taken.min(SAMPLE) } else { taken };
+        if data[..compared] != buffer[self.place..self.place + compared] {
             self.corrupt(format!("wrong bytes after byte {}", self.done));
         }
         self.place = (self.place + taken) % buffer.len();
@@ -233,12 +223,7 @@ mod tests {
     use super::*;
 
     fn bytes(content: &Content, object: Object) -> Vec<u8> {
-        let mut payload = content.payload(object);
-        let mut bytes = Vec::new();
-        while let Some(slice) = payload.next_slice() {
-            bytes.extend_from_slice(&slice);
-        }
-        bytes
+        content.payload(object).take(u64::MAX).concat()
     }
 
     fn check(content: &Content, object: Object, data: &[u8], step: usize) -> Result<u64, Wrong> {
@@ -292,10 +277,18 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_is_that_of_the_body() {
+    fn parts_and_ranges_match_the_whole_object() {
         let content = Content::new(3, Sizes::one(5000));
         let object = Object { number: 1, generation: 2 };
-        let want: [u8; 32] = Sha256::digest(bytes(&content, object)).into();
-        assert_eq!(content.payload(object).sha256(), want);
+        let mut payload = content.payload(object);
+        for start in (0..5000).step_by(1000) {
+            let part = payload.take(1000).concat();
+            for (offset, good) in [(start, true), (start + 100, false)] {
+                let mut verifier = content.range_verifier(object, &(offset..offset + 1000));
+                verifier.feed(&part);
+                assert_eq!(verifier.finish().is_ok(), good, "part at {start}, range at {offset}");
+            }
+        }
+        assert_eq!(payload.remaining(), 0);
     }
 }

@@ -1,25 +1,25 @@
 //! Where the requests go, and what they look like there.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::connection::{Address, Connection};
-use super::content::{Object, Payload};
+use super::connection::Connection;
+use super::content::Object;
+use super::request::Request;
 use super::s3::{Credentials, Signer};
 use super::swift::Login;
+use super::transport::{Address, Transport};
 
 /// What SigV4 escapes in a path.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 /// What it escapes in a query.
-const QUERY: &AsciiSet = &PATH.add(b'/');
+pub const QUERY: &AsciiSet = &PATH.add(b'/');
 
 /// The file that `kodiak up` writes, and `bench/peers` for other stores.
 #[derive(Clone, Debug, Deserialize)]
@@ -33,6 +33,8 @@ pub struct EndpointsFile {
     /// Its processes, where it has several.
     #[serde(default)]
     pub pids: Vec<u32>,
+    /// The certificate authority of its HTTPS listeners.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// A login to Swift.
@@ -97,13 +99,19 @@ impl Endpoint {
     }
 
     /// Logs in, and says how requests to this bucket are made.
-    pub async fn requester(&self, bucket: &str, prefix: &str, page: usize) -> anyhow::Result<Requester> {
+    pub async fn requester(
+        &self,
+        transport: &Transport,
+        bucket: &str,
+        prefix: &str,
+        page: usize,
+    ) -> anyhow::Result<Requester> {
         let (url, proof) = match &self.access {
             Access::S3(credentials) => {
                 (self.url.clone(), Proof::Signature(Box::new(Signer::new(credentials.clone()))))
             }
             Access::Swift(login) => {
-                let session = login.session().await?;
+                let session = login.session(transport).await?;
                 (session.storage_url, Proof::Token(session.token))
             }
         };
@@ -120,22 +128,21 @@ impl Endpoint {
             }
         };
         let objects = format!("{bucket}/{}/", utf8_percent_encode(prefix, PATH));
-        let host = address.host_header()?;
-        Ok(Requester { address, host, bucket, objects, query, proof })
+        Ok(Requester { address, transport: transport.clone(), bucket, objects, query, proof })
     }
 }
 
 #[derive(Clone, Debug)]
 enum Proof {
     Signature(Box<Signer>),
-    Token(HeaderValue),
+    Token(String),
 }
 
 /// Makes requests.
 #[derive(Clone, Debug)]
 pub struct Requester {
     address: Address,
-    host: HeaderValue,
+    transport: Transport,
     bucket: String,
     objects: String,
     query: String,
@@ -154,50 +161,39 @@ pub enum About {
 }
 
 impl Requester {
-    /// A request, signed or with its token.
-    pub fn request(
-        &mut self,
-        method: Method,
-        about: About,
-        body: Payload,
-    ) -> anyhow::Result<Request<Payload>> {
+    /// A request without a body. The caller completes it and then calls `authorize`.
+    pub fn request(&self, method: &'static str, about: About) -> Request {
         let mut target = String::with_capacity(256);
-        match about {
-            About::Bucket => target.push_str(&self.bucket),
-            About::Object(object) => write!(target, "{}{:012}", self.objects, object.number)?,
-            About::PageFrom(object) => {
-                // The name before, with a suffix that no object has.
-                write!(target, "{}?{}", self.bucket, self.query)?;
-                match object.number.checked_sub(1) {
-                    Some(before) => write!(target, "{before:012}~")?,
-                    None => target.push_str("%21"),
-                }
-            }
-        }
-        let mut request = Request::new(body);
-        *request.method_mut() = method;
-        *request.uri_mut() = Uri::from_maybe_shared(Bytes::from(target))?;
-        request.headers_mut().reserve(8);
-        request.headers_mut().insert(header::HOST, self.host.clone());
-        if request.method() == Method::PUT {
-            // hyper leaves it out where the body is empty, and S3 wants to see it.
-            let length = request.body().remaining().into();
-            request.headers_mut().insert(header::CONTENT_LENGTH, length);
-        }
+        // Infallible for strings.
+        let _ = match about {
+            About::Bucket => write!(target, "{}", self.bucket),
+            About::Object(object) => write!(target, "{}{:012}", self.objects, object.number),
+            // The name before, with a suffix that no object has.
+            About::PageFrom(object) => match object.number.checked_sub(1) {
+                Some(before) => write!(target, "{}?{}{before:012}~", self.bucket, self.query),
+                None => write!(target, "{}?{}%21", self.bucket, self.query),
+            },
+        };
+        Request::new(method, target, self.address.host())
+    }
+
+    /// Adds the signature or the token.
+    pub fn authorize(&mut self, request: &mut Request) -> anyhow::Result<()> {
         match &mut self.proof {
-            Proof::Signature(signer) => {
-                signer.add_headers(&mut request, self.address.host(), SystemTime::now())?;
-            }
-            Proof::Token(token) => {
-                request.headers_mut().insert("x-auth-token", token.clone());
-            }
+            Proof::Signature(signer) => signer.add_headers(request, SystemTime::now())?,
+            Proof::Token(token) => request.add_header("x-auth-token", token.as_str()),
         }
-        Ok(request)
+        Ok(())
+    }
+
+    /// Whether requests use HTTPS.
+    pub fn is_tls(&self) -> bool {
+        self.address.is_tls()
     }
 
     /// Opens a connection.
-    pub async fn connect(&self, quickack: bool) -> anyhow::Result<Connection> {
-        Connection::open(&self.address, quickack).await
+    pub async fn connect(&self) -> anyhow::Result<Connection> {
+        Connection::open(&self.address, &self.transport).await
     }
 
     /// The last part of an object's name, as listings show it.
@@ -207,7 +203,7 @@ impl Requester {
 
     /// Makes the bucket, or sees that it is there; says whether it is new.
     pub async fn make_bucket(&mut self) -> anyhow::Result<bool> {
-        let (status, text) = self.once(Method::PUT, About::Bucket).await?;
+        let (status, text) = self.once("PUT", About::Bucket).await?;
         match status {
             200 | 201 => Ok(true),
             202 | 409 => Ok(false),
@@ -217,16 +213,17 @@ impl Requester {
 
     /// Deletes the bucket.
     pub async fn delete_bucket(&mut self) -> anyhow::Result<()> {
-        match self.once(Method::DELETE, About::Bucket).await? {
+        match self.once("DELETE", About::Bucket).await? {
             (200..300 | 404, _) => Ok(()),
             (status, text) => bail!("deleting the bucket failed with status {status}: {text}"),
         }
     }
 
-    async fn once(&mut self, method: Method, about: About) -> anyhow::Result<(u16, String)> {
-        let request = self.request(method, about, Payload::default())?;
-        let response = self.connect(false).await?.send(request).await?;
-        let status = response.status().as_u16();
-        Ok((status, super::connection::read_text(response).await))
+    async fn once(&mut self, method: &'static str, about: About) -> anyhow::Result<(u16, String)> {
+        let mut request = self.request(method, about);
+        self.authorize(&mut request)?;
+        let mut connection = self.connect().await?;
+        let response = connection.send(&request).await?;
+        Ok((response.status, connection.read_summary(&response).await))
     }
 }

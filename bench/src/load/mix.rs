@@ -67,12 +67,14 @@ pub struct Mix {
     total: u64,
     /// Whether PUT writes objects again that are there.
     pub overwrite: bool,
+    /// If set, a worker ends after it has used each of its objects this many times.
+    pub passes: Option<usize>,
 }
 
 impl Mix {
     /// Only one.
     pub fn only(operation: Operation) -> Mix {
-        Mix { parts: vec![(operation, 1)], total: 1, overwrite: false }
+        Mix { parts: vec![(operation, 1)], total: 1, overwrite: false, passes: None }
     }
 
     /// What `--op` and `--mix` ask for.
@@ -104,7 +106,7 @@ impl Mix {
         if total == 0 {
             bail!("the weights in {text:?} add up to zero");
         }
-        Ok(Mix { parts, total, overwrite: false })
+        Ok(Mix { parts, total, overwrite: false, passes: None })
     }
 
     /// The next operation.

@@ -4,8 +4,11 @@ mod connection;
 mod content;
 mod endpoint;
 mod mix;
+mod multipart;
+mod object_list;
 mod options;
 mod report;
+mod request;
 mod run;
 mod s3;
 mod svg;
@@ -13,6 +16,7 @@ mod swift;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod worker;
 
 use std::process::ExitCode;
@@ -45,6 +49,9 @@ pub fn main(args: LoadArgs) -> anyhow::Result<ExitCode> {
         let mut bench = Bench::begin(&settings).await?;
         let report = bench.drive(&settings).await?;
         write_files(&settings, &report)?;
+        if let Some(path) = &settings.object_list {
+            object_list::write(path, bench.fleet.objects())?;
+        }
         if !settings.keep {
             bench.clean_up(&settings).await;
         }
@@ -75,18 +82,22 @@ impl Bench {
     async fn begin(settings: &Settings) -> anyhow::Result<Bench> {
         processor_seconds(&settings.server_pids)?;
         let endpoint = &settings.endpoint;
-        let mut requester = endpoint.requester(&settings.bucket, &settings.prefix, settings.page).await?;
+        let mut requester = endpoint
+            .requester(&settings.transport, &settings.bucket, &settings.prefix, settings.page)
+            .await?;
         let made_bucket = requester.make_bucket().await.context("cannot set up the bucket")?;
         let started = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
+        let objects = settings.object_list.as_deref().map(object_list::read).transpose()?.unwrap_or_default();
+        let next_number = objects.iter().map(|object| object.number.saturating_add(1)).max().unwrap_or(0);
         let plan = Plan {
             content: Content::new(settings.seed, settings.sizes.clone()),
-            quickack: settings.quickack,
+            transfer: settings.transfer,
             timeout: settings.timeout,
-            next_number: AtomicU64::new(0),
+            next_number: AtomicU64::new(next_number),
             // Those of an earlier benchmark are smaller, unless it wrote more than one a microsecond.
             next_generation: AtomicU64::new(started),
         };
-        let fleet = Fleet::new(Arc::new(plan), requester.clone(), settings.seed);
+        let fleet = Fleet::new(Arc::new(plan), requester.clone(), settings.seed, objects);
         Ok(Bench { fleet, requester, made_bucket })
     }
 

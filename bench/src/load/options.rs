@@ -8,7 +8,8 @@ use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 
 use super::endpoint::{Endpoint, EndpointsFile, S3Entry, SwiftEntry};
-use super::mix::{Mix, OperationArg};
+use super::mix::{Mix, Operation, OperationArg};
+use super::transport::{Transport, tls_config};
 use crate::units::{Sizes, parse_duration, parse_size};
 
 /// An API.
@@ -18,6 +19,47 @@ pub enum Api {
     S3,
     /// v1 login and token
     Swift,
+}
+
+/// How much of each GET response is compared with the bytes written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Verify {
+    /// Every byte
+    Full,
+    /// The length, the object's identity and 64 bytes of each read from the socket
+    Sampled,
+}
+
+/// An S3 checksum algorithm.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Checksum {
+    /// The default of the AWS SDKs
+    Crc32,
+}
+
+/// How objects are uploaded and downloaded.
+#[derive(Clone, Copy, Debug)]
+pub struct Transfer {
+    pub verify: Verify,
+    pub checksum: Option<Checksum>,
+    /// Bytes per ranged GET.
+    pub range: Option<u64>,
+    /// Bytes per part of a multipart upload.
+    pub part_size: Option<u64>,
+}
+
+impl Transfer {
+    fn of(args: &LoadArgs, api: Api) -> anyhow::Result<Transfer> {
+        let range = args.range.as_deref().map(parse_size).transpose()?;
+        let part_size = args.part_size.as_deref().map(parse_size).transpose()?;
+        if range.is_some_and(|bytes| bytes < 16) || part_size == Some(0) {
+            bail!("--range must be at least 16 bytes, and --part-size must not be 0");
+        }
+        if api == Api::Swift && (part_size.is_some() || args.checksum.is_some()) {
+            bail!("--part-size and --checksum need the S3 API");
+        }
+        Ok(Transfer { verify: args.verify, checksum: args.checksum, range, part_size })
+    }
 }
 
 /// What `load` takes.
@@ -49,6 +91,9 @@ pub struct LoadArgs {
     /// API to use with --endpoints
     #[arg(long, value_enum, help_heading = "Endpoint", default_value = "s3")]
     api: Api,
+    /// PEM file with the certificate authorities to trust for https://; defaults to ca_file in --endpoints
+    #[arg(long, value_name = "FILE", help_heading = "Endpoint")]
+    ca_file: Option<PathBuf>,
     /// Bucket or container; created if missing
     #[arg(long, help_heading = "Endpoint", default_value = "kodiak-bench")]
     bucket: String,
@@ -73,7 +118,7 @@ pub struct LoadArgs {
     /// Warm-up time before measurement starts
     #[arg(long, help_heading = "Work", default_value = "2s")]
     warmup: String,
-    /// Maximum measurement time; defaults to 10s unless --count is set
+    /// Maximum measurement time; defaults to 10s unless --count or --passes is set
     #[arg(long, help_heading = "Work")]
     duration: Option<String>,
     /// Maximum number of operations to measure
@@ -85,6 +130,26 @@ pub struct LoadArgs {
     /// Make put overwrite prepared objects instead of creating new ones
     #[arg(long, help_heading = "Work")]
     overwrite: bool,
+    /// Start with the objects listed in this file, if it exists, and update it afterwards; implies --keep.
+    /// Use the same bucket, prefix, sizes and seed each time
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
+    object_list: Option<PathBuf>,
+    /// With --op get: read every object this many times in random order, without a warm-up, then stop
+    #[arg(long, help_heading = "Work")]
+    passes: Option<usize>,
+    /// Make get read a random, aligned range of this size
+    #[arg(long, value_name = "SIZE", help_heading = "Work")]
+    range: Option<String>,
+    /// Make put use a multipart upload with parts of this size
+    #[arg(long, value_name = "SIZE", help_heading = "Work", conflicts_with = "checksum")]
+    part_size: Option<String>,
+    /// Send a checksum with put (as a header over HTTP, as an aws-chunked trailer over HTTPS) and request it
+    /// with get
+    #[arg(long, value_enum, help_heading = "Work")]
+    checksum: Option<Checksum>,
+    /// How much of each downloaded object to verify
+    #[arg(long, value_enum, help_heading = "Work", default_value = "full")]
+    verify: Verify,
     /// Page size for list
     #[arg(long, help_heading = "Work", default_value = "1000")]
     page: usize,
@@ -148,8 +213,12 @@ pub struct Settings {
     pub seed: u64,
     /// Of an answer.
     pub timeout: Duration,
-    /// Whether to acknowledge at once.
-    pub quickack: bool,
+    /// Socket and TLS settings.
+    pub transport: Transport,
+    /// How objects are uploaded and downloaded.
+    pub transfer: Transfer,
+    /// Carries objects between invocations.
+    pub object_list: Option<PathBuf>,
     /// Of the client.
     pub threads: usize,
     /// Of the server.
@@ -164,14 +233,19 @@ pub struct Settings {
 
 impl Settings {
     /// Checks the command line.
-    pub fn of(args: LoadArgs) -> anyhow::Result<Settings> {
-        let mut server_pids = args.server_pid.clone();
-        let (endpoint, api) = endpoint(&args, &mut server_pids)?;
+    pub fn of(mut args: LoadArgs) -> anyhow::Result<Settings> {
+        let (endpoint, api) = endpoint(&mut args)?;
+        let transfer = Transfer::of(&args, api)?;
+        let tls = args.ca_file.as_deref().map(tls_config).transpose()?;
         if args.concurrency.contains(&0) || args.threads == 0 || args.page == 0 || args.prefix.is_empty() {
             bail!("--concurrency, --threads, --page and --prefix must not be empty or 0");
         }
         let mut mix = Mix::of(args.op, &args.mix)?;
         mix.overwrite = args.overwrite;
+        mix.passes = args.passes;
+        if args.passes.is_some() && !mix.is_only(Operation::Get) {
+            bail!("--passes needs --op get");
+        }
         let operation = match args.op {
             OperationArg::Mixed => format!("mixed {}", args.mix),
             OperationArg::Put if args.overwrite => "put (overwriting)".into(),
@@ -181,7 +255,7 @@ impl Settings {
             Some(sizes) => Sizes::parse(sizes)?,
             None => Sizes::one(parse_size(&args.size)?),
         };
-        let default = args.count.is_none().then(|| "10s".to_string());
+        let default = (args.count.is_none() && args.passes.is_none()).then(|| "10s".to_string());
         Ok(Settings {
             endpoint,
             api,
@@ -191,19 +265,21 @@ impl Settings {
             operation,
             sizes,
             concurrency: args.concurrency,
-            warmup: parse_duration(&args.warmup)?,
+            warmup: if args.passes.is_some() { Duration::ZERO } else { parse_duration(&args.warmup)? },
             duration: args.duration.or(default).as_deref().map(parse_duration).transpose()?,
             count: args.count,
             objects: args.objects,
             page: args.page,
             seed: args.seed,
             timeout: parse_duration(&args.timeout)?,
-            quickack: args.quickack,
+            transport: Transport { quickack: args.quickack, tls },
+            transfer,
             threads: args.threads,
-            server_pids,
+            server_pids: args.server_pid,
             json: args.json,
             svg: args.svg,
-            keep: args.keep,
+            keep: args.keep || args.object_list.is_some(),
+            object_list: args.object_list,
         })
     }
 
@@ -213,12 +289,14 @@ impl Settings {
     }
 }
 
-fn endpoint(args: &LoadArgs, pids: &mut Vec<u32>) -> anyhow::Result<(Endpoint, Api)> {
+/// Also fills in `--server-pid` and `--ca-file` from the endpoints file.
+fn endpoint(args: &mut LoadArgs) -> anyhow::Result<(Endpoint, Api)> {
     if let Some(path) = &args.endpoints {
         let file = EndpointsFile::read(path)?;
-        if pids.is_empty() {
-            pids.extend(file.pid.into_iter().chain(file.pids));
+        if args.server_pid.is_empty() {
+            args.server_pid.extend(file.pid.into_iter().chain(file.pids));
         }
+        args.ca_file = args.ca_file.take().or(file.ca_file);
         let missing = || format!("{} has no {:?} endpoint", path.display(), args.api);
         return Ok(match args.api {
             Api::S3 => (Endpoint::of_s3(file.s3.with_context(missing)?, args.signed_payload), Api::S3),

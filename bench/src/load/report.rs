@@ -188,7 +188,7 @@ impl Report {
             objects: settings.objects,
             warmup_seconds: settings.warmup.as_secs_f64(),
             seed: settings.seed,
-            quickack: settings.quickack,
+            quickack: settings.transport.quickack,
             client_threads: settings.threads,
             incomplete: false,
             runs: Vec::new(),

@@ -41,9 +41,14 @@ pub struct Running {
 }
 
 impl Fleet {
-    /// A fleet without objects.
-    pub fn new(plan: Arc<Plan>, requester: Requester, seed: u64) -> Fleet {
-        Fleet { plan, requester, seed, objects: Vec::new(), doubtful: Vec::new() }
+    /// A fleet that starts with these existing objects.
+    pub fn new(plan: Arc<Plan>, requester: Requester, seed: u64, objects: Vec<Object>) -> Fleet {
+        Fleet { plan, requester, seed, objects, doubtful: Vec::new() }
+    }
+
+    /// The objects that are known to exist.
+    pub fn objects(&self) -> &[Object] {
+        &self.objects
     }
 
     /// Writes objects until there are so many.

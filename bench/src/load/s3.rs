@@ -6,13 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use hmac::{Hmac, KeyInit, Mac};
-use http::{HeaderValue, Method, header};
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 
-use super::content::Payload;
+use super::request::Request;
 
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+const UNSIGNED_WITH_TRAILER: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Who signs, and where.
@@ -71,43 +71,37 @@ impl Signer {
         }
     }
 
-    /// Adds the headers of the signature to a request.
-    pub fn add_headers(
-        &mut self,
-        request: &mut http::Request<Payload>,
-        host: &str,
-        now: SystemTime,
-    ) -> anyhow::Result<()> {
+    /// Signs a request with all its headers, and adds the headers of the signature.
+    pub fn add_headers(&mut self, request: &mut Request, now: SystemTime) -> anyhow::Result<()> {
         self.set_time(now)?;
         let digest;
-        let payload = match (self.credentials.signed_payload, request.body().remaining()) {
-            (_, 0) if request.method() != Method::PUT => EMPTY_SHA256,
-            (true, _) => {
-                digest = hex::encode(request.body().sha256());
-                digest.as_str()
-            }
-            (false, _) => UNSIGNED,
+        let payload = if request.chunked {
+            UNSIGNED_WITH_TRAILER
+        } else if request.body.is_empty() && request.method != "PUT" {
+            EMPTY_SHA256
+        } else if self.credentials.signed_payload || request.method == "POST" {
+            digest = hex::encode(request.body.iter().fold(Sha256::new(), Digest::chain_update).finalize());
+            digest.as_str()
+        } else {
+            UNSIGNED
         };
+        request.add_header("x-amz-content-sha256", payload);
+        request.add_header("x-amz-date", self.stamp.as_str());
+        request.headers.sort_unstable_by_key(|header| header.name);
         let mut headers = std::mem::take(&mut self.headers);
         headers.clear();
-        let stamp = &self.stamp;
-        write!(headers, "host:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{stamp}\n")?;
-        let signed = Signed {
-            method: request.method().as_str(),
-            path: request.uri().path(),
-            query: request.uri().query().unwrap_or_default(),
-            headers: &headers,
-            names: "host;x-amz-content-sha256;x-amz-date",
-            payload,
-        };
+        let mut names = String::with_capacity(128);
+        for header in &request.headers {
+            headers.extend([header.name, ":", &header.value, "\n"]);
+            names.extend([header.name, ";"]);
+        }
+        names.pop();
+        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
+        let signed =
+            Signed { method: request.method, path, query, headers: &headers, names: &names, payload };
         let authorization = self.authorization(&signed)?;
         self.headers = headers;
-        let payload = HeaderValue::from_str(payload)?;
-        let stamp = HeaderValue::from_str(&self.stamp)?;
-        let map = request.headers_mut();
-        map.insert("x-amz-content-sha256", payload);
-        map.insert("x-amz-date", stamp);
-        map.insert(header::AUTHORIZATION, authorization.try_into()?);
+        request.add_header("authorization", authorization);
         Ok(())
     }
 
@@ -241,9 +235,10 @@ mod tests {
             signed_payload: true,
         };
         let mut signer = Signer::new(Arc::new(credentials));
-        let mut request = http::Request::put("/bucket/key").body(Payload::default()).unwrap();
-        signer.add_headers(&mut request, "localhost:1", SystemTime::now()).unwrap();
-        assert_eq!(request.headers()["x-amz-content-sha256"], EMPTY_SHA256);
-        assert_eq!(request.headers().len(), 3);
+        let mut request = Request::new("PUT", "/bucket/key".into(), "localhost:1");
+        signer.add_headers(&mut request, SystemTime::now()).unwrap();
+        let names: Vec<&str> = request.headers.iter().map(|header| header.name).collect();
+        assert_eq!(names, ["host", "x-amz-content-sha256", "x-amz-date", "authorization"]);
+        assert_eq!(request.headers[1].value, EMPTY_SHA256);
     }
 }

@@ -1,10 +1,10 @@
 //! Swift: the v1 login.
 
 use anyhow::{Context, bail};
-use http::{HeaderValue, Method, Request};
 
-use super::connection::{Address, Connection, read_text};
-use super::content::Payload;
+use super::connection::Connection;
+use super::request::Request;
+use super::transport::{Address, Transport};
 
 /// Who logs in.
 #[derive(Clone, Debug)]
@@ -23,35 +23,29 @@ pub struct Session {
     /// Where the account is.
     pub storage_url: String,
     /// `X-Auth-Token`.
-    pub token: HeaderValue,
+    pub token: String,
 }
 
 impl Login {
     /// Logs in.
-    pub async fn session(&self) -> anyhow::Result<Session> {
+    pub async fn session(&self, transport: &Transport) -> anyhow::Result<Session> {
         let (address, path) = Address::parse(&self.auth_url)?;
-        let mut connection = Connection::open(&address, false).await?;
-        let request = Request::builder()
-            .method(Method::GET)
-            .uri(path)
-            .header("host", address.host())
-            .header("x-auth-user", &self.user)
-            .header("x-auth-key", &self.key)
-            .body(Payload::default())?;
-        let response = connection.send(request).await.context("login request failed")?;
-        if !response.status().is_success() {
-            let status = response.status();
-            bail!("login at {} failed with status {status}: {}", self.auth_url, read_text(response).await);
+        let mut connection = Connection::open(&address, transport).await?;
+        let mut request =
+            Request::new("GET", if path.is_empty() { "/".into() } else { path }, address.host());
+        request.add_header("x-auth-user", self.user.as_str());
+        request.add_header("x-auth-key", self.key.as_str());
+        let response = connection.send(&request).await.context("login request failed")?;
+        if !response.is_success() {
+            let text = connection.read_summary(&response).await;
+            bail!("login at {} failed with status {}: {text}", self.auth_url, response.status);
         }
         let header = |name: &str| {
             response
-                .headers()
-                .get(name)
-                .cloned()
+                .header(name)
+                .map(String::from)
                 .with_context(|| format!("login response has no {name} header"))
         };
-        let mut token = header("x-auth-token")?;
-        token.set_sensitive(true);
-        Ok(Session { storage_url: header("x-storage-url")?.to_str()?.to_string(), token })
+        Ok(Session { storage_url: header("x-storage-url")?, token: header("x-auth-token")? })
     }
 }

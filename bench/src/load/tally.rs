@@ -27,6 +27,12 @@ pub enum Fault {
     Request(String),
 }
 
+impl From<std::io::Error> for Fault {
+    fn from(error: std::io::Error) -> Fault {
+        Fault::Connection(error.to_string())
+    }
+}
+
 impl Fault {
     /// What faults are counted under.
     pub fn kind(&self) -> String {

@@ -202,6 +202,26 @@ async fn wrong_bytes_are_corrupt_and_fail_the_command() {
 }
 
 #[tokio::test]
+async fn sampled_verification_detects_wrong_lengths_and_objects() {
+    for lie in [Lie::CutsShort, Lie::SwapsObjects] {
+        let report = load(lie, "--op get --verify sampled --count 50 --objects 20").await;
+        assert_eq!(report.runs[0].corrupt, 50, "{lie:?}");
+    }
+}
+
+#[tokio::test]
+async fn passes_end_the_run() {
+    let report = load(Lie::None, "--op get --passes 2 --objects 21").await;
+    assert_eq!((report.runs[0].operations, report.runs[0].errors), (42, 0));
+}
+
+#[tokio::test]
+async fn a_server_that_ignores_ranges_fails() {
+    let report = load(Lie::None, "--op get --range 1KiB --count 10 --objects 10").await;
+    assert_eq!((report.runs[0].operations, report.runs[0].errors), (0, 10));
+}
+
+#[tokio::test]
 async fn old_bytes_are_stale() {
     let report =
         load(Lie::KeepsOld, "--op mixed --overwrite --mix put=1,get=1 --count 400 --objects 8").await;

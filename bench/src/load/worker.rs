@@ -2,18 +2,18 @@
 //!
 //! An object belongs to one worker at a time, so that the worker knows what it has to read.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use http::{Method, StatusCode};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-
-use super::connection::{Connection, explain, read_text};
-use super::content::{Content, Object, Payload, Wrong};
+use super::connection::{Connection, Response};
+use super::content::{Content, Object, Wrong};
 use super::endpoint::{About, Requester};
 use super::mix::{Mix, Operation};
+use super::multipart::Upload;
+use super::options::{Transfer, Verify};
+use super::request::Request;
 use super::tally::{Fault, Tally};
 use crate::random::Random;
 
@@ -25,8 +25,8 @@ const MOST_REFUSALS: u32 = 50;
 pub struct Plan {
     /// What objects hold.
     pub content: Content,
-    /// Whether to acknowledge at once.
-    pub quickack: bool,
+    /// How objects are uploaded and downloaded.
+    pub transfer: Transfer,
     /// How long an answer may take.
     pub timeout: Duration,
     /// The number of the next new object.
@@ -78,6 +78,8 @@ pub struct Worker {
     connection: Option<Connection>,
     random: Random,
     refusals: u32,
+    /// Operations begun, counted for `Mix::passes`.
+    visits: usize,
     /// Objects that are there.
     pub objects: Vec<Object>,
     /// Objects that may be there: a write or delete of them failed.
@@ -102,6 +104,7 @@ impl Worker {
             connection: None,
             random: Random::new(seed),
             refusals: 0,
+            visits: 0,
             objects,
             doubtful: Vec::new(),
             tally: Tally::new()?,
@@ -111,7 +114,8 @@ impl Worker {
     /// Works until the window closes or nothing is left to do.
     pub async fn run(mut self, window: Arc<Window>) -> Worker {
         // Connecting is no part of an operation.
-        let _ = self.connect().await;
+        self.connection =
+            tokio::time::timeout(self.plan.timeout, self.connect()).await.ok().and_then(Result::ok);
         while let Some((operation, index)) = self.choose() {
             let begun = Instant::now();
             if !window.admits(begun) {
@@ -141,6 +145,9 @@ impl Worker {
     fn choose(&mut self) -> Option<(Operation, usize)> {
         let have = self.objects.len() as u64;
         let operation = self.mix.draw(&mut self.random);
+        if let Some(passes) = self.mix.passes {
+            return self.next_in_pass(passes).map(|index| (operation, index));
+        }
         match operation {
             Operation::Put if self.mix.overwrite && have > 0 => {}
             Operation::Put => return Some((Operation::Put, usize::MAX)),
@@ -155,6 +162,18 @@ impl Worker {
             self.random.below(have)
         };
         Some((operation, index as usize))
+    }
+
+    /// Shuffles the objects one step at a time, so that each pass visits each object once.
+    fn next_in_pass(&mut self, passes: usize) -> Option<usize> {
+        let count = self.objects.len();
+        if self.visits >= count.saturating_mul(passes) {
+            return None;
+        }
+        let index = self.visits % count;
+        self.objects.swap(index, index + self.random.below((count - index) as u64) as usize);
+        self.visits += 1;
+        Some(index)
     }
 
     fn object(&self, operation: Operation, index: usize) -> Object {
@@ -188,56 +207,86 @@ impl Worker {
 
     async fn perform(&mut self, operation: Operation, object: Object) -> Result<u64, Fault> {
         let limit = self.plan.timeout;
-        let outcome = match tokio::time::timeout(limit, self.exchange(operation, object)).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(Fault::Timeout),
+        let attempt = async {
+            let mut connection = self.connect().await?;
+            let outcome = self.exchange(&mut connection, operation, object).await;
+            self.connection = Some(connection);
+            outcome
         };
-        if let Err(Fault::Connection(_) | Fault::Timeout) = outcome {
-            self.connection = None;
-        }
-        outcome
+        tokio::time::timeout(limit, attempt).await.unwrap_or(Err(Fault::Timeout))
     }
 
-    async fn exchange(&mut self, operation: Operation, object: Object) -> Result<u64, Fault> {
-        let (method, about, body) = match operation {
-            Operation::Put => (Method::PUT, About::Object(object), self.plan.content.payload(object)),
-            Operation::Get => (Method::GET, About::Object(object), Payload::default()),
-            Operation::Head => (Method::HEAD, About::Object(object), Payload::default()),
-            Operation::Delete => (Method::DELETE, About::Object(object), Payload::default()),
-            Operation::List => (Method::GET, About::PageFrom(object), Payload::default()),
-        };
-        let request = self.requester.request(method, about, body);
-        let request = request.map_err(|error| Fault::Request(format!("{error:#}")))?;
-        let connection = self.connect().await?;
-        let broken = |error: hyper::Error| Fault::Connection(explain(&error));
-        let response = connection.send(request).await.map_err(broken)?;
-        let status = response.status();
-        if !status.is_success() {
-            return Err(Fault::Status(status.as_u16(), read_text(response).await));
+    async fn exchange(
+        &mut self,
+        connection: &mut Connection,
+        operation: Operation,
+        object: Object,
+    ) -> Result<u64, Fault> {
+        let size = self.plan.content.size(object.number);
+        if let (Operation::Put, Some(part_size)) = (operation, self.plan.transfer.part_size) {
+            let upload = Upload { requester: &mut self.requester, connection, object };
+            upload.run(self.plan.content.payload(object), part_size).await?;
+            self.refusals = 0;
+            return Ok(size);
         }
-        if operation == Operation::Get && status != StatusCode::OK {
-            return Err(Fault::Status(status.as_u16(), "not the whole object".into()));
-        }
-        if operation == Operation::Head {
-            self.check_length(object, &response)?;
+        let range = if operation == Operation::Get { self.choose_range(size) } else { None };
+        let mut request = self.request(operation, object, range.as_ref());
+        self.requester.authorize(&mut request).map_err(|error| Fault::Request(format!("{error:#}")))?;
+        let response = connection.send(&request).await?;
+        if !response.is_success() {
+            return Err(Fault::Status(response.status, connection.read_summary(&response).await));
         }
         self.refusals = 0;
         match operation {
-            Operation::Get => self.read_object(object, response.into_body()).await,
-            Operation::List => self.read_page(object, response.into_body()).await,
+            Operation::Get => self.read_object(connection, &response, object, range).await,
+            Operation::List => read_page(connection, &response, object).await,
             _ => {
-                drain(response.into_body()).await?;
-                Ok(if operation == Operation::Put { self.plan.content.size(object.number) } else { 0 })
+                connection.read_body(&response, |_| {}).await?;
+                if operation == Operation::Head {
+                    check_length(&response, size)?;
+                }
+                Ok(if operation == Operation::Put { size } else { 0 })
             }
         }
     }
 
-    async fn connect(&mut self) -> Result<&mut Connection, Fault> {
-        if self.connection.as_ref().is_none_or(|connection| !connection.is_open()) {
-            let opened = self.requester.connect(self.plan.quickack).await;
-            self.connection = Some(opened.map_err(|error| Fault::Connection(format!("{error:#}")))?);
+    /// `None` means the whole object.
+    fn choose_range(&mut self, size: u64) -> Option<Range<u64>> {
+        let length = self.plan.transfer.range.filter(|&length| length < size)?;
+        let start = self.random.below(size / length) * length;
+        Some(start..start + length)
+    }
+
+    fn request(&self, operation: Operation, object: Object, range: Option<&Range<u64>>) -> Request {
+        let mut request = match operation {
+            Operation::Put => self.requester.request("PUT", About::Object(object)),
+            Operation::Get => self.requester.request("GET", About::Object(object)),
+            Operation::Head => self.requester.request("HEAD", About::Object(object)),
+            Operation::Delete => self.requester.request("DELETE", About::Object(object)),
+            Operation::List => self.requester.request("GET", About::PageFrom(object)),
+        };
+        let payload = || self.plan.content.payload(object);
+        match (operation, self.plan.transfer.checksum) {
+            (Operation::Put, None) => request.body = payload().take(u64::MAX),
+            (Operation::Put, Some(_)) if self.requester.is_tls() => {
+                request.set_body_with_crc32_trailer(payload())
+            }
+            (Operation::Put, Some(_)) => request.set_body_with_crc32(payload()),
+            (Operation::Get, Some(_)) => request.add_header("x-amz-checksum-mode", "ENABLED"),
+            _ => {}
         }
-        self.connection.as_mut().ok_or_else(|| Fault::Connection("no connection".into()))
+        if let Some(range) = range {
+            request.add_header("range", format!("bytes={}-{}", range.start, range.end - 1));
+        }
+        request
+    }
+
+    /// Takes the worker's connection, or opens one if that cannot be reused.
+    async fn connect(&mut self) -> Result<Connection, Fault> {
+        match self.connection.take().filter(Connection::is_open) {
+            Some(connection) => Ok(connection),
+            None => self.requester.connect().await.map_err(|error| Fault::Connection(format!("{error:#}"))),
+        }
     }
 
     /// Waits after a failure; says whether to give up.
@@ -247,48 +296,54 @@ impl Worker {
         self.refusals >= MOST_REFUSALS
     }
 
-    fn check_length(&self, object: Object, response: &http::Response<Incoming>) -> Result<(), Fault> {
-        let length = response.headers().get(http::header::CONTENT_LENGTH);
-        let length = length.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-        let want = self.plan.content.size(object.number);
-        match length {
-            Some(length) if length == want => Ok(()),
-            _ => Err(Fault::Corrupt(format!("HEAD says {length:?} bytes in place of {want}"))),
+    async fn read_object(
+        &self,
+        connection: &mut Connection,
+        response: &Response,
+        object: Object,
+        range: Option<Range<u64>>,
+    ) -> Result<u64, Fault> {
+        let expected = if range.is_some() { 206 } else { 200 };
+        if response.status != expected {
+            return Err(Fault::Status(response.status, format!("expected status {expected}")));
         }
-    }
-
-    async fn read_object(&self, object: Object, mut body: Incoming) -> Result<u64, Fault> {
-        let mut verifier = self.plan.content.verifier(object);
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Fault::Connection(explain(&error)))?;
-            if let Some(data) = frame.data_ref() {
-                verifier.feed(data);
+        let range = range.unwrap_or_else(|| 0..self.plan.content.size(object.number));
+        let mut verifier = self.plan.content.range_verifier(object, &range);
+        verifier.sampled = self.plan.transfer.verify == Verify::Sampled;
+        connection.read_body(response, |data| verifier.feed(data)).await?;
+        verifier.finish().map(|end| end - range.start).map_err(|wrong| {
+            let name = Requester::name(object);
+            match wrong {
+                Wrong::Stale => {
+                    Fault::Stale(format!("{name}: another generation than was acknowledged last"))
+                }
+                Wrong::Corrupt(how) => Fault::Corrupt(format!("{name}: {how}")),
             }
-        }
-        let name = Requester::name(object);
-        verifier.finish().map_err(|wrong| match wrong {
-            Wrong::Stale => Fault::Stale(format!("{name}: another generation than was acknowledged last")),
-            Wrong::Corrupt(how) => Fault::Corrupt(format!("{name}: {how}")),
         })
-    }
-
-    async fn read_page(&self, object: Object, body: Incoming) -> Result<u64, Fault> {
-        let page = body.collect().await.map_err(|error| Fault::Connection(explain(&error)))?.to_bytes();
-        let name = Requester::name(object);
-        // The page begins with this name: it is looked for near the beginning only.
-        let head = page.get(..4096).unwrap_or(&page);
-        if !head.windows(name.len()).any(|window| window == name.as_bytes()) {
-            return Err(Fault::Unlisted(format!("{name} is not on the page that begins with it")));
-        }
-        Ok(page.len() as u64)
     }
 }
 
-async fn drain(mut body: Incoming) -> Result<(), Fault> {
-    while let Some(frame) = body.frame().await {
-        frame.map_err(|error| Fault::Connection(explain(&error)))?;
+fn check_length(response: &Response, want: u64) -> Result<(), Fault> {
+    match response.content_length {
+        Some(length) if length == want => Ok(()),
+        length => Err(Fault::Corrupt(format!("HEAD says {length:?} bytes in place of {want}"))),
     }
-    Ok(())
+}
+
+async fn read_page(connection: &mut Connection, response: &Response, object: Object) -> Result<u64, Fault> {
+    // The page begins with this name: it is looked for near the beginning only.
+    let mut head = Vec::new();
+    let mut length = 0;
+    let keep_head = |data: &[u8]| {
+        head.extend_from_slice(&data[..data.len().min(4096 - head.len())]);
+        length += data.len() as u64;
+    };
+    connection.read_body(response, keep_head).await?;
+    let name = Requester::name(object);
+    if !head.windows(name.len()).any(|window| window == name.as_bytes()) {
+        return Err(Fault::Unlisted(format!("{name} is not on the page that begins with it")));
+    }
+    Ok(length)
 }
 
 #[cfg(test)]
