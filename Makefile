@@ -153,8 +153,8 @@ fuzz: dev ## Fuzz the object plane's parsers with a fixed seed, or for FUZZ_SECO
 bench: build ## Measure this machine's figures
 	@$(ENV) bench/run "$$CARGO_TARGET_DIR/release"
 
-bench-peers: build ## Measure Swift, Garage, SeaweedFS and radosgw beside Kodiak (ARGS="--stores kodiak,garage")
-	@scripts/packages python3-venv
+bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak (ARGS="--stores kodiak,minio,nginx")
+	@scripts/packages python3-venv openssl
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
 

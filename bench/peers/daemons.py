@@ -5,6 +5,7 @@ import os
 import pathlib
 import signal
 import socket
+import ssl
 import subprocess
 import time
 import urllib.error
@@ -24,11 +25,13 @@ def free_ports(count):
         return [one.getsockname()[1] for one in sockets]
 
 
-def answers(url):
+def answers(url, ca_file=None):
     """A check for `Daemons.wait`: whether an HTTP server answers there, with whatever status."""
+    context = ca_file and ssl.create_default_context(cafile=ca_file)
+
     def check():
         try:
-            urllib.request.urlopen(url, timeout=5).close()
+            urllib.request.urlopen(url, timeout=5, context=context).close()
         except urllib.error.HTTPError as error:
             return error.code < 500
         except OSError:
@@ -83,16 +86,6 @@ class Daemons:
     def pids(self):
         """The processes that were started; their children are found from them."""
         return [process.pid for _, process in self.processes]
-
-    def memory(self):
-        """Bytes that all of them occupy, without files that they map: those are the page cache's."""
-        total = 0
-        for pid in {found for pid in self.pids() for found in descendants(pid)}:
-            with contextlib.suppress(OSError):
-                for line in pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-                    if line.startswith(("Pss_Anon:", "Pss_Shmem:")):
-                        total += int(line.split()[1]) * 1024
-        return total
 
     def stop(self):
         """Asks them to end, the last one first; insists after ten seconds."""

@@ -1,11 +1,12 @@
 """Garage: one node, with and without its settings for durable writes."""
 
+import json
 import secrets
 
 import daemons as daemon
 import install
 
-VERSION = "2.5.0"
+VERSION = "2.2.0"
 
 CONFIG = """
 metadata_dir = "{folder}/meta"
@@ -34,12 +35,10 @@ class Garage:
         self.fsync = fsync
         self.name = "Garage, fsync" if fsync else "Garage"
         self.synced = "data and metadata (data_fsync, metadata_fsync)" if fsync else "nothing (default)"
-        # A listing syncs nothing, and 10,000 synced PUTs take minutes: the other Garage tells.
-        self.skips = ("list-10k",) if fsync else ()
         self.program = None
 
     def install(self):
-        self.program = install.cargo("garage", VERSION)
+        self.program = install.conda("garage", VERSION) / "garage"
         return VERSION
 
     def start(self, daemons, folder):
@@ -48,10 +47,13 @@ class Garage:
         config.write_text(CONFIG.format(folder=folder, fsync=str(self.fsync).lower(), rpc=rpc, s3=s3,
                                         admin=admin, secret=secrets.token_hex(32)))
         config.chmod(0o600)
-        access, secret = "GK" + secrets.token_hex(12), secrets.token_hex(32)
-        keys = {"GARAGE_DEFAULT_ACCESS_KEY": access, "GARAGE_DEFAULT_SECRET_KEY": secret}
-        daemons.start("garage", self.program, "-c", config, "server", "--single-node",
-                      "--default-access-key", environment=keys)
+        command = (self.program, "-c", config)
+        daemons.start("garage", *command, "server", environment={"RUST_LOG": "warn"})
         daemons.wait("answer", daemon.answers(f"http://127.0.0.1:{s3}/"))
-        return {"s3": {"url": f"http://127.0.0.1:{s3}", "access_key": access, "secret_key": secret,
-                       "region": "garage"}}
+        node = install.output_of(*command, "node", "id", "--quiet").partition("@")[0]
+        install.output_of(*command, "layout", "assign", "--zone", "1", "--capacity", "100G", node)
+        install.output_of(*command, "layout", "apply", "--version", "1")
+        request = json.dumps({"name": "bench", "allow": {"createBucket": True}})
+        key = json.loads(install.output_of(*command, "json-api", "CreateKey", request))
+        return {"s3": {"url": f"http://127.0.0.1:{s3}", "access_key": key["accessKeyId"],
+                       "secret_key": key["secretAccessKey"], "region": "garage"}}

@@ -1,4 +1,4 @@
-"""What the stores are installed with: Debian's packages, PyPI, crates.io. All of it stays in the cache."""
+"""What the stores are installed with: Debian's packages, PyPI, conda-forge. All of it stays in the cache."""
 
 import os
 import pathlib
@@ -38,18 +38,15 @@ def venv(name, *requirements):
     return folder / "bin"
 
 
-def cargo(crate, version):
-    """A program of crates.io; its path. The first time takes long."""
-    folder = CACHE / "peers" / f"{crate}-{version}"
-    program = folder / "bin" / crate
-    if not program.exists():
-        # Kept until it is done, so that an interrupted build goes on where it was.
-        target = CACHE / "peers" / f"{crate}-target"
-        environment = dict(os.environ, CARGO_TARGET_DIR=str(target))
-        # Those are for Kodiak's RocksDB.
-        for name in ("ROCKSDB_LIB_DIR", "ROCKSDB_STATIC"):
-            environment.pop(name, None)
-        output_of("cargo", "install", "-q", crate, "--version", version, "--locked", "--root", folder,
-                  cwd=CACHE, env=environment)
-        shutil.rmtree(target, ignore_errors=True)
-    return program
+def conda(package: str, version: str) -> pathlib.Path:
+    """Installs a conda-forge package into an environment of its own, and returns its `bin`."""
+    folder = CACHE / "peers" / f"conda-{package}-{version}"
+    if not (folder / "ready").exists():
+        if not shutil.which("micromamba"):
+            raise CannotInstall(f"{package} comes from conda-forge, but micromamba is not on PATH. Install it as the "
+                                "Mamba manual describes under 'Micromamba Installation', then run this again.")
+        shutil.rmtree(folder, ignore_errors=True)
+        output_of("micromamba", "create", "--yes", "--quiet", "--root-prefix", CACHE / "peers" / "micromamba",
+                  "--prefix", folder, "--override-channels", "--channel", "conda-forge", f"{package}={version}")
+        (folder / "ready").touch()
+    return folder / "bin"

@@ -1,6 +1,7 @@
 """Kodiak itself, measured like its peers."""
 
 import json
+import os
 import time
 
 import install
@@ -13,7 +14,6 @@ class Kodiak:
     name = "Kodiak"
     synced = "data and records, every write"
     api = "s3"
-    skips = ()
 
     def __init__(self, programs, hosts=None):
         self.program = programs / "kodiak"
@@ -22,10 +22,13 @@ class Kodiak:
     def install(self):
         return install.output_of(self.program, "version").split()[-1]
 
-    def start(self, daemons, folder):
+    def start(self, daemons, folder, *options):
         data = folder / "data"
-        self.up(daemons, "n1", data, "--listen", f"{self.hosts['n1'].address}:0", "--devices", "1")
+        self.up(daemons, "n1", data, "--listen", f"{self.hosts['n1'].address}:0", "--devices", "1", *options)
         return json.loads((data / "endpoints.json").read_text())
+
+    def start_https(self, daemons, folder):
+        return self.start(daemons, folder, "--tls")
 
     def up(self, daemons, name, data, *arguments):
         process = daemons.start(name, *self.hosts[name].enter, self.program, "up", "--data", data, *arguments)
@@ -37,16 +40,18 @@ class KodiakCluster(Kodiak):
     """Three nodes with one device each, a process each, and TLS between them."""
 
     name = "Kodiak, 3 replicas"
+    nodes: tuple[str, ...] = NODES
 
     def start(self, daemons, folder):
-        for zone, name in enumerate(NODES, 1):
+        for zone, name in enumerate(self.nodes, 1):
             data, free = folder / name, f"{self.hosts[name].address}:0"
             place = ("--listen", free, "--cluster-listen", free, "--devices", "1", "--node", name, "--zone", zone)
             if zone == 1:
                 install.output_of(self.program, "cluster", "init", "--data", data, "--replicas", "3", *place)
             else:
                 token = install.output_of(self.program, "cluster", "token", "--data", folder / "n1").split()[-1]
-                install.output_of(self.program, "cluster", "join", "--token", token, "--data", data, *place)
+                install.output_of(self.program, "cluster", "join", "--data", data, *place,
+                                  env=os.environ | {"KODIAK_TOKEN": token})
             self.up(daemons, name, data)
         self.wait_until_filled(folder)
         return json.loads((folder / "n1" / "endpoints.json").read_text())
@@ -64,4 +69,4 @@ class KodiakCluster(Kodiak):
         status = json.loads(status)
         whole = [member["up"] and member["epoch"] == status["epoch"] and member["partitions"] > 0
                  and all(not device["missing"] for device in member["devices"]) for member in status["members"]]
-        return len(whole) == len(NODES) and all(whole) and not status.get("to_move")
+        return len(whole) == len(self.nodes) and all(whole) and not status.get("to_move")

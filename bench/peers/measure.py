@@ -3,28 +3,12 @@
 import json
 import subprocess
 
-CONCURRENCY = (1, 8, 64)
 # A run of kodiak-bench that takes longer than this has hung.
 PATIENCE = 420
 
 
 class Failed(Exception):
     """A measurement could not be made; says why."""
-
-
-def steps(seconds):
-    """Names of measurements, and what kodiak-bench is asked for each."""
-    small = ["--size", "4KiB", "--concurrency", ",".join(map(str, CONCURRENCY)), "--warmup", "2s",
-             "--duration", f"{seconds}s"]
-    large = ["--size", "64MiB", "--concurrency", "1", "--warmup", "1s", "--duration", f"{seconds}s"]
-    return {
-        "put-4k": ["--op", "put", *small],
-        "get-4k": ["--op", "get", "--objects", "2000", *small],
-        "put-64m": ["--op", "put", "--count", "24", *large],
-        "get-64m": ["--op", "get", "--objects", "8", "--count", "64", *large],
-        "list-10k": ["--op", "list", "--objects", "10000", "--size", "1KiB", "--concurrency", "1",
-                     "--warmup", "1s", "--duration", f"{max(1, seconds // 2)}s"],
-    }
 
 
 # Some peers leave the last packet of an answer waiting for an acknowledgement, 40 ms at a time.

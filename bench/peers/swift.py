@@ -86,7 +86,6 @@ class Swift:
     name = "OpenStack Swift"
     synced = "object files, not container rows (default)"
     api = "swift"
-    skips = ()
 
     def __init__(self, replicas=1):
         self.bin = None

@@ -1,0 +1,133 @@
+"""Runs the scenarios in rounds. The stores take turns at each scenario, so that they see similar conditions."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import probes
+from daemons import Daemons, DidNotStart
+from driver import Driver, Limits, LoadFailed
+from install import CannotInstall, packages
+from loads import MIB, Load, Operation, Scenario
+from results import Results, Sample, StoreInfo
+from stores import Store
+
+SETUP_ERRORS = (CannotInstall, DidNotStart, OSError, subprocess.TimeoutExpired)
+
+
+@dataclass(frozen=True)
+class Plan:
+    bench: Path
+    # The parent of each store's temporary folder.
+    folder: Path
+    stores: list[Store]
+    scenarios: list[Scenario]
+    rounds: int
+    limits: Limits
+
+
+def note(message: str) -> None:
+    print(f"{time.strftime('%H:%M:%S')} {message}", file=sys.stderr, flush=True)
+
+
+def install_stores(stores: list[Store], results: Results) -> list[Store]:
+    """Returns the stores that could be installed."""
+    installed = []
+    for store in stores:
+        try:
+            version = store.server.install()
+        except SETUP_ERRORS as error:
+            results.errors[store.key] = f"cannot be installed: {error}"
+            note(f"{store.server.name} {results.errors[store.key]}")
+        else:
+            results.stores[store.key] = StoreInfo(store.server.name, version, store.server.synced, store.cluster)
+            installed.append(store)
+    return installed
+
+
+@contextlib.contextmanager
+def temporary_folder(plan: Plan) -> Iterator[Path]:
+    try:
+        with tempfile.TemporaryDirectory(prefix="kodiak-peers-", dir=plan.folder, ignore_cleanup_errors=True) as name:
+            yield Path(name)
+    finally:
+        # Keeps the deletion's I/O out of the next measurement.
+        os.sync()
+
+
+@contextlib.contextmanager
+def running(plan: Plan, store: Store, https: bool) -> Iterator[Driver]:
+    """Starts an empty store. Afterwards, stops it and deletes its data."""
+    with temporary_folder(plan) as folder:
+        daemons = Daemons(folder)
+        try:
+            start = store.start_https if https and store.start_https else store.server.start
+            endpoints = start(daemons, folder)
+            path = folder / "endpoints.json"
+            path.touch(mode=0o600)
+            path.write_text(json.dumps(endpoints | {"pid": None, "pids": daemons.pids()}))
+            # A cluster keeps the objects of all sizes at once, with their redundancy.
+            limits = replace(plan.limits, put_bytes=plan.limits.put_bytes // 2) if store.cluster else plan.limits
+            yield Driver(plan.bench, folder, store.server.api, daemons.pids(), limits)
+        finally:
+            daemons.stop()
+
+
+def measure(driver: Driver, load: Load, store: Store, round_name: str) -> Sample:
+    sample = Sample(store.key, load.name, load.size, round_name)
+    try:
+        figures = driver.measure(load)
+    except (LoadFailed, OSError) as error:
+        note(f"{store.server.name}: {load.title} failed: {error}")
+        return replace(sample, error=str(error))
+    note(f"{store.server.name}: {load.title}: {figures.operations_per_second:,.1f}/s, "
+         f"{figures.mib_per_second:,.0f} MiB/s, CPU {figures.server_cpu_us:,.0f} µs, "
+         f"client {figures.client_cpu_us:,.0f} µs, disk read {figures.disk_read_bytes // MIB:,} MiB")
+    return replace(sample, figures=figures)
+
+
+def run_scenario(plan: Plan, scenario: Scenario, store: Store, round_name: str) -> list[Sample]:
+    loads = [load for load in scenario.loads if store.supports(load)]
+    if store.cluster != scenario.cluster or not loads:
+        return []
+    try:
+        with running(plan, store, scenario.https) as driver:
+            return [measure(driver, load, store, round_name) for load in loads]
+    except SETUP_ERRORS as error:
+        note(f"{store.server.name} did not start: {error}")
+        return [Sample(store.key, load.name, load.size, round_name, error=f"did not start: {error}") for load in loads]
+
+
+def needs_disk_limit(plan: Plan) -> bool:
+    loads = [load for scenario in plan.scenarios if not scenario.cluster for load in scenario.loads]
+    bound = any(load.is_sweep and load.operation is not Operation.GET and load.size >= MIB for load in loads)
+    return bound and not all(store.cluster for store in plan.stores)
+
+
+def run_fio(plan: Plan, results: Results, round_name: str) -> None:
+    try:
+        packages("fio")
+        with temporary_folder(plan) as folder:
+            results.disk.append(probes.measure_disk(folder, round_name))
+    except SETUP_ERRORS as error:
+        results.errors["fio"] = str(error)
+
+
+def run_rounds(plan: Plan, results: Results) -> None:
+    """Adds to `results` as it goes, so that an interrupted run keeps what it has measured."""
+    started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    for number in range(plan.rounds):
+        note(f"Round {number + 1} of {plan.rounds}")
+        round_name = f"{started}/{number + 1}"
+        if needs_disk_limit(plan):
+            run_fio(plan, results, round_name)
+        for scenario in plan.scenarios:
+            for store in reversed(plan.stores) if number % 2 else plan.stores:
+                results.samples += run_scenario(plan, scenario, store, round_name)
