@@ -72,5 +72,6 @@ def measure_disk(folder: Path, round_name: str) -> DiskSample:
             "--ioengine=libaio", "--iodepth=8", "--end_fsync=1", "--output-format=json", cwd=folder)
         return float(json.loads(report[report.index("{"):])["jobs"][0][direction]["bw_bytes"]) / MIB
 
-    write = rate("write")
+    # A thinly provisioned disk is slower the first time a block is written, which would understate the limit.
+    write = max(rate("write"), rate("write"))
     return DiskSample(round_name, rate("read"), write)
