@@ -47,6 +47,10 @@ class Driver:
     pids: list[int]
     limits: Limits
 
+    def write_first_object(self) -> None:
+        """Some stores respond before they can write, or allocate their storage at the first write."""
+        self.fill(Load(Operation.PUT, MIB, 1), 1, "first")
+
     def measure(self, load: Load) -> Figures:
         arguments = self.prepare(load)
         os.sync()

@@ -99,8 +99,9 @@ def run_scenario(plan: Plan, scenario: Scenario, store: Store, round_name: str) 
         return []
     try:
         with running(plan, store, scenario.https) as driver:
+            driver.write_first_object()
             return [measure(driver, load, store, round_name) for load in loads]
-    except SETUP_ERRORS as error:
+    except (*SETUP_ERRORS, LoadFailed) as error:
         note(f"{store.server.name} did not start: {error}")
         return [Sample(store.key, load.name, load.size, round_name, error=f"did not start: {error}") for load in loads]
 

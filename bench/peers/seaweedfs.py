@@ -2,12 +2,15 @@
 
 import json
 import secrets
+import time
 
 import certificates
 import daemons as daemon
 import install
 
 VERSION = "4.18"
+# A new master delays creating volumes for about 15 s. Concurrent uploads stall or fail meanwhile.
+SETTLE_SECONDS = 17
 
 
 class SeaweedFS:
@@ -46,5 +49,6 @@ class SeaweedFS:
                       *options, *sockets)
         url = f"{'https' if tls else 'http'}://127.0.0.1:{s3}"
         daemons.wait("answer", daemon.answers(f"{url}/", tls and tls.ca_file))
+        time.sleep(SETTLE_SECONDS)
         return {"s3": {"url": url, "access_key": access, "secret_key": secret, "region": "us-east-1"},
                 "ca_file": tls and str(tls.ca_file)}
