@@ -7,4 +7,4 @@ export PATH="$KODIAK_CACHE/tools/bin:$HOME/.cargo/bin:$PATH"
 # RocksDB takes minutes to compile, and Cargo would do it again whenever features or flags change.
 # What was compiled once is kept by version and linked from then on (scripts/rocksdb).
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock)
-export ROCKSDB_LIB_DIR="$KODIAK_CACHE/librocksdb-$rocksdb_version" ROCKSDB_STATIC=1
+export ROCKSDB_LIB_DIR="$KODIAK_CACHE/librocksdb-$rocksdb_version-portable" ROCKSDB_STATIC=1

@@ -1,7 +1,7 @@
 //! MD5 of several streams at once: a stream a lane of a vector.
 //!
 //! One stream cannot be hashed faster than its chain of dependent steps allows, 0.75 GB/s a core here; eight
-//! beside each other take 2.4 times as long as one.
+//! beside each other take 1.5 times as long as one with AVX2.
 
 use md5_simd::{K, S};
 use wide::u32x8;
@@ -9,13 +9,13 @@ use wide::u32x8;
 /// Streams that are hashed at once.
 pub const LANES: usize = 8;
 /// From so many streams on, lanes are faster than one stream after the other.
-const WORTH: usize = 3;
+const WORTH: usize = 2;
 
 /// State between blocks of 64 bytes.
 pub type State = [u32; 4];
 
 /// Which word of a block each step takes (RFC 1321, 3.4).
-const WORDS: [usize; 64] = words();
+pub(super) const WORDS: [usize; 64] = words();
 
 const fn words() -> [usize; 64] {
     let mut words = [0; 64];
@@ -50,6 +50,15 @@ pub fn advance(streams: &mut [(&mut State, &[u8])]) {
 }
 
 fn compress(states: &mut [State; LANES], data: [&[u8]; LANES]) {
+    #[cfg(target_arch = "x86_64")]
+    if super::avx2::try_compress(states, data) {
+        return;
+    }
+    compress_portably(states, data);
+}
+
+/// Uses the vector instructions that every CPU of the target architecture has.
+fn compress_portably(states: &mut [State; LANES], data: [&[u8]; LANES]) {
     let mut sums: [u32x8; 4] = std::array::from_fn(|word| {
         u32x8::from(std::array::from_fn::<u32, LANES, _>(|lane| states[lane][word]))
     });
@@ -114,6 +123,9 @@ mod tests {
             let mut states: Vec<State> = (0..count).map(start).collect();
             let mut streams: Vec<_> = states.iter_mut().zip(data.iter().copied()).collect();
             advance(&mut streams);
+            let mut portable = std::array::from_fn(start);
+            compress_portably(&mut portable, std::array::from_fn(|lane| data[lane]));
+            prop_assert_eq!(&portable[..count], &states[..]);
             for (lane, state) in states.into_iter().enumerate() {
                 let mut expected = start(lane);
                 md5_simd::hazmat::compress_blocks(&mut expected, data[lane]);

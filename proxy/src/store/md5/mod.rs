@@ -3,6 +3,8 @@
 //! A thread of its own goes over the blocks of all uploads side by side ([`lanes`]); a block that comes while
 //! others are under way joins them.
 
+#[cfg(target_arch = "x86_64")]
+mod avx2;
 mod lanes;
 
 use bytes::Bytes;
