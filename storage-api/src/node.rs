@@ -1,6 +1,7 @@
 //! The trait that every storage node implements, in this process or on another machine.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,9 +9,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BlockInfo, BlockKey, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite, Extent, Item, ItemCopy,
-    ItemKey, ListQuery, NodeError, ObjectKey, ObjectPath, Page, Partition, Partitions, PolicyIndex, Promise,
-    Row, ScanPage, ScanQuery, Stamp, Timestamp, Tree, Version,
+    BlockInfo, BlockKey, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Extent, Item,
+    ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectPath, Page, Partition, Partitions, PolicyIndex,
+    Promise, Row, ScanPage, ScanQuery, Stamp, Timestamp, Tree, Version,
 };
 
 /// A device of one node: its place in the node's own list.
@@ -267,6 +268,11 @@ pub trait StorageNode: Send + Sync + 'static {
         device: DeviceIndex,
         key: DirectoryKey,
     ) -> Result<Option<DirectoryInfo>, NodeError>;
+
+    /// The record that [`StorageNode::read_directory`] would return, if it is available without I/O or waiting.
+    fn cached_directory(&self, _device: DeviceIndex, _key: DirectoryKey) -> Option<Arc<Directory>> {
+        None
+    }
 
     /// Puts rows into a directory, each unless a newer one is there. [`NodeError::Moved`]: some were refused, since
     /// they are not within its bounds. [`NodeError::NoVote`]: they are stored, by a replica that is being filled and may

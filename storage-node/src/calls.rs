@@ -1,14 +1,15 @@
 //! What a node does for its callers: each call finds its device, and asks its writer or reads its index.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryChange, DirectoryInfo, DirectoryKey,
-    DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition,
-    Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion,
-    Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange, DirectoryInfo,
+    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite,
+    Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode,
+    StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 use crate::account_container::directories::Fence;
@@ -18,7 +19,7 @@ use crate::engine::needle::Forgotten;
 use crate::engine::work;
 use crate::engine::writer::Shared;
 use crate::node::Node;
-use crate::object::read;
+use crate::object::{block, read};
 use crate::replica::{digests, trees};
 
 /// A directory's key does not tell which of the two it is.
@@ -97,7 +98,7 @@ impl StorageNode for Node {
         device.courtesy.client();
         // Sampled first, because the backfill may finish during the read.
         let backfilling = device.held.is_missing(&[Tree::Blocks(key.policy)], key.place);
-        match read::block(&device, key, range).await {
+        match block::block(&device, key, range).await {
             Err(NodeError::NoBlock) if backfilling => Err(Share::no_vote()),
             read => read,
         }
@@ -136,6 +137,12 @@ impl StorageNode for Node {
         }
         let shared = device.shared.clone();
         read::blocking(move || shared.directories.read(&key).map(Some)).await
+    }
+
+    fn cached_directory(&self, device: DeviceIndex, key: DirectoryKey) -> Option<Arc<Directory>> {
+        let device = self.at(device).ok()?;
+        device.held.vote(&DIRECTORIES, key.place()).ok()?;
+        device.shared.directories.cached_record(&key)
     }
 
     async fn write_rows(

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use crate::engine::compact;
 use crate::engine::device::Device;
 use crate::engine::devices::{Devices, Slot};
+use crate::engine::pool::POOL;
 use crate::engine::recover::Checkpoint;
 use crate::node::NodeSettings;
 
@@ -17,6 +18,8 @@ use crate::node::NodeSettings;
 const TICK: Duration = Duration::from_millis(250);
 /// Writes are checkpointed after this long at the latest, so that a start stays quick.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Read buffers are freed after one to two of these intervals without use.
+const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checkpoints and compacts the devices of a node.
 pub struct Maintenance {
@@ -85,7 +88,7 @@ impl Maintenance {
         let (mut last, mut at) = (positions(), Instant::now());
         // Otherwise each of several crashes in a row would replay more than the one before.
         let mut is_owed = replayed && !self.try_checkpoint();
-        let mut compacted = Instant::now();
+        let (mut compacted, mut trimmed) = (Instant::now(), Instant::now());
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
             for device in self.devices.slots().iter().filter_map(Slot::writable) {
                 device.ceiling.keep_ahead(&device.shared.clock);
@@ -102,6 +105,13 @@ impl Maintenance {
             if compacted.elapsed() > Duration::from_secs(settings.compaction_interval) {
                 self.compact(settings.compaction_rate);
                 compacted = Instant::now();
+                // A segment without live records moves no position, but only a checkpoint deletes it.
+                let mut writable = self.devices.slots().iter().filter_map(Slot::writable);
+                is_owed |= writable.any(|device| !device.evacuated_volumes().is_empty());
+            }
+            if trimmed.elapsed() > TRIM_INTERVAL {
+                POOL.trim();
+                trimmed = Instant::now();
             }
         }
     }

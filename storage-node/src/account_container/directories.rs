@@ -13,6 +13,7 @@ use kodiak_storage_api::{
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use crate::account_container::records::RecordCache;
 use crate::engine::index::{
     DIRECTORY_KEY, Family, Index, WriteBatch, decode, directory_key, encode, parse_directory_key, row_name,
 };
@@ -130,6 +131,7 @@ type Shard = HashMap<DirectoryKey, Head>;
 pub struct Directories {
     index: Arc<Index>,
     shards: Vec<Mutex<Shard>>,
+    records: RecordCache,
     changed: Mutex<HashSet<DirectoryKey>>,
     /// Taken from `changed` and not delivered yet.
     taken: Mutex<HashSet<DirectoryKey>>,
@@ -163,6 +165,7 @@ impl Directories {
         Ok(Directories {
             index,
             shards,
+            records: RecordCache::default(),
             changed: Mutex::new(changed),
             taken: Mutex::default(),
             delivered: Mutex::default(),
@@ -209,6 +212,17 @@ impl Directories {
         let stored: StoredDirectory = decode(&record)?;
         let stats = totals.map(|t| decode(&t)).transpose()?.unwrap_or_default();
         Ok(Some(Some(DirectoryInfo { directory: stored.directory, stats })))
+    }
+
+    /// The record, if it needs neither the disk nor a lock that the writer holds.
+    pub fn cached_record(&self, key: &DirectoryKey) -> Option<Arc<Directory>> {
+        self.records.get(key).or_else(|| {
+            let _shard = self.shards[self.shard_of(key)].try_lock()?;
+            let value = self.index.get_cached(Family::Directories, &directory_key(key)).ok()???;
+            let record = Arc::new(decode::<StoredDirectory>(&value).ok()?.directory);
+            self.records.insert(*key, record.clone());
+            Some(record)
+        })
     }
 
     fn head<'a>(&self, shard: &'a mut Shard, key: &DirectoryKey) -> Result<Option<&'a mut Head>, NodeError> {
@@ -264,6 +278,7 @@ impl Directories {
         }
         let stored = StoredDirectory { directory, location };
         batch.put_cf(self.index.family(Family::Directories), bytes, encode(&stored));
+        self.records.remove(key);
         self.index.write(batch)?;
         shard.remove(key);
         let stats = self.head(shard, key)?.map(|h| h.totals).unwrap_or_default();
@@ -403,6 +418,7 @@ impl Directories {
             batch.delete_cf(self.index.family(Family::Doomed), doomed_key(key, since));
         }
         shard.remove(key);
+        self.records.remove(key);
         self.index.write(batch)
     }
 

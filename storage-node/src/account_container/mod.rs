@@ -2,3 +2,4 @@
 
 pub(crate) mod directories;
 pub(crate) mod listing;
+mod records;

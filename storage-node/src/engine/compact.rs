@@ -11,7 +11,7 @@ use kodiak_storage_api::{DirectoryKey, NodeError, Row};
 use tokio::sync::oneshot;
 
 use crate::account_container::directories::StoredDirectory;
-use crate::engine::apply::{NewVersion, damaged};
+use crate::engine::apply::{NewVersion, VolumeUse, damaged};
 use crate::engine::device::Device;
 use crate::engine::fault::Fault;
 use crate::engine::group::{Move, Request};
@@ -27,6 +27,8 @@ use crate::replica::digests::row_timestamp;
 
 /// A volume is compacted when this share of what it takes on the disk is dead.
 const DEAD_SHARE: f64 = 0.5;
+/// The open segment is closed early only to free at least this many bytes.
+const MIN_DEAD_TO_SEAL: u64 = 16 << 20;
 
 fn meta<M: serde::de::DeserializeOwned>(moved: &Move) -> Result<M, NodeError> {
     postcard::from_bytes(&moved.meta).map_err(|error| NodeError::Corrupt(error.to_string()))
@@ -163,17 +165,32 @@ pub fn apply_move(
     Ok(())
 }
 
+/// Whether a segment of `size` bytes is mostly dead, and compaction would free at least `minimum` bytes.
+fn is_worth_compacting(usage: VolumeUse, size: u64, minimum: u64) -> bool {
+    let on_disk = size.saturating_sub(usage.punched).saturating_sub(FIRST_NEEDLE);
+    let dead = usage.dead.saturating_sub(usage.punched);
+    dead >= minimum && dead as f64 >= on_disk as f64 * DEAD_SHARE
+}
+
 /// The sealed volumes that are worth compacting.
 fn candidates(device: &Device) -> Vec<u32> {
     let (current, _) = *device.shared.applied.lock();
     let worth = |volume: &std::sync::Arc<Volume>| {
-        let Ok(size) = volume.file.size() else { return false };
         let usage = device.shared.applier.usage(volume.number);
-        let on_disk = size.saturating_sub(usage.punched).saturating_sub(FIRST_NEEDLE);
-        let dead = usage.dead.saturating_sub(usage.punched);
-        volume.number < current && dead as f64 >= on_disk as f64 * DEAD_SHARE
+        volume.number < current && volume.file.size().is_ok_and(|size| is_worth_compacting(usage, size, 0))
     };
     device.shared.applier.volumes.all().iter().filter(|v| worth(v)).map(|v| v.number).collect()
+}
+
+/// Closes the open segment if it is mostly dead. On a quiet device it might otherwise never fill up.
+fn seal_if_dead(device: &Device) -> Result<(), NodeError> {
+    let (open, written) = *device.shared.applied.lock();
+    if !is_worth_compacting(device.shared.applier.usage(open), written, MIN_DEAD_TO_SEAL) {
+        return Ok(());
+    }
+    let (done, response) = oneshot::channel();
+    device.send_blocking(Request::Seal(open, done))?;
+    response.blocking_recv().unwrap_or(Err(NodeError::Unavailable("stopped".into())))
 }
 
 /// About how many bytes of a device's volumes are live.
@@ -220,6 +237,9 @@ impl Moves<'_> {
 
 /// Compacts the segments of a device that are worth it, at most at `rate` bytes a second. 0 means no limit.
 pub fn device(device: &Device, rate: u64) {
+    if let Err(error) = seal_if_dead(device) {
+        tracing::warn!(device = device.shared.name, %error, "failed to close the open log segment");
+    }
     for number in candidates(device) {
         if device.stopping() || !device.may_compact(number) {
             continue;

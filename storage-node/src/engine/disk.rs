@@ -2,12 +2,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut, Write};
+use std::num::NonZeroU64;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::engine::private;
@@ -57,6 +58,17 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Like [`DiskFile::read_at`] if that needs no waiting for the device; else `false`.
     fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool>;
+    /// Reads whole pages into page-aligned memory, with direct I/O where the file system supports it.
+    fn read_pages_at(&self, pages: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_at(pages, offset)
+    }
+    /// Whether direct I/O is available and the page at `offset` is missing from the page cache. Does not wait for
+    /// the device. Some kernels start loading the page.
+    fn is_uncached(&self, _offset: u64) -> bool {
+        false
+    }
+    /// Starts loading the page at `offset` into the page cache. May wait for the device.
+    fn prefetch(&self, _offset: u64) {}
     /// Makes all writes durable.
     fn sync(&self) -> io::Result<()>;
     /// Reserves room, so that writes to it cannot find the disk full.
@@ -130,7 +142,7 @@ struct SystemFile {
 
 fn direct(path: &Path) -> Option<File> {
     let flag = rustix::fs::OFlags::DIRECT.bits();
-    let opened = OpenOptions::new().write(true).custom_flags(i32::try_from(flag).ok()?).open(path);
+    let opened = OpenOptions::new().read(true).write(true).custom_flags(i32::try_from(flag).ok()?).open(path);
     opened.inspect_err(|error| tracing::debug!(%error, "direct I/O unavailable")).ok()
 }
 
@@ -179,6 +191,28 @@ impl DiskFile for SystemFile {
             Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::INTR | Errno::NOSYS) => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn read_pages_at(&self, pages: &mut [u8], offset: u64) -> io::Result<()> {
+        match self.direct.as_ref().map(|direct| direct.read_exact_at(pages, offset)) {
+            // EINVAL means that the device needs a larger alignment.
+            Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => self.read_at(pages, offset),
+            Some(read) => read,
+            None => self.read_at(pages, offset),
+        }
+    }
+
+    fn is_uncached(&self, offset: u64) -> bool {
+        let mut byte = [0];
+        let mut slices = [IoSliceMut::new(&mut byte)];
+        self.direct.is_some()
+            && rustix::io::preadv2(&self.file, &mut slices, offset, ReadWriteFlags::NOWAIT)
+                == Err(Errno::AGAIN)
+    }
+
+    fn prefetch(&self, offset: u64) {
+        // It is only a hint.
+        let _ = rustix::fs::fadvise(&self.file, offset, Some(NonZeroU64::MIN), Advice::WillNeed);
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -43,6 +43,8 @@ pub enum Request {
     Forget(Forgotten, Done<usize>),
     /// Answer a damaged item no more.
     Quarantine(Box<Damage>, Done<()>),
+    /// Close the log segment with this number if it is still open, so that it can be compacted.
+    Seal(u32, Done<()>),
 }
 
 /// A live needle of a volume that is being compacted.
@@ -130,7 +132,7 @@ impl Request {
             Request::Directory(write, _) => vec![Name::Directory(write.key)],
             Request::Forget(forgotten, _) => forgotten.items.iter().filter_map(|i| item(&i.key)).collect(),
             Request::Quarantine(damage, _) => item(&damage.key).into_iter().collect(),
-            Request::Rows(..) | Request::Move(..) => Vec::new(),
+            Request::Rows(..) | Request::Move(..) | Request::Seal(..) => Vec::new(),
         }
     }
 }

@@ -156,7 +156,7 @@ pub struct Index {
     folder: PathBuf,
     db: DB,
     no_log: WriteOptions,
-    cached_only: ReadOptionsMaker,
+    cached_only: ReadOptions,
     grids: Grids,
 }
 
@@ -185,8 +185,6 @@ impl WriteBatch {
     }
 }
 
-type ReadOptionsMaker = fn() -> ReadOptions;
-
 fn cached_only() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
@@ -195,6 +193,8 @@ fn cached_only() -> ReadOptions {
 
 /// A memtable is flushed when it has this many bytes; checkpoints flush earlier.
 const MEMTABLE: usize = 32 << 20;
+/// The size of a memtable's Bloom filter, as a share of [`MEMTABLE`].
+const MEMTABLE_FILTER: f64 = 0.005;
 
 fn family_options(memory: &IndexMemory) -> Options {
     let mut table = BlockBasedOptions::default();
@@ -230,13 +230,18 @@ impl Index {
             if family == Family::Digests {
                 options.set_merge_operator_associative("add up", add_up);
             }
+            if matches!(family, Family::Objects | Family::Rows | Family::Tombstones) {
+                // Each new object looks its name up in these three, and a miss in the skip list is slow.
+                options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER);
+                options.set_memtable_whole_key_filtering(true);
+            }
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let db = DB::open_cf_descriptors(&options, folder, families)?;
         let mut no_log = WriteOptions::default();
         no_log.disable_wal(true);
         let grids = Grids::default();
-        Ok(Index { folder: folder.to_owned(), db, no_log, cached_only, grids })
+        Ok(Index { folder: folder.to_owned(), db, no_log, cached_only: cached_only(), grids })
     }
 
     /// Reads the digests that are kept. To be called before anything is written.
@@ -267,7 +272,7 @@ impl Index {
         family: Family,
         key: &[u8],
     ) -> Result<Option<Option<DBPinnableSlice<'_>>>, NodeError> {
-        match self.db.get_pinned_cf_opt(self.family(family), key, &(self.cached_only)()) {
+        match self.db.get_pinned_cf_opt(self.family(family), key, &self.cached_only) {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(None),
             Err(error) => Err(self.failed(error)),

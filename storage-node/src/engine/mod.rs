@@ -11,6 +11,7 @@ pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod index;
 pub(crate) mod needle;
+pub(crate) mod pool;
 pub(crate) mod private;
 pub(crate) mod recover;
 pub(crate) mod rows;

@@ -230,6 +230,15 @@ impl Tail {
         Ok(())
     }
 
+    /// Continues in a new segment. If that cannot be created, the current one stays open.
+    pub fn rotate_early(&mut self) -> io::Result<()> {
+        let volume = self.set.create()?;
+        self.seal();
+        (self.position, self.allocated) = (FIRST_NEEDLE, FIRST_NEEDLE);
+        self.current = Some(volume);
+        Ok(())
+    }
+
     /// Gives back what was reserved and not used; the next needle begins a new volume.
     pub fn seal(&mut self) {
         if let Some(volume) = self.current.take() {

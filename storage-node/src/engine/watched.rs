@@ -91,6 +91,18 @@ impl DiskFile for Watched<dyn DiskFile> {
         Ok(self.inner.try_read_at(buffer, offset).unwrap_or(false))
     }
 
+    fn read_pages_at(&self, pages: &mut [u8], offset: u64) -> io::Result<()> {
+        self.retried(|| self.inner.read_pages_at(pages, offset))
+    }
+
+    fn is_uncached(&self, offset: u64) -> bool {
+        self.inner.is_uncached(offset)
+    }
+
+    fn prefetch(&self, offset: u64) {
+        self.inner.prefetch(offset);
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.noted(self.inner.sync())
     }

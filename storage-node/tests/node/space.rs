@@ -9,6 +9,9 @@ use kodiak_storage_api::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use rustix::io::Errno;
+
+use crate::faulty::FaultyDisk;
 use crate::rig::{Rig, block, object_key, put_block, record, settings};
 
 fn on_disk(folder: &std::path::Path) -> u64 {
@@ -111,6 +114,47 @@ async fn compaction_keeps_what_lives_and_gives_back_the_rest() {
     rig.node.shutdown();
     drop(rig);
     check_last_round(&Rig::open(small)).await;
+}
+
+#[tokio::test]
+async fn deleted_objects_are_reclaimed_from_the_open_segment() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings =
+        kodiak_storage_node::NodeSettings { compaction_interval: u64::MAX, ..settings(folder.path(), 1) };
+    let disk = FaultyDisk::default();
+    let rig = Rig::open_on(settings.clone(), disk.shared());
+    let compact = async || {
+        let node = rig.node.clone();
+        tokio::task::spawn_blocking(move || node.compact(0)).await.unwrap().unwrap();
+    };
+    rig.create("a/c").await;
+    for i in 0..50 {
+        rig.put(&format!("a/c/o{i}"), &[19; 4000]).await.unwrap();
+    }
+    for i in 0..100 {
+        rig.put(&format!("a/c/gone{i}"), &vec![1; 200_000]).await.unwrap();
+        rig.delete(&format!("a/c/gone{i}")).await.unwrap();
+        if i == 10 {
+            compact().await;
+            assert!(
+                folder.path().join("d1/volumes/00000001.vol").exists(),
+                "2 MB is not worth a new segment"
+            );
+        }
+    }
+    // If no new segment can be created, writes continue in the open one.
+    disk.fail(|path, _| path.ends_with("00000002.vol").then_some(Errno::MFILE));
+    compact().await;
+    rig.put("a/c/o0", &[19; 4000]).await.unwrap();
+    assert!(!folder.path().join("d1/volumes/00000003.vol").exists());
+    assert!(on_disk(folder.path()) > 20_000_000);
+    disk.heal();
+    compact().await;
+    assert!(on_disk(folder.path()) < 2 << 20, "{} bytes are left", on_disk(folder.path()));
+    check_last_round(&rig).await;
+    rig.stop();
+    std::fs::remove_dir_all(folder.path().join("d1/index")).unwrap();
+    check_last_round(&Rig::open(settings)).await;
 }
 
 async fn check_last_round(rig: &Rig) {

@@ -1,0 +1,124 @@
+//! Reads verified ranges of blocks.
+//!
+//! Blocks are written with direct I/O, so a first read finds nothing in the page cache. Filling the cache costs more
+//! CPU time than the rest of the request, and most large objects are read once. A large range is therefore read with
+//! direct I/O the first time, and through the cache from the second time on. The cache itself remembers the first
+//! read: one marker page of the range is loaded into it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, NodeError};
+
+use crate::engine::apply::damaged;
+use crate::engine::device::Device;
+use crate::engine::fault;
+use crate::engine::index::{BlockEntry, Family, block_key};
+use crate::engine::needle::{self, Kind, Location, NeedleError, PAGE};
+use crate::engine::pool::POOL;
+use crate::engine::volume::Volume;
+use crate::object::read::{Attempt, Patience, blocking, read};
+
+/// Smaller ranges always use the page cache.
+const MIN_DIRECT: usize = 256 << 10;
+/// The marker page's distance from the start of a range. Kernel read-ahead from the record's header stops short of it.
+const MARKER: u64 = 192 << 10;
+
+/// One read of a block, which may be attempted several times.
+struct BlockRead {
+    key: BlockKey,
+    range: Range<u32>,
+    /// Whether to use direct I/O. Decided once, because the test can load the marker page.
+    direct: Option<bool>,
+}
+
+/// Returns verified bytes of a block. Uses a blocking thread unless the index and the data are cached.
+pub async fn block(device: &Arc<Device>, key: BlockKey, range: Range<u32>) -> Result<Bytes, NodeError> {
+    let mut request = BlockRead { key, range, direct: None };
+    if let Some(bytes) = request.attempt(device, Patience::Cached)? {
+        return Ok(bytes);
+    }
+    let device = device.clone();
+    blocking(move || request.attempt(&device, Patience::Blocking)).await
+}
+
+impl BlockRead {
+    fn attempt(&mut self, device: &Device, patience: Patience) -> Attempt<Bytes> {
+        // Compaction may move the record after the index lookup. The second lookup finds its new location.
+        for last in [false, true] {
+            let Some(location) = self.location(device, patience)? else { return Ok(None) };
+            match self.bytes(device, &location, patience) {
+                Err(NodeError::Corrupt(_)) if !last => {}
+                found => return found,
+            }
+        }
+        Ok(None)
+    }
+
+    fn location(&self, device: &Device, patience: Patience) -> Attempt<Location> {
+        let index = &device.shared.applier.index;
+        let key = block_key(&self.key);
+        let value = match patience {
+            Patience::Cached => index.get_cached(Family::Blocks, &key)?,
+            Patience::Blocking => Some(index.get(Family::Blocks, &key)?),
+        };
+        let Some(value) = value else { return Ok(None) };
+        match BlockEntry::from_bytes(&value.ok_or(NodeError::NoBlock)?)? {
+            BlockEntry { quarantined: true, .. } => {
+                Err(NodeError::Corrupt("the replica is quarantined".into()))
+            }
+            entry => Ok(Some(entry.location)),
+        }
+    }
+
+    /// Reads the record's header, and then the checksum chunks that hold the range.
+    fn bytes(&mut self, device: &Device, location: &Location, patience: Patience) -> Attempt<Bytes> {
+        let (start, end) = (self.range.start as usize, self.range.end as usize);
+        if start > end || end > location.data_len as usize {
+            return Err(NodeError::Corrupt(format!(
+                "range {start}..{end} is outside a block of {} bytes",
+                location.data_len
+            )));
+        }
+        let volume = device.shared.applier.volumes.of(location)?;
+        let first = start / CHECKSUM_CHUNK;
+        let skipped = first * CHECKSUM_CHUNK;
+        let len = end.next_multiple_of(CHECKSUM_CHUNK).min(location.data_len as usize) - skipped;
+        let offset = location.data_offset() + skipped as u64;
+        // Data that is not aligned was written through the page cache, and may still be there.
+        let direct = len >= MIN_DIRECT
+            && offset.is_multiple_of(PAGE as u64)
+            && *self.direct.get_or_insert_with(|| volume.file.is_uncached(offset + MARKER));
+        if direct && patience == Patience::Cached {
+            return Ok(None);
+        }
+
+        let mut head = vec![0; location.head_len()];
+        if read(&volume, &mut head, location.offset, patience)?.is_none() {
+            return Ok(None);
+        }
+        let head =
+            needle::decode_head(&head, (location.volume, location.offset), volume.salt).map_err(damaged)?;
+        if head.header.kind != Kind::Block {
+            return Err(damaged(NeedleError::Metadata));
+        }
+        let mut data = POOL.take(len);
+        if direct {
+            read_direct(&volume, &mut data, offset).map_err(|error| fault::response(&error))?;
+        } else if read(&volume, &mut data, offset, patience)?.is_none() {
+            return Ok(None);
+        }
+        head.verify(first, &data).map_err(damaged)?;
+        Ok(Some(data.freeze().slice(start - skipped..end - skipped)))
+    }
+}
+
+/// A partial last page goes through the page cache, as it did when it was written.
+fn read_direct(volume: &Volume, data: &mut [u8], offset: u64) -> std::io::Result<()> {
+    let whole = data.len() / PAGE * PAGE;
+    let (pages, rest) = data.split_at_mut(whole);
+    volume.file.prefetch(offset + MARKER);
+    volume.file.read_pages_at(pages, offset)?;
+    volume.file.read_at(rest, offset + whole as u64)
+}
