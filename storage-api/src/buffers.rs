@@ -21,7 +21,26 @@ const IDLE: usize = 8;
 /// Alignment of memory that is written past the page cache.
 const PAGE: usize = 4096;
 
-type Idle = Arc<Mutex<Vec<Vec<u8>>>>;
+/// Capacity of a buffer from [`Buffers::take_small`] before it grows. Fits 1 MiB of encrypted data.
+const SMALL: usize = (1 << 20) + PAGE;
+
+type Idle = Arc<Mutex<Spares>>;
+
+/// Unused memory. Spare and used buffers together never exceed the budget.
+#[derive(Default)]
+struct Spares {
+    /// The most recently used comes last.
+    list: Vec<Vec<u8>>,
+    in_use: usize,
+}
+
+impl Spares {
+    /// Frees the oldest spares beyond the limit. Under load, buffers return in bursts and are needed again at once.
+    fn trim(&mut self) {
+        let limit = (IDLE + 4 * self.in_use).min((ALL / BLOCK_SIZE).saturating_sub(self.in_use));
+        self.list.drain(..self.list.len().saturating_sub(limit));
+    }
+}
 
 /// The buffers of a part of the program: of its uploads, or of the blocks that other machines send.
 pub struct Buffers {
@@ -48,22 +67,62 @@ impl Default for Buffers {
 impl Buffers {
     /// An empty buffer; waits while all are in use, and if that takes long: [`NodeError::Overloaded`].
     pub async fn take(&self) -> Result<Buffer, NodeError> {
+        self.take_with(BLOCK_SIZE).await
+    }
+
+    /// Like [`Buffers::take`], for data that may be much shorter than a block. Growing past 1 MiB costs a copy.
+    pub async fn take_small(&self) -> Result<Buffer, NodeError> {
+        self.take_with(SMALL).await
+    }
+
+    async fn take_with(&self, capacity: usize) -> Result<Buffer, NodeError> {
         let room = tokio::time::timeout(PATIENCE, self.room.clone().acquire_owned()).await;
         let Ok(Ok(room)) = room else { return Err(NodeError::Overloaded) };
-        let memory = self.idle.lock().pop().unwrap_or_else(|| vec![0; BLOCK_SIZE + PAGE]);
+        let memory = memory_for(&self.idle, capacity);
         let begin = memory.as_ptr().align_offset(PAGE);
         Ok(Buffer { memory, begin, len: 0, idle: self.idle.clone(), taken: Instant::now(), room })
     }
+}
+
+/// The most recently used memory of this capacity, or new memory.
+fn memory_for(idle: &Idle, capacity: usize) -> Vec<u8> {
+    let reused = {
+        let mut spares = idle.lock();
+        let found = spares.list.iter().rposition(|memory| memory.len() == capacity + PAGE);
+        let reused = found.map(|index| spares.list.remove(index));
+        spares.in_use += 1;
+        spares.trim();
+        reused
+    };
+    reused.unwrap_or_else(|| vec![0; capacity + PAGE])
 }
 
 impl Buffer {
     /// Copies what fits; the rest comes back.
     pub fn push<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let (now, later) = bytes.split_at(bytes.len().min(BLOCK_SIZE - self.len));
+        if self.len + now.len() > self.memory.len() - PAGE {
+            self.grow();
+        }
         let at = self.begin + self.len;
         self.memory[at..at + now.len()].copy_from_slice(now);
         self.len += now.len();
         later
+    }
+
+    fn grow(&mut self) {
+        let mut memory = memory_for(&self.idle, BLOCK_SIZE);
+        let begin = memory.as_ptr().align_offset(PAGE);
+        memory[begin..begin + self.len].copy_from_slice(self.as_ref());
+        self.release();
+        (self.memory, self.begin) = (memory, begin);
+    }
+
+    fn release(&mut self) {
+        let mut spares = self.idle.lock();
+        spares.list.push(std::mem::take(&mut self.memory));
+        spares.in_use -= 1;
+        spares.trim();
     }
 
     /// Whether nothing more fits.
@@ -90,10 +149,7 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE {
-            idle.push(std::mem::take(&mut self.memory));
-        }
+        self.release();
     }
 }
 
@@ -113,7 +169,33 @@ mod tests {
         assert!(content.as_ptr().addr().is_multiple_of(PAGE));
         assert_eq!((content.len(), content[BLOCK_SIZE - 1]), (BLOCK_SIZE, 1));
         drop(content);
-        assert_eq!(buffers.idle.lock().len(), 1);
+        assert_eq!(buffers.idle.lock().list.len(), 1);
         assert_eq!(buffers.room.available_permits(), ALL / BLOCK_SIZE);
+    }
+
+    #[tokio::test]
+    async fn spare_buffers_are_kept_during_a_burst_and_freed_after_it() {
+        let buffers = Buffers::default();
+        let mut taken = Vec::new();
+        for _ in 0..24 {
+            taken.push(buffers.take().await.expect("room"));
+        }
+        taken.truncate(4);
+        assert_eq!(buffers.idle.lock().list.len(), 20);
+        taken.clear();
+        assert_eq!(buffers.idle.lock().list.len(), IDLE);
+    }
+
+    #[tokio::test]
+    async fn a_small_buffer_grows_to_a_block_and_keeps_its_contents() {
+        let buffers = Buffers::default();
+        let bytes: Vec<u8> = (0..BLOCK_SIZE + 1).map(|at| (at % 251) as u8).collect();
+        let mut buffer = buffers.take_small().await.expect("room");
+        assert!(buffer.push(&bytes[..SMALL]).is_empty());
+        assert_eq!(buffer.memory.len(), SMALL + PAGE);
+        assert_eq!(buffer.push(&bytes[SMALL..]), &bytes[BLOCK_SIZE..]);
+        let content = buffer.freeze();
+        assert!(content.as_ptr().addr().is_multiple_of(PAGE));
+        assert!(content == bytes[..BLOCK_SIZE]);
     }
 }

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,7 +60,9 @@ impl DownloadMemory {
         let stream = stream::poll_fn(move |context| {
             while reads.len() < READ_AHEAD && pieces.remaining() > 0 {
                 let ahead = !reads.is_empty();
-                let grant = memory.grant(pieces.remaining().min(READ_PIECE) as u32, rate.is_fast(), ahead);
+                // Devices round read buffers up to a power of two.
+                let bytes = pieces.remaining().min(READ_PIECE).next_power_of_two();
+                let grant = memory.grant(bytes as u32, rate.is_fast(), ahead);
                 if grant.is_none() && ahead {
                     break;
                 }
@@ -67,6 +70,10 @@ impl DownloadMemory {
                 let Some(piece) = pieces.cut(size) else { break };
                 rate.count(piece.range.len());
                 reads.push_back(read(piece).map_ok(|bytes| guarded(bytes, grant)));
+                // Reading ahead of a cached piece gains nothing, and pushes that piece out of the CPU cache.
+                if !ahead && let ready @ Poll::Ready(_) = reads.poll_next_unpin(context) {
+                    return ready;
+                }
             }
             reads.poll_next_unpin(context)
         });
@@ -221,5 +228,24 @@ mod tests {
         }
         drop(stalled);
         assert_eq!(memory.bytes.available_permits(), 16 * MIB);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_reads_that_wait_cause_read_ahead() {
+        for (delay, expected) in [(None, 1), (Some(Duration::from_millis(5)), READ_AHEAD)] {
+            let memory = DownloadMemory::default();
+            let extent = Extent { data: DataId([1; 16]), len: 16 * MIB as u64 };
+            let read = move |piece: Piece| async move {
+                if let Some(delay) = delay {
+                    tokio::time::sleep(delay).await;
+                }
+                Ok(vec![0; piece.range.len()].into())
+            };
+            let mut stream = memory.stream(Pieces::new(vec![extent], 0..extent.len), read);
+            for _ in 0..8 {
+                let _piece = stream.next().await.unwrap().unwrap();
+                assert_eq!(BUDGET - memory.bytes.available_permits(), expected * MIB);
+            }
+        }
     }
 }

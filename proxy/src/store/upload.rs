@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::commit::new_record;
 use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
-use super::partial::Partial;
+use super::partial::{Partial, Position};
 use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
 use encrypt::Encrypting;
 
@@ -218,9 +218,10 @@ impl Upload {
             let partial = match &mut self.partial {
                 Some(partial) => partial,
                 None => {
-                    let Blocks { store, policy, .. } = &self.blocks;
-                    self.partial
-                        .insert(Box::new(Box::pin(Partial::begin(store, *policy, &self.owner)).await?))
+                    let Blocks { store, policy, begun, .. } = &self.blocks;
+                    let position = if *begun == 0 { Position::First } else { Position::Later };
+                    let partial = Box::pin(Partial::begin(store, *policy, &self.owner, position)).await?;
+                    self.partial.insert(Box::new(partial))
                 }
             };
             bytes = partial.push(bytes).await?;

@@ -59,9 +59,20 @@ impl UploadMemory {
         UploadMemory { buffers: Buffers::default(), direct, pages: Pool::new(pages) }
     }
 
-    async fn buffer(&self) -> Result<Gathered, StoreError> {
-        Ok(Gathered { buffer: self.buffers.take().await?, blake3: blake3::Hasher::new() })
+    async fn buffer(&self, position: Position) -> Result<Gathered, StoreError> {
+        let buffer = match position {
+            Position::First => self.buffers.take_small().await?,
+            Position::Later => self.buffers.take().await?,
+        };
+        Ok(Gathered { buffer, blake3: blake3::Hasher::new() })
     }
+}
+
+/// A block's position in its upload. The first is often the only one, and short.
+#[derive(Clone, Copy)]
+pub(super) enum Position {
+    First,
+    Later,
 }
 
 /// A block buffer and the digest of its contents.
@@ -111,6 +122,7 @@ pub(super) struct Partial {
     store: SharedStore,
     policy: PolicyIndex,
     owner: ObjectPath,
+    position: Position,
     direct: Option<Direct>,
     scratch: Vec<Scratch>,
     pages: Vec<Pages>,
@@ -127,11 +139,13 @@ impl Partial {
         store: &SharedStore,
         policy: PolicyIndex,
         owner: &ObjectPath,
+        position: Position,
     ) -> Result<Partial, StoreError> {
         let mut partial = Partial {
             store: store.clone(),
             policy,
             owner: owner.clone(),
+            position,
             direct: None,
             scratch: Vec::new(),
             pages: Vec::new(),
@@ -250,7 +264,7 @@ impl Partial {
 
     /// Moves the pages to the devices.
     async fn spill(&mut self) -> Result<(), StoreError> {
-        let mut block = self.store.upload_memory.buffer().await?;
+        let mut block = self.store.upload_memory.buffer(self.position).await?;
         for pages in self.pages.drain(..) {
             block.push(&pages.bytes);
         }
@@ -268,7 +282,7 @@ impl Partial {
 
     /// Moves the scratch blocks, the pages and the tail into a block buffer.
     async fn assemble(&mut self) -> Result<Gathered, StoreError> {
-        let mut block = self.store.upload_memory.buffer().await?;
+        let mut block = self.store.upload_memory.buffer(self.position).await?;
         for scratch in std::mem::take(&mut self.scratch) {
             for piece in Pieces::new(vec![scratch.extent], 0..scratch.extent.len) {
                 block.push(&Box::pin(self.store.read_piece(self.policy, piece)).await?);
