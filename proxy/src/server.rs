@@ -1,6 +1,7 @@
 //! Accepts connections, bounds them, and gives each request to the front it is for.
 
 mod logged;
+mod meters;
 mod paced;
 mod socket;
 
@@ -8,20 +9,20 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::header::{CONNECTION, EXPECT};
-use http::{HeaderValue, Request, Response};
+use http::header::{AUTHORIZATION, CONNECTION, EXPECT};
+use http::{HeaderName, HeaderValue, Request, Response};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access};
-use metrics::Counter;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
+use meters::Meters;
 use paced::Paced;
 use socket::{LargeReads, Socket};
 
@@ -59,6 +60,9 @@ const MAX_HEADERS: usize = 200;
 /// Bytes of a request's head, and of one read of a body.
 const READ_BUFFER: usize = 512 * 1024;
 
+const TRANSACTION_ID: HeaderName = HeaderName::from_static("x-trans-id");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-openstack-request-id");
+
 /// The fronts behind one listener.
 pub struct Fronts {
     /// Swift and its log-in.
@@ -72,11 +76,15 @@ impl Fronts {
     fn choose<B>(&self, request: &Request<B>) -> &Arc<dyn Front> {
         let path = request.uri().path();
         let signed =
-            request.headers().get("authorization").is_some_and(|value| value.as_bytes().starts_with(b"AWS"));
+            request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"AWS"));
         let query = request.uri().query().unwrap_or("");
-        let presigned = query.contains("X-Amz-Algorithm=")
-            || query.contains("X-Amz-Credential=")
-            || query.contains("AWSAccessKeyId=");
+        if signed
+            || ["X-Amz-Algorithm=", "X-Amz-Credential=", "AWSAccessKeyId="]
+                .iter()
+                .any(|name| query.contains(name))
+        {
+            return &self.s3;
+        }
         let of_swift = ["/v1/", "/v1.0/", "/auth/"].iter().any(|prefix| path.starts_with(prefix))
             || matches!(path, "/v1" | "/info" | "/healthcheck" | "/auth");
         let with_token =
@@ -91,26 +99,13 @@ impl Fronts {
             && (matches!(path, "/info" | "/auth")
                 || path.starts_with("/auth/") && !path.starts_with("/auth/v1"));
         let website = || header(request.headers(), "host").is_some_and(|host| self.s3.claims(host));
-        if of_swift && !signed && !presigned && !bearer && !website() { &self.swift } else { &self.s3 }
-    }
-}
-
-/// Bytes of bodies: those that have come, and those of the answers that were begun.
-struct Traffic {
-    received: Counter,
-    sent: Counter,
-}
-
-impl Traffic {
-    fn of(front: &Arc<dyn Front>) -> Traffic {
-        let bytes = |direction| metrics::counter!("kodiak_body_bytes_total", "api" => front.name(), "direction" => direction);
-        Traffic { received: bytes("received"), sent: bytes("sent") }
+        if of_swift && !bearer && !website() { &self.swift } else { &self.s3 }
     }
 }
 
 struct Shared {
-    swift: Traffic,
-    s3: Traffic,
+    swift: Meters,
+    s3: Meters,
     fronts: Fronts,
     settings: ServerSettings,
     large_reads: LargeReads,
@@ -139,7 +134,7 @@ pub async fn serve_on(
         send_timeout: Some(Duration::from_secs(settings.body_timeout)),
         drain: Duration::from_secs(settings.drain),
     };
-    let (swift, s3) = (Traffic::of(&fronts.swift), Traffic::of(&fronts.s3));
+    let (swift, s3) = (Meters::new(fronts.swift.name()), Meters::new(fronts.s3.name()));
     let shared = Arc::new(Shared { swift, s3, fronts, settings, large_reads: LargeReads::default() });
     listener.run(limits, stop, move |accepted| connection(shared.clone(), accepted)).await;
 }
@@ -189,8 +184,8 @@ impl Shared {
         };
         if let Ok(value) = HeaderValue::from_str(&id) {
             let headers = response.headers_mut();
-            headers.insert("x-trans-id", value.clone());
-            headers.insert("x-openstack-request-id", value);
+            headers.insert(TRANSACTION_ID, value.clone());
+            headers.insert(REQUEST_ID, value);
         }
         if kept {
             // HTTP/1.1 keeps the connection anyway; older clients believe it only if they are told.
@@ -203,7 +198,7 @@ impl Shared {
         traffic.sent.increment(response.body().size_hint().exact().unwrap_or_else(|| declared(&response)));
         let took = begun.elapsed();
         let status = response.status().as_u16();
-        record(front.name(), &method, status, took);
+        traffic.record(&method, status, took);
         if took.as_millis() as u64 >= self.settings.slow_request_ms {
             let path = uri.path();
             tracing::warn!(%id, api = front.name(), %method, path, status, ?took, "slow request");
@@ -222,31 +217,21 @@ fn declared(response: &Response<ResponseBody>) -> u64 {
     header(response.headers(), "content-length").and_then(|length| length.parse().ok()).unwrap_or(0)
 }
 
-fn record(api: &'static str, method: &http::Method, status: u16, took: Duration) {
-    let method = match method.as_str() {
-        "GET" => "GET",
-        "PUT" => "PUT",
-        "HEAD" => "HEAD",
-        "POST" => "POST",
-        "DELETE" => "DELETE",
-        "COPY" => "COPY",
-        _ => "other",
-    };
-    let class = match status {
-        0..300 => "2xx",
-        300..400 => "3xx",
-        400..500 => "4xx",
-        507 => "507",
-        503 => "503",
-        _ => "5xx",
-    };
-    metrics::histogram!("kodiak_request_seconds", "api" => api, "method" => method, "status" => class)
-        .record(took.as_secs_f64());
-}
-
 /// As Swift's: `tx`, 21 random hex digits, a dash, and the time in hex.
 fn transaction_id() -> String {
     let random: u128 = rand::rng().random();
     let seconds = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
-    format!("tx{:021x}-{seconds:010x}", random >> 44)
+    let mut id = String::with_capacity(34);
+    id.push_str("tx");
+    push_hex(&mut id, random, 21);
+    id.push('-');
+    push_hex(&mut id, seconds.into(), 10);
+    id
+}
+
+/// Appends the lowest `digits` hexadecimal digits.
+fn push_hex(out: &mut String, value: u128, digits: u32) {
+    out.extend(
+        (0..digits).rev().map(|digit| char::from(b"0123456789abcdef"[(value >> (4 * digit)) as usize & 15])),
+    );
 }

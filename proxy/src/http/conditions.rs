@@ -35,7 +35,7 @@ impl Conditions {
         if prefix.is_empty()
             && !["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"]
                 .iter()
-                .any(|name| headers.contains_key(*name))
+                .any(|name| super::has_header(headers, name))
         {
             return Conditions::default();
         }

@@ -76,8 +76,22 @@ pub fn value_bytes(stored: &str) -> Cow<'_, [u8]> {
 
 /// The value of a header, if it is there and is text.
 pub fn header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {
-    let value = headers.get(name)?;
-    std::str::from_utf8(value.as_bytes()).ok()
+    std::str::from_utf8(find_header(headers, name)?.as_bytes()).ok()
+}
+
+/// Whether a header is present.
+pub(crate) fn has_header(headers: &http::HeaderMap, name: &str) -> bool {
+    find_header(headers, name).is_some()
+}
+
+/// A request is searched for dozens of absent headers. With few headers, a scan is faster than parsing and hashing
+/// each name.
+fn find_header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a http::HeaderValue> {
+    const FEW: usize = 12;
+    if headers.keys_len() > FEW {
+        return headers.get(name);
+    }
+    headers.get(headers.keys().find(|key| key.as_str().eq_ignore_ascii_case(name))?)
 }
 
 /// The token of an `Authorization: Bearer` header.

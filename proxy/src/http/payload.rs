@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::response::Builder;
 use http::{Response, StatusCode};
 use rand::RngCore;
@@ -55,7 +56,7 @@ pub async fn payload(
                 None => streamed(begun(source.stream(range)).await?),
             },
         };
-        Ok(builder.header("content-length", size).header("content-type", content_type).body(body)?)
+        Ok(builder.header(CONTENT_LENGTH, size).header(CONTENT_TYPE, content_type).body(body)?)
     };
     match ranges {
         Ranges::Whole => part(builder.status(StatusCode::OK), 0..length).await,

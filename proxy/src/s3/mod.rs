@@ -38,8 +38,8 @@ mod xml;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use http::header::CONNECTION;
-use http::{HeaderValue, Method, Request, Response};
+use http::header::{CONNECTION, EXPECT};
+use http::{HeaderName, HeaderValue, Method, Request, Response};
 use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,9 @@ use operation::Operation;
 pub use auth::client::AdminClient;
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
 pub use website::WebsiteSettings;
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
+const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
 
 /// Settings of the S3 front.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -117,7 +120,7 @@ impl S3Front {
         }
         if post::is_form(&parts) {
             let body = std::mem::replace(body, RequestBody::full(""));
-            return self.post_object(parts, body).await;
+            return Box::pin(self.post_object(parts, body)).await;
         }
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
         let sender = self.authenticate(&mut parts, &query).await?;
@@ -143,10 +146,15 @@ impl S3Front {
             self.resolve(&mut call).await?;
             cors.bucket = call.record.clone();
         } else {
-            self.refuse_existing_bucket(&call).await?;
+            Box::pin(self.refuse_existing_bucket(&call)).await?;
         }
         self.authorize_request(&mut call, operation, body).await?;
-        self.dispatch(operation, &call, body).await
+        // The future of `dispatch` is as large as its largest handler, and would be allocated for every request.
+        match operation {
+            Operation::GetObject => self.get_object(&call).await,
+            Operation::PutObject => Box::pin(self.put_object(&call, body)).await,
+            _ => Box::pin(self.dispatch(operation, &call, body)).await,
+        }
     }
 
     async fn dispatch(&self, operation: Operation, call: &Call, body: &mut RequestBody) -> Answer {
@@ -236,7 +244,7 @@ impl Front for S3Front {
         parts.extensions.insert(context.clone());
         let head = parts.method == Method::HEAD;
         // Who waits for "100 Continue" has sent nothing yet: the answer is enough.
-        let waits = parts.headers.contains_key("expect");
+        let waits = parts.headers.contains_key(EXPECT);
         let no_continue = waits && body.length() == Some(0);
         let mut cors = CorsState::of(&parts);
         let request = Request::from_parts(parts, ());
@@ -258,8 +266,8 @@ impl Front for S3Front {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         if let Ok(id) = HeaderValue::from_str(&context.id) {
-            headers.insert("x-amz-request-id", id.clone());
-            headers.insert("x-amz-id-2", id);
+            headers.insert(REQUEST_ID, id.clone());
+            headers.insert(HOST_ID, id);
         }
         response
     }

@@ -7,6 +7,9 @@ use super::error::S3Error;
 /// Decodes a query: percent-encoding, and `+` for a space.
 pub(super) fn parse(query: &str) -> Result<Vec<(String, String)>, S3Error> {
     let text = |text: &str| {
+        if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
+            return Ok(text.to_owned());
+        }
         let spaced = text.replace('+', " ");
         let decoded = percent_decode_str(&spaced).decode_utf8();
         decoded

@@ -120,7 +120,7 @@ impl Store {
         // One request looks, and the others do not wait for it.
         let assumed = known.is_none_or(|(lives, _)| lives);
         self.living.note(account, assumed);
-        self.life(account).await.map_or(assumed, |life| life == Life::Lives)
+        Box::pin(self.life(account)).await.map_or(assumed, |life| life == Life::Lives)
     }
 
     /// Marks an account as deleted: on stable storage at a majority of its replicas when this returns. What

@@ -100,7 +100,7 @@ impl Store {
         let stored = self.newest(path, policy, true).await?;
         match self.visible(stored)? {
             (record, _) if matches!(record.layout, Layout::Version(_)) => {
-                self.open_linked(path, policy, record).await
+                Box::pin(self.open_linked(path, policy, record)).await
             }
             (record, inline) => Ok(self.opened(path, policy, record, inline)),
         }
@@ -163,7 +163,7 @@ impl Store {
         policy: PolicyIndex,
         data: bool,
     ) -> Result<Option<StoredVersion>, StoreError> {
-        Register::of(self, path, policy)?.read(data).await
+        Register::read_newest(self, path, policy, data).await
     }
 
     /// The newest version of all that there may be: for whoever deletes what it does not name. In a policy that

@@ -63,14 +63,28 @@ impl Store {
         account: &str,
         container: &str,
     ) -> Result<Arc<Directory>, StoreError> {
-        let key = self.map().container(&format!("{account}/{container}"));
+        let key = self.map().container(&[account, container].join("/"));
         if let Some(record) = self.records.get(&key) {
             return Ok(record);
         }
-        if self.map().container_replicas(key).len() == 1 {
-            // The device in this process has it in memory.
-            return Ok(Arc::new(self.own_directory(account, container).await?.directory));
+        let replicas = self.map().container_replicas(key);
+        let [only] = replicas.as_slice() else {
+            return Box::pin(self.lease_record(key, account, container)).await;
+        };
+        // A single replica gives no leases. Its device caches the record instead.
+        match only.node.cached_directory(only.device, key) {
+            Some(record) if record.exists() && self.lives(account).await => Ok(record),
+            Some(_) => Err(StoreError::NoContainer),
+            None => Ok(Arc::new(Box::pin(self.own_directory(account, container)).await?.directory)),
         }
+    }
+
+    async fn lease_record(
+        &self,
+        key: DirectoryKey,
+        account: &str,
+        container: &str,
+    ) -> Result<Arc<Directory>, StoreError> {
         let _asking = self.records.asking.lock(key.hash).await;
         if let Some(record) = self.records.get(&key) {
             return Ok(record);

@@ -101,15 +101,15 @@ impl S3Front {
             Operation::HeadBucket => self.authorize_head_bucket(call),
             Operation::DeleteObjects => self.authorize_batch(call),
             Operation::PutObject | Operation::CopyObject | Operation::CreateMultipartUpload => {
-                self.authorize_upload(call, operation).await
+                Box::pin(self.authorize_upload(call, operation)).await
             }
             Operation::UploadPart
             | Operation::UploadPartCopy
             | Operation::CompleteMultipartUpload
             | Operation::ListParts
-            | Operation::AbortMultipartUpload => self.authorize_part(call, action).await,
+            | Operation::AbortMultipartUpload => Box::pin(self.authorize_part(call, action)).await,
             _ if depends_on_object(call, action) => {
-                let object = self.stored_version(call).await?;
+                let object = Box::pin(self.stored_version(call)).await?;
                 self.check_object(call, object.as_ref().map(OpenObject::record))
             }
             _ => {
@@ -281,6 +281,9 @@ fn depends_on_object(call: &Call, action: Action) -> bool {
 
 /// Accepts the ID that responses show, the bucket's creator, and the account with or without `AUTH_`.
 fn check_expected_owner(call: &Call, header: &str) -> Result<(), S3Error> {
+    if !crate::http::has_header(&call.headers, header) {
+        return Ok(());
+    }
     let (account, bucket) = (call.account(), call.record.as_deref());
     for expected in call.headers.get_all(header) {
         let creator = bucket.and_then(|bucket| bucket.header(BUCKET_CREATOR));

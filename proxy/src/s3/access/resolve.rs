@@ -43,7 +43,7 @@ impl S3Front {
                     call.qualified = call.bucket.replace(bucket);
                 }
             } else if call.is_anonymous() || self.store.bucket_names() == BucketNames::Global {
-                record = self.store.named_bucket(name).await?;
+                record = Box::pin(self.store.named_bucket(name)).await?;
             }
         }
         let Some(record) = record else { return Ok(()) };

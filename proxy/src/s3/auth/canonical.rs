@@ -1,5 +1,7 @@
 //! The canonical form of a request that signature version 4 signs.
 
+use std::borrow::Cow;
+
 use http::request::Parts;
 use percent_encoding::percent_decode;
 
@@ -30,7 +32,7 @@ pub(super) fn canonical_request(
 ) -> Result<(), S3Error> {
     out.push_str(parts.method.as_str());
     out.push('\n');
-    encode(parts.uri.path().as_bytes(), true, out);
+    out.push_str(&encoded(parts.uri.path(), true));
     out.push('\n');
     query(parts.uri.query().unwrap_or(""), out);
     out.push('\n');
@@ -49,6 +51,21 @@ pub(super) fn canonical_request(
 /// The hash of the payload that a presigned URL names; it is plain letters, or cannot fit.
 fn hash_of_query(query: Option<&str>) -> Option<&str> {
     query?.split('&').find_map(|pair| pair.strip_prefix("X-Amz-Content-Sha256="))
+}
+
+/// The canonical encoding of a path or of a query's name or value. Most need no change.
+fn encoded(text: &str, keep_slash: bool) -> Cow<'_, str> {
+    let is_kept = |byte: u8| {
+        byte.is_ascii_alphanumeric()
+            || matches!(byte, b'-' | b'_' | b'.' | b'~')
+            || keep_slash && byte == b'/'
+    };
+    if text.bytes().all(is_kept) {
+        return text.into();
+    }
+    let mut out = String::with_capacity(text.len());
+    encode(text.as_bytes(), keep_slash, &mut out);
+    out.into()
 }
 
 /// Undoes percent-encoding and does it again in the one way that is signed.
@@ -73,19 +90,14 @@ fn query(text: &str, out: &mut String) {
     }
     // In a query, `+` is a space, as in `query::parse`.
     let text = if text.contains('+') { &text.replace('+', "%20") } else { text };
-    let pair = |pair: &str| {
+    let mut pairs: Vec<(Cow<'_, str>, Cow<'_, str>)> = Vec::with_capacity(8);
+    for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (mut n, mut v) = (String::with_capacity(name.len()), String::with_capacity(value.len()));
-        encode(name.as_bytes(), false, &mut n);
-        encode(value.as_bytes(), false, &mut v);
-        (n, v)
-    };
-    let mut pairs: Vec<(String, String)> = text
-        .split('&')
-        .filter(|text| !text.is_empty())
-        .map(pair)
-        .filter(|(name, _)| name != "X-Amz-Signature")
-        .collect();
+        let name = encoded(name, false);
+        if name != "X-Amz-Signature" {
+            pairs.push((name, encoded(value, false)));
+        }
+    }
     pairs.sort();
     for (index, (name, value)) in pairs.iter().enumerate() {
         if index > 0 {
@@ -116,7 +128,9 @@ fn headers(parts: &Parts, signed: &SignedHeaders<'_>, out: &mut String) -> Resul
         return Err(S3Error::denied("The host header must be signed."));
     }
     // A header that means something must not be added to a signed request by somebody else.
-    let signed = |name: &str| signed_headers.split(';').any(|signed| signed == name);
+    let signed = |name: &str| {
+        signed_headers.as_bytes().split(|byte| *byte == b';').any(|signed| signed == name.as_bytes())
+    };
     let unsigned = parts.headers.keys().find(|name| {
         let name = name.as_str();
         name.starts_with("x-amz-") && !(presigned && name == "x-amz-content-sha256") && !signed(name)
@@ -131,6 +145,10 @@ fn headers(parts: &Parts, signed: &SignedHeaders<'_>, out: &mut String) -> Resul
 /// Trims, and makes one space of several.
 fn trimmed(value: &[u8], folding: Folding, out: &mut String) -> Result<(), S3Error> {
     let text = std::str::from_utf8(value).map_err(|_| S3Error::signature())?;
+    if text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        out.push_str(text);
+        return Ok(());
+    }
     let mut space = false;
     for c in text.trim().chars() {
         let c = if matches!(folding, Folding::Whitespace) && c.is_whitespace() { ' ' } else { c };

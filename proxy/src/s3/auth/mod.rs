@@ -67,7 +67,7 @@ impl S3Front {
         parts: &mut Parts,
         query: &[(String, String)],
     ) -> Result<Sender, S3Error> {
-        let in_header = parts.headers.contains_key("authorization");
+        let in_header = parts.headers.contains_key(http::header::AUTHORIZATION);
         let place = if in_header { SignaturePlace::Header } else { SignaturePlace::Query };
         let sender = if let Some(token) = crate::http::bearer_token(&parts.headers) {
             let principal = self.token_holder(token, parts.method.as_str()).await?;
@@ -92,7 +92,7 @@ impl S3Front {
                 Payload::Unsigned if merged => sigv4::optional_payload(parts)?,
                 payload => payload,
             };
-            let signature = Some(Signature { v4: true, place, signed_at: sigv4::signed_at(&claim.time) });
+            let signature = Some(Signature { v4: true, place, signed_at: claim.signed_at() });
             Sender { principal: credential.principal, scope, signature, payload, verified }
         } else if in_header {
             return Err(S3Error::invalid_argument("The Authorization header is not valid UTF-8."));

@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
 use kodiak_auth::Secret;
 use kodiak_storage_api::Timestamp;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -21,8 +21,10 @@ pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const MAX_SKEW: i64 = 15 * 60;
 /// Longest life of a presigned URL, seconds.
 const MAX_EXPIRES: i64 = 7 * 24 * 3600;
-/// Signing keys that are kept; a key is good for one day.
+/// The number of access keys whose signing keys are cached.
 const MAX_KEYS: usize = 10_000;
+/// A signing key is for one date, and valid presigned URLs span this many dates.
+const DAYS_PER_KEY: usize = 8;
 
 /// What a request says of its signer, not yet believed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub(in crate::s3) struct Claim {
     signature: [u8; 32],
     /// `YYYYMMDDTHHMMSSZ`.
     pub(in crate::s3) time: String,
+    /// `time` in seconds since 1970.
+    signed_at: i64,
     /// Seconds, of a presigned URL.
     expires: Option<i64>,
     pub(in crate::s3) payload: Payload,
@@ -110,12 +114,18 @@ impl Claim {
         let Some(fields) = authorization.strip_prefix(ALGORITHM) else {
             return Err(S3Error::invalid_argument("Unsupported Authorization Type"));
         };
-        let field = |name: &str| {
-            fields.split(',').find_map(|field| field.trim().strip_prefix(name)?.strip_prefix('='))
-        };
-        let credential = field("Credential").ok_or_else(|| malformed("The Credential is missing."))?;
-        let signed_headers = field("SignedHeaders").ok_or_else(|| malformed("SignedHeaders is missing."))?;
-        let signature = field("Signature").ok_or_else(|| malformed("The Signature is missing."))?;
+        let (mut credential, mut signed_headers, mut signature) = (None, None, None);
+        for (name, value) in fields.split(',').filter_map(|field| field.trim().split_once('=')) {
+            match name {
+                "Credential" => credential = credential.or(Some(value)),
+                "SignedHeaders" => signed_headers = signed_headers.or(Some(value)),
+                "Signature" => signature = signature.or(Some(value)),
+                _ => {}
+            }
+        }
+        let credential = credential.ok_or_else(|| malformed("The Credential is missing."))?;
+        let signed_headers = signed_headers.ok_or_else(|| malformed("SignedHeaders is missing."))?;
+        let signature = signature.ok_or_else(|| malformed("The Signature is missing."))?;
         let (access_key, scope) =
             credential.split_once('/').ok_or_else(|| malformed("The Credential has no scope."))?;
         let time = match (header(&parts.headers, "x-amz-date"), header(&parts.headers, "date")) {
@@ -123,15 +133,16 @@ impl Claim {
             (None, Some(date)) => amz_time(crate::http::parse_http_date(date)),
             (None, None) => String::new(),
         };
-        if seconds(&time).is_none() {
+        let Some(signed_at) = seconds(&time) else {
             return Err(S3Error::denied("AWS authentication requires a valid Date or x-amz-date header"));
-        }
+        };
         Ok(Claim {
             access_key: access_key.to_owned(),
             scope: scope.to_owned(),
             signed_headers: signed_headers.to_owned(),
             signature: parse_signature(signature)?,
             time,
+            signed_at,
             expires: None,
             payload: payload(parts, None, false)?,
         })
@@ -160,15 +171,16 @@ impl Claim {
             return Err(malformed_query("X-Amz-Expires must be less than 604800 seconds"));
         }
         let time = field("X-Amz-Date")?.to_owned();
-        if seconds(&time).is_none() {
+        let Some(signed_at) = seconds(&time) else {
             return Err(malformed_query("X-Amz-Date must be in the form YYYYMMDDTHHMMSSZ."));
-        }
+        };
         Ok(Claim {
             access_key: access_key.to_owned(),
             scope: scope.to_owned(),
             signed_headers: field("X-Amz-SignedHeaders")?.to_owned(),
             signature: parse_signature(field("X-Amz-Signature")?)?,
             time,
+            signed_at,
             expires: Some(expires),
             payload: payload(parts, find("X-Amz-Content-Sha256"), true)?,
         })
@@ -203,9 +215,11 @@ impl Claim {
             let signed =
                 SignedHeaders { names: &self.signed_headers, presigned: self.expires.is_some(), folding };
             canonical_request(parts, &signed, &mut canonical)?;
-            let hash = hex::encode(Sha256::digest(canonical.as_bytes()));
-            let to_sign = format!("{ALGORITHM}\n{}\n{}\n{hash}", self.time, self.scope);
-            let signature = sign(&key, to_sign.as_bytes());
+            let mut hash = [0; 64];
+            hex::encode_to_slice(Sha256::digest(canonical.as_bytes()), &mut hash)
+                .map_err(|_| S3Error::signature())?;
+            let lines = [ALGORITHM.as_bytes(), self.time.as_bytes(), self.scope.as_bytes(), &hash];
+            let signature = sign(&key, &lines.join(&b'\n'));
             if bool::from(signature.ct_eq(&self.signature)) {
                 return Ok(Verified { signature, key, scope: self.scope.clone(), time: self.time.clone() });
             }
@@ -213,8 +227,12 @@ impl Claim {
         Err(S3Error::signature())
     }
 
+    pub(super) fn signed_at(&self) -> Option<Timestamp> {
+        timestamp(self.signed_at)
+    }
+
     fn check_time(&self, date: &str, now: i64) -> Result<(), S3Error> {
-        let then = seconds(&self.time).ok_or_else(S3Error::access_denied)?;
+        let then = self.signed_at;
         if !self.time.starts_with(date) {
             return Err(malformed("The credential scope date does not match the request date."));
         }
@@ -273,7 +291,11 @@ fn seconds(time: &str) -> Option<i64> {
 
 /// The time that a signature states.
 pub(in crate::s3) fn signed_at(time: &str) -> Option<Timestamp> {
-    Some(Timestamp::from_micros(u64::try_from(seconds(time)?).ok()? * 1_000_000, 0))
+    timestamp(seconds(time)?)
+}
+
+fn timestamp(seconds: i64) -> Option<Timestamp> {
+    Some(Timestamp::from_micros(u64::try_from(seconds).ok()? * 1_000_000, 0))
 }
 
 pub(super) fn amz_time(seconds: Option<u64>) -> String {
@@ -298,30 +320,39 @@ fn signing_key(secret: &Secret, date: &str, region: &str) -> [u8; 32] {
     sign(&key, b"aws4_request")
 }
 
-/// Which key: access key, date and region.
-type KeyName = (String, String, String);
+/// One derived signing key, and what it was derived from.
+struct SigningKey {
+    secret: Secret,
+    date: String,
+    region: String,
+    key: [u8; 32],
+}
 
-/// Signing keys that were made already: four HMACs fewer for each request.
+/// The latest signing keys of each access key. They save four HMACs per request.
 #[derive(Default)]
 pub(in crate::s3) struct SigningKeys {
-    keys: Mutex<HashMap<KeyName, (Secret, [u8; 32])>>,
+    keys: RwLock<HashMap<String, Vec<SigningKey>>>,
 }
 
 impl SigningKeys {
     /// The key of a day and a region.
     pub(in crate::s3) fn get(&self, access_key: &str, secret: &Secret, date: &str, region: &str) -> [u8; 32] {
-        let name = (access_key.to_owned(), date.to_owned(), region.to_owned());
-        let mut keys = self.keys.lock();
-        if let Some((of, key)) = keys.get(&name)
-            && of == secret
-        {
-            return *key;
+        let fits =
+            |known: &&SigningKey| known.date == date && known.region == region && known.secret == *secret;
+        if let Some(known) = self.keys.read().get(access_key).and_then(|keys| keys.iter().find(fits)) {
+            return known.key;
         }
+        let key = signing_key(secret, date, region);
+        let mut keys = self.keys.write();
         if keys.len() >= MAX_KEYS {
             keys.clear();
         }
-        let key = signing_key(secret, date, region);
-        keys.insert(name, (secret.clone(), key));
+        let latest = keys.entry(access_key.to_owned()).or_default();
+        latest.truncate(DAYS_PER_KEY - 1);
+        latest.insert(
+            0,
+            SigningKey { secret: secret.clone(), date: date.to_owned(), region: region.to_owned(), key },
+        );
         key
     }
 }

@@ -87,7 +87,7 @@ impl S3Front {
     /// Prepares an object for a read. Metadata needs no master key, but an SSE-C object always needs its key.
     pub(super) async fn unlock(&self, call: &Call, object: &mut OpenObject) -> Result<(), S3Error> {
         if let Some(name) =
-            [ALGORITHM, KEY_ID, CONTEXT].into_iter().find(|name| call.headers.contains_key(*name))
+            [ALGORITHM, KEY_ID, CONTEXT].into_iter().find(|name| crate::http::has_header(&call.headers, name))
         {
             return Err(invalid(name, format!("{name} is not valid for reading an object.")));
         }

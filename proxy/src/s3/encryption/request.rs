@@ -53,6 +53,9 @@ pub(super) fn invalid(name: &str, message: impl Into<String>) -> S3Error {
 }
 
 fn single<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, S3Error> {
+    if !crate::http::has_header(headers, name) {
+        return Ok(None);
+    }
     let mut values = headers.get_all(name).iter();
     let Some(first) = values.next() else { return Ok(None) };
     match first.to_str() {

@@ -16,6 +16,8 @@ use crate::s3::error::{Answer, S3Error};
 use crate::store::encryption::part_size;
 use crate::store::{LARGE_ETAG_SUFFIX, OpenObject, StoreError};
 
+/// The number of headers in a typical response.
+const USUAL_HEADERS: usize = 12;
 /// Query parameters that replace headers of an answer.
 const RESPONSES: [(&str, &str); 6] = [
     ("response-cache-control", "cache-control"),
@@ -42,7 +44,7 @@ impl S3Front {
         if !symlink::is_link(object.record()) {
             return Ok(object);
         }
-        let followed = symlink::follow_guarded(&self.store, &self.guard(call), object).await;
+        let followed = Box::pin(symlink::follow_guarded(&self.store, &self.guard(call), object)).await;
         followed.map_err(|broken| S3Error::from(StoreError::from(*broken)))
     }
 
@@ -55,7 +57,7 @@ impl S3Front {
         if !large::is_manifest(object.record()) {
             return Ok(None);
         }
-        let large = large::open_guarded(&self.store, &self.guard(call), object).await?;
+        let large = Box::pin(large::open_guarded(&self.store, &self.guard(call), object)).await?;
         Ok(large.map(|large| Large { etag: large.etag + LARGE_ETAG_SUFFIX, ..large }))
     }
 
@@ -65,7 +67,11 @@ impl S3Front {
         let record = object.record();
         let etag = large.as_ref().map_or(record.etag.as_str(), |large| large.etag.as_str());
         let modified = modified(record).micros().div_ceil(1_000_000);
-        let builder = versions::with_version(Response::builder(), version.as_deref());
+        let mut builder = Response::builder();
+        if let Some(headers) = builder.headers_mut() {
+            headers.reserve(USUAL_HEADERS);
+        }
+        let builder = versions::with_version(builder, version.as_deref());
         let mut builder = record_headers(builder, record, etag, &self.class(object.policy()));
         let known_as = [etag, etag.trim_end_matches(LARGE_ETAG_SUFFIX)];
         match Conditions::from_headers(&call.headers, "").decide(&known_as, modified) {

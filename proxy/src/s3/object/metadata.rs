@@ -1,5 +1,7 @@
 //! The headers that are stored with an object, and how they are answered.
 
+use http::HeaderValue;
+use http::header::{ACCEPT_RANGES, ETAG, LAST_MODIFIED};
 use http::response::Builder;
 use kodiak_storage_api::{ObjectRecord, Row, Timestamp};
 
@@ -116,9 +118,9 @@ pub(in crate::s3) fn record_headers(
         builder = builder.header("x-amz-storage-class", class);
     }
     builder = builder
-        .header("last-modified", http_date(modified(record)))
-        .header("etag", format!("\"{etag}\""))
-        .header("accept-ranges", "bytes");
+        .header(LAST_MODIFIED, http_date(modified(record)))
+        .header(ETAG, ["\"", etag, "\""].concat())
+        .header(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     for (name, value) in &record.headers {
         if let Some(name) = name.strip_prefix("x-object-meta-") {
             builder = builder.header(format!("x-amz-meta-{name}"), &*value_bytes(value));

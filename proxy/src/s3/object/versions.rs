@@ -134,9 +134,11 @@ impl S3Front {
         let versioned = Versioning::of(&bucket) != Versioning::Never;
         let opened = match requested {
             None => self.store.open(&path, policy).await,
-            Some(Requested::Null) if versioned => self.store.open_null_version(&path, policy).await,
-            Some(Requested::Null) => self.store.open_null(&path, policy).await,
-            Some(Requested::Id(id)) if versioned => self.store.open_version(&path, policy, id).await,
+            Some(Requested::Null) if versioned => Box::pin(self.store.open_null_version(&path, policy)).await,
+            Some(Requested::Null) => Box::pin(self.store.open_null(&path, policy)).await,
+            Some(Requested::Id(id)) if versioned => {
+                Box::pin(self.store.open_version(&path, policy, id)).await
+            }
             Some(Requested::Id(_)) => Err(StoreError::NoObject),
         };
         self.check_opened(call, &opened)?;
@@ -155,7 +157,9 @@ impl S3Front {
                     .with("Key", call.key())
                     .with("VersionId", requested.to_string()));
             }
-            (Err(StoreError::NoObject), None) => return Err(self.missing(call, &path, versioned).await?),
+            (Err(StoreError::NoObject), None) => {
+                return Err(Box::pin(self.missing(call, &path, versioned)).await?);
+            }
             (Err(error), _) => return Err(error.into()),
         };
         let version = versioned.then(|| match object.version() {

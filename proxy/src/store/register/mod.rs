@@ -52,6 +52,13 @@ pub(super) struct Register<'s> {
     container_seats: Vec<Replica>,
 }
 
+/// An object's key and replicas in one cluster map.
+struct Placed {
+    map: Arc<Map>,
+    key: ObjectKey,
+    replicas: Vec<Replica>,
+}
+
 /// A version at a ballot.
 #[derive(Clone)]
 pub(super) struct Proposal {
@@ -96,6 +103,34 @@ impl<'s> Register<'s> {
         let map: Arc<Map> = store.map.load_full();
         let key = map.object(path, policy)?;
         let replicas = map.object_replicas(policy, key.place())?;
+        Register::placed(store, path, Placed { map, key, replicas })
+    }
+
+    /// [`Register::read`] without the placement of the listing, which a read of a single replica does not need.
+    pub(super) async fn read_newest(
+        store: &'s Store,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        data: bool,
+    ) -> Result<Option<StoredVersion>, StoreError> {
+        let map: Arc<Map> = store.map.load_full();
+        let key = map.object(path, policy)?;
+        let replicas = map.object_replicas(policy, key.place())?;
+        if let [only] = replicas.as_slice()
+            && map.mode(policy)? == Mode::Strict
+        {
+            match only.node.read_object(only.device, key, data).await.map_err(StoreError::from) {
+                Err(StoreError::OldMap) => {}
+                read => return read,
+            }
+        }
+        let placed = Placed { map, key, replicas };
+        Box::pin(async move { Register::placed(store, path, placed)?.read(data).await }).await
+    }
+
+    fn placed(store: &'s Store, path: &ObjectPath, placed: Placed) -> Result<Register<'s>, NodeError> {
+        let Placed { map, key, replicas } = placed;
+        let policy = key.policy;
         // Where its row is, as far as is known here: a replica of the directory says if that is not so.
         let shards = store.known_map(path.container_path());
         let home = shards.map_or(Home::Container, |shards| shards.range_of(path.object()).home);
