@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::parts::{READ_AHEAD, between, widened, write};
+use super::write_out::write_out;
 use super::{Backend, Step, settle, tell, whole};
 use crate::drivers::{Disk, Kept};
 use crate::model::{Backup, BackupStatus, Reason, SnapshotStatus, Volume, VolumeStatus};
@@ -400,30 +401,6 @@ pub async fn fill(
         backend.create_zeroed(disk, size).await?;
     }
     written
-}
-
-/// Writes bytes to a disk; only those that are not zero if it is `blank`.
-pub async fn write_out(
-    mut pieces: impl Stream<Item = Result<Bytes>> + Unpin,
-    (disk, blank): (&dyn Device, bool),
-) -> Result<()> {
-    let mut at = 0;
-    while let Some(piece) = pieces.try_next().await? {
-        let (begin, end) = (at, at + piece.len() as u64);
-        if end > disk.size() {
-            return Err(Error::invalid("The data is larger than the volume."));
-        }
-        if !blank || !is_zero(&piece) {
-            disk.write(begin, piece).await?;
-        }
-        at = end;
-    }
-    disk.flush().await
-}
-
-fn is_zero(bytes: &[u8]) -> bool {
-    const ZEROS: [u8; 4096] = [0; 4096];
-    bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
 }
 
 /// Writes a backup to a volume that is there.

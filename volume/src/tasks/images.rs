@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::backups::{pieces, write_out};
+use super::backups::pieces;
+use super::write_out::write_out;
 use super::{Backend, Step, bytes, settle, tell, whole};
 use crate::clients::Glance;
 use crate::drivers::{Disk, FileDevice, Scratch};

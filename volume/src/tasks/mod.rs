@@ -17,6 +17,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod volumes;
+mod write_out;
 
 use std::path::PathBuf;
 use std::sync::Arc;

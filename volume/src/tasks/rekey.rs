@@ -6,7 +6,8 @@ use kodiak_service::queue::{Event, Task};
 use kodiak_service::{Result, values};
 use serde::{Deserialize, Serialize};
 
-use super::backups::{pieces, write_out};
+use super::backups::pieces;
+use super::write_out::write_out;
 use super::{Backend, bytes, tell};
 use crate::drivers::Disk;
 use crate::model::{Reason, Volume, VolumeStatus};
