@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard bench-s3 applications \
+	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -114,7 +114,7 @@ soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
 clients: dev ## Run all tests with real clients
-	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx
+	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user
 	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
 applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, AWS's JavaScript SDK and a browser upload
@@ -160,6 +160,10 @@ bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak (
 
 bench-scale: build ## Measure listings, starts and memory with a million objects
 	@$(ENV) bench/scale/run "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-growth: build ## Compare ten million objects with one million
+	@scripts/packages wrk
+	@$(ENV) bench/scale/growth.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-services: build ## Identity beside Keystone; images and volumes beside Glance, qemu-nbd and restic
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"

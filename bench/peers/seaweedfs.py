@@ -46,7 +46,7 @@ class SeaweedFS:
         daemons.start("weed", self.program, "server", f"-dir={folder}/data", "-ip=127.0.0.1", "-filer", "-s3",
                       f"-s3.config={folder}/s3.json", "-s3.port.iceberg=0", "-filer.disableDirListing",
                       "-master.telemetry=false", "-volume.max=100", "-volume.preStopSeconds=0",
-                      *options, *sockets)
+                      "-master.peers=none", *options, *sockets)
         url = f"{'https' if tls else 'http'}://127.0.0.1:{s3}"
         daemons.wait("answer", daemon.answers(f"{url}/", tls and tls.ca_file))
         time.sleep(SETTLE_SECONDS)

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures what a bucket policy and encryption cost, and compares a plain bucket with another build.
 
-The variants take turns. Each round gives a ratio to the plain bucket, and the report shows the medians.
+All variants run at once and take short turns, so that changes in the host's speed affect them alike. Each round gives a
+ratio to the plain bucket, and the report shows the medians and quartiles.
 """
 
 import argparse
@@ -18,14 +19,17 @@ from pathlib import Path
 from typing import Any
 
 BUCKET = "bench"
-SMALL = ["--size", "4KiB", "--concurrency", "64", "--warmup", "1s", "--duration", "2s"]
-LARGE = ["--size", "8MiB", "--concurrency", "8", "--warmup", "0s"]
+SMALL = ["--size", "4KiB", "--concurrency", "64"]
+LARGE = ["--size", "8MiB", "--concurrency", "8"]
+TURN = ["--warmup", "0.1s", "--duration", "0.4s"]
 LOADS = {
     "GET 4 KiB": ["--op", "get", "--objects", "2000", *SMALL],
     "PUT 4 KiB": ["--op", "put", *SMALL],
-    "GET 8 MiB": ["--op", "get", "--objects", "16", "--count", "384", *LARGE],
-    "PUT 8 MiB": ["--op", "put", "--count", "96", *LARGE],
+    "GET 8 MiB": ["--op", "get", "--objects", "16", *LARGE],
+    "PUT 8 MiB": ["--op", "put", *LARGE],
 }
+# A large PUT is too slow for a turn of fixed length.
+LIMITS = dict.fromkeys(LOADS, TURN) | {"PUT 8 MiB": ["--warmup", "0s", "--count", "24"]}
 ENCRYPTION = """<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>
 <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"""
 
@@ -73,7 +77,7 @@ def configure(endpoints: dict[str, Any], variant: Variant) -> None:
 @contextlib.contextmanager
 def running(variant: Variant, folder: Path) -> Iterator[Path]:
     """Starts a new node, and yields the path of its endpoints.json."""
-    data = folder / "data"
+    data = folder / variant.name
     up = ["up", "-d", "--devices", "1", "--listen", "127.0.0.1:0"]
     subprocess.run([variant.kodiak, *up, "--data", data], check=True, capture_output=True)
     try:
@@ -85,20 +89,28 @@ def running(variant: Variant, folder: Path) -> Iterator[Path]:
         shutil.rmtree(data)
 
 
-def measure(variant: Variant, bench: Path, folder: Path) -> dict[str, Figures]:
-    figures, report = {}, folder / "report.json"
-    with running(variant, folder) as endpoints:
-        for number, (name, options) in enumerate(LOADS.items()):
-            if variant.loads in name:
-                place = ["--endpoints", str(endpoints), "--bucket", BUCKET, "--prefix", f"load-{number}", "--keep"]
-                subprocess.run([bench, "load", *place, "--json", report, *options], check=True, capture_output=True)
-                run = json.loads(report.read_text())["runs"][0]
-                figures[name] = Figures(run["operations_per_second"], run["server_cpu_us_per_operation"])
+def measure(bench: Path, endpoints: Path, load: str) -> Figures:
+    prefix, report = f"load-{list(LOADS).index(load)}", endpoints.with_name("report.json")
+    place = ["--endpoints", str(endpoints), "--bucket", BUCKET, "--prefix", prefix, "--keep"]
+    objects = ["--object-list", str(endpoints.with_name(prefix)), "--verify", "sampled"]
+    command = [str(bench), "load", *place, *objects, "--json", str(report), *LOADS[load], *LIMITS[load]]
+    subprocess.run(command, check=True, capture_output=True)
+    run = json.loads(report.read_text())["runs"][0]
+    return Figures(run["operations_per_second"], run["server_cpu_us_per_operation"])
+
+
+def run_round(bench: Path, nodes: dict[Variant, Path]) -> dict[str, dict[str, Figures]]:
+    figures: dict[str, dict[str, Figures]] = {variant.name: {} for variant in nodes}
+    for load in LOADS:
+        for variant, endpoints in nodes.items():
+            if variant.loads in load:
+                figures[variant.name][load] = measure(bench, endpoints, load)
     return figures
 
 
 def summary(ratios: list[float]) -> str:
-    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    low, median, high = statistics.quantiles(ratios, method="inclusive") if len(ratios) > 1 else ratios * 3
+    return f"{median:.2f} ({low:.2f} to {high:.2f})"
 
 
 def report(name: str, rounds: list[dict[str, Figures]], plain: list[dict[str, Figures]]) -> None:
@@ -115,7 +127,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the folder with kodiak and kodiak-bench")
     parser.add_argument("--before", type=Path, help="another kodiak binary to compare with")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=20)
     given = parser.parse_args()
     kodiak = given.programs.resolve() / "kodiak"
     variants = [
@@ -124,13 +136,17 @@ def main() -> None:
         *([Variant("before", given.before.resolve())] if given.before else []),
         Variant("encrypted", kodiak, "", "encryption", ENCRYPTION),
     ]
-    results: dict[str, list[dict[str, Figures]]] = {variant.name: [] for variant in variants}
-    with tempfile.TemporaryDirectory(prefix="kodiak-s3-", dir="/var/tmp") as folder:
+    bench, rounds = given.programs / "kodiak-bench", []
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kodiak-s3-", dir="/var/tmp")))
+        nodes = [(variant, stack.enter_context(running(variant, folder))) for variant in variants]
+        # The first round only creates the objects and fills the caches.
+        run_round(bench, dict(nodes))
         for number in range(given.rounds):
-            for variant in reversed(variants) if number % 2 else variants:
-                results[variant.name].append(measure(variant, given.programs / "kodiak-bench", Path(folder)))
-    for name, rounds in results.items():
-        report(name, rounds, results["plain"])
+            first = number % len(nodes)
+            rounds.append(run_round(bench, dict(nodes[first:] + nodes[:first])))
+    for variant in variants:
+        report(variant.name, [one[variant.name] for one in rounds], [one["plain"] for one in rounds])
 
 
 if __name__ == "__main__":

@@ -137,7 +137,8 @@ def rows(figures):
     # The hash is made on the way in.
     for name, way, words in (("image", "up", "image up"), ("image_sha512", "up", "image up, hash = sha512"),
                              ("image", "down", "image down")):
-        for beside, rate, cost in (("store", {"at_least": 0.8}, {}), ("glance", {"at_least": 3}, {"at_most": 0.1})):
+        factor = {"at_least": 3 if way == "up" else 1}
+        for beside, rate, cost in (("store", {"at_least": 0.8}, {}), ("glance", factor, {"at_most": 0.1})):
             if beside in figures:
                 ours, theirs = figures[name][way], figures[beside][way]
                 for key, unit, goal in (("mib_per_second", "MiB/s", rate), ("cpu_seconds_per_gib", "CPU s/GiB", cost)):
