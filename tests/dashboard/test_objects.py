@@ -185,9 +185,10 @@ def test_a_large_upload_does_not_bypass_legacy_versioning(ui, user, s3, tmp_path
     (tmp_path / "large.bin").write_bytes(bytes(2 << 20))
     ui.goto("/buckets/files")
     ui.page.on("dialog", lambda question: question.accept())
-    ui.page.locator("#files").set_input_files(tmp_path / "large.bin")
-    expect(ui.page.locator(".upload").get_by_role("alert")).to_contain_text("cannot archive")
-    assert read(s3, "large.bin") == b"old"
+    ui.upload(tmp_path / "large.bin")
+    until(lambda: read(s3, "large.bin") == bytes(2 << 20), "the new content")
+    (archived,) = s3.list_objects_v2(Bucket="archive")["Contents"]
+    assert s3.get_object(Bucket="archive", Key=archived["Key"])["Body"].read() == b"old"
 
 
 def test_links_are_public_or_signed(ui, user, s3):
