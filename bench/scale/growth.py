@@ -75,7 +75,7 @@ class Node:
         """Writes objects of 256 bytes, and returns the rate."""
         report = self.folder / "load.json"
         place = ["--endpoints", str(self.endpoints_file), "--bucket", BUCKET, "--prefix", prefix, "--keep"]
-        work = ["--op", "put", "--size", "256B", "--concurrency", "64", "--warmup", "0s", "--count", str(count)]
+        work = ["--op", "put", "--size", "256B", "--concurrency", "256", "--warmup", "0s", "--count", str(count)]
         command = [str(self.programs / "kodiak-bench"), "load", *place, *work, "--json", str(report)]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         return float(json.loads(report.read_text())["runs"][0]["operations_per_second"])
