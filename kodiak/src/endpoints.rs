@@ -13,14 +13,21 @@ use crate::control_plane::identity::Login;
 
 /// Name of the file in the data folder.
 pub const FILE: &str = "endpoints.json";
+/// The key of identity's URL in [`Endpoints::services`]. Unlike the login, every node that serves identity has it.
+pub const IDENTITY_URL: &str = "identity_url";
 
-/// How to reach a store. Written once it is healthy, removed when it stops.
+/// How to reach a store. Written once it serves and when the control plane's state changes, removed when it stops.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Endpoints {
-    /// Swift.
-    pub swift: Swift,
-    /// S3.
-    pub s3: S3,
+    /// Swift, on a node with the proxy role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swift: Option<Swift>,
+    /// S3, on a node with the proxy role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3>,
+    /// Why the control plane is not running. Absent while it runs, and on a node that has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub control_plane: Option<String>,
     /// Keystone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Login>,
@@ -89,24 +96,45 @@ impl Endpoints {
                 .is_ok_and(|text| is_exiting(&text))
     }
 
+    /// Whether the listeners use HTTPS. The proxy's URL may say so for a load balancer, so metrics come first.
+    pub fn uses_tls(&self) -> bool {
+        let mut urls =
+            self.metrics.iter().chain(self.s3.iter().map(|s3| &s3.url)).chain(self.services.values());
+        urls.next().is_some_and(|url| url.starts_with("https://"))
+    }
+
     /// What a person pastes.
     pub fn describe(&self) -> String {
-        let Endpoints { swift, s3, identity, services, metrics, .. } = self;
-        let identity = identity.as_ref().map(|login| login.describe() + "\n\n").unwrap_or_default();
+        let Endpoints { identity, services, metrics, control_plane, .. } = self;
+        let identity = match (identity, services.get(IDENTITY_URL)) {
+            (Some(login), _) => login.describe() + "\n\n",
+            (None, Some(url)) => format!("Identity  {url}\n\n"),
+            (None, None) => String::new(),
+        };
         let hint = |service: &Descriptor| Some((service.hint)(services.get(service.name)?, self) + "\n\n");
         let first = hint(&dashboard::SERVICE).unwrap_or_default();
         let others = SERVICES.iter().filter(|service| service.name != dashboard::SERVICE.name);
         let hints: String = others.filter_map(|service| hint(service)).collect();
-        let (scheme, host) = s3.url.split_once("://").unwrap_or_default();
         let ca_file = self.ca_file.as_deref().map(shell_word);
         let trust = ca_file.as_deref().map(describe_trust).unwrap_or_default();
-        let (s3cmd, rclone) = match &ca_file {
+        let store = self.describe_store(ca_file.as_deref());
+        let metrics = metrics.as_deref().unwrap_or("off");
+        let warning = control_plane.as_ref().map(|problem| {
+            format!("\n\nWarning: control plane {problem}\nThe node keeps retrying, and needs no restart.")
+        });
+        format!("{trust}{first}{store}{identity}{hints}Metrics  {metrics}{}", warning.unwrap_or_default())
+    }
+
+    fn describe_store(&self, ca_file: Option<&str>) -> String {
+        let (Some(swift), Some(s3)) = (&self.swift, &self.s3) else { return String::new() };
+        let (scheme, host) = s3.url.split_once("://").unwrap_or_default();
+        let (s3cmd, rclone) = match ca_file {
             // rclone 1.60, which Debian 12 ships, fails if AWS_CA_BUNDLE is set.
             Some(file) => (format!("--ca-certs={file}"), format!("AWS_CA_BUNDLE= rclone --ca-cert {file}")),
             None => (if scheme == "https" { "--ssl" } else { "--no-ssl" }.to_owned(), "rclone".to_owned()),
         };
         format!(
-            "{trust}{first}Swift  {auth}
+            "Swift  {auth}
   export ST_AUTH={auth} ST_USER={user} ST_KEY={key}
   swift upload photos *.jpg && swift list photos
 
@@ -116,7 +144,7 @@ S3     {url}
   s3cmd --host={host} --host-bucket={host} {s3cmd} --access_key={access} --secret_key={secret} ls
   {rclone} lsd \":s3,provider=Other,endpoint='{url}',access_key_id={access},secret_access_key={secret}:\"
 
-{identity}{hints}Metrics  {metrics}",
+",
             auth = swift.auth_url,
             user = swift.user,
             key = swift.key,
@@ -124,7 +152,6 @@ S3     {url}
             access = s3.access_key,
             secret = s3.secret_key,
             region = s3.region,
-            metrics = metrics.as_deref().unwrap_or("off"),
         )
     }
 }

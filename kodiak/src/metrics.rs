@@ -1,8 +1,8 @@
 //! `/metrics` for Prometheus, and what only this program knows.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,13 +11,16 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kodiak_listener::{Connection, Limits, Listener, Transport, WhenFull};
+use kodiak_listener::{Connection, Limits, Listener, WhenFull};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use serde_json::json;
 use tokio::sync::watch;
 
+use crate::control_plane::state::State;
 use crate::object_plane::readiness::Probe;
+use crate::roles::{Role, Roles};
 
 /// Upper bounds of the latency histograms, seconds.
 pub const LATENCIES: [f64; 14] =
@@ -53,19 +56,10 @@ pub struct Sources {
     pub node: Arc<Node>,
     pub jobs: Arc<Jobs>,
     pub probe: Probe,
-}
-
-/// Starts the metrics listener if it has an address, and returns the URL of `/metrics`.
-pub async fn start(
-    address: Option<SocketAddr>,
-    transport: &Transport,
-    sources: &Arc<Sources>,
-) -> Result<Option<String>> {
-    let Some(address) = address else { return Ok(None) };
-    let listener = crate::https::bind("metrics", address, transport).await?;
-    let url = listener.url()? + "/metrics";
-    tokio::spawn(serve(listener, sources.clone()));
-    Ok(Some(url))
+    pub roles: Roles,
+    pub control_plane: watch::Receiver<State>,
+    /// Set when the start is complete.
+    pub is_serving: AtomicBool,
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
@@ -98,30 +92,53 @@ async fn connection(accepted: Connection, sources: Arc<Sources>) {
 }
 
 async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<Bytes>> {
-    let Sources { recorder, node, jobs, probe } = sources;
-    let mut kind = "text/plain; version=0.0.4";
-    let (status, text) = match request.uri().path() {
+    const TEXT: &str = "text/plain; version=0.0.4";
+    const JSON: &str = "application/json";
+    let ((status, text), kind) = match request.uri().path() {
         "/metrics" => {
-            devices(node);
-            background(jobs);
-            (200, recorder.render())
+            devices(&sources.node);
+            background(&sources.jobs);
+            ((200, sources.recorder.render()), TEXT)
         }
-        "/healthz" => match node.status().iter().find(|device| device.failed) {
-            None => (200, "ok\n".to_owned()),
-            Some(failed) => (503, format!("device {} has failed and is not accepting writes\n", failed.name)),
-        },
-        "/readyz" => {
-            let readiness = probe.check().await;
-            kind = "application/json";
-            (if readiness.ready { 200 } else { 503 }, format!("{}\n", serde_json::json!(readiness)))
+        "/healthz" => (health(sources), TEXT),
+        "/readyz" => (readiness(sources).await, JSON),
+        "/readyz/control-plane" => {
+            let state = sources.control_plane.borrow().clone();
+            ((if state == State::Running { 200 } else { 503 }, format!("{}\n", json!(state))), JSON)
         }
-        _ => (404, "see /metrics, /healthz and /readyz\n".to_owned()),
+        _ => ((404, "see /metrics, /healthz, /readyz and /readyz/control-plane\n".to_owned()), TEXT),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = hyper::StatusCode::from_u16(status).unwrap_or_default();
     let kind = hyper::header::HeaderValue::from_static(kind);
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
     response
+}
+
+/// 503 means that the node needs the operator. A database outage is not the node's fault, and a restart would not help.
+fn health(sources: &Sources) -> (u16, String) {
+    if let Some(failed) = sources.node.status().iter().find(|device| device.failed) {
+        return (503, format!("device {} has failed and is not accepting writes\n", failed.name));
+    }
+    match &*sources.control_plane.borrow() {
+        State::Failed(reason) => (503, format!("the control plane has failed: {reason}\n")),
+        State::Unavailable(reason) => {
+            (200, format!("degraded: the control plane is unavailable: {reason}\n"))
+        }
+        State::Off | State::Starting | State::Running => (200, "ok\n".to_owned()),
+    }
+}
+
+/// A database outage must not make a load balancer drop every proxy, so it counts only where no objects are served.
+async fn readiness(sources: &Sources) -> (u16, String) {
+    let mut readiness = sources.probe.check().await;
+    let control_plane = sources.control_plane.borrow().clone();
+    let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
+    readiness.ready &=
+        sources.is_serving.load(Ordering::Relaxed) && (serves_objects || control_plane == State::Running);
+    let mut body = json!(readiness);
+    body["control_plane"] = json!(control_plane);
+    (if readiness.ready { 200 } else { 503 }, format!("{body}\n"))
 }
 
 fn devices(node: &Node) {

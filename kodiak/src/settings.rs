@@ -25,11 +25,17 @@ use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
 use crate::object_plane::users::RoleSettings;
 use crate::object_plane::webhooks::WebhookSettings;
+use crate::roles::{self, Role, Roles};
+
+pub mod units;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
+    /// What this process runs. Default: all roles. A section whose role is off starts nothing.
+    #[serde(default, skip_serializing_if = "Roles::is_all")]
+    pub roles: Roles,
     /// What the cluster is.
     pub cluster: ClusterSettings,
     /// The front door.
@@ -43,7 +49,8 @@ pub struct Settings {
     /// The reverse proxies in front of the client listeners.
     #[serde(default, skip_serializing_if = "ForwardingSettings::is_unused")]
     pub forwarding: ForwardingSettings,
-    /// The storage node of this machine.
+    /// The storage node of this machine. Without the storage role it has no devices.
+    #[serde(default)]
     pub storage: NodeSettings,
     /// Where the services of the control plane keep their state.
     #[serde(default)]
@@ -227,7 +234,7 @@ impl Settings {
     pub fn load(path: &Path) -> Result<Settings> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let settings = toml::from_str(&text).with_context(|| format!("cannot parse {}", path.display()));
+        let settings = units::parse(&text).with_context(|| format!("cannot parse {}", path.display()));
         let mut settings: Settings = settings?;
         let folder = path.parent().unwrap_or(Path::new("."));
         let cluster = &mut settings.cluster;
@@ -260,9 +267,25 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Whether any service of the control plane runs here.
+    /// Whether any service of the control plane has a section.
     pub fn has_services(&self) -> bool {
         self.identity.is_some() || descriptor::enabled(self).next().is_some()
+    }
+
+    /// Whether this process runs the volume back ends.
+    pub fn runs_volume_worker(&self) -> bool {
+        self.roles.has(Role::Volume) && self.volume.is_some()
+    }
+
+    /// Whether this process runs an API or a worker of the control plane.
+    pub fn runs_services(&self) -> bool {
+        (self.roles.has(Role::Api) && self.has_services()) || self.runs_volume_worker()
+    }
+
+    /// Whether this process opens the database: for its services, or to validate identity's tokens for the proxy.
+    pub fn uses_database(&self) -> bool {
+        let has_own_users = self.identity.is_some() && self.proxy.keystone.is_none();
+        self.runs_services() || (self.roles.has(Role::Proxy) && has_own_users)
     }
 
     /// The scheme of the proxy's URL.
@@ -277,7 +300,7 @@ impl Settings {
 
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
-        ensure!(!self.storage.devices.is_empty(), "storage.devices is empty");
+        roles::check(self)?;
         let LifecycleSettings { day, rate } = self.proxy.lifecycle;
         ensure!(day > 0 && rate > 0, "proxy.lifecycle.day and proxy.lifecycle.rate must be positive");
         let (rings, policies) = (self.cluster.object_rings.len(), self.proxy.swift.policies.len());

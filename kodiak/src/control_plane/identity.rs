@@ -8,7 +8,6 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use kodiak_auth::Secret;
 use kodiak_identity::{Bootstrap, CatalogEntry, Identity};
-use kodiak_listener::Transport;
 use kodiak_service::context::Verifier;
 use kodiak_service::db::Database;
 use kodiak_service::serve;
@@ -16,9 +15,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::control_plane::catalog_urls::{on_every_member, on_this_node};
 use crate::control_plane::descriptor::{self, Descriptor};
+use crate::control_plane::listeners::IDENTITY;
+use crate::control_plane::services::Environment;
+use crate::control_plane::wiring::Bound;
 use crate::data::{random_text, write_secret};
 use crate::endpoints::shell_word;
+use crate::roles::Role;
 use crate::settings::Settings;
 
 /// Region of the catalog.
@@ -44,65 +48,87 @@ pub struct Login {
     pub clouds: String,
 }
 
-/// Identity while it serves.
+/// Identity in this process. Until [`Serving::serve`] it only validates tokens and keys.
 pub struct Serving {
+    identity: Identity,
     tasks: JoinSet<()>,
-    /// Where the other services of this process reach it, without `/v3`.
-    pub own_url: String,
-    /// Knows the users.
-    pub verifier: Arc<dyn Verifier>,
-    /// The administrator, if this is the store of `kodiak up` and their password is known there.
-    pub login: Option<Login>,
     /// The id of the administrators' project, if it exists.
     pub admin_project: Option<String>,
 }
 
 impl Serving {
-    /// Serves it if the configuration has it. In the data folder of `kodiak up` the administrator is made too, and the
-    /// catalog gets the store's URL.
-    pub async fn start(
-        settings: &Settings,
-        database: Database,
-        (folder, others): (Option<&Path>, &BTreeMap<&str, String>),
-        transport: &Transport,
-        stopped: &watch::Receiver<bool>,
-    ) -> Result<Option<Serving>> {
-        let Some(own) = &settings.identity else { return Ok(None) };
-        let listener = crate::https::bind("identity", own.listen, transport).await?;
-        let own_url = listener.url()?;
-        let url = own.public_url.clone().unwrap_or(own_url.clone());
+    /// Opens identity if the configuration has it.
+    pub async fn open(settings: &Settings, database: Database) -> Result<Option<Serving>> {
+        if settings.identity.is_none() {
+            return Ok(None);
+        }
         let identity = open(settings, database).await?;
-        let urls = Urls::listening(settings, &own_url, others);
-        let login = match folder {
-            Some(folder) => {
-                administrator(&identity, folder, (&url, &urls), &own.admin_project, settings.ca_file())
-                    .await?
-            }
-            None => None,
-        };
-        let (router, server, stop) = (identity.router()?, own.server.clone(), stopped.clone());
         let admin_project = identity.admin_project_id().await?;
-        let verifier = Arc::new(identity.clone());
-        let mut tasks = JoinSet::new();
-        tasks.spawn(async move { serve::run_on(listener, router, &server, stop).await });
-        tasks.spawn(identity.background(stopped.clone()));
+        Ok(Some(Serving { identity, tasks: JoinSet::new(), admin_project }))
+    }
+
+    /// Knows the users.
+    pub fn verifier(&self) -> Arc<dyn Verifier> {
+        Arc::new(self.identity.clone())
+    }
+
+    /// Serves the API and starts the background jobs. In the data folder of `kodiak up` this also creates the
+    /// administrator and the catalog, and returns the login if this node knows the password.
+    pub async fn serve(
+        &mut self,
+        environment: &Environment<'_>,
+        Bound { listener, url }: Bound,
+        local_urls: &BTreeMap<&str, String>,
+        stopped: &watch::Receiver<bool>,
+    ) -> Result<Option<Login>> {
+        let settings = environment.settings;
+        let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
+        let urls = Urls::listening(settings, local_urls.get(IDENTITY).unwrap_or(&url), local_urls);
+        let mut login = None;
+        if let Some(folder) = environment.folder {
+            login = self.administrator(settings, folder, &url, &urls).await?;
+            self.admin_project = self.identity.admin_project_id().await?;
+        }
+        self.identity.prefer_endpoints(REGION, own_endpoints(environment, &urls));
+        let router = self.identity.router()?;
+        self.tasks.spawn(serve::run_on(listener, router, &own.server, stopped.clone()));
+        self.tasks.spawn(self.identity.clone().background(stopped.clone()));
         tracing::info!(url, "identity service started");
-        Ok(Some(Serving { tasks, own_url, verifier, login, admin_project }))
+        Ok(login)
+    }
+
+    /// The files have the password before the database does: a first start that is interrupted locks nobody out.
+    async fn administrator(
+        &self,
+        settings: &Settings,
+        folder: &Path,
+        url: &str,
+        urls: &Urls,
+    ) -> Result<Option<Login>> {
+        let stored = Login::stored(settings, folder, url);
+        let is_stored = stored.is_some();
+        let login = stored.unwrap_or_else(|| Login::new(settings, folder, url, random_text(32)));
+        // In an existing cloud, a failed attempt must not leave a password behind that was never set.
+        if is_stored || self.admin_project.is_none() {
+            login.save(folder, settings.ca_file())?;
+        }
+        let created = bootstrap(&self.identity, urls, Some(Secret::new(login.password.clone()))).await?;
+        if is_stored || created.is_some() {
+            login.save(folder, settings.ca_file())?;
+            return Ok(Some(login));
+        }
+        tracing::info!("the admin user already exists; its password is not stored on this node");
+        if self.admin_project.is_none() {
+            // Another node has created the administrator in the meantime.
+            std::fs::remove_file(folder.join(OPENRC))?;
+            std::fs::remove_file(folder.join(CLOUDS))?;
+        }
+        Ok(None)
     }
 
     /// Waits until requests under way are answered.
     pub async fn end(self) {
         self.tasks.join_all().await;
-    }
-}
-
-/// The address of a service that each member of a cluster has at the same port: of the one that the client came to. On a
-/// loopback they are on one machine, at ports of their own.
-fn wherever(url: &str) -> String {
-    let Some((scheme, address)) = url.split_once("://") else { return url.to_owned() };
-    match address.parse::<SocketAddr>() {
-        Ok(address) if !address.ip().is_loopback() => format!("{scheme}://$(host)s:{}", address.port()),
-        _ => url.to_owned(),
     }
 }
 
@@ -121,13 +147,19 @@ impl Urls {
     fn listening(settings: &Settings, identity: &str, others: &BTreeMap<&str, String>) -> Urls {
         let shown = |public: Option<&String>, own: &str| match public {
             Some(public) => public.clone(),
-            None if settings.cluster.folder.is_some() => wherever(own),
-            None => own.to_owned(),
+            None => on_every_member(settings, own),
         };
         let Settings { identity: own, proxy, .. } = settings;
         let local = |section| others.get(section).map_or("", String::as_str);
-        let services = descriptor::enabled(settings)
-            .map(|(service, address)| (service, shown(address.public_url.as_ref(), local(service.name))));
+        let services = descriptor::enabled(settings).map(|(service, address)| {
+            let url = match address.public_url {
+                None if !service.runs_on_every_member() => {
+                    on_this_node(settings, service.name, local(service.name))
+                }
+                public => shown(public.as_ref(), local(service.name)),
+            };
+            (service, url)
+        });
         Urls {
             identity: shown(own.as_ref().and_then(|own| own.public_url.as_ref()), identity),
             store: shown(proxy.public_url.as_ref(), local("proxy")),
@@ -175,14 +207,36 @@ pub async fn open(settings: &Settings, database: Database) -> Result<Identity> {
     kodiak_identity::open(own, database).await.map_err(explained).context("cannot open the identity service")
 }
 
-/// Makes what a new cloud needs; the administrator's password if they are new.
-pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret>) -> Result<Option<Secret>> {
+/// The entries for which this node reports its own URLs instead of the stored ones.
+fn own_endpoints(environment: &Environment<'_>, urls: &Urls) -> Vec<CatalogEntry> {
+    let settings = environment.settings;
+    if settings.cluster.folder.is_some() && environment.folder.is_some() {
+        // Each `kodiak up` stores its own scheme and ports, which may not be this node's.
+        catalog(urls)
+    } else if settings.roles.has(Role::Proxy) {
+        Vec::new()
+    } else {
+        // A stored `$(host)s` would send clients to this node, which has no proxy.
+        store_entries(urls)
+    }
+}
+
+/// Empty if no proxy is known.
+fn store_entries(urls: &Urls) -> Vec<CatalogEntry> {
+    if urls.store.is_empty() {
+        return Vec::new();
+    }
     let account = format!("{}/v1/AUTH_$(project_id)s", urls.store);
-    let mut catalog = vec![
-        CatalogEntry { kind: "identity", name: "keystone", url: format!("{}/v3", urls.identity) },
+    vec![
         CatalogEntry { kind: "object-store", name: "swift", url: account },
         CatalogEntry { kind: "s3", name: "s3", url: urls.store.clone() },
-    ];
+    ]
+}
+
+fn catalog(urls: &Urls) -> Vec<CatalogEntry> {
+    let mut catalog =
+        vec![CatalogEntry { kind: "identity", name: "keystone", url: format!("{}/v3", urls.identity) }];
+    catalog.extend(store_entries(urls));
     for (service, url) in &urls.services {
         for entry in service.catalog {
             catalog.push(CatalogEntry {
@@ -192,7 +246,12 @@ pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret
             });
         }
     }
-    let wanted = Bootstrap { password, region: REGION.into(), catalog };
+    catalog
+}
+
+/// Makes what a new cloud needs; the administrator's password if they are new.
+pub async fn bootstrap(identity: &Identity, urls: &Urls, password: Option<Secret>) -> Result<Option<Secret>> {
+    let wanted = Bootstrap { password, region: REGION.into(), catalog: catalog(urls) };
     identity.bootstrap(&wanted).await.map_err(explained).context("cannot bootstrap the identity service")
 }
 
@@ -204,41 +263,35 @@ fn explained(error: kodiak_service::Error) -> anyhow::Error {
     }
 }
 
-/// The files have the password before the database does: a first start that is interrupted locks nobody out.
-async fn administrator(
-    identity: &Identity,
-    folder: &Path,
-    (url, urls): (&str, &Urls),
-    project: &str,
-    ca_file: Option<&Path>,
-) -> Result<Option<Login>> {
-    let (openrc, clouds) = (folder.join(OPENRC), folder.join(CLOUDS));
-    let known = std::fs::read_to_string(&openrc).ok();
-    let known = known.as_deref().and_then(|text| text.lines().find_map(|line| line.strip_prefix(PASSWORD)));
-    let login = Login {
-        auth_url: format!("{url}/v3"),
-        user: "admin".into(),
-        password: known.map_or_else(|| random_text(32), ToOwned::to_owned),
-        project: project.to_owned(),
-        clouds: clouds.display().to_string(),
-    };
-    for (path, text) in [(&openrc, login.openrc(ca_file)), (&clouds, login.clouds_yaml(ca_file))] {
-        if std::fs::read_to_string(path).ok().as_ref() != Some(&text) {
-            write_secret(path, text.as_bytes())?;
+impl Login {
+    fn new(settings: &Settings, folder: &Path, url: &str, password: String) -> Login {
+        Login {
+            auth_url: format!("{url}/v3"),
+            user: "admin".into(),
+            password,
+            project: settings.identity.as_ref().map(|own| own.admin_project.clone()).unwrap_or_default(),
+            clouds: folder.join(CLOUDS).display().to_string(),
         }
     }
-    let made = bootstrap(identity, urls, Some(Secret::new(login.password.clone()))).await?;
-    if made.is_none() && known.is_none() {
-        // Somebody took the files away, or another machine of the cluster has them: the password that is in them now was made up.
-        tracing::info!("the admin user already exists; its password is not stored on this node");
-        std::fs::remove_file(openrc)?;
-        std::fs::remove_file(clouds)?;
-        return Ok(None);
-    }
-    Ok(Some(login))
-}
 
-impl Login {
+    /// The administrator's login at `url`, if the data folder has the password. This needs no database.
+    pub fn stored(settings: &Settings, folder: &Path, url: &str) -> Option<Login> {
+        let text = std::fs::read_to_string(folder.join(OPENRC)).ok()?;
+        let password = text.lines().find_map(|line| line.strip_prefix(PASSWORD))?;
+        Some(Login::new(settings, folder, url, password.to_owned()))
+    }
+
+    /// Writes only the files that differ, so that a start works on a full disk.
+    fn save(&self, folder: &Path, ca_file: Option<&Path>) -> Result<()> {
+        for (name, text) in [(OPENRC, self.openrc(ca_file)), (CLOUDS, self.clouds_yaml(ca_file))] {
+            let path = folder.join(name);
+            if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+                write_secret(&path, text.as_bytes())?;
+            }
+        }
+        Ok(())
+    }
+
     fn openrc(&self, ca_file: Option<&Path>) -> String {
         let trust =
             ca_file.map(|file| format!("export OS_CACERT={}\n", shell_word(file))).unwrap_or_default();

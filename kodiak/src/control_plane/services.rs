@@ -1,114 +1,176 @@
-//! Starts the services that the configuration enables.
+//! One attempt to start the services that the configuration and the roles enable.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kodiak_listener::Transport;
+use kodiak_proxy::store::Store;
 use kodiak_service::context::Verifier;
+use kodiak_service::db::Database;
 use kodiak_service::keystone::Keystone;
+use kodiak_service::log::Log;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::control_plane::control::Control;
+use crate::control_plane::control::{self, Control};
 use crate::control_plane::insiders::Insiders;
-use crate::control_plane::wiring::{Bound, Wiring};
-use crate::control_plane::{descriptor, identity};
+use crate::control_plane::listeners::{IDENTITY, Listeners};
+use crate::control_plane::wiring::Wiring;
+use crate::control_plane::{descriptor, identity, image, volume};
 use crate::endpoints::Endpoints;
 use crate::metrics::Sources;
+use crate::roles::Role;
 use crate::settings::Settings;
 
-/// Services while they serve.
-#[derive(Default)]
-pub struct Services {
-    /// Knows the users: identity in this process, or a Keystone elsewhere.
-    pub verifier: Option<Arc<dyn Verifier>>,
-    identity: Option<identity::Serving>,
-    compute: Option<kodiak_compute::Compute>,
-    tasks: JoinSet<()>,
+/// What the control plane gets from its process. None of it depends on the database.
+pub struct Environment<'a> {
+    pub settings: &'a Settings,
+    /// The data folder of `kodiak up`, which holds the administrator's password.
+    pub folder: Option<&'a Path>,
+    pub store: Arc<Store>,
+    pub log: Log,
+    pub sources: Arc<Sources>,
+    pub transport: Transport,
+    /// With TLS, the client that trusts the listeners of this process.
+    pub https_client: Option<reqwest::Client>,
+    /// The external Keystone of `[proxy.keystone]`.
+    pub keystone: Option<Arc<Keystone>>,
 }
 
-/// Starts them, and says in `endpoints` where they are. In a `folder` of `kodiak up` identity gets its administrator.
-pub async fn start(
-    settings: &Settings,
-    (folder, control): (Option<&Path>, Option<&Control>),
-    sources: Arc<Sources>,
-    transport: Transport,
-    endpoints: &mut Endpoints,
-    stopped: &watch::Receiver<bool>,
-) -> Result<Services> {
-    let keystone = settings.proxy.keystone.clone().map(Keystone::new).transpose()?.map(Arc::new);
-    let external = keystone.clone().map(|keystone| keystone as Arc<dyn Verifier>);
-    let Some(control) = control else { return Ok(Services { verifier: external, ..Services::default() }) };
-    let mut local_urls = BTreeMap::from([("proxy", endpoints.s3.url.clone())]);
-    let mut listeners = Vec::new();
-    for (service, address) in descriptor::enabled(settings) {
-        let bound = Bound::new(service.name, address, &transport).await?;
-        local_urls.insert(service.name, bound.listener.url()?);
-        endpoints.services.insert(service.name.into(), bound.url.clone());
-        listeners.push((service, bound));
-    }
-    let identity = identity::Serving::start(
-        settings,
-        control.database.clone(),
-        (folder, &local_urls),
-        &transport,
-        stopped,
-    )
-    .await?;
-    endpoints.identity = identity.as_ref().and_then(|identity| identity.login.clone());
-    local_urls.extend(identity.as_ref().map(|identity| ("identity", identity.own_url.clone())));
-    let users = external.or(identity.as_ref().map(|identity| identity.verifier.clone()));
-    let users = users.context("the services require [identity] or [proxy.keystone]")?;
-    let insiders = Insiders::new(users.clone());
-    let mut wiring = Wiring {
-        settings,
-        control,
-        https_client: crate::https::service_client(settings, &transport)?,
-        transport,
-        sources,
-        stopped,
-        token: insiders.token(),
-        verifier: Arc::new(insiders),
-        keystone,
-        local_urls,
-        admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
-        host: kodiak_host::Host::new(settings.host.clone()),
-        images: None,
-        compute: None,
-        endpoints,
-        tasks: JoinSet::new(),
-    };
-    for (service, bound) in listeners {
-        let url = bound.url.clone();
-        let started = (service.start)(bound, &mut wiring).await;
-        started.with_context(|| format!("cannot open the {} service", service.name))?;
-        tracing::info!(url, "{} service started", service.name);
-    }
-    if settings.network.is_some() || settings.compute.is_some() {
-        let (host, stop) = (wiring.host.clone(), stopped.clone());
-        wiring.tasks.spawn(async move { host.supervise(stop).await });
-    }
-    Ok(Services { verifier: Some(users), identity, compute: wiring.compute, tasks: wiring.tasks })
+/// What the services run on.
+pub enum Backend {
+    /// The database, the job queue and the chunk store, for the api and volume roles.
+    Full(Box<Control>),
+    /// A proxy without those roles only validates tokens and keys, and runs no jobs.
+    DatabaseOnly(Box<Database>),
 }
 
-impl Services {
-    /// Shuts the guests down. Their images and volumes must still be served.
-    pub async fn shut_down_guests(&self) {
-        if let Some(compute) = &self.compute {
-            tracing::info!("shutting down guests");
-            if let Err(error) = compute.shut_down_guests().await {
-                tracing::warn!(?error, "failed to shut down all guests; the rest are powered off");
-            }
+impl Backend {
+    pub fn database(&self) -> &Database {
+        match self {
+            Backend::Full(control) => &control.database,
+            Backend::DatabaseOnly(database) => database,
         }
     }
 
-    /// Waits until requests under way are answered.
+    /// Waits until its tasks have ended.
+    pub async fn end(self) {
+        if let Backend::Full(control) = self {
+            control.end().await;
+        }
+    }
+}
+
+/// The services while they run.
+pub struct Services {
+    /// Knows the users: identity in this process, or an external Keystone.
+    pub verifier: Arc<dyn Verifier>,
+    pub compute: Option<kodiak_compute::Compute>,
+    identity: Option<identity::Serving>,
+    tasks: JoinSet<()>,
+}
+
+impl Services {
+    /// Waits until requests in progress have their responses.
     pub async fn end(self) {
         self.tasks.join_all().await;
         if let Some(identity) = self.identity {
             identity.end().await;
         }
     }
+}
+
+impl Environment<'_> {
+    /// Opens the database, and what else the roles need.
+    pub async fn open(&self, stopped: &watch::Receiver<bool>) -> Result<Backend> {
+        let Environment { settings, store, log, .. } = self;
+        if !settings.runs_services() {
+            return Ok(Backend::DatabaseOnly(control::open_database(settings, store).await?.into()));
+        }
+        let control = Control::start(settings, (store, log.clone()), stopped).await?;
+        Ok(Backend::Full(control.context("the configuration enables no service")?.into()))
+    }
+
+    /// Starts the services, and adds what only they know to `endpoints`.
+    pub async fn start(
+        &self,
+        backend: &mut Backend,
+        listeners: &Listeners,
+        endpoints: &mut Endpoints,
+        stopped: &watch::Receiver<bool>,
+    ) -> Result<Services> {
+        let settings = self.settings;
+        let mut local_urls = listeners.local_urls();
+        local_urls.extend(endpoints.s3.as_ref().map(|s3| ("proxy", s3.url.clone())));
+        let mut identity = identity::Serving::open(settings, backend.database().clone()).await?;
+        if let (Some(identity), Some(bound)) = (&mut identity, listeners.open(IDENTITY)?) {
+            endpoints.identity = identity.serve(self, bound, &local_urls, stopped).await?;
+        }
+        let external = self.keystone.clone().map(|keystone| keystone as Arc<dyn Verifier>);
+        let verifier = external.or(identity.as_ref().map(identity::Serving::verifier));
+        let verifier = verifier.context("the services require [identity] or [proxy.keystone]")?;
+        let Backend::Full(control) = backend else {
+            return Ok(Services { verifier, compute: None, identity, tasks: JoinSet::new() });
+        };
+        let insiders = Insiders::new(verifier.clone());
+        let mut wiring = Wiring {
+            settings,
+            control,
+            https_client: self.https_client.clone(),
+            transport: self.transport.clone(),
+            sources: self.sources.clone(),
+            stopped,
+            token: insiders.token(),
+            verifier: Arc::new(insiders),
+            keystone: self.keystone.clone(),
+            local_urls,
+            admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
+            host: kodiak_host::Host::new(settings.host.clone()),
+            images: None,
+            compute: None,
+            endpoints,
+            tasks: JoinSet::new(),
+        };
+        let has_api = settings.roles.has(Role::Api);
+        if has_api {
+            start_apis(listeners, &mut wiring).await?;
+        } else {
+            start_volume_worker(listeners, &mut wiring).await?;
+        }
+        let Wiring { compute, tasks, .. } = wiring;
+        if has_api {
+            control.keep_copies((settings, self.folder), &self.store, stopped);
+        }
+        Ok(Services { verifier, compute, identity, tasks })
+    }
+}
+
+async fn start_apis(listeners: &Listeners, wiring: &mut Wiring<'_>) -> Result<()> {
+    let settings = wiring.settings;
+    for service in descriptor::SERVICES {
+        let Some(bound) = listeners.open(service.name)? else { continue };
+        let url = bound.url.clone();
+        let started = if service.name == volume::SERVICE.name && !settings.roles.has(Role::Volume) {
+            volume::start_api(bound, wiring).await
+        } else {
+            (service.start)(bound, wiring).await
+        };
+        started.with_context(|| format!("cannot open the {} service", service.name))?;
+        tracing::info!(url, "{} service started", service.name);
+    }
+    if settings.network.is_some() || settings.compute.is_some() {
+        let (host, stop) = (wiring.host.clone(), wiring.stopped.clone());
+        wiring.tasks.spawn(async move { host.supervise(stop).await });
+    }
+    Ok(())
+}
+
+async fn start_volume_worker(listeners: &Listeners, wiring: &mut Wiring<'_>) -> Result<()> {
+    if let Some(bound) = listeners.open(image::SERVICE.name)? {
+        image::start_private(bound, wiring).await.context("cannot open the image service")?;
+    }
+    volume::start_worker(wiring).await.context("cannot start the volume worker")?;
+    tracing::info!("volume worker started");
+    Ok(())
 }

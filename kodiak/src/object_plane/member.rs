@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::home::Opened;
 use kodiak_cluster::membership::{Parts, Report};
 use kodiak_cluster::message::DeviceRoom;
 use kodiak_cluster::{
-    Change, ClusterMap, Credentials, Epoch, Home, MemberDevice, MemberState, Membership, NodeCertificate,
-    NodeKey, Refusal, TlsPeers,
+    Change, ClusterMap, Credentials, Epoch, Home, MemberDevice, Membership, NodeCertificate, NodeKey,
+    Refusal, TlsPeers,
 };
 use kodiak_proxy::store::{Nodes, Peer, Placement, ReadAffinity, Store};
 use kodiak_ring::PlacementKey;
@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 use crate::object_plane::assignments;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
+use crate::roles::Role;
 use crate::settings::{ClusterSettings, Settings};
 
 /// Between two looks at this node's certificate.
@@ -62,6 +63,14 @@ impl Machine {
         let home = Home::new(folder);
         let opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
+        let listed = map.member(&cluster.node).and_then(|member| member.devices.first());
+        if let Some(device) = listed.filter(|_| !settings.roles.has(Role::Storage)) {
+            bail!(
+                "the storage role is off, but the cluster map lists device {} on this node. Start with the role \
+                 and its devices, drain them, and remove them with `kodiak device remove`",
+                device.name
+            );
+        }
         let slots = slots(settings);
         let opened_disks = home.disks(map.cluster, &cluster.node)?.open_available(&slots)?;
         let (mut usable, mut disks, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
@@ -261,8 +270,7 @@ impl Enlisted {
         Ok((placement, part.remotes.nodes(map.epoch.0, &map.members)))
     }
 
-    /// Serves the other members. Returns once this machine is known to them, or after some seconds: who does not
-    /// answer does not hinder a start.
+    /// Serves the other members and announces this start to them. [`Serving::register`] must follow.
     ///
     /// # Errors
     /// When a member refuses this process.
@@ -271,14 +279,8 @@ impl Enlisted {
         let server = tokio::spawn(server.run(listener, stop));
         // A copy of a machine that runs must not serve clients.
         part.membership.announce_start(address).await?;
-        match tokio::time::timeout(FIRST_PRESENT, part.membership.change(&part.present)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => tracing::warn!(%refusal, "node startup not yet registered with the cluster"),
-            Err(_) => tracing::warn!("node startup not yet registered with the cluster: timed out"),
-        }
         let serving = Serving { part, store, server };
         serving.place().await;
-        serving.record_features().await;
         Ok(serving)
     }
 }
@@ -291,6 +293,24 @@ pub struct Serving {
 }
 
 impl Serving {
+    /// Whether this node has never registered, so that the cluster does not count on it yet.
+    pub fn is_first_start(&self) -> bool {
+        let membership = &self.part.membership;
+        membership.map().member(membership.name()).is_some_and(|member| !member.has_started())
+    }
+
+    /// Puts this node's address and devices into the cluster map. Without a quorum this returns after a few seconds,
+    /// and [`Serving::keep_up`] retries.
+    pub async fn register(&self) {
+        match tokio::time::timeout(FIRST_PRESENT, self.part.membership.change(&self.part.present)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(refusal)) => tracing::warn!(%refusal, "node startup not yet registered with the cluster"),
+            Err(_) => tracing::warn!("node startup not yet registered with the cluster: timed out"),
+        }
+        self.place().await;
+        self.record_features().await;
+    }
+
     /// Keeps up with the others until a member refuses this process.
     pub async fn keep_up(&self) -> Refusal {
         let keeping = self.part.membership.clone().keep_up(self.part.present.clone());
@@ -320,8 +340,7 @@ impl Serving {
     async fn place(&self) {
         let map = self.part.membership.map();
         // A member that has never started has no release yet.
-        let started =
-            map.members.iter().filter(|member| !matches!(member.state, MemberState::Joining { .. }));
+        let started = map.members.iter().filter(|member| member.has_started());
         let peers = started.filter(|member| member.name != self.part.membership.name());
         self.store.set_peers(peers.map(|member| Peer::new(&member.name, member.clock)).collect());
         match self.use_rings(&map).await {

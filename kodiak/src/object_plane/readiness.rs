@@ -140,7 +140,11 @@ fn unavailable(map: &Map, tree: Tree, responses: &Responses) -> Result<usize, No
             let lacking = responses.get(&key(replica)).and_then(Option::as_ref);
             lacking.is_some_and(|lacking| !lacking.contains(&(tree, partition)))
         };
-        let quorum = fixed_quorum.unwrap_or(replicas.len() / 2 + 1);
+        // While every replica responds, half of them suffice for a read: it then overlaps every majority.
+        let responds = |replica: &Replica| responses.get(&key(replica)).is_some_and(Option::is_some);
+        let majority =
+            if replicas.iter().all(responds) { replicas.len().div_ceil(2) } else { replicas.len() / 2 + 1 };
+        let quorum = fixed_quorum.unwrap_or(majority);
         count += usize::from(replicas.iter().filter(is_complete).count() < quorum);
     }
     Ok(count)

@@ -1,20 +1,26 @@
 //! `kodiak cluster join`.
 
-use anyhow::{Context, Result, anyhow, bail};
+use std::convert::Infallible;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use hyper::Uri;
+use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
-use kodiak_cluster::message::CallError;
+use kodiak_cluster::message::{CallError, Welcome};
 use kodiak_cluster::{Home, JoinToken, Request, Response, call, message, tls};
 
 use super::{FOLDER, MachineArguments};
 use crate::object_plane::shared::Shared;
 use crate::output::say;
+use crate::roles::{Role, Roles};
 use crate::{data, operator};
 
-pub const EXAMPLES: &str = "Example:
+pub const EXAMPLES: &str = "Examples:
   kodiak cluster join --data /srv/kodiak --node n2 --listen 10.0.0.2:8080 --cluster-listen 10.0.0.2:8081 \\
       --devices 4 --zone 2 --token kodiak1-…
-Next, run `kodiak up --data /srv/kodiak`. If the join is interrupted, run the same command again.";
+  kodiak cluster join --node s4 --roles storage --cluster-listen s4.example.net:8081 --device /disks/a --token …
+Next, run `kodiak up --data /srv/kodiak`. If the join fails or is interrupted, run the command again.";
 
 /// See [`super::ClusterCommand::Join`].
 #[derive(Args, Debug)]
@@ -24,21 +30,75 @@ pub struct Join {
     /// Node name: a-z, 0-9 and '-'.
     #[arg(long)]
     node: String,
-    /// Join token, from `kodiak cluster token` on an existing node.
-    #[arg(long, env = "KODIAK_TOKEN", hide_env_values = true)]
-    token: JoinToken,
+    /// What this node runs: a comma-separated list of proxy, storage, api and volume. Default: all of them.
+    #[arg(long)]
+    roles: Option<String>,
+    /// URL at which clients reach Swift and S3, for the service catalog: a load balancer or a proxy node. Required
+    /// for the api role without the proxy role.
+    #[arg(long)]
+    proxy_url: Option<String>,
+    /// Join token, from `kodiak cluster token` on an existing node. Required.
+    // Not parsed by clap, whose errors print the value and come before the data folder is marked.
+    #[arg(long, env = "KODIAK_TOKEN", hide_env_values = true, allow_hyphen_values = true, value_parser = secret)]
+    token: Option<Secret>,
+}
+
+fn secret(text: &str) -> Result<Secret, Infallible> {
+    Ok(Secret::new(text))
+}
+
+impl Join {
+    fn token(&self) -> Result<JoinToken> {
+        let missing =
+            "missing join token: pass --token or set KODIAK_TOKEN to the output of `kodiak cluster token`";
+        Ok(self.token.as_ref().context(missing)?.expose().parse()?)
+    }
+
+    /// The roles, checked against the other flags.
+    fn roles(&self) -> Result<Roles> {
+        let roles = self.roles.as_deref().map(str::parse::<Roles>).transpose();
+        let roles = roles.context("invalid --roles")?.unwrap_or_default();
+        ensure!(
+            roles.has(Role::Storage) || !self.machine.has_device_flags(),
+            "--device and --devices require the storage role, but --roles is {roles}"
+        );
+        match &self.proxy_url {
+            Some(url) => {
+                ensure!(roles.has(Role::Api), "--proxy-url requires the api role, but --roles is {roles}");
+                let is_http =
+                    |url: Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.query().is_none();
+                ensure!(
+                    url.parse().is_ok_and(is_http),
+                    "invalid --proxy-url {url}: use http(s)://HOST[:PORT]"
+                );
+            }
+            None => ensure!(
+                roles.has(Role::Proxy) || !roles.has(Role::Api),
+                "--roles {roles} requires --proxy-url: the URL of a proxy node or load balancer, which the \
+                 service catalog gives to clients"
+            ),
+        }
+        Ok(roles)
+    }
 }
 
 /// Makes this machine a member. The configuration is written last: until then the same command may be repeated.
 pub fn run(arguments: Join) -> Result<()> {
-    let Join { machine, node, token } = arguments;
-    machine.check()?;
-    check_name(&node).map_err(|problem| anyhow!(problem))?;
-    let folder = machine.folder();
-    data::make_folder(&folder)?;
-    let lock = data::lock(&folder)?.context("another process is using the data directory")?;
+    let folder = arguments.machine.folder();
     let home = Home::new(&folder.join(FOLDER));
-    home.make()?;
+    // `kodiak up` refuses a folder that has cluster/ but no configuration, instead of creating a standalone store.
+    if !folder.join(data::CONFIG).exists() {
+        data::make_folder(&folder)?;
+        home.make()?;
+    }
+    let (token, roles) = (arguments.token()?, arguments.roles()?);
+    let Join { machine, node, proxy_url, .. } = arguments;
+    let mut machine = machine.resolve()?;
+    if !roles.has(Role::Storage) {
+        machine.devices.clear();
+    }
+    check_name(&node).map_err(|problem| anyhow!(problem))?;
+    let lock = data::lock(&folder)?.context("another process is using the data directory")?;
     // The key is on the disk before the cluster hears of it.
     let key = home.key()?;
     let request = Request::Join(Box::new(message::Join {
@@ -49,31 +109,76 @@ pub fn run(arguments: Join) -> Result<()> {
         zone: machine.zone,
         address: machine.cluster_listen,
     }));
-    let config = tls::joining(token.authority)?;
-    let welcome = match operator::runtime()?.block_on(call::join(config, &token, request)) {
-        Ok(Response::Welcome(welcome)) => welcome,
-        Ok(Response::Refused(refusal)) => return Err(refusal.into()),
-        Ok(_) => bail!("unexpected response from a cluster node"),
-        Err(CallError(error)) => bail!("cannot reach any node listed in the join token: {error}"),
-    };
-    let shared = Shared::parse(&welcome.settings)?;
+    let (welcome, shared) = ask_members(&token, &request, &roles)?;
+    let shared = if roles.is_storage_only() { shared.without_control_plane() } else { shared };
+    let notes = shared.notes();
     data::write_secret(&folder.join(data::PLACEMENT_KEY), shared.placement_key.as_bytes())?;
+    let mut settings = machine.settings(&node);
+    shared.adopt(&folder, machine.listen, &mut settings)?;
+    settings.roles = roles;
+    if let Some(url) = proxy_url {
+        settings.proxy.public_url = Some(url.trim_end_matches('/').to_owned());
+    }
+    ensure!(
+        settings.roles.is_all() || settings.has_services() || !needs_control_plane(&settings.roles),
+        "the api and volume roles require a cluster whose control plane is on PostgreSQL. Run this command again \
+         without them, or run `kodiak database migrate` on the node that has the control plane"
+    );
+    settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
     let mut disks = home.disks(token.cluster, &node)?;
-    for slot in &machine.slots()? {
+    for slot in &machine.slots() {
         // A repeated join finds its own.
         if !disks.holds(slot) {
             disks.set_up(slot)?;
         }
     }
     let map = home.settle(&welcome)?;
-    let addresses = (machine.listen, machine.metrics());
-    let mut settings = data::settings(machine.settings(&node), machine.devices()?, addresses, shared.users);
-    if let Some(identity) = shared.identity {
-        identity.adopt(&folder, machine.listen, &mut settings)?;
-    }
     data::write_settings(&folder, &settings)?;
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
+    for note in notes {
+        say!("{note}");
+    }
     say!("Start this node:   kodiak up --data {}", folder.display());
+    if settings.roles.has(Role::Storage) {
+        say!("Watch it fill:     kodiak cluster watch --data {}", folder.display());
+    }
     Ok(())
+}
+
+fn needs_control_plane(roles: &Roles) -> bool {
+    roles.has(Role::Api) || roles.has(Role::Volume)
+}
+
+/// Asks the members in turn until one admits this node and has the settings that its roles need. A storage-only member
+/// lacks the control plane's. Repeating the request is safe: the token stays valid for the key that first used it.
+fn ask_members(token: &JoinToken, request: &Request, roles: &Roles) -> Result<(Box<Welcome>, Shared)> {
+    let (config, runtime) = (tls::joining(token.authority)?, operator::runtime()?);
+    let (mut failures, mut incomplete) = (Vec::new(), None);
+    for member in &token.members {
+        let mut one = token.clone();
+        one.members = vec![member.clone()];
+        match runtime.block_on(call::join(config.clone(), &one, request.clone())) {
+            Ok(Response::Welcome(welcome)) => {
+                let shared = Shared::parse(&welcome.settings)?;
+                if roles.is_storage_only() || !shared.storage_only {
+                    return Ok((welcome, shared));
+                }
+                incomplete = Some((welcome, shared));
+            }
+            Ok(Response::Refused(refusal)) => return Err(refusal.into()),
+            Ok(_) => bail!("unexpected response from node {}", member.0),
+            Err(CallError(error)) => failures.push(error),
+        }
+    }
+    match incomplete {
+        // Every member is storage-only, so the cluster has no control plane.
+        Some(incomplete) if failures.is_empty() => Ok(incomplete),
+        Some(_) => bail!(
+            "only storage-only nodes responded, and they do not have the control plane's settings. Start one of \
+             the other nodes and run this command again: {}",
+            failures.join("; ")
+        ),
+        None => bail!("cannot reach any node listed in the join token: {}", failures.join("; ")),
+    }
 }

@@ -1,0 +1,41 @@
+//! The state of the control plane, as health checks and `endpoints.json` report it.
+
+use kodiak_service::db::{DbError, is_transient};
+use serde::Serialize;
+
+/// Whether the control plane of this process can serve requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "state", content = "reason", rename_all = "lowercase")]
+pub enum State {
+    /// No role of this node uses the database.
+    Off,
+    /// The first attempt to start is in progress.
+    Starting,
+    Running,
+    /// The database or the object store is unreachable. This ends without the operator's help.
+    Unavailable(String),
+    /// The operator must fix something, such as a password.
+    Failed(String),
+}
+
+impl State {
+    /// Classifies an error. An error of an unknown kind counts as permanent, so that it is not overlooked.
+    pub fn after(error: &anyhow::Error) -> State {
+        let can_pass = |cause: &(dyn std::error::Error + 'static)| {
+            cause.downcast_ref::<DbError>().is_some_and(is_transient)
+                || matches!(cause.downcast_ref(), Some(kodiak_service::Error::Unavailable(_)))
+        };
+        let reason = format!("{error:#}");
+        if error.chain().any(can_pass) { State::Unavailable(reason) } else { State::Failed(reason) }
+    }
+
+    /// One line for the operator, if the control plane should be running and is not.
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            State::Off | State::Running => None,
+            State::Starting => Some("starting".into()),
+            State::Unavailable(reason) => Some(format!("unavailable: {reason}")),
+            State::Failed(reason) => Some(format!("failed: {reason}")),
+        }
+    }
+}

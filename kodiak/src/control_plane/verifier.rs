@@ -1,0 +1,59 @@
+//! Validates identity's tokens and keys for the proxy, which may start before identity does.
+
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use kodiak_service::context::{AccessKey, Token, Verifier};
+use kodiak_service::{Error, Result};
+use tokio::sync::watch;
+
+use crate::control_plane::state::State;
+
+/// Forwards to identity once it has started. Until then every credential is "unavailable", never "invalid".
+pub struct LateVerifier {
+    identity: OnceLock<Arc<dyn Verifier>>,
+    state: watch::Receiver<State>,
+}
+
+fn unavailable() -> Error {
+    Error::Unavailable("The identity service's database is unavailable.".into())
+}
+
+impl LateVerifier {
+    pub fn new(state: watch::Receiver<State>) -> LateVerifier {
+        LateVerifier { identity: OnceLock::new(), state }
+    }
+
+    /// Identity starts successfully at most once in a process.
+    pub fn set(&self, identity: Arc<dyn Verifier>) {
+        self.identity.get_or_init(|| identity);
+    }
+
+    fn identity(&self) -> Result<&dyn Verifier> {
+        self.identity.get().map(Arc::as_ref).ok_or_else(unavailable)
+    }
+
+    /// Ends a lookup when the database is known to be down, so that it holds up neither its client nor a shutdown.
+    async fn unless_down<T>(&self, lookup: impl Future<Output = Result<T>>) -> Result<T> {
+        let down = async {
+            // An error means that the process is stopping.
+            let _ = self.state.clone().wait_for(|state| matches!(state, State::Unavailable(_))).await;
+        };
+        tokio::select! {
+            biased;
+            found = lookup => found,
+            () = down => Err(unavailable()),
+        }
+    }
+}
+
+#[async_trait]
+impl Verifier for LateVerifier {
+    async fn verify(&self, token: &str) -> Result<Token> {
+        self.unless_down(self.identity()?.verify(token)).await
+    }
+
+    async fn access_key(&self, access: &str) -> Result<AccessKey> {
+        self.unless_down(self.identity()?.access_key(access)).await
+    }
+}

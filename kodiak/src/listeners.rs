@@ -1,0 +1,63 @@
+//! Binds every client listener of the node's roles, before anything is served.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Result;
+use kodiak_listener::{Listener, Transport};
+
+use crate::control_plane::descriptor::SERVICES;
+use crate::control_plane::identity::Login;
+use crate::control_plane::listeners::{IDENTITY, Listeners};
+use crate::endpoints::{Endpoints, IDENTITY_URL};
+use crate::https;
+use crate::object_plane::proxy;
+use crate::roles::Role;
+use crate::settings::Settings;
+
+/// A role that is off has no listener.
+pub struct ClientListeners {
+    pub proxy: Option<Listener>,
+    pub metrics: Option<Listener>,
+    pub control_plane: Listeners,
+}
+
+impl ClientListeners {
+    pub async fn bind(settings: &Settings, transport: &Transport) -> Result<ClientListeners> {
+        let proxy = match settings.roles.has(Role::Proxy) {
+            true => Some(https::bind("proxy", settings.proxy.listen, transport).await?),
+            false => None,
+        };
+        let metrics = match settings.metrics.listen {
+            Some(address) => Some(https::bind("metrics", address, transport).await?),
+            None => None,
+        };
+        Ok(ClientListeners { proxy, metrics, control_plane: Listeners::bind(settings, transport).await? })
+    }
+
+    /// What `endpoints.json` can say before the control plane runs.
+    pub fn endpoints(&self, settings: &Settings, folder: Option<&Path>) -> Result<Endpoints> {
+        let logins = self.proxy.as_ref().map(|listener| proxy::logins(settings, listener));
+        let (swift, s3) = logins.transpose()?.unzip();
+        let mut services = BTreeMap::new();
+        // A volume worker's image listener is private.
+        for service in SERVICES.iter().filter(|_| settings.roles.has(Role::Api)) {
+            services
+                .extend(self.control_plane.url(service.name).map(|url| (service.name.into(), url.into())));
+        }
+        let identity = self.control_plane.url(IDENTITY);
+        services.extend(identity.map(|url| (IDENTITY_URL.to_owned(), format!("{url}/v3"))));
+        Ok(Endpoints {
+            swift,
+            s3,
+            control_plane: None,
+            identity: folder.zip(identity).and_then(|(folder, url)| Login::stored(settings, folder, url)),
+            services,
+            metrics: self.metrics.as_ref().map(Listener::url).transpose()?.map(|url| url + "/metrics"),
+            ca_file: settings.ca_file().map(Path::to_owned),
+            cluster: None,
+            pid: std::process::id(),
+            data: folder.map(Path::to_owned),
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! The proxy role: the Swift and S3 front ends and their listener.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
+use kodiak_listener::Listener;
+use kodiak_proxy::s3::S3Front;
+use kodiak_proxy::server::{self, Fronts, ServerSettings};
+use kodiak_proxy::store::Store;
+use kodiak_proxy::swift::SwiftFront;
+use kodiak_service::context::Verifier;
+use tokio::sync::watch;
+
+use crate::endpoints::{S3, Swift};
+use crate::object_plane::placement::key_bytes;
+use crate::object_plane::users::{Users, admin_account};
+use crate::settings::Settings;
+
+/// A proxy that is ready to accept connections.
+pub struct Proxy {
+    listener: Listener,
+    fronts: Fronts,
+    server: ServerSettings,
+}
+
+impl Proxy {
+    /// It serves the users of the configuration, and those that `keystone` knows.
+    pub fn new(
+        settings: &Settings,
+        listener: Listener,
+        store: &Arc<Store>,
+        keystone: Option<Arc<dyn Verifier>>,
+    ) -> Result<Proxy> {
+        let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
+        let life = TokenLife(Duration::from_secs(proxy.token_life));
+        let users = Arc::new(Users {
+            fixed: FixedUsers::new(&settings.users, life, &ClusterSecret::new(key)),
+            keystone,
+            roles: proxy.roles.clone(),
+            admin_account: admin_account(settings),
+        });
+        let swift = SwiftFront::new(store.clone(), users.clone(), proxy.swift.clone());
+        let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
+        s3.enable_limited_keys(&key);
+        s3.serve_websites(proxy.website.clone());
+        Ok(Proxy { listener, fronts: Fronts { swift, s3 }, server: proxy.server.clone() })
+    }
+
+    /// Serves until `stopped` changes, then drains the connections.
+    pub async fn serve(self, stopped: watch::Receiver<bool>) {
+        server::serve_on(self.listener, self.fronts, self.server, stopped).await;
+    }
+}
+
+/// How the first configured user reaches the proxy on `listener`.
+pub fn logins(settings: &Settings, listener: &Listener) -> Result<(Swift, S3)> {
+    let user = settings.users.first().context("the configuration has no [[user]] entry")?;
+    let url = format!("{}://{}", settings.proxy_scheme(), listener.local_addr()?);
+    let name = format!("{}:{}", user.account, user.name);
+    let key = user.key.expose().to_owned();
+    let swift = Swift { auth_url: format!("{url}/auth/v1.0"), user: name.clone(), key: key.clone() };
+    let access_key = user.access_key.clone().unwrap_or(name);
+    Ok((swift, S3 { url, access_key, secret_key: key, region: settings.proxy.s3.region.clone() }))
+}
