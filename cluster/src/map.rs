@@ -80,6 +80,18 @@ pub struct Member {
     pub state: MemberState,
 }
 
+impl Member {
+    /// Whether it has completed a start.
+    pub fn has_started(&self) -> bool {
+        !matches!(self.state, MemberState::Joining { .. }) || self.is_stateless()
+    }
+
+    /// Whether it has started without devices. Such a member has no vote, so stopping it never costs the quorum.
+    pub fn is_stateless(&self) -> bool {
+        self.state == MemberState::stateless()
+    }
+}
+
 /// A device of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberDevice {
@@ -101,7 +113,7 @@ impl MemberDevice {
 /// What a member is to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MemberState {
-    /// Admitted, but not up yet: it holds nothing and has no vote.
+    /// It holds nothing and has no vote: it is not up yet, or [has no devices](Member::is_stateless).
     Joining {
         /// The member whose place it takes when it is up.
         replaces: Option<String>,
@@ -110,6 +122,14 @@ pub enum MemberState {
     Active,
     /// It gives its partitions away; it still votes.
     Draining,
+}
+
+impl MemberState {
+    /// All releases must compute the same voters from a map, and in format 2 only a joining member has no vote. The
+    /// empty name marks it as started: no member has that name, so older releases find nothing to replace.
+    pub(crate) fn stateless() -> MemberState {
+        MemberState::Joining { replaces: Some(String::new()) }
+    }
 }
 
 /// Who is no member any more.
@@ -285,7 +305,7 @@ impl ClusterMap {
         self.members.get_mut(at)
     }
 
-    /// The members that have been up: they hold partitions.
+    /// The members that have been up with devices: they hold partitions.
     pub fn active(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !matches!(member.state, MemberState::Joining { .. }))
     }

@@ -225,7 +225,12 @@ impl Membership {
                 }
             }
             Request::Jobs => Ok(Response::Jobs(self.report.jobs())),
-            Request::Settings => Ok(Response::Settings(*blake3::hash(self.settings.as_bytes()).as_bytes())),
+            Request::Settings if self.settings.starts_with("# storage only\n") => {
+                Err(Refusal::Failed("a storage-only node has no settings to compare".into()))
+            }
+            Request::Settings => {
+                Ok(Response::Settings(*blake3::hash(compared(&self.settings).as_bytes()).as_bytes()))
+            }
             Request::Hello(hello) => self.greet(caller, hello).await,
             Request::Change(change) => Ok(Response::Done(self.change(&change).await?.epoch)),
             // Answered for everybody.
@@ -493,6 +498,12 @@ impl Membership {
     pub fn renew(&self, key: &crate::NodeKey) -> Result<String, certificates::CertificateError> {
         self.authority.sign(self.map().cluster, &self.name, key, OffsetDateTime::now_utc())
     }
+}
+
+/// The settings without their last line, if that is a `#join` comment. It is meant for joining nodes and may differ
+/// between members.
+fn compared(settings: &str) -> &str {
+    settings.rsplit_once("\n#join ").map_or(settings, |(common, _)| common)
 }
 
 fn others(map: &ClusterMap, name: &str) -> Vec<Peer> {

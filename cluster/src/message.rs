@@ -260,7 +260,7 @@ pub enum Refusal {
     #[error(
         "no quorum: only {reached} of {voters} voting members responded, and {majority} are needed \
          ({missing}). The change may still take effect when they return: check `kodiak cluster status` \
-         before retrying"
+         before retrying. If they are permanently lost, see `kodiak node abandon --help`"
     )]
     NoMajority {
         /// How many have answered.

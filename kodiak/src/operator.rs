@@ -12,9 +12,8 @@ use kodiak_storage_api::Holding;
 use kodiak_storage_api::jobs::JobStatus;
 use tokio::runtime::Runtime;
 
-use crate::data;
-use crate::endpoints::Endpoints;
 use crate::settings::Settings;
+use crate::{data, running};
 
 /// A person at a member's machine.
 pub struct Operator {
@@ -37,12 +36,12 @@ impl Operator {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
         let Some(home) = &settings.cluster.folder else {
             bail!(
-                "the store in {} is a single node, not a cluster: create a cluster in another directory \
-                 with `kodiak cluster init`",
+                "the store in {} is a single node, not a cluster: make it one with `kodiak cluster convert`, \
+                 or create a cluster in another directory with `kodiak cluster init`",
                 folder.display()
             );
         };
-        let address = Endpoints::load(folder).filter(Endpoints::alive).and_then(|e| e.cluster);
+        let address = running::endpoints(folder).and_then(|e| e.cluster);
         Operator::at(home, &settings.cluster.node, address)
     }
 
@@ -155,6 +154,12 @@ impl Operator {
             Response::Settings(digest) => Some(digest),
             _ => None,
         })
+    }
+
+    /// Sends a request to one member. Unlike the other methods, this tells a refusal from an unreachable member.
+    pub fn call(&self, member: &kodiak_cluster::Member, request: Request) -> Result<Response, CallError> {
+        let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
+        self.runtime.block_on(self.peers.call(&peer, request))
     }
 
     /// Asks all members at once; the answers are in the order of the map.

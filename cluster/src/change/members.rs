@@ -71,7 +71,11 @@ pub(super) fn present(
     devices: &[MemberDevice],
     moment: Moment<'_>,
 ) -> Result<bool, ChangeError> {
+    let has_other_voters = map.active().any(|member| member.name != name);
     let member = find_mut(map, name)?;
+    if devices.is_empty() && member.devices.is_empty() && has_other_voters {
+        return present_stateless(map, name, address, moment);
+    }
     let replaces = match &member.state {
         MemberState::Joining { replaces } => Some(replaces.clone()),
         MemberState::Active | MemberState::Draining => None,
@@ -105,6 +109,28 @@ pub(super) fn present(
     Ok(true)
 }
 
+/// Also takes away the vote of a member that has lost its last device, or that an older release has made active.
+fn present_stateless(
+    map: &mut ClusterMap,
+    name: &str,
+    address: SocketAddr,
+    moment: Moment<'_>,
+) -> Result<bool, ChangeError> {
+    let member = find_mut(map, name)?;
+    if member.is_stateless() && member.address == address {
+        return Ok(false);
+    }
+    member.address = address;
+    let before = std::mem::replace(&mut member.state, MemberState::stateless());
+    if let MemberState::Joining { replaces: Some(old) } = before
+        && map.member(&old).is_some()
+    {
+        give_way(map, &old, moment)?;
+        settle_rings(map, moment)?;
+    }
+    Ok(true)
+}
+
 pub(super) fn drain(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Result<(), ChangeError> {
     begin_draining(map, name)?;
     settle_rings(map, moment).map(drop)
@@ -112,7 +138,10 @@ pub(super) fn drain(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Res
 
 fn begin_draining(map: &mut ClusterMap, name: &str) -> Result<(), ChangeError> {
     let member = find_mut(map, name)?;
-    if matches!(member.state, MemberState::Joining { .. }) {
+    if member.is_stateless() {
+        return Ok(());
+    }
+    if !member.has_started() {
         return Err(ChangeError::NotUp { name: name.to_owned() });
     }
     member.state = MemberState::Draining;
@@ -154,6 +183,13 @@ pub(super) fn remove(
     settle_rings(map, moment).map(drop)
 }
 
+/// Removes several lost members in one step, so that no replica is assigned to one of them in between.
+pub(super) fn abandon(map: &mut ClusterMap, names: &[String], moment: Moment<'_>) -> Result<(), ChangeError> {
+    names.iter().try_for_each(|name| forget(map, name))?;
+    // Fragments may share a node for now, because no replacement can join before the quorum is back.
+    settle_rings(map, moment).map(drop)
+}
+
 pub(super) fn replace(
     map: &mut ClusterMap,
     old: &str,
@@ -165,8 +201,8 @@ pub(super) fn replace(
     }
     find_mut(map, old)?;
     let member = find_mut(map, new)?;
-    if let MemberState::Joining { replaces } = &mut member.state {
-        *replaces = Some(old.to_owned());
+    if !member.has_started() {
+        member.state = MemberState::Joining { replaces: Some(old.to_owned()) };
         return Ok(());
     }
     give_way(map, old, moment)?;

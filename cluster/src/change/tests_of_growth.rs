@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::BootId;
 use crate::message::{DeviceRoom, NodeStatus};
 use crate::testing::{self, NOW};
+use crate::{BootId, MemberState};
 
 /// What is wrong with the first device of a machine, or with all of it.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -1,5 +1,7 @@
 //! `kodiak node`: machines that leave a cluster.
 
+mod abandon;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -7,13 +9,14 @@ use clap::{Args, Subcommand};
 use kodiak_cluster::{Change, Member, MemberState, change};
 
 use crate::data;
+use crate::endpoints::shell_word;
 use crate::operator::Operator;
 use crate::output::say;
 use crate::settings::Settings;
 
 const DRAIN: &str = "Example: kodiak node drain n2 --data /srv/kodiak
-Sets the weight of the node's devices to 0. When `kodiak cluster status` shows no partitions on the node
-and no pending backfill, run `kodiak node remove n2`.";
+Sets the weight of the node's devices to 0. When `kodiak cluster watch` has finished,
+run `kodiak node remove n2`.";
 const REMOVE: &str = "Examples:
   kodiak node remove n2 --data /srv/kodiak            a drained node
   kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
@@ -34,6 +37,9 @@ pub enum NodeCommand {
     /// Replace a node with another node.
     #[command(after_help = REPLACE)]
     Replace(Replace),
+    /// Remove permanently lost nodes from a cluster that has lost its quorum with them.
+    #[command(after_help = abandon::EXAMPLES)]
+    Abandon(abandon::Abandon),
 }
 
 /// A machine.
@@ -71,6 +77,7 @@ pub struct Replace {
 /// Runs the command.
 pub fn run(command: NodeCommand) -> Result<()> {
     let (change, name, data) = match command {
+        NodeCommand::Abandon(arguments) => return abandon::run(arguments),
         NodeCommand::Drain(Named { name, data }) => (Change::Drain { name: name.clone() }, name, data),
         NodeCommand::Remove(Remove { node: Named { name, data }, force }) => {
             (Change::Remove { name: name.clone(), force }, name, data)
@@ -99,12 +106,21 @@ pub fn run(command: NodeCommand) -> Result<()> {
              has been copied."
             );
         }
+        Some(old) if old.is_stateless() && old.name == name => {
+            say!("{name} has no devices, so `kodiak node remove {name}` can run now.");
+        }
         Some(Member { name: old, .. }) => {
             say!("Now start {name}. {old} will then be drained if it is up, or removed if it is down.")
         }
         None => {}
     }
+    say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+/// The last line of a command that starts moving data.
+pub fn watch_hint(folder: &Path) -> String {
+    format!("Follow the progress with: kodiak cluster watch --data {}", shell_word(folder))
 }
 
 /// What a machine that has left may still know, and what to do about it.

@@ -77,6 +77,7 @@ fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
              and database.url in its kodiak.toml, and its identity.key, match theirs, then restart it";
         }
         if let Some(shown) = members.last_mut() {
+            shown["voter"] = json!(map.voters().any(|voter| voter.name == member.name));
             shown["other_users"] = json!(strangers.contains(&member.name));
         }
         match (jobs.get(index), members.last_mut()) {
@@ -150,6 +151,7 @@ fn other_users(operator: &Operator) -> Vec<String> {
 
 fn state(member: &Member) -> &'static str {
     match member.state {
+        MemberState::Joining { .. } if member.is_stateless() => "active",
         MemberState::Joining { .. } => "joining",
         MemberState::Active => "active",
         MemberState::Draining => "draining",
@@ -157,8 +159,13 @@ fn state(member: &Member) -> &'static str {
 }
 
 fn describe(member: &Member, status: &Result<NodeStatus, String>, partitions: u64) -> String {
+    let holds = if member.is_stateless() {
+        "no devices, no vote".to_owned()
+    } else {
+        format!("{partitions} partitions")
+    };
     let head = format!(
-        "\n{:10} {:8} {:21} region {} zone {}, {partitions} partitions",
+        "\n{:10} {:8} {:21} region {} zone {}, {holds}",
         member.name,
         state(member),
         member.address.to_string(),
