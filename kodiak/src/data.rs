@@ -1,15 +1,19 @@
 //! The data folder that `kodiak up` makes: devices, rings, credentials, configuration.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use kodiak_auth::{FixedUser, Secret};
+use kodiak_cluster::disk::Slot;
 use kodiak_ring::{NewDevice, RingBuilder};
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
 use rand::RngCore;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 
 use crate::commands::addresses::Addresses;
 use crate::control_plane::descriptor::{NewService, SERVICES};
@@ -46,15 +50,44 @@ pub struct Shape {
     pub services: Addresses,
 }
 
+impl Shape {
+    /// Checks the counts.
+    pub fn check(&self) -> Result<()> {
+        let (devices, replicas) = (self.devices, self.replicas);
+        ensure!(devices > 0 && replicas > 0, "--devices and --replicas must be at least 1");
+        ensure!(replicas <= devices, "{replicas} replicas need {replicas} devices, but there are {devices}");
+        Ok(())
+    }
+}
+
+/// Refuses a folder without a configuration that is nevertheless not new.
+fn check_unused(data: &Path) -> Result<()> {
+    let (folder, device) = (data.display(), Slot { device: "d1".into(), path: data.join("d1") });
+    let is_device_list = |name: &str| name.starts_with("devices-") && name.ends_with(".json");
+    let mut entries = fs::read_dir(data).into_iter().flatten().flatten();
+    ensure!(
+        !device.has_data() && !entries.any(|entry| entry.file_name().to_str().is_some_and(is_device_list)),
+        "{folder} holds the data of a store, but no {CONFIG}. Restore that file from a backup, or choose \
+         another directory with --data"
+    );
+    ensure!(
+        !data.join("cluster").exists(),
+        "{folder} has cluster state but no {CONFIG}, so `kodiak cluster join` or `kodiak cluster init` has not \
+         completed. Run that command again. If this node was a working member, restore {CONFIG} from a backup. \
+         For a standalone store, choose another directory with --data"
+    );
+    Ok(())
+}
+
 /// Makes a data folder, unless it is there; if it was made, what the services chose, for a person. The configuration is
 /// written last: a folder without it was never used, and is made again.
 pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     if data.join(CONFIG).exists() {
         return Ok(None);
     }
+    check_unused(data)?;
+    shape.check()?;
     let (devices, replicas) = (shape.devices, shape.replicas);
-    ensure!(devices > 0 && replicas > 0, "--devices and --replicas must be at least 1");
-    ensure!(replicas <= devices, "{replicas} replicas need {replicas} devices, but there are {devices}");
     make_folder(data)?;
     make_folder(&data.join("rings"))?;
     let names = device_names(devices);
@@ -147,6 +180,7 @@ pub fn settings(
     users: Vec<FixedUser>,
 ) -> Settings {
     Settings {
+        roles: Default::default(),
         cluster,
         proxy: ProxySettings {
             listen: addresses.0,
@@ -220,24 +254,48 @@ pub fn take_guest_shutdown_request(data: &Path) -> bool {
     fs::remove_file(data.join(STOP_GUESTS)).is_ok()
 }
 
-/// Held while a store runs in a folder.
-pub struct Lock(#[expect(dead_code, reason = "the lock lives as long as the file is open")] File);
+/// Held while a server runs in a folder, or a command changes it.
+pub struct Lock(#[expect(dead_code, reason = "the lock lives as long as the files are open")] Vec<File>);
 
 /// Takes the folder for this process; none if another has it.
+///
+/// This locks both `kodiak.lock`, which older releases use, and the folder itself, which works even if it is read-only.
 pub fn lock(data: &Path) -> Result<Option<Lock>> {
-    let path = data.join("kodiak.lock");
-    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = file.with_context(|| format!("cannot open {}", path.display()))?;
-    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Some(Lock(file))),
-        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
+    let (path, mut held) = (data.join("kodiak.lock"), Vec::new());
+    match OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path) {
+        Ok(file) => match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => held.push(file),
+            Err(Errno::WOULDBLOCK) => return Ok(None),
+            Err(error) => return Err(error).with_context(|| format!("cannot lock {}", path.display())),
+        },
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
+        }
+        Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
     }
+    let folder = File::open(data).with_context(|| format!("cannot open {}", data.display()))?;
+    match flock(&folder, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => held.push(folder),
+        Err(Errno::WOULDBLOCK) => return Ok(None),
+        // NFS cannot lock a folder.
+        Err(error) => tracing::debug!(%error, "cannot lock {}", data.display()),
+    }
+    Ok(Some(Lock(held)))
+}
+
+/// The absolute form of a path, with symlinks resolved as far as it exists.
+pub fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = |base: &Path| Some(base.canonicalize().ok()?.join(path.strip_prefix(base).ok()?));
+    path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone()).components().collect()
 }
 
 /// Where `up` keeps its data if it is not told: `$XDG_DATA_HOME/kodiak`, or `~/.local/share/kodiak`.
-pub fn default_folder() -> std::path::PathBuf {
+pub fn default_folder() -> PathBuf {
+    const SYSTEM: &str = "/var/lib/kodiak";
     let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share"));
-    let base = std::env::var_os("XDG_DATA_HOME").map(Into::into).or_else(home);
-    base.unwrap_or_else(|| "/var/lib".into()).join("kodiak")
+    let base = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).or_else(home);
+    let folder = base.map_or_else(|| SYSTEM.into(), |base| base.join("kodiak"));
+    // The home of the package's system user is the data folder itself, unless a store is already below it.
+    let is_system_user = folder == Path::new(SYSTEM).join(".local/share/kodiak");
+    if is_system_user && !folder.join(CONFIG).exists() { SYSTEM.into() } else { folder }
 }

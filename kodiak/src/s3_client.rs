@@ -9,9 +9,8 @@ use hyper::{Method, Uri};
 use kodiak_auth::Secret;
 use kodiak_proxy::s3::AdminClient;
 
-use crate::endpoints::Endpoints;
 use crate::settings::Settings;
-use crate::{data, https, operator};
+use crate::{data, https, operator, running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -38,9 +37,15 @@ impl Target {
             return from_environment(endpoint.clone());
         }
         let folder = self.folder();
-        let Endpoints { s3, .. } = Endpoints::load(&folder).filter(Endpoints::alive).with_context(|| {
+        let endpoints = running::endpoints(&folder).with_context(|| {
             format!(
                 "no server is running in {}: start it with `kodiak up`, or pass --endpoint",
+                folder.display()
+            )
+        })?;
+        let s3 = endpoints.s3.with_context(|| {
+            format!(
+                "the node in {} does not have the proxy role: use a node that has, or pass --endpoint",
                 folder.display()
             )
         })?;

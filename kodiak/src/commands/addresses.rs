@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 use crate::control_plane::descriptor::SERVICES;
+use crate::settings::units;
 
 /// The addresses that were given, by service name.
 #[derive(Clone, Debug, Default)]
@@ -14,8 +15,8 @@ pub struct Addresses(pub BTreeMap<&'static str, SocketAddr>);
 impl Args for Addresses {
     fn augment_args(command: Command) -> Command {
         command.args(SERVICES.iter().map(|service| {
-            let flag = Arg::new(service.name).long(service.name).value_name("IP:PORT");
-            flag.value_parser(value_parser!(SocketAddr)).help(service.help)
+            let flag = Arg::new(service.name).long(service.name).value_name("HOST:PORT");
+            flag.value_parser(units::resolve).help(service.help)
         }))
     }
 

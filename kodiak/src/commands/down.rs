@@ -11,7 +11,7 @@ use kodiak_host::Host;
 use crate::endpoints::Endpoints;
 use crate::output::{complain, say};
 use crate::settings::Settings;
-use crate::{data, operator};
+use crate::{data, operator, running};
 
 /// Guests get time to shut down, requests under way get 10 s, and a checkpoint follows.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -36,7 +36,8 @@ pub struct Down {
 /// Stops the store and waits until it is gone.
 pub fn run(arguments: Down) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
-    let host = (!arguments.keep_guests && folder.exists()).then(|| host(&folder));
+    let host_settings = host_settings(&folder);
+    let host = (!arguments.keep_guests && folder.exists()).then(|| Host::new(host_settings.clone()));
     let host_runs = host.as_ref().is_some_and(|host| host.instance().is_some());
     if host_runs && data::lock(&folder)?.is_some() {
         restart(&folder)?;
@@ -46,7 +47,7 @@ pub fn run(arguments: Down) -> Result<()> {
     // While the lock is held, no new server adopts the daemons that are being stopped.
     let _lock = match idle {
         Some(lock) => lock,
-        None => Some(stop_server(&folder, host_runs)?),
+        None => Some(stop_server(&folder, host_runs.then_some(host_settings.folder.as_path()))?),
     };
     if let Some(host) = host {
         operator::runtime()?.block_on(host.stop()).context("cannot stop libvirt and OVN")?;
@@ -59,10 +60,10 @@ pub fn run(arguments: Down) -> Result<()> {
 }
 
 /// A mistake in the configuration file must not keep the operator from stopping the server.
-fn host(folder: &Path) -> Host {
+fn host_settings(folder: &Path) -> kodiak_host::Settings {
     let default = kodiak_host::Settings::default();
     let default = kodiak_host::Settings { folder: folder.join(&default.folder), ..default };
-    Host::new(Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host))
+    Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host)
 }
 
 /// Guests have outlived the server. They need it for their disks while they shut down.
@@ -77,14 +78,19 @@ fn restart(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn stop_server(folder: &Path, with_guests: bool) -> Result<data::Lock> {
-    let Some(endpoints) = Endpoints::load(folder) else {
-        bail!("the store in {} is starting; try again", folder.display());
+/// With a `host_folder`, the server shuts its guests down first.
+fn stop_server(folder: &Path, host_folder: Option<&Path>) -> Result<data::Lock> {
+    // A killed server holds the lock until its last thread has ended.
+    let Some(endpoints) = running::endpoints(folder).or_else(|| Endpoints::load(folder)) else {
+        bail!("the store in {} is starting, or another command is using it; try again", folder.display());
     };
     let pid = i32::try_from(endpoints.pid).ok().and_then(rustix::process::Pid::from_raw);
     let pid = pid.context("endpoints.json has no valid process ID")?;
     // A full disk must not keep the server from stopping.
-    if with_guests && let Err(error) = data::request_guest_shutdown(folder) {
+    // Older servers look only in the data folder, which `kodiak run` may have read-only.
+    if let Some(host_folder) = host_folder
+        && let Err(error) = data::request_guest_shutdown(folder).or(data::request_guest_shutdown(host_folder))
+    {
         complain(format_args!("Warning: guests are powered off without a shutdown: {error:#}"));
     }
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).context("cannot stop the store")?;

@@ -1,5 +1,7 @@
 //! `kodiak up`: a store on this machine.
 
+mod ignored;
+
 use std::fs::OpenOptions;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -13,21 +15,23 @@ use clap::Args;
 use crate::commands::addresses::Addresses;
 use crate::control_plane::descriptor::SERVICES;
 use crate::data::{self, Shape};
-use crate::endpoints::{self, Endpoints};
+use crate::endpoints::Endpoints;
 use crate::output::{complain, say, tell};
+use crate::running::{self, Registration};
 use crate::serve;
-use crate::settings::Settings;
+use crate::settings::{Settings, units};
 
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
   kodiak up -d                                     in the background
   kodiak up --tls                                  with HTTPS and a local certificate authority
   kodiak up --data /srv/kodiak --devices 4 --replicas 2
-  kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json";
+  kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json
+The first start saves the addresses in kodiak.toml. Later, they override it for one run.
+An option that cannot take effect prints a warning.";
 
 /// How long a start in the background may take before it is given up.
 const PATIENCE: Duration = Duration::from_secs(120);
-const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See `kodiak up --help`.
 #[derive(Args, Debug)]
@@ -36,24 +40,26 @@ pub struct Up {
     /// Data directory, created on first start. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Listen address (IP:PORT) for Swift and S3. Port 0 picks a free port, and makes the other addresses
-    /// default to free ports. Default: 127.0.0.1:8080 on first start, then the value in kodiak.toml.
-    #[arg(long)]
+    /// Listen address (HOST:PORT) for Swift and S3. Port 0 picks a free port; on first start, the other
+    /// addresses then default to free ports too. Default: 127.0.0.1:8080 on first start, then the value in
+    /// kodiak.toml.
+    #[arg(long, value_parser = units::resolve)]
     listen: Option<SocketAddr>,
-    /// Listen address for metrics. Default: the --listen address with its port plus 1.
-    #[arg(long)]
+    /// Listen address for metrics. Default: the --listen address with its port plus 1, unless that is the
+    /// cluster port.
+    #[arg(long, value_parser = units::resolve)]
     metrics: Option<SocketAddr>,
     /// Listen address for the identity service. Default on first start: the --listen IP, port 5000.
-    #[arg(long)]
+    #[arg(long, value_parser = units::resolve)]
     identity: Option<SocketAddr>,
     #[command(flatten)]
     services: Addresses,
-    /// Number of devices to create as subdirectories of the data directory. First start only.
-    #[arg(long, default_value_t = 3)]
-    devices: u16,
-    /// Replica count, at most --devices. First start only.
-    #[arg(long, default_value_t = 1)]
-    replicas: u16,
+    /// Number of devices to create as subdirectories of the data directory. First start only. Default: 3.
+    #[arg(long)]
+    devices: Option<u16>,
+    /// Replica count, at most --devices. First start only. Default: 1.
+    #[arg(long)]
+    replicas: Option<u16>,
     /// Serve HTTPS on every listener. Unless kodiak.toml has a `[tls]` section, this adds one with a local
     /// certificate authority. Later starts then use HTTPS without the flag.
     #[arg(long)]
@@ -63,20 +69,72 @@ pub struct Up {
     detach: bool,
 }
 
+impl Up {
+    /// The address options that were given, by name.
+    fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        let own = [("listen", self.listen), ("metrics", self.metrics), ("identity", self.identity)];
+        let own = own.into_iter().filter_map(|(name, address)| Some((name, address?)));
+        own.chain(self.services.0.clone()).collect()
+    }
+
+    fn shape(&self) -> Shape {
+        let listen = self.listen.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 8080)));
+        let at = |port| SocketAddr::new(listen.ip(), if listen.port() == 0 { 0 } else { port });
+        Shape {
+            devices: self.devices.unwrap_or(3),
+            replicas: self.replicas.unwrap_or(1),
+            listen,
+            metrics: self.metrics.unwrap_or(at(listen.port().wrapping_add(1))),
+            identity: self.identity.unwrap_or(at(data::identity_port(listen))),
+            services: self.services.clone(),
+        }
+    }
+
+    fn override_addresses(&self, settings: &mut Settings) {
+        if let Some(listen) = self.listen {
+            settings.proxy.listen = listen;
+            let metrics = self.shape().metrics;
+            // On a member, the port after the proxy's is often the cluster port.
+            if metrics.port() == 0 || settings.cluster.listen.is_none_or(|own| own.port() != metrics.port()) {
+                settings.metrics.listen = settings.metrics.listen.map(|_| metrics);
+            }
+        }
+        settings.metrics.listen = self.metrics.or(settings.metrics.listen);
+        if let (Some(listen), Some(settings)) = (self.identity, &mut settings.identity) {
+            settings.listen = listen;
+        }
+        for service in SERVICES {
+            if let Some(listen) = self.services.0.get(service.name) {
+                (service.set_listen)(settings, *listen);
+            }
+        }
+    }
+
+    fn warn_about_ignored(
+        &self,
+        settings: &Settings,
+        running: Option<&Endpoints>,
+        folder: &Path,
+    ) -> Result<()> {
+        let first_start = ignored::first_start_options(self, settings)?;
+        for warning in first_start.into_iter().chain(ignored::addresses(self, settings, running, folder)) {
+            complain(format_args!("Warning: {warning}"));
+        }
+        Ok(())
+    }
+}
+
 /// Starts the store, or says that it runs.
 pub fn run(arguments: Up) -> Result<()> {
     let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
-    let listen = arguments.listen.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 8080)));
-    let next_port = if listen.port() == 0 { 0 } else { listen.port().wrapping_add(1) };
-    let metrics = arguments.metrics.unwrap_or(SocketAddr::new(listen.ip(), next_port));
-    let at = |port| SocketAddr::new(listen.ip(), if listen.port() == 0 { 0 } else { port });
-    let identity = arguments.identity.unwrap_or(at(data::identity_port(listen)));
-    let (devices, replicas) = (arguments.devices, arguments.replicas);
-    let shape = Shape { devices, replicas, listen, metrics, identity, services: arguments.services.clone() };
-    let made = data::create(&folder, &shape)?;
+    let shape = arguments.shape();
+    if !folder.exists() {
+        shape.check()?;
+        data::make_folder(&folder)?;
+    }
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
-    let Some(lock) = lock_unless_up(&folder)? else { return already(&folder, arguments.tls) };
-    if let Some(notes) = made {
+    let Some(lock) = running::lock_unless_serving(&folder)? else { return already(&folder, &arguments) };
+    if let Some(notes) = data::create(&folder, &shape)? {
         tell!(
             "Created a store in {}: {} devices, {} replicas. {notes}",
             folder.display(),
@@ -84,77 +142,44 @@ pub fn run(arguments: Up) -> Result<()> {
             shape.replicas
         );
     }
-    endpoints::remove(&folder)?;
-    data::take_guest_shutdown_request(&folder);
     if arguments.tls {
         crate::https::enable(&folder)?;
     }
     let mut settings = Settings::load(&folder.join(data::CONFIG))?;
-    for service in SERVICES.iter().filter(|service| (service.address)(&settings).is_none()) {
-        let name = service.name;
-        if arguments.services.0.contains_key(name) {
-            complain(format_args!(
-                "Warning: --{name} has no effect, because kodiak.toml has no [{name}] section."
-            ));
-        }
-    }
+    arguments.warn_about_ignored(&settings, None, &folder)?;
+    let registration = Registration::new(&folder, lock, &settings);
     if arguments.detach {
-        drop(lock);
+        drop(registration);
         return detach(&folder, &arguments);
     }
-    if let Some(listen) = arguments.listen {
-        settings.proxy.listen = listen;
-        settings.metrics.listen = settings.metrics.listen.map(|_| metrics);
-    }
-    settings.metrics.listen = arguments.metrics.or(settings.metrics.listen);
-    if let (Some(listen), Some(settings)) = (arguments.identity, &mut settings.identity) {
-        settings.listen = listen;
-    }
-    for service in SERVICES {
-        if let Some(listen) = arguments.services.0.get(service.name) {
-            (service.set_listen)(&mut settings, *listen);
-        }
-    }
-    let served = serve::serve(settings, Some(&folder), |endpoints| {
-        endpoints.save(&folder)?;
-        tell!("Kodiak is up.\n\n{}", endpoints.describe());
-        Ok(())
-    });
-    endpoints::remove(&folder)?;
-    drop(lock);
-    served
-}
-
-/// Takes the folder's lock. Waits while its holder is not serving, because it is starting, stopping or was killed.
-fn lock_unless_up(folder: &Path) -> Result<Option<data::Lock>> {
-    let (begun, mut announced) = (Instant::now(), false);
-    loop {
-        let lock = data::lock(folder)?;
-        let is_up = || Endpoints::load(folder).is_some_and(|endpoints| endpoints.alive());
-        if lock.is_some() || is_up() || begun.elapsed() > LOCK_TIMEOUT {
-            return Ok(lock);
-        }
+    arguments.override_addresses(&mut settings);
+    let mut announced = false;
+    serve::serve(settings, Some(&folder), |endpoints| {
+        registration.publish(endpoints)?;
         if !std::mem::replace(&mut announced, true) {
-            complain(format_args!("Waiting for another process that is using {}.", folder.display()));
+            tell!("Kodiak is up.\n\n{}", endpoints.describe());
         }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        Ok(())
+    })
 }
 
-fn already(folder: &Path, wants_tls: bool) -> Result<()> {
-    match Endpoints::load(folder).filter(Endpoints::alive) {
-        Some(endpoints) if wants_tls && !endpoints.s3.url.starts_with("https://") => {
-            bail!(
-                "Kodiak is running without HTTPS. Stop it first: kodiak down --keep-guests --data {}",
-                folder.display()
-            )
-        }
-        Some(endpoints) => {
-            say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, endpoints.describe());
-            Ok(())
-        }
-        None => bail!("another process is starting or stopping the store in {}", folder.display()),
+fn already(folder: &Path, arguments: &Up) -> Result<()> {
+    let Some(endpoints) = running::endpoints(folder) else {
+        bail!("another process is starting, stopping or changing the store in {}", folder.display())
+    };
+    if arguments.tls && !endpoints.uses_tls() {
+        bail!(
+            "Kodiak is running without HTTPS. Stop it first: kodiak down --keep-guests --data {}",
+            folder.display()
+        );
     }
+    let compared = Settings::load(&folder.join(data::CONFIG))
+        .and_then(|settings| arguments.warn_about_ignored(&settings, Some(&endpoints), folder));
+    if let Err(error) = compared {
+        complain(format_args!("Warning: no option takes effect, and the next start would fail: {error:#}"));
+    }
+    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, endpoints.describe());
+    Ok(())
 }
 
 fn detach(folder: &Path, arguments: &Up) -> Result<()> {
@@ -163,10 +188,7 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("up").arg("--data").arg(folder);
-    let own =
-        [("listen", arguments.listen), ("metrics", arguments.metrics), ("identity", arguments.identity)];
-    let own = own.into_iter().filter_map(|(name, address)| Some((name, address?)));
-    for (name, address) in own.chain(arguments.services.0.clone()) {
+    for (name, address) in arguments.addresses() {
         command.arg(format!("--{name}")).arg(address.to_string());
     }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out).process_group(0);

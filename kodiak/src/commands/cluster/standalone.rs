@@ -9,20 +9,22 @@ use serde_json::{Value, json};
 
 use super::dispersion::{describe_lost_quorum, partitions_without_quorum};
 use super::status::gib;
-use crate::endpoints::Endpoints;
 use crate::object_plane::readiness::{DeviceHealth, Readiness};
 use crate::object_plane::standalone;
 use crate::settings::Settings;
-use crate::{https, operator, serve};
+use crate::{https, operator, running, serve};
 
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status as JSON and as text.
 pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value, String)> {
     let placement = serve::placement(settings)?;
-    let running = Endpoints::load(folder).filter(Endpoints::alive);
+    let running = running::endpoints(folder);
     let mut text = match &running {
-        Some(endpoints) => format!("up, process {}, {}", endpoints.pid, endpoints.s3.url),
+        Some(endpoints) => {
+            let url = endpoints.s3.as_ref().map(|s3| format!(", {}", s3.url));
+            format!("up, process {}{}", endpoints.pid, url.unwrap_or_default())
+        }
         None => "down".to_owned(),
     };
     let ring = &placement.objects.first().context("no object ring")?.ring;
@@ -94,7 +96,8 @@ fn describe(device: &DeviceSettings, health: &DeviceHealth) -> (Value, String) {
     (value, text)
 }
 
-fn fetch_readiness(settings: &Settings, metrics_url: &str) -> Result<Readiness> {
+/// Gets `/readyz` from the running server.
+pub fn fetch_readiness(settings: &Settings, metrics_url: &str) -> Result<Readiness> {
     let url = format!("{}/readyz", metrics_url.trim_end_matches("/metrics"));
     let request = https::command_client(settings)?.get(url).timeout(READINESS_TIMEOUT);
     operator::runtime()?.block_on(async { Ok(request.send().await?.json().await?) })

@@ -1,0 +1,92 @@
+//! Warnings about the options of `kodiak up` that cannot take effect.
+//!
+//! They are not errors, because scripts and service units repeat the options of the first start.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::Up;
+use crate::control_plane::descriptor::SERVICES;
+use crate::endpoints::{Endpoints, shell_word};
+use crate::roles::Role;
+use crate::serve;
+use crate::settings::Settings;
+
+/// `--devices` and `--replicas`, where they differ from the existing store.
+pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let devices = settings.storage.devices.len();
+    if let Some(wanted) = arguments.devices.filter(|wanted| usize::from(*wanted) != devices) {
+        warnings.push(format!(
+            "--devices {wanted} has no effect after the first start: this node's device count is {devices}. \
+             See `kodiak device --help`"
+        ));
+    }
+    if let Some(wanted) = arguments.replicas {
+        let replicas = serve::placement(settings)?.objects.first().map_or(0, |policy| policy.ring.replicas());
+        if usize::from(wanted) != replicas {
+            warnings.push(format!(
+                "--replicas {wanted} has no effect after the first start: the replica count is {replicas}. \
+                 See `kodiak cluster set-replicas --help`"
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// The address options of listeners that this node does not have, or that `running` has bound elsewhere.
+pub fn addresses(
+    arguments: &Up,
+    settings: &Settings,
+    running: Option<&Endpoints>,
+    folder: &Path,
+) -> Vec<String> {
+    let warning = |(name, wanted): (&str, SocketAddr)| {
+        let why = match (configured(name, settings), running) {
+            (Err(why), _) => why,
+            (Ok(_), None) => return None,
+            (Ok(configured), Some(endpoints)) => {
+                let is_wanted =
+                    |own: SocketAddr| own == wanted || wanted.port() == 0 && own.ip() == wanted.ip();
+                if bound(name, endpoints).or(configured).is_some_and(is_wanted) {
+                    return None;
+                }
+                let folder = shell_word(folder);
+                format!("Kodiak is already running. Stop it first: kodiak down --keep-guests --data {folder}")
+            }
+        };
+        Some(format!("--{name} has no effect, because {why}"))
+    };
+    arguments.addresses().into_iter().filter_map(warning).collect()
+}
+
+/// The configured address of the listener that an option sets, or why there is no such listener.
+fn configured(option: &str, settings: &Settings) -> Result<Option<SocketAddr>, String> {
+    let (role, role_name, address) = match option {
+        "metrics" => return Ok(settings.metrics.listen),
+        "listen" => (Role::Proxy, "proxy", Some(settings.proxy.listen)),
+        "identity" => (Role::Api, "api", settings.identity.as_ref().map(|identity| identity.listen)),
+        _ => {
+            let service = SERVICES.iter().find(|service| service.name == option);
+            (Role::Api, "api", service.and_then(|service| (service.address)(settings)).map(|own| own.listen))
+        }
+    };
+    match address {
+        _ if !settings.roles.has(role) => Err(format!("this node does not have the {role_name} role.")),
+        None => Err(format!("kodiak.toml has no [{option}] section.")),
+        address => Ok(address),
+    }
+}
+
+/// The address in a listener's published URL. A `public_url` with a host name gives none.
+fn bound(option: &str, endpoints: &Endpoints) -> Option<SocketAddr> {
+    let url = match option {
+        "metrics" => endpoints.metrics.as_ref()?,
+        "listen" => &endpoints.s3.as_ref()?.url,
+        "identity" => &endpoints.identity.as_ref()?.auth_url,
+        service => endpoints.services.get(service)?,
+    };
+    url.split('/').nth(2)?.parse().ok()
+}
