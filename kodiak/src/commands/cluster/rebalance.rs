@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use kodiak_cluster::Change;
 
+use crate::commands::node::watch_hint;
 use crate::data;
 use crate::operator::Operator;
 use crate::output::say;
@@ -23,7 +24,8 @@ pub struct Rebalance {
 
 /// Rebalances all rings once.
 pub fn run(arguments: Rebalance) -> Result<()> {
-    let mut operator = Operator::open(&arguments.data.unwrap_or_else(data::default_folder))?;
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let mut operator = Operator::open(&folder)?;
     operator.refresh()?;
     let before = operator.map().epoch;
     operator.change(Change::Rebalance)?;
@@ -35,5 +37,6 @@ pub fn run(arguments: Rebalance) -> Result<()> {
     for (name, file, _) in map.rings() {
         say!("Map {}: the {name} ring has a balance of {:.2}%.", map.epoch, file.builder()?.balance());
     }
+    say!("{}", watch_hint(&folder));
     Ok(())
 }

@@ -1,0 +1,193 @@
+//! `kodiak cluster watch`: follows data movement until every replica is in place.
+
+mod members;
+mod single;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::data;
+use crate::operator::Operator;
+use crate::output::{complain, say};
+use crate::progress::Progress;
+use crate::settings::Settings;
+
+pub const EXAMPLES: &str = "Examples:
+  kodiak cluster watch --data /srv/kodiak
+  kodiak cluster watch --data /srv/kodiak --timeout 2h && kodiak node remove n2 --data /srv/kodiak
+  kodiak cluster watch --data /srv/kodiak --timeout 0 --json      check once
+Works on a standalone node too. Interrupting the command does not stop the work. Exit codes:
+  0  every node uses the newest rings, and no backfill, handoff or deferred move is left
+  1  the command failed
+  2  the timeout has expired";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A poll reads every partition's digest, so a slow one is followed by a pause this many times as long.
+const PAUSE_FACTOR: u32 = 2;
+
+/// See [`super::ClusterCommand::Watch`].
+#[derive(Args, Debug)]
+pub struct Watch {
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// Give up after this time, in seconds or as in 30s, 10m or 2h. Default: never.
+    #[arg(long, value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Print the final state as JSON. Progress goes to standard error.
+    #[arg(long)]
+    json: bool,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, humantime::DurationError> {
+    text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
+}
+
+/// The result of one poll. The counts are partition replicas.
+#[derive(Default, Serialize)]
+struct Observation {
+    /// The newest cluster map. A standalone node has none.
+    epoch: Option<u64>,
+    /// Assigned to a device that has not been backfilled yet.
+    missing: u64,
+    /// Still on a device that the rings no longer assign them to.
+    handoffs: u64,
+    /// Moves and new replicas that are not in the rings yet. An estimate.
+    deferred: u64,
+    /// What holds up the work, or hides its state, and what the operator can do about it.
+    waiting_for: Vec<String>,
+    /// What the operator should know, although there is no data to move for it.
+    warnings: Vec<String>,
+    /// A node has not reported, so the counts may be too low.
+    #[serde(skip)]
+    is_partial: bool,
+}
+
+impl Observation {
+    fn remaining(&self) -> u64 {
+        self.missing + self.handoffs + self.deferred
+    }
+
+    fn is_complete(&self) -> bool {
+        self.remaining() == 0 && self.waiting_for.is_empty()
+    }
+
+    /// Records why a node's counts are unknown.
+    fn lacks_report(&mut self, why: String) {
+        self.waiting_for.push(why);
+        self.is_partial = true;
+    }
+}
+
+/// Turns the amounts of remaining work into progress. New work raises the total, and never lowers what is done.
+#[derive(Default)]
+struct Tally {
+    done: u64,
+    remaining: u64,
+}
+
+impl Tally {
+    fn record(&mut self, seen: &Observation) {
+        if seen.is_partial {
+            self.remaining = self.remaining.max(seen.remaining());
+        } else {
+            self.done += self.remaining.saturating_sub(seen.remaining());
+            self.remaining = seen.remaining();
+        }
+    }
+}
+
+/// Polls until the work is complete or the timeout expires.
+pub fn run(arguments: Watch) -> Result<()> {
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let config = folder.join(data::CONFIG);
+    let is_member = Settings::load(&config)?.cluster.folder.is_some();
+    let poll = || {
+        // The operator may change the configuration and restart the node meanwhile.
+        let settings = Settings::load(&config)?;
+        match is_member {
+            true => members::observe(Operator::open(&folder)?, &settings),
+            false => single::observe(&folder, &settings),
+        }
+    };
+    let progress = Progress::new("Partition moves", 0);
+    let last = follow(poll, &progress, arguments.timeout)?;
+    let seconds_left = progress.remaining().map(|left| left.as_secs());
+    drop(progress);
+    last.warnings.iter().for_each(|warning| complain(format_args!("Warning: {warning}")));
+    if arguments.json {
+        let mut report = json!(last);
+        (report["complete"], report["seconds_left"]) = (json!(last.is_complete()), json!(seconds_left));
+        say!("{report:#}");
+    } else if last.is_complete() {
+        say!(
+            "All data is in place{}.",
+            last.epoch.map(|epoch| format!(" for map {epoch}")).unwrap_or_default()
+        );
+    }
+    if !last.is_complete() {
+        let Observation { missing, handoffs, deferred, waiting_for, .. } = &last;
+        let waits: String = waiting_for.iter().map(|why| format!("\n  {why}")).collect();
+        complain(format_args!(
+            "Timed out with {missing} partitions to backfill, {handoffs} handoffs and {deferred} deferred moves.{waits}"
+        ));
+        std::process::exit(2);
+    }
+    Ok(())
+}
+
+/// Returns the last observation.
+fn follow(
+    poll: impl Fn() -> Result<Observation>,
+    progress: &Progress,
+    timeout: Option<Duration>,
+) -> Result<Observation> {
+    let (begun, mut tally, mut reported) = (Instant::now(), Tally::default(), Vec::new());
+    loop {
+        let polled = Instant::now();
+        let seen = poll()?;
+        tally.record(&seen);
+        if tally.done + tally.remaining > 0 {
+            progress.set(tally.done, tally.done + tally.remaining);
+        }
+        if seen.is_complete() {
+            if tally.done > 0 {
+                progress.finish();
+            }
+            return Ok(seen);
+        }
+        let left = timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(begun.elapsed()));
+        if left.is_zero() {
+            return Ok(seen);
+        }
+        for why in seen.waiting_for.iter().filter(|why| !reported.contains(*why)) {
+            progress.note(&format!("Waiting: {why}"));
+        }
+        reported = seen.waiting_for;
+        std::thread::sleep(POLL_INTERVAL.max(polled.elapsed() * PAUSE_FACTOR).min(left));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_new_work_nor_a_silent_node_counts_as_progress() {
+        let mut tally = Tally::default();
+        let mut record = |missing, is_partial| {
+            tally.record(&Observation { missing, is_partial, ..Observation::default() });
+            (tally.done, tally.remaining)
+        };
+        assert_eq!(record(100, false), (0, 100));
+        assert_eq!(record(60, false), (40, 60));
+        assert_eq!(record(10, true), (40, 60));
+        assert_eq!(record(80, false), (40, 80));
+        assert_eq!(record(0, false), (120, 0));
+    }
+}
