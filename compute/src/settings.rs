@@ -69,7 +69,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Validates the section. The error names the key.
+    pub fn check(&self) -> Result<(), String> {
         let ratios = [
             ("cpu", self.cpu_allocation_ratio),
             ("ram", self.ram_allocation_ratio),

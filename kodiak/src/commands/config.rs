@@ -1,31 +1,59 @@
 //! `kodiak config`: checks configurations.
 
+mod listeners;
+mod services;
+mod storage;
+
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Subcommand;
 
-use crate::output::say;
-use crate::serve;
+use crate::output::{complain, say};
 use crate::settings::Settings;
+
+const CHECK: &str = "Example: kodiak config check /etc/kodiak/kodiak.toml
+Lists every problem that would stop the node from starting, and exits with 1 if there is one. Conditions that
+may be temporary, such as an unmounted disk, are warnings. The node may be running. No database, storage back
+end or other node is contacted.";
 
 /// See `kodiak config --help`.
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
-    /// Validate a configuration file, its rings, its placement key and its TLS files.
-    #[command(after_help = "Example: kodiak config check /etc/kodiak/kodiak.toml")]
+    /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.
+    #[command(after_help = CHECK)]
     Check {
         /// Path to the configuration file.
         file: PathBuf,
     },
 }
 
+/// What the checks have found.
+#[derive(Default)]
+struct Findings {
+    errors: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Findings {
+    /// Records the error of a check, so that the other checks still run.
+    fn record<T>(&mut self, result: Result<T>) -> Option<T> {
+        result.map_err(|error| self.errors.push(format!("{error:#}"))).ok()
+    }
+}
+
 /// Runs the command.
 pub fn run(command: ConfigCommand) -> Result<()> {
     let ConfigCommand::Check { file } = command;
     let settings = Settings::load(&file)?;
-    serve::placement(&settings)?;
-    crate::https::check(&settings)?;
+    let mut findings = Findings::default();
+    storage::check(&settings, &mut findings);
+    listeners::check(&settings, &mut findings);
+    services::check(&settings, &mut findings);
+    findings.warnings.iter().for_each(|warning| complain(format_args!("Warning: {warning}")));
+    if !findings.errors.is_empty() {
+        bail!("{} is not valid:\n  {}", file.display(), findings.errors.join("\n  "));
+    }
     say!("{} is valid.", file.display());
     Ok(())
 }

@@ -49,6 +49,14 @@ impl EncryptionSettings {
     pub fn is_default(&self) -> bool {
         !self.always && self.root_key.is_none() && !self.customer_keys_over_http
     }
+
+    /// Reads the root key file, if one is set.
+    ///
+    /// # Errors
+    /// If the file is unreadable or holds no valid key.
+    pub fn check(&self) -> Result<(), KeyError> {
+        self.root_key.as_deref().map(root::read).transpose().map(drop)
+    }
 }
 
 /// Why a key cannot be used or changed.

@@ -1,0 +1,104 @@
+//! Checks of the proxy's and the control plane's sections, with the code that validates them at start-up.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use kodiak_service::keystone::Keystone;
+use kodiak_service::vault::Vault;
+
+use super::Findings;
+use crate::object_plane::webhooks;
+use crate::roles::Role;
+use crate::settings::Settings;
+
+pub(super) fn check(settings: &Settings, findings: &mut Findings) {
+    check_proxy(settings, findings);
+    if !settings.has_services() {
+        return;
+    }
+    findings.record(check_database(settings));
+    if let Some(identity) = &settings.identity {
+        findings.record(identity.check().map_err(explain).context("[identity]"));
+        let key = check_master_key(settings, &identity.master_key, findings);
+        findings.record(key);
+    }
+    if !settings.runs_services() {
+        return;
+    }
+    findings.record(settings.chunks.check().map_err(explain));
+    if let Some(image) = &settings.image {
+        findings.record(image.check(&settings.chunks).map_err(explain).context("[image]"));
+    }
+    if let Some(volume) = &settings.volume {
+        findings.record(kodiak_volume::policy(&volume.policy).context("[volume.policy]"));
+    }
+    if let Some(network) = &settings.network {
+        findings.record(kodiak_network::policy(&network.policy).context("[network.policy]"));
+    }
+    if let Some(compute) = &settings.compute {
+        findings.record(compute.check().map_err(anyhow::Error::msg));
+        findings.record(kodiak_compute::policy(&compute.policy).context("[compute.policy]"));
+        if !cfg!(feature = "libvirt") {
+            findings.errors.push("this build has no libvirt support: remove the [compute] section".into());
+        }
+    }
+    if let Some(dashboard) = &settings.dashboard {
+        findings.record(dashboard.check().map_err(anyhow::Error::msg));
+    }
+}
+
+/// The message of an internal error is meant for API clients, and only its source says what is wrong.
+fn explain(error: kodiak_service::Error) -> anyhow::Error {
+    match error {
+        kodiak_service::Error::Internal(source) => anyhow!(source),
+        error => error.into(),
+    }
+}
+
+fn check_proxy(settings: &Settings, findings: &mut Findings) {
+    let proxy = &settings.proxy;
+    if settings.roles.has(Role::Proxy) && settings.users.is_empty() {
+        findings.errors.push("the configuration has no [[user]] entry: add one".into());
+    }
+    if settings.roles.has(Role::Proxy) && proxy.server.max_connections == 0 {
+        findings.errors.push("proxy.server.max_connections is 0: use at least 1".into());
+    }
+    findings.record(proxy.encryption.check().context("proxy.encryption.root_key"));
+    findings.record(webhooks::build(&proxy.webhooks));
+    if let Some(keystone) = &proxy.keystone {
+        findings.record(Keystone::new(keystone.clone()).map_err(explain).context("[proxy.keystone]"));
+    }
+}
+
+fn check_database(settings: &Settings) -> Result<()> {
+    let database = &settings.database;
+    ensure!(database.connections > 0, "database.connections is 0: use at least 1");
+    match &database.url {
+        Some(url) => kodiak_service::db::check_url(url.expose()).context("database.url"),
+        None => check_creatable("database.file", &database.file),
+    }
+}
+
+fn check_master_key(settings: &Settings, file: &Path, findings: &mut Findings) -> Result<()> {
+    let shown = file.display();
+    if file.exists() {
+        return Vault::open(file, false).map(drop).with_context(|| format!("identity.master_key {shown}"));
+    }
+    if settings.database.url.is_some() || settings.database.file.exists() {
+        findings.warnings.push(format!(
+            "identity.master_key {shown} does not exist. Identity creates it only if its database is new"
+        ));
+    }
+    check_creatable("identity.master_key", file)
+}
+
+/// The server creates such a file, but not its directory.
+fn check_creatable(key: &str, file: &Path) -> Result<()> {
+    let (shown, file) = (file.display(), std::path::absolute(file)?);
+    ensure!(!file.is_dir(), "{key} is {shown}, which is a directory: name a file");
+    ensure!(
+        file.parent().is_some_and(Path::is_dir),
+        "{key} is {shown}, whose directory does not exist: create it"
+    );
+    Ok(())
+}
