@@ -1,5 +1,6 @@
 //! Checks the configuration keys against the released ones and against `docs/configuration.md`.
 
+mod classification;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,9 @@ struct Row {
 
 /// The paths of the tables that a heading names. A `key = "value"` in the heading selects a variant.
 fn tables(heading: &str) -> Vec<String> {
+    if heading == "## Top-level keys" {
+        return vec![String::new()];
+    }
     let variant = heading.split('"').nth(1).map(|name| format!("({name})")).unwrap_or_default();
     let names = quoted(heading).filter(|name| name.starts_with('['));
     names.map(|name| format!("{}{variant}", name.trim_matches(['[', ']']))).collect()
@@ -44,7 +48,7 @@ fn documented() -> BTreeMap<String, Row> {
             let ["", name, kind, default, description, ""] = cells[..] else {
                 panic!("expected key, type, default and description: {line}");
             };
-            let path = format!("{table}.{}", name.trim_matches('`'));
+            let path = format!("{table}.{}", name.trim_matches('`')).trim_start_matches('.').to_owned();
             let row = Row { kind: kind.into(), default: default.into(), description: description.into() };
             assert!(!description.is_empty(), "{path} has no description");
             assert!(rows.insert(path.clone(), row).is_none(), "{path} is documented twice");
@@ -95,10 +99,15 @@ fn the_reference_lists_exactly_the_keys_that_exist() {
 #[test]
 fn the_reference_has_the_real_types_defaults_and_enum_values() {
     let (rows, mut wrong) = (documented(), Vec::new());
-    for (path, key) in schema::keys() {
+    for (path, mut key) in schema::keys() {
         let Some(row) = rows.get(&path) else { continue };
-        if row.kind != key.kind {
-            wrong.push(format!("{path}: the type is {}, not {}", key.kind, row.kind));
+        if path == "roles" {
+            // The schema sees only defaults that are written to the file.
+            key.default = Some(json!(crate::roles::Roles::default()));
+        }
+        let kind = classification::documented_type(&path).unwrap_or(key.kind);
+        if row.kind != kind {
+            wrong.push(format!("{path}: the type is {kind}, not {}", row.kind));
         }
         if path != CPU_DEPENDENT && parse_default(&row.default) != key.default {
             let real = key.default.as_ref().map_or("required".to_owned(), Value::to_string);
