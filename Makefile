@@ -3,6 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
+	package operator-smoke operator \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -18,6 +19,10 @@ BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
+# The prometheus package has promtool.
+OPERATOR_PACKAGES := prometheus pgbouncer
+# What the test of the Debian package needs.
+INSTALL_PACKAGES := dpkg-dev adduser systemd man-db zsh fish
 # The client tests in the gate, by file in tests/clients.
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
@@ -45,6 +50,10 @@ dev: ## Build the binaries and all tests in the dev profile
 	@scripts/packages $(TEST_PACKAGES)
 	@scripts/cargo-build --workspace --lib --bins --tests
 
+package: server ## Build a Debian package in target/debian
+	@scripts/packages dpkg-dev
+	@$(ENV) scripts/package "$$CARGO_TARGET_DIR/release/kodiak" "$$CARGO_TARGET_DIR/debian"
+
 up: server ## Build and start Kodiak on this machine, and print its credentials
 	@scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
 	@scripts/novnc "$$(scripts/data-folder $(ARGS))/novnc" || echo "Warning: noVNC is missing, so consoles will not open in a browser." >&2
@@ -59,10 +68,10 @@ down: ## Stop Kodiak and its servers
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
 
 test: dev ## Run the gate, as CI does
-	@scripts/suites lint unit compatibility smoke cloud-smoke dashboard-smoke
+	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients applications hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -88,6 +97,14 @@ compatibility: dev ## Check that released data, commands and routes still work
 
 smoke: dev ## Test each service briefly with real clients
 	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
+
+operator-smoke: dev ## Test the operator's commands briefly, on loopback
+	@scripts/packages $(OPERATOR_PACKAGES)
+	@scripts/postgres scripts/pytest -n 2 -m "not long" tests/operator
+
+operator: dev ## Test installation, growth, roles and database failures (the package tests need root)
+	@scripts/packages $(OPERATOR_PACKAGES) $(INSTALL_PACKAGES) $(SERVER_PACKAGES)
+	@scripts/postgres scripts/pytest -n 2 --dist loadfile tests/operator
 
 cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@scripts/packages $(CLOUD_PACKAGES)
