@@ -12,6 +12,7 @@
 
 mod api;
 mod clients;
+mod deployment;
 mod drivers;
 mod manager;
 mod model;
@@ -34,6 +35,7 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 
 pub use api::actions;
 pub use clients::Glance;
+pub use deployment::{Deployment, Role};
 pub use drivers::take_usual_group;
 pub use manager::{Dependencies, Volumes};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
@@ -41,6 +43,15 @@ pub use settings::{BackendSettings, IscsiSettings, Settings};
 /// Opens it with what it needs of others.
 pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Volumes>> {
     Box::pin(Volumes::open(settings, given))
+}
+
+/// Like [`open`], for a process that is one of several or that runs only a part of the service.
+pub fn open_as(
+    deployment: Deployment,
+    settings: Settings,
+    given: Dependencies,
+) -> BoxFuture<'static, Result<Volumes>> {
+    Box::pin(Volumes::open_as(deployment, settings, given))
 }
 
 /// All routes with their rules.

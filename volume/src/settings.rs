@@ -18,13 +18,14 @@ pub struct Settings {
     /// Where clients reach it, without `/v3`, if that is not the host that they ask for: behind a balancer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_url: Option<String>,
-    /// Name of this machine among those that keep volumes. Never changed while it keeps any. Default `local`.
+    /// Name of this machine among those that keep volumes. Unique in a cluster, and never changed while it keeps any.
+    /// Default `local`.
     pub host: String,
     /// Availability zone of this machine's back ends. Default `nova`, which is also that of Nova's machines.
     pub availability_zone: String,
     /// Folder of the sockets on which volumes are served; of images while they are converted, which need room there; and of what
     /// was just written to volumes in the object store, up to 128 MiB each, whose flushes in a cloud of one machine are much quicker
-    /// if it is on the disk of the database's file. Its path is short: at most 65 characters. Default `nbd`.
+    /// if it is on the disk of the database's file. A path of more than 65 characters gets a link in `/tmp`. Default `nbd`.
     pub exports: PathBuf,
     /// Where volumes are kept, by names that volume types can ask for as `volume_backend_name`. Default: `file`. What `kodiak up`
     /// finds for a new cloud is written down: volumes that are there do not change their place by a default.

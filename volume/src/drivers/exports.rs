@@ -26,10 +26,9 @@ use super::iscsi::Targets;
 use super::pid_file;
 use super::qemu::Opened;
 use super::served::{Lent, Server, Unflushed};
+use super::short_path::ShortPath;
 use crate::settings::IscsiSettings;
 
-/// What a socket's path may have, with the zero at its end (unix(7)).
-const LONGEST: usize = 108;
 /// How names of sockets end that only one program knows.
 pub const LENT: &str = ".lent";
 /// How long a server may take to start.
@@ -46,6 +45,8 @@ pub const LOOK: Duration = Duration::from_millis(10);
 /// A folder with a socket and the number of the process for each volume that is served.
 pub struct Exports {
     folder: PathBuf,
+    /// The same folder, as the addresses of sockets name it.
+    sockets: ShortPath,
     /// One change of a volume's server after the other.
     turns: Mutex<HashMap<String, Arc<Turn<()>>>>,
     /// Volumes whose last user has just left, and when.
@@ -101,7 +102,8 @@ impl Exports {
     pub fn open(folder: &Path, iscsi: Option<IscsiSettings>) -> io::Result<Exports> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let folder = folder.canonicalize()?;
-        end_orphans(&folder)?;
+        let sockets = ShortPath::new(&folder);
+        end_orphans(sockets.path())?;
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
             if path.to_string_lossy().ends_with(LENT) {
@@ -111,6 +113,7 @@ impl Exports {
         let targets = iscsi.map(|iscsi| Targets::new(iscsi, &folder));
         let exports = Exports {
             folder,
+            sockets,
             turns: Mutex::default(),
             withdrawn: Mutex::default(),
             own: Turn::default(),
@@ -136,9 +139,15 @@ impl Exports {
         &self.folder
     }
 
+    /// [`Exports::folder`] by a path that is short enough for the address of a socket.
+    pub fn sockets(&self) -> Result<&Path> {
+        self.sockets.ensure().map_err(Error::internal)?;
+        Ok(self.sockets.path())
+    }
+
     /// Where a volume is reached.
     pub fn socket(&self, volume: &str) -> PathBuf {
-        self.folder.join(format!("{volume}.sock"))
+        self.sockets.path().join(format!("{volume}.sock"))
     }
 
     fn pid_file(&self, volume: &str) -> PathBuf {
@@ -174,6 +183,7 @@ impl Exports {
 
     async fn turn_to_serve(&self, volume: &str) -> Result<OwnedMutexGuard<()>> {
         let turn = self.turn(volume).await;
+        self.sockets()?;
         match self.withdrawn.lock().get(volume) {
             Some(since) if since.elapsed() < WITHDRAWN => {
                 Err(Error::Unavailable("The volume was just detached. Try again shortly.".into()))
@@ -206,7 +216,6 @@ impl Exports {
         if self.own.lock().await.contains_key(volume) {
             return Ok(socket);
         }
-        check(&socket)?;
         remove(&socket)?;
         let device = open.await?;
         // Clients on this machine outlive this process; those on others, which come by iSCSI, outlive the machine too.
@@ -219,8 +228,7 @@ impl Exports {
 
     /// Serves a device to a program that ends soon.
     pub fn lend(&self, device: Arc<dyn Device>) -> Result<Lent> {
-        let socket = self.folder.join(format!("{}{LENT}", uuid::Uuid::new_v4().simple()));
-        check(&socket)?;
+        let socket = self.sockets()?.join(format!("{}{LENT}", uuid::Uuid::new_v4().simple()));
         Lent::start(socket, device)
     }
 
@@ -236,7 +244,6 @@ impl Exports {
         if self.process(volume).map_err(Error::internal)?.is_some() {
             return Ok(socket);
         }
-        check(&socket)?;
         remove(&socket)?;
         let mut command = Command::new("qemu-nbd");
         command.args(["--fork", "--persistent", "--shared=0", "--discard=unmap"]);
@@ -267,7 +274,7 @@ impl Exports {
         if let Some(pid) = self.process(volume).map_err(Error::internal)? {
             end(pid, || !matches!(self.process(volume), Ok(None))).await;
         }
-        remove(&self.socket(volume))?;
+        remove(&self.folder.join(format!("{volume}.sock")))?;
         remove(&self.pid_file(volume))?;
         Ok(())
     }
@@ -379,13 +386,6 @@ async fn start(mut command: Command, log: &Path) -> Result<()> {
     let said = fs::read_to_string(log).unwrap_or_default();
     remove(log)?;
     if status.success() { Ok(()) } else { Err(Error::internal(format!("qemu-nbd: {}", said.trim()))) }
-}
-
-fn check(socket: &Path) -> Result<()> {
-    if socket.as_os_str().len() < LONGEST {
-        return Ok(());
-    }
-    Err(Error::internal(format!("socket path {} is too long: shorten volume.exports", socket.display())))
 }
 
 pub fn argument(name: &str, path: &Path) -> String {

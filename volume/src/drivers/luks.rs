@@ -49,7 +49,7 @@ pub async fn open(
     disk: &Disk,
     (exports, key): (&Exports, &Key),
 ) -> Result<Arc<dyn Device>> {
-    let sockets = exports.folder().into();
+    let sockets = exports.sockets()?.into();
     if let Some(path) = driver.path(disk).await? {
         return Ok(Arc::new(QemuDevice::open(file(&path, key).await?, &sockets).await?));
     }

@@ -21,6 +21,7 @@ mod pid_file;
 mod qemu;
 mod rbd;
 mod served;
+mod short_path;
 mod thin;
 mod zeroing;
 
@@ -81,6 +82,12 @@ pub trait Driver: Send + Sync + 'static {
     /// Whether space that `create`, `copy` and `resize` add is known to read as zeros. If not, the caller has to clear it.
     async fn zeroes_new_space(&self) -> Result<bool> {
         Ok(false)
+    }
+
+    /// Names the storage if every node that reports the same name sees the same disks, and if opening a disk fences the
+    /// node that had it open before.
+    fn shared_location(&self) -> Option<String> {
+        None
     }
 
     /// Makes a disk, unless it is there.

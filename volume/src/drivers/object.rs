@@ -92,6 +92,10 @@ impl Driver for ObjectDriver {
         Ok(true)
     }
 
+    fn shared_location(&self) -> Option<String> {
+        Some(format!("object:{}", self.name))
+    }
+
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         if self.manifest(&mut *self.db.read().await?, disk).await?.is_some() {
             return Ok(());

@@ -112,25 +112,34 @@ impl Volumes {
             return Err(Error::invalid(format!("Invalid attaching mode 'rw' for volume {}.", volume.id)));
         }
         let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
-        let topic = volume.topic().ok_or_else(unplaced)?;
         let password = match connector.get("initiator") {
             Some(Value::String(_)) => Some(self.target_password(&volume.id).await?),
             _ => None,
         };
+        let qos = self.limits(volume).await?;
+        let volume = self.move_to_client(volume, attachment, &connector).await?;
+        let topic = volume.topic().ok_or_else(unplaced)?;
         let task = Connect {
             volume: volume.id.clone(),
+            pool: volume.host.clone(),
             attachment: attachment.map(|attachment| attachment.id.clone()),
             connector,
             mode,
-            qos: self.limits(volume).await?,
+            qos,
             shared: volume.exported,
             key: volume.sealed_key.clone(),
             password,
             size: volume.size,
             connection: None,
         };
-        let done = self.queue.call(&topic, &task, PATIENCE).await?;
-        done.connection.ok_or_else(|| Error::internal("the volume export returned no connection info"))
+        let done = self.queue.call(&topic, &task, PATIENCE).await;
+        if done.is_err()
+            && !volume.exported
+            && let Err(error) = self.unpin(&volume).await
+        {
+            tracing::warn!(%error, volume = volume.id, "failed to record that a volume was not exported");
+        }
+        done?.connection.ok_or_else(|| Error::internal("the volume export returned no connection info"))
     }
 
     /// All who reach a volume by iSCSI at once have one.
@@ -179,14 +188,15 @@ impl Volumes {
 
     /// Ends an attachment, or only the connection of the one there is.
     async fn part(&self, volume: &Volume, attachment: Option<&str>) -> Result<()> {
-        let Some(topic) = volume.topic() else { return Ok(()) };
+        let Some(pool) = &volume.host else { return Ok(()) };
+        let topic = self.detach_topic(pool).await?;
         let others = attachments(&mut *self.db.read().await?, &volume.id).await?;
         let connected = |other: &&Attachment| other.status != AttachStatus::Reserved;
         let others =
             others.iter().filter(connected).filter(|other| Some(other.id.as_str()) != attachment).count();
         let last = others <= usize::from(attachment.is_none());
-        let task =
-            Disconnect { volume: volume.id.clone(), attachment: attachment.map(ToOwned::to_owned), last };
+        let attachment = attachment.map(ToOwned::to_owned);
+        let task = Disconnect { volume: volume.id.clone(), pool: Some(pool.clone()), attachment, last };
         self.queue.call(&topic, &task, PATIENCE).await.map(drop)
     }
 

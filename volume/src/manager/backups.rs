@@ -258,8 +258,10 @@ impl Volumes {
         if Backup::get(&mut db, &record.id).await?.is_some() {
             return Err(Error::invalid(format!("Invalid backup: Backup {} already exists.", record.id)));
         }
-        let backend =
-            self.backends.first().ok_or_else(|| Error::Unavailable("No backend is configured.".into()))?;
+        let backends = Select::<Service>::new().equal("kind", ServiceKind::Volume).all(&mut db).await?;
+        let backends = backends.into_iter().filter(Service::is_up);
+        let backend = backends.max_by_key(|it| (it.machine() == self.settings.host, it.updated_at));
+        let backend = backend.ok_or_else(|| Error::Unavailable("No volume backend is available.".into()))?;
         let (backup, container) = (record.id.clone(), record.place.store.clone());
         let (manifest, place) = (record.manifest, record.place.clone());
         let inventory = record.inventory;
@@ -275,7 +277,7 @@ impl Volumes {
             description: record.description,
             size: record.size,
             status: BackupStatus::Creating,
-            availability_zone: self.settings.availability_zone.clone(),
+            availability_zone: backend.zone.clone(),
             host: backend.host.clone(),
             container: container.unwrap_or_else(|| CONTAINER.into()),
             manifest: None,

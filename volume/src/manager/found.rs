@@ -42,8 +42,8 @@ impl Volumes {
     /// Begins to make a volume of a disk that a back end has.
     pub async fn adopt(&self, who: &Who, wanted: Adopted) -> Result<Volume> {
         check_schedule(&wanted.metadata)?;
-        let mut db = self.db.write().await?;
         let service = self.back_end(&wanted.host).await?;
+        let mut db = self.db.write().await?;
         let kind: VolumeType = match &wanted.kind {
             Some(kind) => self.visible_type(&mut db, &who.project, kind).await?,
             None => self.default_type(&mut db, &who.project).await?,

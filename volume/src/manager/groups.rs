@@ -5,7 +5,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, Write, execute};
 use kodiak_service::{Error, Result, values};
 
-use super::place::{Demand, choose};
+use super::place::{Demand, choose, choose_near};
 use super::snapshots::new_snapshot;
 use super::{QUOTAS, Volumes, Who, again, get, quotas};
 use crate::drivers::Disk;
@@ -59,7 +59,12 @@ impl Volumes {
             };
             wanted.iter().all(serves)
         });
-        let place = choose(&services, &promised, Demand { size: 0, zone, kind: &wanted[0] });
+        let place = choose_near(
+            &self.settings.host,
+            &services,
+            &promised,
+            Demand { size: 0, zone, kind: &wanted[0] },
+        );
         let place = place.ok_or_else(|| Error::invalid("No backend supports all of these volume types."))?;
         let group = Group {
             id: new_id(),
@@ -197,6 +202,7 @@ impl Volumes {
         }
         for id in members.added {
             let mut volume: Volume = get(&mut db, "volume", &id).await?;
+            self.move_if_shared(&mut db, &mut volume, &group.host).await?;
             let fits = volume.project_id == group.project_id
                 && volume.host.as_ref() == Some(&group.host)
                 && group.volume_types.contains(&volume.volume_type_id);

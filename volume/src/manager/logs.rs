@@ -40,6 +40,9 @@ impl Volumes {
                 && server.is_none_or(|server| server == *host || server == machine(host))
         };
         let services = [(API, self.settings.host.as_str())].into_iter().chain(services).filter(named);
+        // A process without back ends takes no jobs, so only its own API can change its log.
+        let is_reachable = |there: &str| there == self.settings.host || back_end(&up, there).is_ok();
+        let services = services.filter(|(_, host)| server.is_some() || is_reachable(machine(host)));
         let services: Vec<(&str, &str)> = services.collect();
         let mut levels = BTreeMap::new();
         for there in services.iter().map(|(_, host)| machine(host)).collect::<BTreeSet<_>>() {

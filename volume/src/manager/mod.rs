@@ -2,17 +2,23 @@
 
 mod attachments;
 mod backups;
+mod failover;
 mod found;
 mod groups;
+mod host_claim;
 mod images;
 mod keys;
 mod logs;
 mod marks;
 mod moves;
 mod place;
+mod presence;
 mod quotas;
 mod records;
+mod relocate;
 mod schedules;
+#[cfg(test)]
+mod shared_tests;
 mod snapshots;
 mod transfers;
 mod types;
@@ -20,7 +26,6 @@ mod upkeep;
 mod volumes;
 
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use kodiak_service::chunks::Chunks;
@@ -32,6 +37,7 @@ use kodiak_service::peer::Peer;
 use kodiak_service::queue::Queue;
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
+use tokio::sync::watch;
 
 pub use attachments::NewAttachment;
 pub use backups::{BackupRecord, NewBackup};
@@ -45,6 +51,7 @@ pub use types::VISIBLE;
 pub use volumes::{Delete, Source, Wanted};
 
 use crate::clients::Glance;
+use crate::deployment::{Deployment, Role};
 use crate::drivers::{
     CinderlibDriver, Driver, Exports, FileDriver, Late, LvmDriver, ObjectDriver, RbdDriver, nfs,
 };
@@ -52,6 +59,7 @@ use crate::model::{GIB, Owned};
 use crate::settings::{BackendSettings, Settings};
 use crate::store::MIGRATIONS;
 use crate::tasks::Backend;
+use host_claim::Process;
 
 /// What the service is given by the program that it runs in.
 pub struct Dependencies {
@@ -81,13 +89,21 @@ pub struct Parts {
     pub(crate) db: Database,
     pub(crate) queue: Queue,
     backends: Vec<Arc<Backend>>,
-    exports: Arc<Exports>,
+    /// `None` in a process without back ends.
+    exports: Option<Arc<Exports>>,
     images: Option<Arc<Glance>>,
     vault: Option<Arc<Vault>>,
     chunks: Chunks,
     containers: Arc<dyn Containers>,
     log: Log,
     compute: Arc<OnceLock<Peer>>,
+    role: Role,
+    /// This process, if it has to claim its host name.
+    process: Option<Process>,
+    /// False while another process holds the host name.
+    runs_backends: watch::Sender<bool>,
+    /// Whether this process takes the jobs that send events to the compute service.
+    takes_events: watch::Sender<bool>,
 }
 
 impl Deref for Volumes {
@@ -112,23 +128,47 @@ pub struct Who {
 impl Volumes {
     /// Opens it over the database of the control plane. [`Volumes::background`] has to run as well.
     pub async fn open(settings: Settings, given: Dependencies) -> Result<Volumes> {
+        Volumes::open_as(Deployment::default(), settings, given).await
+    }
+
+    pub(crate) async fn open_as(
+        deployment: Deployment,
+        settings: Settings,
+        given: Dependencies,
+    ) -> Result<Volumes> {
         let Dependencies { db, queue, chunks, containers, images, vault, log } = given;
         let (images, vault) = (images.map(Arc::new), vault.map(Arc::new));
         db.migrate("volume", MIGRATIONS).await?;
-        let exports = Exports::open(&settings.exports, settings.iscsi.clone()).map_err(Error::internal)?;
-        let exports = Arc::new(exports);
+        let open = || Exports::open(&settings.exports, settings.iscsi.clone()).map(Arc::new);
+        let exports = (deployment.role != Role::Api).then(open).transpose().map_err(Error::internal)?;
         let mut backends = Vec::new();
-        for (name, backend) in &settings.backends {
-            let driver = driver((name, backend), &settings, (&db, &chunks)).await?;
-            let host = format!("{}@{name}", settings.host);
-            let (exports, chunks, images) = (exports.clone(), chunks.clone(), images.clone());
-            let (queue, vault, log) = (queue.clone(), vault.clone(), log.clone());
-            backends.push(Arc::new(Backend { host, driver, exports, chunks, images, queue, vault, log }));
+        if let Some(exports) = &exports {
+            for (name, backend) in &settings.backends {
+                let driver = driver((name, backend), &settings, exports, (&db, &chunks)).await?;
+                let host = format!("{}@{name}", settings.host);
+                let (exports, chunks, images) = (exports.clone(), chunks.clone(), images.clone());
+                let (queue, vault, log) = (queue.clone(), vault.clone(), log.clone());
+                backends.push(Arc::new(Backend { host, driver, exports, chunks, images, queue, vault, log }));
+            }
         }
-        let compute = Arc::default();
-        let parts =
-            Parts { settings, db, queue, backends, exports, images, vault, chunks, containers, log, compute };
-        let volumes = Volumes(Arc::new(parts));
+        let contested = exports.as_ref().filter(|_| deployment.shares_database);
+        let volumes = Volumes(Arc::new(Parts {
+            process: contested.map(|exports| Process::current(exports.folder())),
+            role: deployment.role,
+            runs_backends: watch::Sender::new(false),
+            takes_events: watch::Sender::new(false),
+            compute: Arc::default(),
+            settings,
+            db,
+            queue,
+            backends,
+            exports,
+            images,
+            vault,
+            chunks,
+            containers,
+            log,
+        }));
         volumes.make_default_type().await?;
         volumes.greet().await?;
         Ok(volumes)
@@ -137,6 +177,7 @@ impl Volumes {
     /// Sets the compute service that is told when a volume of one of its servers is extended. Only the first call counts.
     pub fn send_events_to(&self, compute: Peer) {
         self.compute.get_or_init(|| compute);
+        self.takes_events.send_replace(true);
     }
 
     /// Changes a thing that somebody has seen, as it is by now.
@@ -154,40 +195,41 @@ impl Volumes {
 async fn driver(
     (name, backend): (&str, &BackendSettings),
     settings: &Settings,
+    exports: &Arc<Exports>,
     (db, chunks): (&Database, &Chunks),
 ) -> Result<Box<dyn Driver>> {
-    let sockets = &settings.exports;
+    let logs = &settings.exports;
     Ok(match backend {
         BackendSettings::File { folder } => Box::new(FileDriver::open(folder).map_err(Error::internal)?),
         BackendSettings::Object { capacity } => {
             let capacity = capacity.saturating_mul(GIB);
-            chunks.discard_logs_of_the_gone(sockets, Timestamp::now()).await?;
-            Box::new(ObjectDriver::new(name, capacity, sockets, (db.clone(), chunks.clone())))
+            chunks.discard_logs_of_the_gone(logs, Timestamp::now()).await?;
+            Box::new(ObjectDriver::new(name, capacity, logs, (db.clone(), chunks.clone())))
         }
         BackendSettings::Lvm { .. }
         | BackendSettings::Nfs { .. }
         | BackendSettings::Rbd { .. }
         | BackendSettings::Cinderlib { .. } => {
-            let (backend, host, sockets) = (backend.clone(), settings.host.clone(), sockets.clone());
+            let (backend, host, exports) = (backend.clone(), settings.host.clone(), exports.clone());
             Box::new(Late::new(Box::new(move || {
-                Box::pin(late(backend.clone(), host.clone(), sockets.clone()))
+                Box::pin(late(backend.clone(), host.clone(), exports.clone()))
             })))
         }
     })
 }
 
 /// What keeps the bytes of a back end that may be away when this process starts.
-async fn late(backend: BackendSettings, host: String, sockets: PathBuf) -> Result<Box<dyn Driver>> {
+async fn late(backend: BackendSettings, host: String, exports: Arc<Exports>) -> Result<Box<dyn Driver>> {
     Ok(match &backend {
         BackendSettings::Lvm { group, pool } => Box::new(LvmDriver::open(group, pool.as_deref()).await?),
         BackendSettings::Nfs { share, folder, options } => {
             Box::new(nfs::open((share, options.as_deref()), folder, &host).await?)
         }
         BackendSettings::Rbd { pool, conf, user } => {
-            Box::new(RbdDriver::open((pool, conf, user), &sockets).await?)
+            Box::new(RbdDriver::open((pool, conf, user), exports.sockets()?).await?)
         }
         BackendSettings::Cinderlib { python, state, options } => {
-            Box::new(CinderlibDriver::open((python, options, state), &sockets).await?)
+            Box::new(CinderlibDriver::open((python, options, state), exports.sockets()?).await?)
         }
         _ => return Err(Error::internal("this backend type does not support deferred initialization")),
     })

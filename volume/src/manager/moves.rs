@@ -1,11 +1,14 @@
 //! Volumes that go to another back end.
 
-use kodiak_service::db::{Connection, Select, Write, row};
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Connection, Record, Select, Write, row, rows};
 use kodiak_service::{Error, Result, values};
 
-use super::place::{Demand, choose};
+use super::place::{Demand, choose_near};
+use super::relocate::Unit;
 use super::volumes::not_copied;
 use super::{Source, Volumes, Who, again, get};
+use crate::drivers::Disk;
 use crate::model::{Service, Snapshot, Volume, VolumeStatus, VolumeType, new_id, topic};
 use crate::store;
 use crate::tasks::{MoveVolume, RekeyVolume};
@@ -41,16 +44,21 @@ impl Volumes {
         let demand = Demand { size: volume.size, zone: None, kind };
         let mut services = services.to_vec();
         services.retain(|service| service.pool() != from);
-        let chosen = choose(&services, &promised, demand);
+        let chosen = choose_near(&self.settings.host, &services, &promised, demand);
         let chosen = chosen.ok_or_else(|| Error::invalid("No valid backend was found for the volume."))?;
-        let pools = (from, chosen.pool());
-        let sql = "SELECT volume FROM volume_leftovers WHERE host = $1 AND volume = $2";
-        if row(db, sql, values![pools.1, volume.id]).await?.is_some() {
-            // What it left there the last time is about to be deleted.
-            return Err(Error::Conflict(
-                "The volume was just migrated off that backend. Try again shortly.".into(),
-            ));
+        let sql = "SELECT host FROM volume_leftovers WHERE volume = $1";
+        for left in rows(db, sql, values![volume.id]).await? {
+            if sees_disks_of(chosen, &left.get::<String>("host")?) {
+                // What it left there the last time is about to be deleted.
+                return Err(Error::Conflict(
+                    "The volume was just migrated off that backend. Try again shortly.".into(),
+                ));
+            }
         }
+        if sees_disks_of(chosen, &from) && is_in_store(db, &from, &volume.id).await? {
+            return self.move_without_copy(db, volume, chosen, kind).await;
+        }
+        let pools = (from, chosen.pool());
         let task = MoveVolume {
             volume: volume.id.clone(),
             size: volume.size,
@@ -64,6 +72,24 @@ impl Volumes {
         };
         volume.migration_status = Some("migrating".into());
         self.begin(db, &mut volume, (status, &topic(&task.pools.1)), &task).await
+    }
+
+    /// Migrates within shared storage. A copy would overwrite its own source, and the cleanup would delete the only disk.
+    async fn move_without_copy(
+        &self,
+        db: &mut Write,
+        mut volume: Volume,
+        target: &Service,
+        kind: &VolumeType,
+    ) -> Result<()> {
+        if !Unit::of_volume(db, &volume).await?.is_idle(db, &self.queue).await? {
+            return Err(Error::Conflict(format!("Volume {} is busy. Try again later.", volume.id)));
+        }
+        (volume.host, volume.availability_zone) = (Some(target.pool()), target.zone.clone());
+        (volume.volume_type_id, volume.multiattach) = (kind.id.clone(), kind.multiattach());
+        (volume.migration_status, volume.updated_at) = (Some("success".into()), Some(Timestamp::now()));
+        volume.update(db).await?;
+        Ok(())
     }
 
     /// Begins to write a volume anew as one of this type, which wants it encrypted when it is not, or the other way round.
@@ -99,6 +125,22 @@ impl Volumes {
         }
         done
     }
+}
+
+/// The name of a pool's back end.
+fn backend_name(pool: &str) -> &str {
+    pool.rsplit_once('#').map_or("", |(_, name)| name)
+}
+
+/// Compares names, because a node with an older release does not report its storage as shared.
+fn sees_disks_of(service: &Service, pool: &str) -> bool {
+    let own = service.pool();
+    own == pool || (service.location().is_some() && backend_name(&own) == backend_name(pool))
+}
+
+async fn is_in_store(db: &mut Connection, pool: &str, volume: &str) -> Result<bool> {
+    let key = format!("{}/{}", backend_name(pool), Disk::Volume(volume.to_owned()));
+    Ok(row(db, "SELECT disk FROM volume_objects WHERE disk = $1", values![key]).await?.is_some())
 }
 
 /// The pool that the volume is in, if it can leave it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::model::{Service, ServiceKind, VolumeType, is_yes};
+use crate::model::{Service, VolumeType, is_yes};
 
 /// The extra spec that names the zones of a type's volumes.
 const ZONES: &str = "RESKEY:availability_zones";
@@ -48,14 +48,26 @@ pub fn choose<'s>(
     promised: &BTreeMap<String, i64>,
     demand: Demand<'_>,
 ) -> Option<&'s Service> {
-    let open = services.iter().filter(|service| {
-        service.kind == ServiceKind::Volume && service.is_up() && !service.disabled && !service.frozen
-    });
+    let open = services.iter().filter(|service| service.accepts_volumes());
     let there = open.filter(|service| demand.zone.is_none_or(|zone| service.zone == zone));
     let fit = there.filter(|service| may_be_in(demand.kind, &service.zone) && meets(service, demand.kind));
     let rooms = fit.map(|service| (room(service, promised), service));
     let rooms = rooms.filter(|(room, _)| *room >= as_gb(demand.size));
     rooms.max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, service)| service)
+}
+
+/// Like [`choose`], but among back ends that share their storage it prefers the one on `host`, and then the latest
+/// heartbeat. A node that has just failed is still listed as up for a minute.
+pub fn choose_near<'s>(
+    host: &str,
+    services: &'s [Service],
+    promised: &BTreeMap<String, i64>,
+    demand: Demand<'_>,
+) -> Option<&'s Service> {
+    let best = choose(services, promised, demand)?;
+    let peers = services.iter().filter(|service| service.shares_storage_with(best));
+    let peers = peers.filter_map(|peer| choose(std::slice::from_ref(peer), promised, demand));
+    peers.max_by_key(|peer| (peer.machine() == host, peer.updated_at)).or(Some(best))
 }
 
 /// GiB that may still be promised there. More can be promised than there is, since few volumes are full, but nothing at all
@@ -124,6 +136,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::model::ServiceKind;
 
     fn service(host: &str, free: f64) -> Service {
         let capabilities = json!({

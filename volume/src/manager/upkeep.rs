@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, execute, rows};
+use kodiak_service::db::{execute, rows};
 use kodiak_service::queue::Worker;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::watch;
@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Volumes;
-use crate::model::{Capabilities, GIB, Service, ServiceKind};
+use crate::drivers::Exports;
 use crate::tasks::{AnnounceExtension, Backend, EVENTS};
 
 /// From one look to the next. A volume's server that died is back so soon.
 const TURN: Duration = Duration::from_secs(5);
 /// A back end that does not answer for so long counts as away.
-const LONGEST: Duration = Duration::from_secs(20);
+pub(super) const LONGEST: Duration = Duration::from_secs(20);
 /// Time for a volume's server to notice that its client has left.
 const LEAVING: Duration = Duration::from_secs(2);
 /// Turns from one time that the back ends say that they are there to the next.
@@ -37,11 +37,17 @@ impl Volumes {
 
     async fn look_after(self, mut stop: watch::Receiver<bool>) {
         let mut workers = JoinSet::new();
-        for backend in &self.backends {
-            workers.spawn(backend.clone().work(stop.clone()));
+        for backend in self.backends.clone() {
+            let work = move |stop| backend.clone().work(stop);
+            workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), work));
         }
-        let events = Worker::new(&self.queue, EVENTS, self.compute.clone(), stop.clone());
-        workers.spawn(events.does::<AnnounceExtension>().run());
+        let volumes = self.clone();
+        let watch_peers = move |stop| volumes.clone().watch_peers(stop);
+        workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), watch_peers));
+        let (queue, compute) = (self.queue.clone(), self.compute.clone());
+        let events =
+            move |stop| Worker::new(&queue, EVENTS, compute.clone(), stop).does::<AnnounceExtension>().run();
+        workers.spawn(run_while(self.takes_events.subscribe(), stop.clone(), events));
         workers.spawn(self.clone().keep_records(stop.clone()));
         let mut turns = tokio::time::interval(TURN);
         let mut strange = HashSet::new();
@@ -60,65 +66,34 @@ impl Volumes {
             {
                 tracing::warn!(%error, "failed to delete expired user messages");
             }
+            if turn % SCHEDULES == 0
+                && let Err(error) = self.back_up_by_schedule(Timestamp::now()).await
+            {
+                tracing::warn!(%error, "failed to check backup schedules");
+            }
+            let Some(exports) = self.active_exports() else { continue };
             if let Err(error) = self.tidy_up().await {
                 tracing::warn!(%error, "failed to clean up after volume migrations");
             }
             if turn % SCHEDULES == 0 {
                 self.forget_copies().await;
             }
-            if turn % SCHEDULES == 0
-                && let Err(error) = self.back_up_by_schedule(Timestamp::now()).await
-            {
-                tracing::warn!(%error, "failed to check backup schedules");
-            }
-            if let Err(error) = self.serve_those_used(&mut strange).await {
+            if let Err(error) = self.serve_those_used(exports, &mut strange).await {
                 tracing::warn!(%error, "failed to reconcile volume exports");
             }
         }
         workers.join_all().await;
-        self.end_idle_exports().await;
+        if let Some(exports) = self.active_exports() {
+            end_idle(exports).await;
+            self.release_host_name().await;
+        } else if let Some(exports) = &self.exports {
+            exports.settle().await;
+        }
     }
 
-    /// Each part says that it is there, and what it can do.
-    pub(super) async fn greet(&self) -> Result<()> {
-        let (host, zone) = (self.settings.host.clone(), self.settings.availability_zone.clone());
-        let service = |kind: ServiceKind, host: String| Service {
-            id: format!("{kind} {host}"),
-            kind,
-            host,
-            zone: zone.clone(),
-            disabled: false,
-            disabled_reason: None,
-            frozen: false,
-            capabilities: Default::default(),
-            updated_at: Timestamp::now(),
-        };
-        let mut parts =
-            vec![service(ServiceKind::Scheduler, host.clone()), service(ServiceKind::Backup, host)];
-        let asked = self.backends.iter().map(|backend| timeout(LONGEST, capabilities(backend)));
-        for (backend, said) in self.backends.iter().zip(join_all(asked).await) {
-            // One that does not answer counts as down after a while; the others do not.
-            let said = match said.map_err(|_| late()).flatten() {
-                Ok(said) => said,
-                Err(error) => {
-                    tracing::warn!(?error, backend = backend.host, "volume backend is unavailable");
-                    continue;
-                }
-            };
-            let can = serde_json::to_value(said).unwrap_or_default();
-            let capabilities = can.as_object().cloned().unwrap_or_default();
-            parts.push(Service { capabilities, ..service(ServiceKind::Volume, backend.host.clone()) });
-        }
-        let mut db = self.db.write().await?;
-        for part in parts {
-            let sql =
-                "UPDATE volume_services SET zone = $1, capabilities = $2, updated_at = $3 WHERE id = $4";
-            let values = values![part.zone, part.capabilities, part.updated_at, part.id];
-            if execute(&mut db, sql, values).await? == 0 {
-                part.insert(&mut db).await?;
-            }
-        }
-        Ok(db.commit().await?)
+    /// The exports, unless this process runs no back ends. Their folder may then be another process's.
+    fn active_exports(&self) -> Option<&Exports> {
+        self.exports.as_deref().filter(|_| *self.runs_backends.borrow())
     }
 
     /// Takes away what back ends keep for the next backups of volumes and is not needed any more.
@@ -140,19 +115,20 @@ impl Volumes {
 
     /// Starts servers that died, and ends those of volumes that nobody uses. `strange` are those that were found without a
     /// user the last time: whose user is only just being let to it has one by now.
-    async fn serve_those_used(&self, strange: &mut HashSet<String>) -> Result<()> {
+    async fn serve_those_used(&self, exports: &Exports, strange: &mut HashSet<String>) -> Result<()> {
         let each = join_all(self.backends.iter().map(|backend| self.serve_those_of(backend))).await;
         let used: HashSet<String> =
             each.into_iter().collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
-        let running = self.exports.running().map_err(Error::internal)?;
+        let running = exports.running().map_err(Error::internal)?;
         let unused: HashSet<String> = running.into_iter().filter(|volume| !used.contains(volume)).collect();
         for volume in unused.intersection(strange) {
-            if let Err(error) = self.exports.stop(volume).await {
+            if let Err(error) = exports.stop(volume).await {
                 tracing::warn!(%error, volume, "failed to stop unused volume export");
             }
         }
         *strange = unused;
-        Ok(())
+        // Restores the link to a deep folder for the drivers that keep its path.
+        exports.sockets().map(drop)
     }
 
     /// The volumes of a back end that should be served, and are if it answers.
@@ -186,49 +162,57 @@ impl Volumes {
         }
         Ok(used)
     }
+}
 
-    /// Leaves no process behind that nobody needs. Those with a client go on, and the next start finds them.
-    async fn end_idle_exports(&self) {
-        let running = self.exports.running().unwrap_or_default();
-        // Who has just left, as this process after its look at a size, counts until the server has noticed.
-        let all_left = async {
-            while running.iter().any(|volume| self.exports.is_used(volume)) {
-                tokio::time::sleep(LEAVING / 40).await;
-            }
-        };
-        let _ = timeout(LEAVING, all_left).await;
-        for volume in running {
-            if !self.exports.is_used(&volume)
-                && let Err(error) = self.exports.stop(&volume).await
-            {
-                tracing::warn!(%error, volume, "failed to stop volume export at shutdown");
-            }
+/// Leaves no process behind that nobody needs. Those with a client go on, and the next start finds them.
+async fn end_idle(exports: &Exports) {
+    let running = exports.running().unwrap_or_default();
+    // Who has just left, as this process after its look at a size, counts until the server has noticed.
+    let all_left = async {
+        while running.iter().any(|volume| exports.is_used(volume)) {
+            tokio::time::sleep(LEAVING / 40).await;
         }
-        // The machine may go down before there is a next start.
-        self.exports.settle().await;
+    };
+    let _ = timeout(LEAVING, all_left).await;
+    for volume in running {
+        if !exports.is_used(&volume)
+            && let Err(error) = exports.stop(&volume).await
+        {
+            tracing::warn!(%error, volume, "failed to stop volume export at shutdown");
+        }
+    }
+    // The machine may go down before there is a next start.
+    exports.settle().await;
+}
+
+/// Runs `work` whenever `wanted` is true, until `stop` is set. `work` must end when its argument is set.
+async fn run_while<F: Future<Output = ()>>(
+    mut wanted: watch::Receiver<bool>,
+    mut stop: watch::Receiver<bool>,
+    mut work: impl FnMut(watch::Receiver<bool>) -> F,
+) {
+    loop {
+        let is_wanted = tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => false,
+            wanted = wanted.wait_for(|wanted| *wanted) => wanted.is_ok(),
+        };
+        if !is_wanted {
+            return;
+        }
+        let (end, ended) = watch::channel(false);
+        let working = work(ended);
+        let watching = async {
+            tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => {}
+                _ = wanted.wait_for(|wanted| !*wanted) => {}
+            }
+            end.send_replace(true);
+        };
+        tokio::join!(working, watching);
     }
 }
 
-fn late() -> Error {
+pub(super) fn late() -> Error {
     Error::Unavailable("The volume backend timed out.".into())
-}
-
-#[expect(clippy::cast_precision_loss, reason = "capacities are shown with two digits")]
-async fn capabilities(backend: &Backend) -> Result<Capabilities> {
-    let room = backend.driver.room().await?;
-    let gib = |bytes: u64| (bytes as f64 / GIB as f64 * 100.0).round() / 100.0;
-    Ok(Capabilities {
-        volume_backend_name: backend.name().into(),
-        vendor_name: "Kodiak".into(),
-        driver_version: env!("CARGO_PKG_VERSION").into(),
-        storage_protocol: "NBD".into(),
-        total_capacity_gb: gib(room.total),
-        free_capacity_gb: gib(room.free),
-        provisioned_capacity_gb: 0.0,
-        max_over_subscription_ratio: 20.0,
-        reserved_percentage: 0,
-        thin_provisioning_support: true,
-        multiattach: true,
-        qos_support: false,
-    })
 }

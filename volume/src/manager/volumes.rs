@@ -8,7 +8,8 @@ use kodiak_service::{Error, Result, values};
 
 use super::images::picture;
 use super::keys::same;
-use super::place::{Demand, Hints, choose, may_be_in, room};
+use super::place::{Demand, Hints, choose, choose_near, may_be_in, room};
+use super::relocate::current_pool;
 use super::{Volumes, Who, again, get, quotas};
 use crate::clients::Image;
 use crate::drivers::Disk;
@@ -164,10 +165,12 @@ impl Volumes {
         }
         services.retain(|service| wanted.hints.allow(&service.pool()));
         let bound = match (&wanted.group, &wanted.source) {
-            (Some(group), _) => Some(group.host.clone()),
+            (Some(group), _) => current_pool(db, group, |it| Some(it.host.clone())).await?,
             (None, Source::Nothing | Source::Backup(_) | Source::Image(_)) => None,
-            (None, Source::Volume(volume)) => volume.host.clone(),
-            (None, Source::Snapshot(snapshot)) => Some(snapshot.host.clone()),
+            (None, Source::Volume(volume)) => current_pool(db, volume, |it| it.host.clone()).await?,
+            (None, Source::Snapshot(snapshot)) => {
+                current_pool(db, snapshot, |it| Some(it.host.clone())).await?
+            }
         };
         let promised = store::promised(db).await?;
         let chosen = match &bound {
@@ -176,7 +179,8 @@ impl Volumes {
                 choose(&there, &promised, Demand { zone: None, ..demand })
                     .map(|one| (one.pool(), one.zone.clone()))
             }
-            None => choose(&services, &promised, demand).map(|one| (one.pool(), one.zone.clone())),
+            None => choose_near(&self.settings.host, &services, &promised, demand)
+                .map(|one| (one.pool(), one.zone.clone())),
         };
         let usual = || demand.zone.unwrap_or(&self.settings.availability_zone).to_owned();
         Ok(chosen.map_or_else(|| (None, usual()), |(pool, zone)| (Some(pool), zone)))

@@ -43,6 +43,41 @@ record! {
 }
 
 impl Service {
+    /// An enabled service with a heartbeat of now.
+    pub fn new(kind: ServiceKind, host: &str, zone: &str) -> Service {
+        Service {
+            id: format!("{kind} {host}"),
+            kind,
+            host: host.to_owned(),
+            zone: zone.to_owned(),
+            disabled: false,
+            disabled_reason: None,
+            frozen: false,
+            capabilities: Attributes::new(),
+            updated_at: Timestamp::now(),
+        }
+    }
+
+    /// The host without the name of the back end.
+    pub fn machine(&self) -> &str {
+        self.host.split_once('@').map_or(&self.host, |(machine, _)| machine)
+    }
+
+    /// Whether this is a back end that can be given a volume now.
+    pub fn accepts_volumes(&self) -> bool {
+        self.kind == ServiceKind::Volume && self.is_up() && !self.disabled && !self.frozen
+    }
+
+    /// Whether both back ends see the same disks.
+    pub fn shares_storage_with(&self, other: &Service) -> bool {
+        self.location().is_some() && self.location() == other.location()
+    }
+
+    /// See [`Capabilities::location_info`].
+    pub fn location(&self) -> Option<&str> {
+        self.capabilities.get("location_info")?.as_str()
+    }
+
     /// Whether it has said so lately.
     pub fn is_up(&self) -> bool {
         heartbeat::is_up(self.updated_at)
@@ -88,4 +123,7 @@ pub struct Capabilities {
     /// Whether the back end itself sees to limits of speed.
     #[serde(rename = "QoS_support")]
     pub qos_support: bool,
+    /// Names storage that several nodes can reach. Back ends with the same value see the same disks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location_info: Option<String>,
 }

@@ -2,14 +2,14 @@
 
 use kodiak_service::Result;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Write, execute};
+use kodiak_service::db::{Record, Write, execute};
 use kodiak_service::queue::{Event, Task};
 use kodiak_service::values;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Backend, Step};
-use crate::model::AttachStatus;
+use crate::model::{AttachStatus, Volume};
 use crate::store;
 
 /// Serves a volume to somebody.
@@ -17,6 +17,9 @@ use crate::store;
 pub struct Connect {
     /// Which.
     pub volume: String,
+    /// The volume's pool when the job was enqueued.
+    #[serde(default)]
+    pub pool: Option<String>,
     /// The attachment that it is for; none in the older API.
     pub attachment: Option<String>,
     /// What they say of themselves.
@@ -80,6 +83,9 @@ impl Task for Connect {
             Event::Done => (true, AttachStatus::Attaching),
             Event::Failed(_) => (self.shared, AttachStatus::ErrorAttaching),
         };
+        if has_moved(db, &self.volume, self.pool.as_deref()).await? {
+            return Ok(());
+        }
         let sql = "UPDATE volumes SET exported = $1 WHERE id = $2";
         execute(db, sql, values![exported, self.volume]).await?;
         if !exported {
@@ -112,6 +118,9 @@ impl Task for Connect {
 pub struct Disconnect {
     /// Which.
     pub volume: String,
+    /// The volume's pool when the job was enqueued.
+    #[serde(default)]
+    pub pool: Option<String>,
     /// The attachment that ends; none if only the connection does.
     pub attachment: Option<String>,
     /// Whether nobody else uses it.
@@ -138,7 +147,7 @@ impl Task for Disconnect {
         if matches!(event, Event::Acted(_) | Event::Undone(_)) {
             return Ok(());
         }
-        if self.last {
+        if self.last && !has_moved(db, &self.volume, self.pool.as_deref()).await? {
             // What still runs is ended by whoever compares the servers with the rows.
             execute(
                 db,
@@ -152,4 +161,10 @@ impl Task for Disconnect {
         }
         store::follow_attachments(db, &self.volume).await
     }
+}
+
+/// A node that was down finishes its old jobs when it returns. They must not end an export that another node serves by then.
+async fn has_moved(db: &mut Write, volume: &str, pool: Option<&str>) -> Result<bool> {
+    let Some(pool) = pool else { return Ok(false) };
+    Ok(Volume::get(db, volume).await?.is_some_and(|volume| volume.host.as_deref() != Some(pool)))
 }

@@ -394,6 +394,7 @@ async fn somebody_is_let_to_a_volume_and_parted_from_it() {
             scene.add(attachment(AttachStatus::Reserved)).await;
             let connect = Connect {
                 volume: "v".into(),
+                pool: None,
                 attachment: Some("a".into()),
                 connector: json!({ "host": "h" }),
                 mode: "rw".into(),
@@ -411,7 +412,7 @@ async fn somebody_is_let_to_a_volume_and_parted_from_it() {
             let backend = scene.begin((VolumeStatus::InUse, SnapshotStatus::Available)).await;
             backend.export("v", None).await.unwrap();
             scene.add(attachment(AttachStatus::Attached)).await;
-            (backend, Disconnect { volume: "v".into(), attachment: Some("a".into()), last: true })
+            (backend, Disconnect { volume: "v".into(), pool: None, attachment: Some("a".into()), last: true })
         };
         let look = async |_: &Backend| scene.rows().await;
         torment::<Disconnect, _>(&scene.db, begin, look).await;
@@ -511,7 +512,7 @@ async fn a_server_that_was_stopped_with_its_last_user_is_not_started_as_one_that
         let scene = Scene::new(db).await;
         let backend = scene.begin((VolumeStatus::InUse, SnapshotStatus::Available)).await;
         backend.export("v", None).await.unwrap();
-        let mut disconnect = Disconnect { volume: "v".into(), attachment: None, last: true };
+        let mut disconnect = Disconnect { volume: "v".into(), pool: None, attachment: None, last: true };
         kodiak_service::queue::Task::act(&mut disconnect, Step::Work, &backend).await.unwrap();
         // As the upkeep does, which has read the row before.
         assert!(backend.export("v", None).await.is_err());

@@ -1,0 +1,279 @@
+//! Several processes over one database and one object store.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kodiak_service::chunks::{ChunkSettings, Chunks};
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Database, Record, Select, execute, rows};
+use kodiak_service::log::Log;
+use kodiak_service::nbd::{Client, Device};
+use kodiak_service::peer::Peer;
+use kodiak_service::queue::{Event, Queue, QueueSettings, Task};
+use kodiak_service::testing::{MemoryObjects, on_each_database, until};
+use kodiak_service::values;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::{Dependencies, Hints, NewAttachment, Source, Volumes, Wanted, Who};
+use crate::model::{Attachment, Service, Snapshot, SnapshotStatus, Volume, VolumeStatus};
+use crate::tasks::Disconnect;
+use crate::{BackendSettings, Deployment, Role, Settings};
+
+struct Cluster {
+    db: Database,
+    objects: Arc<MemoryObjects>,
+}
+
+struct Node {
+    volumes: Volumes,
+    folder: tempfile::TempDir,
+    stop: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+}
+
+fn who() -> Who {
+    Who { project: "p".into(), user: "u".into(), request: String::new() }
+}
+
+impl Cluster {
+    async fn node(&self, host: &str, role: Role) -> Node {
+        let (db, folder) = (self.db.clone(), tempfile::tempdir().unwrap());
+        let settings = Settings {
+            host: host.into(),
+            exports: folder.path().join("nbd"),
+            backends: [("store".into(), BackendSettings::Object { capacity: 100 })].into(),
+            ..Settings::default()
+        };
+        let queue = Queue::open(QueueSettings::default(), db.clone()).await.unwrap();
+        let chunks = Chunks::open(ChunkSettings::default(), db.clone(), self.objects.clone()).await.unwrap();
+        let (containers, log) = (Arc::<MemoryObjects>::default(), Log::default());
+        let given =
+            Dependencies { db, queue: queue.clone(), chunks, containers, images: None, vault: None, log };
+        let volumes = crate::open_as(Deployment::new(role, true), settings, given).await.unwrap();
+        let ((stop, stopped), mut tasks) = (watch::channel(false), JoinSet::new());
+        tasks.spawn(queue.background(stopped.clone()));
+        tasks.spawn(volumes.clone().background(stopped));
+        Node { volumes, folder, stop, tasks }
+    }
+
+    async fn get<R: Record>(&self, id: &str) -> R {
+        R::get(&mut self.db.read().await.unwrap(), id).await.unwrap().unwrap()
+    }
+
+    async fn available(&self, id: &str) -> Volume {
+        until(async || self.get::<Volume>(id).await, |volume| volume.status == VolumeStatus::Available).await
+    }
+
+    async fn host_of(&self, volume: &Volume) -> String {
+        self.get::<Volume>(&volume.id).await.host.unwrap()
+    }
+
+    async fn expire_heartbeats(&self, host: &str) {
+        let mut db = self.db.write().await.unwrap();
+        let sql = "UPDATE volume_services SET updated_at = $1 WHERE host LIKE $2";
+        execute(&mut db, sql, values![Timestamp(0), format!("{host}%")]).await.unwrap();
+        db.commit().await.unwrap();
+    }
+}
+
+impl Node {
+    async fn end(self) {
+        self.stop.send_replace(true);
+        self.tasks.join_all().await;
+    }
+
+    async fn create(&self) -> Volume {
+        let wanted = Wanted {
+            name: None,
+            description: None,
+            size: Some(1),
+            kind: None,
+            source: Source::Nothing,
+            group: None,
+            zone: None,
+            hints: Hints::default(),
+            metadata: Default::default(),
+        };
+        let mut db = self.volumes.db.write().await.unwrap();
+        let volume = self.volumes.create(&mut db, &who(), &wanted).await.unwrap();
+        db.commit().await.unwrap();
+        volume
+    }
+
+    async fn snapshot(&self, volume: &Volume) -> Snapshot {
+        let (mut db, who) = (self.volumes.db.write().await.unwrap(), who());
+        let wanted = (volume, None, None, Default::default());
+        let snapshot = self.volumes.snapshot(&mut db, (&who, true), wanted).await.unwrap();
+        db.commit().await.unwrap();
+        snapshot
+    }
+
+    async fn attach(&self, volume: &Volume, host: &str) -> (Attachment, Client) {
+        let mut db = self.volumes.db.write().await.unwrap();
+        let reserved = Volumes::reserve(&mut db, volume, &NewAttachment::default()).await.unwrap();
+        db.commit().await.unwrap();
+        let attachment = self.volumes.connect(&reserved, json!({ "host": host })).await.unwrap();
+        let connection: Value = serde_json::from_str(attachment.connection.as_deref().unwrap()).unwrap();
+        let socket = UnixStream::connect(connection["socket"].as_str().unwrap()).await.unwrap();
+        (attachment, Client::open(socket.into_split(), &volume.id).await.unwrap())
+    }
+
+    async fn write(&self, volume: &Volume, text: &'static str) {
+        let (attachment, client) = self.attach(volume, "client").await;
+        client.write(0, Bytes::from(text)).await.unwrap();
+        self.volumes.detach(&attachment).await.unwrap();
+    }
+
+    async fn read(&self, volume: &Volume, host: &str) -> String {
+        let (attachment, client) = self.attach(volume, host).await;
+        let bytes = client.read(0..4).await.unwrap().concat();
+        self.volumes.detach(&attachment).await.unwrap();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    async fn fail_over(&self) {
+        self.volumes.fail_over(&mut HashMap::new(), Duration::ZERO).await.unwrap();
+    }
+}
+
+async fn on_each_cluster(test: impl AsyncFn(Cluster)) {
+    on_each_database(async |db| test(Cluster { db, objects: Arc::default() }).await).await;
+}
+
+#[tokio::test]
+async fn a_volume_in_the_store_follows_its_client_and_migrates_without_a_copy() {
+    on_each_cluster(async |cluster| {
+        let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let volume = cluster.available(&a.create().await.id).await;
+        assert_eq!(cluster.host_of(&volume).await, "a@store#store");
+        a.write(&volume, "data").await;
+        let snapshot = b.snapshot(&volume).await;
+        let is_ready = |it: &Snapshot| it.status == SnapshotStatus::Available;
+        until(async || cluster.get::<Snapshot>(&snapshot.id).await, is_ready).await;
+
+        assert_eq!(b.read(&volume, "client").await, "data");
+        assert_eq!(cluster.host_of(&volume).await, "b@store#store");
+        assert_eq!(cluster.get::<Snapshot>(&snapshot.id).await.host, "b@store#store");
+        assert_eq!(b.read(&volume, "a").await, "data");
+        assert_eq!(cluster.host_of(&volume).await, "a@store#store");
+
+        let other = cluster.available(&b.create().await.id).await;
+        b.write(&other, "more").await;
+        b.volumes.migrate(&who(), &other, "a@store").await.unwrap();
+        assert_eq!(cluster.available(&other.id).await.host.unwrap(), "a@store#store");
+        let sql = "SELECT volume FROM volume_leftovers";
+        assert!(rows(&mut cluster.db.read().await.unwrap(), sql, values![]).await.unwrap().is_empty());
+        assert_eq!(a.read(&other, "client").await, "more");
+
+        a.volumes.open_connection(&other, json!({ "host": "a" })).await.unwrap();
+        let refused = b.volumes.open_connection(&other, json!({ "host": "b" })).await.unwrap_err();
+        assert!(refused.to_string().contains("attached on another node"), "{refused}");
+        tokio::join!(a.end(), b.end());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_peer_takes_over_volumes_and_jobs_but_waits_until_an_attached_volume_is_detached() {
+    on_each_cluster(async |cluster| {
+        let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let idle = cluster.available(&a.create().await.id).await;
+        let attached = cluster.available(&a.create().await.id).await;
+        a.write(&idle, "idle").await;
+        let (attachment, client) = a.attach(&attached, "client").await;
+        client.write(0, Bytes::from("used")).await.unwrap();
+        client.flush().await.unwrap();
+        drop(client);
+        a.end().await;
+
+        // The failure is not known yet.
+        assert_eq!(cluster.available(&b.create().await.id).await.host.unwrap(), "b@store#store");
+        let snapshot = b.snapshot(&idle).await;
+        b.fail_over().await;
+        assert_eq!(cluster.host_of(&idle).await, "a@store#store");
+
+        cluster.expire_heartbeats("a").await;
+        b.volumes.fail_over(&mut HashMap::new(), Duration::from_secs(15)).await.unwrap();
+        assert_eq!(cluster.host_of(&idle).await, "a@store#store");
+        b.fail_over().await;
+        let is_ready = |it: &Snapshot| it.status == SnapshotStatus::Available;
+        until(async || cluster.get::<Snapshot>(&snapshot.id).await, is_ready).await;
+        assert_eq!(b.read(&idle, "client").await, "idle");
+        assert_eq!(cluster.host_of(&attached).await, "a@store#store");
+
+        b.volumes.detach(&attachment).await.unwrap();
+        let (_attachment, client) = b.attach(&attached, "client").await;
+        assert_eq!(client.read(0..4).await.unwrap().concat(), b"used");
+        drop(client);
+
+        // The failed node returns and finishes a detach that had timed out.
+        let pool = Some("a@store#store".into());
+        let stale = Disconnect { volume: attached.id.clone(), pool, attachment: None, last: true };
+        let mut db = cluster.db.write().await.unwrap();
+        stale.record(Event::Done, &mut db).await.unwrap();
+        db.commit().await.unwrap();
+        assert!(cluster.get::<Volume>(&attached.id).await.exported);
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_second_process_with_the_same_host_name_stands_by() {
+    on_each_cluster(async |cluster| {
+        let (first, second) =
+            (cluster.node("local", Role::All).await, cluster.node("local", Role::All).await);
+        assert!(*first.volumes.runs_backends.borrow() && !*second.volumes.runs_backends.borrow());
+        let volume = cluster.available(&second.create().await.id).await;
+        let (attachment, client) = second.attach(&volume, "client").await;
+        assert!(attachment.connection.unwrap().contains(first.folder.path().to_str().unwrap()));
+        drop(client);
+
+        first.end().await;
+        second.volumes.greet().await.unwrap();
+        cluster.available(&second.create().await.id).await;
+        second.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_api_process_and_a_worker_serve_a_volume_together() {
+    on_each_cluster(async |cluster| {
+        let (api, worker) = (cluster.node("api", Role::Api).await, cluster.node("w", Role::Worker).await);
+        let volume = cluster.available(&api.create().await.id).await;
+        api.write(&volume, "data").await;
+        assert_eq!(api.read(&volume, "client").await, "data");
+        assert!(!api.folder.path().join("nbd").exists());
+        let services = Select::<Service>::new().order("id".into());
+        let services = services.all(&mut cluster.db.read().await.unwrap()).await.unwrap();
+        let ids: Vec<&str> = services.iter().map(|service| service.id.as_str()).collect();
+        assert_eq!(ids, ["cinder-backup w", "cinder-scheduler api", "cinder-volume w@store"]);
+        tokio::join!(api.end(), worker.end());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn events_are_left_to_the_process_that_has_a_compute_service() {
+    on_each_cluster(async |cluster| {
+        let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        assert!(*b.volumes.takes_events.borrow());
+        a.volumes.send_events_to(
+            Peer::at("compute", "http://127.0.0.1:9", kodiak_auth::Secret::new("t")).unwrap(),
+        );
+        let takers = async || {
+            a.volumes.greet().await.unwrap();
+            b.volumes.greet().await.unwrap();
+            (*a.volumes.takes_events.borrow(), *b.volumes.takes_events.borrow())
+        };
+        until(takers, |takers| *takers == (true, false)).await;
+        tokio::join!(a.end(), b.end());
+    })
+    .await;
+}
