@@ -33,7 +33,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Validates the section. The error names the key.
+    pub fn check(&self) -> Result<(), String> {
         if !(1 << 20..=5 << 30).contains(&self.part_size) {
             return Err(format!("dashboard.part_size is {}: use 1 MiB to 5 GiB, in bytes", self.part_size));
         }

@@ -1,6 +1,7 @@
 //! What happens: checks and changes.
 
 mod cache;
+mod check;
 mod data;
 mod images;
 mod import;

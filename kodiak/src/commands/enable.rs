@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use crate::control_plane::descriptor::{NewService, SERVICES};
+use crate::control_plane::descriptor::{Descriptor, NewService, SERVICES, member_address};
 use crate::data;
 use crate::output::say;
 use crate::settings::Settings;
@@ -42,7 +42,11 @@ pub fn run(arguments: Enable) -> Result<()> {
             report.push(format!("{name} is already enabled."));
             continue;
         }
-        let listen = service.default_address(settings.proxy.listen);
+        check_member(service, &settings)?;
+        let listen = match settings.cluster.folder {
+            Some(_) => member_address(settings.proxy.listen, service.port),
+            None => service.default_address(settings.proxy.listen),
+        };
         let note =
             (service.enable)(&mut settings, NewService { folder: &folder, listen })?.unwrap_or_default();
         let section = toml::Table::try_from(&settings)?.remove_entry(name);
@@ -51,13 +55,7 @@ pub fn run(arguments: Enable) -> Result<()> {
         report.push(format!("Enabled {name} on {listen}. {note}").trim_end().to_owned());
     }
     if text != before {
-        let changed: Settings = toml::from_str(&text).context("cannot extend the configuration")?;
-        changed.check()?;
-        let is_member = changed.cluster.folder.is_some();
-        ensure!(
-            !is_member || !arguments.services.iter().any(|name| name == "compute" || name == "network"),
-            "this node is in a cluster, but the compute and network services support only a single node"
-        );
+        crate::settings::units::parse(&text).context("cannot extend the configuration")?.check()?;
         data::write_secret(&file, text.as_bytes())?;
         report.push(format!(
             "Restart to apply: kodiak down --keep-guests --data {0} && kodiak up -d --data {0}",
@@ -65,5 +63,23 @@ pub fn run(arguments: Enable) -> Result<()> {
         ));
     }
     say!("{}", report.join("\n"));
+    Ok(())
+}
+
+/// Refuses a service that a cluster member cannot run.
+fn check_member(service: &Descriptor, settings: &Settings) -> Result<()> {
+    if settings.cluster.folder.is_none() {
+        return Ok(());
+    }
+    ensure!(
+        service.runs_on_every_member(),
+        "this node is in a cluster, but the compute and network services support only a single node"
+    );
+    ensure!(
+        settings.database.url.is_some() || settings.has_services(),
+        "cannot enable {}: this cluster member has no database. Copy database.url, the [identity] section and the \
+         file identity.key from a member that uses PostgreSQL, then run this command again",
+        service.name
+    );
     Ok(())
 }

@@ -76,6 +76,11 @@ pub struct NewService<'a> {
 }
 
 impl Descriptor {
+    /// Whether every member of a cluster can run it. The others run on one node only.
+    pub fn runs_on_every_member(&self) -> bool {
+        ![network::SERVICE.name, compute::SERVICE.name].contains(&self.name)
+    }
+
     /// The address for a new section, on the IP address of the proxy.
     pub fn default_address(&self, proxy: SocketAddr) -> SocketAddr {
         port_or_free(proxy, self.port)
@@ -94,6 +99,15 @@ pub fn port_or_free(beside: SocketAddr, port: u16) -> SocketAddr {
             free.and_then(|listener| listener.local_addr()).unwrap_or(wanted)
         }
         _ => wanted,
+    }
+}
+
+/// `port` on the IP address of a cluster member's proxy. The catalog has one port for all members, so only members on
+/// loopback, which share a machine, fall back to a free one.
+pub fn member_address(proxy: SocketAddr, port: u16) -> SocketAddr {
+    match proxy.ip().is_loopback() || proxy.port() == 0 {
+        true => port_or_free(proxy, port),
+        false => SocketAddr::new(proxy.ip(), port),
     }
 }
 

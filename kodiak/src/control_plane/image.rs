@@ -1,7 +1,7 @@
 //! Wires the image service: its listener, and what it works with.
 
 use anyhow::{Context, Result};
-use kodiak_image::{Dependencies, Regions};
+use kodiak_image::{Dependencies, Images, Regions};
 use kodiak_service::serve;
 use kodiak_service::vault::Vault;
 use tokio::net::TcpListener;
@@ -40,15 +40,29 @@ fn regions(wiring: &Wiring<'_>) -> Result<Regions> {
     regions.context("cannot create the client for cross-region image import")
 }
 
-async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+/// Opens the service and serves its API.
+async fn serve_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<Images> {
     let own = wiring.settings.image.clone().context("the configuration has no section [image]")?;
-    let (server, nbd) = (own.server.clone(), own.nbd);
+    let server = own.server.clone();
     let Control { database, queue, chunks, .. } = wiring.control;
     // Without identity's key, what is encrypted can be read until this process ends.
     let vault = wiring.vault()?.unwrap_or_else(|| Vault::new(&rand::random()));
     let (db, queue, chunks) = (database.clone(), queue.clone(), chunks.clone());
     let dependencies = Dependencies { db, queue, chunks, vault, regions: regions(wiring)? };
     let images = kodiak_image::open(own, dependencies).await?;
+    let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    Ok(images)
+}
+
+/// Serves images to a volume worker in this process. It takes no jobs and exports nothing.
+pub async fn start_private(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    serve_api(bound, wiring).await.map(drop)
+}
+
+async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let images = serve_api(bound, wiring).await?;
+    let nbd = wiring.settings.image.as_ref().and_then(|own| own.nbd);
     if let Some(address) = nbd {
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| format!("cannot listen on {address} (image.nbd)"))?;
@@ -62,8 +76,6 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
             }
         });
     }
-    let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(images.clone().background(wiring.stopped.clone()));
     wiring.images = Some(images);
     Ok(())

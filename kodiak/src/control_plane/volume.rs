@@ -1,11 +1,12 @@
 //! Wires the volume service: its listener, and what it works with.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kodiak_service::serve;
-use kodiak_volume::{BackendSettings, Dependencies, Glance};
+use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
 
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
@@ -15,6 +16,9 @@ use crate::control_plane::{compute, image};
 use crate::object_plane::users::admin_account;
 use crate::operator;
 use crate::settings::Settings;
+
+/// The capacity of a cluster's default back end, in GiB.
+const SHARED_CAPACITY: u64 = 10_240;
 
 /// Cinder.
 pub const SERVICE: Descriptor = Descriptor {
@@ -32,13 +36,18 @@ pub const SERVICE: Descriptor = Descriptor {
     enable,
     resolve_paths: |settings, folder| settings.volume.iter_mut().for_each(|own| own.place_in(folder)),
     hint: |url, _| format!("Volumes  {url}\n  openstack volume create --size 1 data"),
-    start: |bound, wiring| Box::pin(start(bound, wiring)),
+    start: |bound, wiring| Box::pin(start(Role::All, bound, wiring)),
 };
 
 /// What the configuration of a new cloud says of volumes, and the same for a person. They are kept by LVM if this machine has a
 /// volume group for that. A cloud on free ports is there for a while, as those of tests are, and leaves the machine's disks alone.
 fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_>) -> Result<Option<String>> {
     let mut settings = kodiak_volume::Settings { listen, ..Default::default() };
+    if all.cluster.folder.is_some() {
+        let host = all.cluster.node.clone();
+        all.volume = Some(kodiak_volume::Settings { host, ..cluster_wide(&settings) });
+        return Ok(Some("Volumes are stored in the object store.".into()));
+    }
     let data = data.canonicalize().with_context(|| format!("cannot use {}", data.display()))?;
     let is_to_stay = listen.port() != 0;
     let take = async { if is_to_stay { kodiak_volume::take_usual_group(&data).await } else { Ok(None) } };
@@ -59,21 +68,70 @@ fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_
     Ok(Some(told))
 }
 
-async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
-    let own = wiring.settings.volume.clone().context("the configuration has no section [volume]")?;
-    let server = own.server.clone();
+fn is_shared(backend: &BackendSettings) -> bool {
+    matches!(backend, BackendSettings::Object { .. })
+}
+
+/// The name for a back end in the object store, if there is none yet.
+fn missing_name(own: &kodiak_volume::Settings) -> Option<&'static str> {
+    let name = if own.backends.contains_key("store") { "cluster-store" } else { "store" };
+    (!own.backends.values().any(is_shared)).then_some(name)
+}
+
+/// The name of the `object` back end that other members will have and this node lacks.
+pub fn missing_shared_backend(settings: &Settings) -> Option<&'static str> {
+    missing_name(settings.volume.as_ref()?)
+}
+
+/// What another member can copy of a node's settings: no local storage, and at least one back end in the object store.
+pub fn cluster_wide(own: &kodiak_volume::Settings) -> kodiak_volume::Settings {
+    let mut backends: BTreeMap<String, BackendSettings> = own.backends.clone();
+    backends.retain(|_, backend| is_shared(backend));
+    backends.extend(
+        missing_name(own)
+            .map(|name| (name.to_owned(), BackendSettings::Object { capacity: SHARED_CAPACITY })),
+    );
+    let kodiak_volume::Settings { host, exports, .. } = Default::default();
+    kodiak_volume::Settings { host, exports, backends, iscsi: None, ..own.clone() }
+}
+
+/// Starts the API and the scheduler, without back ends.
+pub async fn start_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    start(Role::Api, bound, wiring).await
+}
+
+/// Starts the back ends, without a listener.
+pub async fn start_worker(wiring: &mut Wiring<'_>) -> Result<()> {
+    let volumes = open(Role::Worker, wiring).await?;
+    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
+    Ok(())
+}
+
+async fn start(role: Role, bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let volumes = open(role, wiring).await?;
+    let server = section(wiring.settings)?.server.clone();
+    let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
+    Ok(())
+}
+
+fn section(settings: &Settings) -> Result<&kodiak_volume::Settings> {
+    settings.volume.as_ref().context("the configuration has no section [volume]")
+}
+
+async fn open(role: Role, wiring: &Wiring<'_>) -> Result<Volumes> {
+    let own = section(wiring.settings)?.clone();
     let Control { database, queue, chunks, log, store, .. } = wiring.control;
     let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
     let admin = wiring.admin_project.clone().zip(admin_account(wiring.settings));
     let containers = Arc::new(Accounts { store: store.clone(), admin });
     let images = wiring.peer(&image::SERVICE)?.map(Glance::from);
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
-    let volumes = kodiak_volume::open(own, dependencies).await?;
+    let deployment = Deployment::new(role, wiring.settings.database.url.is_some());
+    let volumes = kodiak_volume::open_as(deployment, own, dependencies).await?;
     if let Some(compute) = wiring.peer(&compute::SERVICE)? {
         volumes.send_events_to(compute);
     }
-    let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
-    Ok(())
+    Ok(volumes)
 }

@@ -1,10 +1,12 @@
 //! `kodiak cluster init`.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use kodiak_auth::Secret;
+use kodiak_cluster::disk::{IDENTITY, Identity, Slot};
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::{
     ClusterId, Founding, Home, KeyDigest, Member, MemberDevice, MemberState, Mode, Policy, RingFile,
@@ -13,10 +15,12 @@ use kodiak_ring::RingBuilder;
 use kodiak_storage_api::Protection;
 
 use super::{FOLDER, MachineArguments, seconds};
+use crate::control_plane::descriptor::{NewService, SERVICES};
 use crate::data;
 use crate::object_plane::member;
 use crate::object_plane::shared::SharedIdentity;
 use crate::output::say;
+use crate::settings::Settings;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 --devices 4
@@ -24,6 +28,9 @@ pub const EXAMPLES: &str = "Examples:
       --device /disks/a --device /disks/b --replicas 3 --zone 1
   KODIAK_DATABASE='postgres://kodiak:PASSWORD@db.example.net/kodiak?sslmode=verify-full' kodiak cluster init …
 Next, run `kodiak up --data /srv/kodiak`, then `kodiak cluster token --data /srv/kodiak` for each new node.";
+
+const WITHOUT_DATABASE: &str = "This cluster serves only Swift and S3. Identity, images, volumes and the dashboard \
+                                need PostgreSQL: see --database.";
 
 /// See [`super::ClusterCommand::Init`].
 #[derive(Args, Debug)]
@@ -43,7 +50,8 @@ pub struct Init {
     #[arg(long, default_value_t = 0)]
     min_part_hours: u32,
     /// URL of an empty PostgreSQL database that all nodes can reach: postgres://USER:PASSWORD@HOST/NAME.
-    /// Enables the identity service (Keystone) on every node.
+    /// Enables identity, images, volumes and the dashboard on every node. Without it, the cluster serves only
+    /// Swift and S3.
     #[arg(long, env = "KODIAK_DATABASE", hide_env_values = true)]
     database: Option<String>,
 }
@@ -51,23 +59,20 @@ pub struct Init {
 /// Begins a cluster. The configuration is written last: a folder without it was never used.
 pub fn run(arguments: Init) -> Result<()> {
     let Init { machine, node, replicas, part_power, min_part_hours, database } = arguments;
-    machine.check()?;
+    let folder = machine.folder();
+    let home = Home::new(&folder.join(FOLDER));
+    if !folder.join(data::CONFIG).exists() {
+        // From here on `kodiak up` does not create a standalone store, even if this command fails.
+        data::make_folder(&folder)?;
+        home.make()?;
+    }
+    let machine = machine.resolve()?;
     check_name(&node).map_err(|problem| anyhow!(problem))?;
     ensure!((1..=16).contains(&replicas), "--replicas must be 1 to 16, got {replicas}");
-    let folder = machine.folder();
-    data::make_folder(&folder)?;
     let lock = data::lock(&folder)?.context("another process is using the data directory")?;
-    let home = Home::new(&folder.join(FOLDER));
-    home.make()?;
+    let (cluster, slots) = (ClusterId::random(), machine.slots());
+    let devices = set_up_devices(&home, cluster, &node, &slots)?;
     data::make_placement_key(&folder)?;
-    let (cluster, slots) = (ClusterId::random(), machine.slots()?);
-    let mut disks = home.disks(cluster, &node)?;
-    let mut devices = Vec::new();
-    for slot in &slots {
-        devices.push(MemberDevice { name: slot.device.clone(), disk: disks.set_up(slot)?, weight: 0 });
-    }
-    let weights = member::weights(&slots)?;
-    devices.iter_mut().zip(weights).for_each(|(device, weight)| device.weight = weight);
     let ring = RingBuilder::new(part_power, 1.0, min_part_hours, u64::from(cluster.0[0]))?;
     let policy = Policy {
         name: "Policy-0".into(),
@@ -96,20 +101,60 @@ pub fn run(arguments: Init) -> Result<()> {
         ring,
         now: seconds(),
     })?;
-    let addresses = (machine.listen, machine.metrics());
-    let users = vec![data::administrator()];
-    let mut settings = data::settings(machine.settings(&node), machine.devices()?, addresses, users);
-    if let Some(database) = database {
-        let (database, master_key) = (Secret::new(database), Secret::new(data::new_key()));
-        let listen = SocketAddr::new(machine.listen.ip(), data::identity_port(machine.listen));
-        let own = kodiak_identity::Settings { listen, ..Default::default() };
-        SharedIdentity::new(database, master_key, own).adopt(&folder, machine.listen, &mut settings)?;
-    }
+    let mut settings = machine.settings(&node);
+    settings.users = vec![data::administrator()];
+    let services = match database {
+        Some(database) => add_control_plane(&folder, Secret::new(database), &mut settings)?,
+        None => WITHOUT_DATABASE.to_owned(),
+    };
     data::write_settings(&folder, &settings)?;
     drop(lock);
     let shown = folder.display();
     say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
+    say!("{services}");
     say!("Start this node:   kodiak up --data {shown}");
     say!("Add another node:  kodiak cluster token --data {shown}");
     Ok(())
+}
+
+fn set_up_devices(home: &Home, cluster: ClusterId, node: &str, slots: &[Slot]) -> Result<Vec<MemberDevice>> {
+    for slot in slots {
+        release_if_unused(home, slot)?;
+    }
+    let mut disks = home.disks(cluster, node)?;
+    let mut devices = Vec::new();
+    for slot in slots {
+        devices.push(MemberDevice { name: slot.device.clone(), disk: disks.set_up(slot)?, weight: 0 });
+    }
+    devices.iter_mut().zip(member::weights(slots)?).for_each(|(device, weight)| device.weight = weight);
+    Ok(devices)
+}
+
+/// Removes the identity file from a device that a failed attempt in this data folder set up, and that was never started.
+fn release_if_unused(home: &Home, slot: &Slot) -> Result<()> {
+    let file = slot.path.join(IDENTITY);
+    let identity = std::fs::read(&file).ok().and_then(|text| serde_json::from_slice::<Identity>(&text).ok());
+    let Some(identity) = identity.filter(|identity| identity.generation == 0) else { return Ok(()) };
+    let earlier = Slot { device: identity.device, path: slot.path.clone() };
+    if home.disks(identity.cluster, &identity.node)?.holds(&earlier) {
+        std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// Adds identity and the services that every member runs. Returns a sentence for the operator.
+fn add_control_plane(folder: &Path, database: Secret, settings: &mut Settings) -> Result<String> {
+    let proxy = settings.proxy.listen;
+    let listen = SocketAddr::new(proxy.ip(), data::identity_port(proxy));
+    let own = kodiak_identity::Settings { listen, ..Default::default() };
+    SharedIdentity::new(database, Secret::new(data::new_key()), own).adopt(folder, proxy, settings)?;
+    let mut notes =
+        vec!["Every node serves Swift, S3, identity, images, volumes and the dashboard.".to_owned()];
+    for service in SERVICES.iter().filter(|service| service.runs_on_every_member()) {
+        notes.extend((service.enable)(
+            settings,
+            NewService { folder, listen: service.default_address(proxy) },
+        )?);
+    }
+    Ok(notes.join(" "))
 }
