@@ -84,7 +84,13 @@ impl Disk {
             positions: leaving.keys().map(|at| store::integer(*at)).collect::<Result<_>>()?,
             stored: stored.into_iter().flatten().collect(),
         };
-        self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await?;
+        if let Err(error) =
+            self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await
+        {
+            // The commit may have succeeded all the same.
+            self.forget_places(&self.changes.lock(), leaving.keys().copied());
+            return Err(error);
+        }
         let mut changes = self.changes.lock();
         changes.have_left();
         self.forget_places(&changes, leaving.keys().copied());

@@ -33,11 +33,14 @@
 //! - A chunk that is there already is looked for in the store before anybody relies on it.
 //! - A manifest that is being written has a time until which its writer has to say that it lives. One that is too late
 //!   finds its manifest gone, and fails.
-//! - What was uploaded behind the back of a deletion has no row, and never will have: [`Chunks::audit`] deletes it.
+//! - What was uploaded behind the back of a deletion has no row, and never will have. Neither has a chunk that is newer
+//!   than a restored database, so the server only reports these. The operator deletes them with [`Chunks::audit`].
 //! - What is changed in place ([`Editor`]) gets its new chunks under a manifest of the flush, as a writer does. They take
 //!   the old ones' places, and these lose their names, in one transaction; only of whoever has opened it last.
 
+mod audit;
 mod changes;
+mod check;
 mod codec;
 mod editor;
 #[cfg(test)]
@@ -55,6 +58,7 @@ mod names;
 mod power_tests;
 mod random;
 mod reader;
+mod space;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -86,6 +90,7 @@ pub use key::Key;
 pub use marks::mark;
 pub use random::Random;
 pub use reader::Reader;
+pub use space::{ensure_space, find_space, has_own_chunks};
 pub use writer::{Gather, Writer, Written};
 
 /// How bytes are kept.
@@ -168,7 +173,7 @@ impl Chunks {
             let message = "chunks.size must be 4 KiB to 64 MiB, and chunks.at_once must be at least 1";
             return Err(Error::invalid(message));
         }
-        let space = db.group((), |(), db| Box::pin(store::space(db))).await?;
+        let space = ensure_space(&db).await?;
         let mut stores = BTreeMap::from([(OWN.to_owned(), objects)]);
         for (name, store) in &settings.stores {
             let inner = Elsewhere::open(store)?;

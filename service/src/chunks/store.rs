@@ -398,11 +398,18 @@ pub(super) async fn forget(db: &mut Write, chunks: &[i64]) -> Result<()> {
 }
 
 /// Whether an object is that of a chunk, used or freed, or the inventory of something that is there.
-pub(super) async fn is_known(db: &mut Connection, name: &str) -> Result<bool> {
-    let found = match (name.rsplit_once("/inventories/"), id_of(name)) {
-        (Some((_, id)), _) => row(db, "SELECT id FROM manifests WHERE id = $1", values![id]).await?,
-        (None, Some(id)) => row(db, "SELECT id FROM chunks WHERE id = $1", values![id]).await?,
+///
+/// Fails unless the same statement finds the database ID `space`: another database says nothing about this one's objects.
+pub(super) async fn is_known(db: &mut Connection, space: &str, name: &str) -> Result<bool> {
+    let (table, id) = match (name.rsplit_once("/inventories/"), id_of(name)) {
+        (Some((_, id)), _) => ("manifests", id.bind()),
+        (None, Some(id)) => ("chunks", id.bind()),
         (None, None) => return Ok(true),
     };
-    Ok(found.is_some())
+    let sql = format!(
+        "SELECT (SELECT COUNT(*) FROM {table} WHERE id = $1) AS found FROM chunk_space WHERE name = $2"
+    );
+    let found =
+        row(db, AssertSqlSafe(sql), vec![id, space.bind()]).await?.ok_or_else(super::space::replaced)?;
+    Ok(found.get("found")?)
 }

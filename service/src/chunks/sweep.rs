@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Chunks, OWN, Parts, store};
+use super::{Chunks, Parts, store};
 use crate::clock::Timestamp;
 use crate::error::Result;
 use crate::objects::Objects;
@@ -16,26 +16,29 @@ use crate::objects::Objects;
 const SWEEP: Duration = Duration::from_secs(60);
 /// From one audit to the next.
 const AUDIT: Duration = Duration::from_secs(24 * 3600);
-/// How long after the start is the first one: whoever has to restore the database does so first.
+/// From the start to the first audit.
 const FIRST_AUDIT: Duration = Duration::from_secs(3600);
 /// Objects that are deleted at once.
 const AT_ONCE: usize = 8;
-/// Names of a page of the store's listing.
-const PAGE: usize = 1000;
 
 impl Chunks {
     /// Frees what was let go, until `stop` changes. Any number of processes may do it side by side.
-    pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
-        Box::pin(self.keep_free(stop))
+    pub fn background(self, mut stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        // A pass may end at any point, and must not delay a shutdown while it waits for the database.
+        Box::pin(async move {
+            tokio::select! {
+                _ = stop.changed() => {}
+                () = self.keep_free() => {}
+            }
+        })
     }
 
-    async fn keep_free(self, mut stop: watch::Receiver<bool>) {
+    async fn keep_free(self) {
         let mut turns = tokio::time::interval(SWEEP);
         let mut audits = tokio::time::interval_at(Instant::now() + FIRST_AUDIT, AUDIT);
         loop {
             let done = tokio::select! {
-                _ = stop.changed() => return,
-                _ = audits.tick() => self.audit().await.map(drop),
+                _ = audits.tick() => self.report_unlisted().await.map(drop),
                 _ = turns.tick() => self.sweep(Timestamp::now()).await,
             };
             if let Err(error) = done {
@@ -47,6 +50,7 @@ impl Chunks {
     /// Frees what is to be freed at a time. A store that does not answer holds up no other one.
     pub async fn sweep(&self, now: Timestamp) -> Result<()> {
         let Parts { db, stores, settings, .. } = &*self.0;
+        self.check_database().await?;
         while db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {}
         let before = now.before(Duration::from_secs(settings.free_after));
         let mut done = Ok(());
@@ -67,26 +71,6 @@ impl Chunks {
             deleted.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
             let ids: Vec<i64> = freed.iter().map(|chunk| chunk.id).collect();
             self.0.db.group(ids, |ids, db| Box::pin(store::forget(db, ids))).await?;
-        }
-    }
-
-    /// Deletes objects of the own store that no chunk has: uploads that came through after their chunk was freed and
-    /// forgotten. A chunk's row is there before its object, and its id is never used again, so no row now is no row ever. How
-    /// many there were. Elsewhere they stay: a cloud that was restored from an older copy of its database does not know what
-    /// was written there since, and a newer copy may.
-    pub async fn audit(&self) -> Result<u64> {
-        let (prefix, mut after, mut strays) = (format!("{}/", self.0.space), String::new(), 0);
-        let objects = self.objects(OWN)?;
-        loop {
-            let names = objects.list(&prefix, &after, PAGE).await?;
-            let Some(last) = names.last() else { return Ok(strays) };
-            after.clone_from(last);
-            for name in names {
-                if !store::is_known(&mut *self.0.db.read().await?, &name).await? {
-                    objects.delete(&name).await?;
-                    strays += 1;
-                }
-            }
         }
     }
 }
