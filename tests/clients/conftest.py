@@ -158,6 +158,9 @@ def configured(data, settings):
     for section in re.findall(r"^\[.*\]$", settings, re.MULTILINE):
         text = re.sub(rf"^{re.escape(section)}\n([^\[\n].*\n|\n)*", "", text, flags=re.MULTILINE)
     (data / "kodiak.toml").write_text(text + settings)
+    if file := re.search(r'^file = "(.*control\.db)"$', settings, re.MULTILINE):
+        # A cloud refuses to start without its database.
+        shutil.move(data / "control.db", data / file[1])
     yield Store(data, up(data))
     down(data)
 

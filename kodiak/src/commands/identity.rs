@@ -7,7 +7,7 @@ use clap::Subcommand;
 use kodiak_auth::Secret;
 
 use crate::control_plane::backup::Backups;
-use crate::control_plane::{backup, identity};
+use crate::control_plane::{backup, binding, identity};
 use crate::output::say;
 use crate::settings::Settings;
 use crate::{data, operator, serve};
@@ -45,7 +45,7 @@ deployment must never run again.")]
         /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
         #[arg(long, env = "KODIAK_DATA")]
         data: Option<PathBuf>,
-        /// Timestamp of the backup to restore. Default: the latest backup.
+        /// Timestamp of the backup to restore. Default: the latest backup of this cloud's database.
         #[arg(long, value_name = "TIME")]
         copy: Option<String>,
         /// External store that holds the backup, as in [chunks.store.NAME]. Default: the local object store.
@@ -101,7 +101,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
 fn rotate(config: &Path) -> Result<()> {
     let settings = Settings::load(config)?;
     operator::runtime()?.block_on(async {
-        let database = identity::open_database(&settings).await?;
+        let database = binding::open_for_command(&settings).await?;
         identity::open(&settings, database).await?.end_all_tokens().await.context("cannot rotate the keys")
     })?;
     say!("Revoked all tokens.");
@@ -113,7 +113,7 @@ fn bootstrap(config: &Path) -> Result<()> {
     let given = std::env::var("KODIAK_ADMIN_PASSWORD").ok().map(Secret::new);
     let printed = given.is_none();
     let made = operator::runtime()?.block_on(async {
-        let database = identity::open_database(&settings).await?;
+        let database = binding::open_for_command(&settings).await?;
         let identity = identity::open(&settings, database).await?;
         identity::bootstrap(&identity, &identity::Urls::of(&settings)?, given).await
     })?;

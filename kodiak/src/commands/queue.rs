@@ -8,7 +8,7 @@ use kodiak_service::db::Database;
 use kodiak_service::queue::{DeadLetter, Queue, QueueSettings};
 use serde_json::{Value, json};
 
-use crate::control_plane::identity;
+use crate::control_plane::binding;
 use crate::output::say;
 use crate::settings::Settings;
 use crate::{data, operator};
@@ -97,7 +97,7 @@ impl Place {
         let file = &settings.database.file;
         let there = settings.database.url.is_some() || file.exists();
         ensure!(there, "there is no queue: {} does not exist, since no service has run yet", file.display());
-        let database = identity::open_database(&settings).await?;
+        let database = binding::open_for_command(&settings).await?;
         let queue = Queue::open(QueueSettings::default(), database.clone()).await;
         let queue = queue.context("cannot open the queue")?;
         Ok((database, queue))

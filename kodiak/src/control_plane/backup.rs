@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use hyper::body::Bytes;
 use kodiak_proxy::store::Store;
 use kodiak_service::Error;
-use kodiak_service::chunks::Chunks;
+use kodiak_service::chunks::{Chunks, find_space};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Database;
 use kodiak_service::elsewhere::Elsewhere;
@@ -27,13 +27,14 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::{Mutex, watch};
 use tokio::time::MissedTickBehavior;
 
-use crate::control_plane::identity;
+use crate::control_plane::binding::NodeRecord;
 use crate::control_plane::objects::Inside;
+use crate::control_plane::{identity, migration};
 use crate::data;
 use crate::settings::Settings;
 
 /// The container of the cloud's own store, and the folder in one elsewhere.
-const PLACE: &str = "control-plane";
+pub const PLACE: &str = "control-plane";
 /// Bytes that are sealed at once.
 const PIECE: usize = 1 << 20;
 /// Bytes that a head has at most.
@@ -134,18 +135,38 @@ impl Backups {
         known.push(time);
         let expired = known.len().saturating_sub(keep.max(1));
         for pair in known.windows(2).take(expired) {
-            if !self.is_last_of_its_database(&pair[0], &pair[1]).await? {
+            if self.is_superseded(&pair[0], &pair[1]).await? {
                 self.objects.delete(&self.name(&pair[0])).await?;
             }
         }
         self.tidy(&known[expired..]).await
     }
 
-    /// Whether the copy after this one is of another database. A node that cannot see its database file starts an empty
-    /// one, whose copies must not replace every copy of the real one.
-    async fn is_last_of_its_database(&self, time: &str, next: &str) -> Result<bool> {
-        let heads = self.head(time).await?.zip(self.head(next).await?);
-        Ok(heads.is_some_and(|(head, next)| head.space != next.space))
+    /// Whether the next copy is of the same database. The last copy of a replaced database never expires, and neither
+    /// does a copy made with another key.
+    async fn is_superseded(&self, time: &str, next: &str) -> Result<bool> {
+        match self.head(time).await? {
+            Some(head) => Ok(self.head(next).await?.is_some_and(|next| next.space == head.space)),
+            None => self.is_in_old_format(time).await,
+        }
+    }
+
+    /// Whether a copy without a head was made with this key by an older version. See [`Backups::write`].
+    async fn is_in_old_format(&self, time: &str) -> Result<bool> {
+        let whole = self.objects.get(&self.name(time), 0..u64::MAX).await?;
+        let mut pieces = whole.chunks(PIECE + SEAL);
+        let purpose = purpose(time, 0, pieces.len() as u64);
+        Ok(pieces.next().is_some_and(|first| self.vault.unseal_bytes(&purpose, first).is_ok()))
+    }
+
+    /// The newest copy that is not known to be of a database other than `space`.
+    async fn newest_of<'a>(&self, known: &'a [String], space: &str) -> Result<Option<&'a String>> {
+        for time in known.iter().rev() {
+            if self.head(time).await?.is_none_or(|head| head.space == space) {
+                return Ok(Some(time));
+            }
+        }
+        Ok(None)
     }
 
     /// Asks for the head itself, because a listing can omit it.
@@ -263,7 +284,7 @@ async fn replace(file: &Path, new: &Path) -> Result<()> {
 }
 
 /// `control.db.replaced`
-fn beside(file: &Path, what: &str) -> PathBuf {
+pub fn beside(file: &Path, what: &str) -> PathBuf {
     with_end(file, &format!(".{what}"))
 }
 
@@ -344,6 +365,8 @@ impl State {
             None => None,
         };
         let file = self.now(turn).await?;
+        // A copy of a replaced database must not pass for one of this database, and push the real ones out.
+        self.chunks.check_database().await?;
         backups.add(file, (self.chunks.space(), openrc), self.settings.database.copies).await?;
         let label = name.map(|name| ("store", name.to_owned()));
         metrics::gauge!("kodiak_state_copied_seconds", &Vec::from_iter(label))
@@ -373,11 +396,15 @@ pub async fn restore(
     (settings, folder): (&Settings, &Path),
     time: Option<String>,
 ) -> Result<String> {
+    migration::recover(settings).await?;
     let known = backups.list().await?;
     ensure!(!known.is_empty(), "the store has no backups for this identity.key");
-    let chosen = match &time {
-        Some(time) => known.iter().find(|known| *known == time),
-        None => known.last(),
+    // An external store is for recovery into a new deployment, which has a database ID of its own.
+    let current = NodeRecord::read(settings)?.filter(|_| backups.folder.is_empty());
+    let chosen = match (&time, current) {
+        (Some(time), _) => known.iter().find(|known| *known == time),
+        (None, Some(current)) => backups.newest_of(&known, &current.id).await?,
+        (None, None) => known.last(),
     };
     let chosen =
         chosen.with_context(|| format!("no such backup; available backups:\n  {}", known.join("\n  ")))?;
@@ -392,8 +419,13 @@ pub async fn restore(
     let head = backups.write(chosen, &restored.database.file).await?;
     let database = identity::open_database(&restored).await?;
     identity::open(&restored, database.clone()).await?.end_all_tokens().await?;
+    let id = find_space(&database).await?;
     // Nothing is left in its log.
     database.close().await;
+    // Before the file, so that a restore that is killed in between leaves the previous database usable.
+    if let Some(id) = id {
+        NodeRecord { id, adopt: true }.write(settings)?;
+    }
     if let Some(openrc) = head.and_then(|head| head.openrc) {
         data::write_secret(&folder.join(identity::OPENRC), openrc.as_bytes())?;
     }

@@ -13,12 +13,26 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::control_plane::backup::State;
-use crate::control_plane::identity;
 use crate::control_plane::objects::Inside;
+use crate::control_plane::{binding, identity};
 use crate::settings::Settings;
 
 /// The container of the chunks.
-const CHUNKS: &str = "chunks";
+pub const CHUNKS: &str = "chunks";
+
+/// Opens this cloud's database for a process that needs neither the queue nor chunks.
+pub async fn open_database(settings: &Settings, store: &Arc<Store>) -> Result<Database> {
+    let (database, watcher) = binding::open(settings, store).await?;
+    // It only reads, and ends with the runtime.
+    tokio::spawn(watcher.run());
+    Ok(database)
+}
+
+/// Opens the chunks of a database, without their background work.
+pub async fn open_chunks(settings: &Settings, store: &Arc<Store>, database: Database) -> Result<Chunks> {
+    let objects = Arc::new(Inside::new(store.clone(), CHUNKS));
+    Chunks::open(settings.chunks.clone(), database, objects).await.context("cannot open the chunk store")
+}
 
 /// The control plane's common parts while they run.
 pub struct Control {
@@ -45,13 +59,17 @@ impl Control {
         if !settings.has_services() {
             return Ok(None);
         }
-        let database = identity::open_database(settings).await?;
+        let (database, watcher) = binding::open(settings, store).await?;
         let queue =
             Queue::open(settings.queue.clone(), database.clone()).await.context("cannot open the queue")?;
-        let objects = Arc::new(Inside::new(store.clone(), CHUNKS));
-        let chunks = Chunks::open(settings.chunks.clone(), database.clone(), objects).await;
-        let chunks = chunks.context("cannot open the chunk store")?;
-        let mut tasks = JoinSet::new();
+        let chunks = open_chunks(settings, store, database.clone()).await?;
+        let (mut tasks, mut stop) = (JoinSet::new(), stopped.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                () = watcher.run() => {}
+                _ = stop.changed() => {}
+            }
+        });
         tasks.spawn(queue.clone().background(stopped.clone()));
         tasks.spawn(chunks.clone().background(stopped.clone()));
         Ok(Some(Control { database, queue, chunks, store: store.clone(), log, tasks }))

@@ -38,6 +38,36 @@ impl Inside {
         made.await.copied()
     }
 
+    /// Whether the container exists. Every other method creates it.
+    pub async fn exists(&self) -> Result<bool> {
+        match self.store.container(ACCOUNT, self.container).await {
+            Ok(info) => {
+                // Reads then need no write, which a full store would refuse.
+                let _ = self.policy.set(info.directory.policy);
+                Ok(true)
+            }
+            Err(StoreError::NoAccount | StoreError::NoContainer) => Ok(false),
+            Err(error) => Err(failed(error)),
+        }
+    }
+
+    /// Stores an object, or fails with [`Error::Conflict`] if the condition does not hold.
+    pub async fn put_if(&self, name: &str, bytes: Bytes, condition: Precondition) -> Result<()> {
+        let mut upload = self.store.upload(self.path(name), self.policy().await?, false).with_own_etag();
+        upload.write(bytes).await.map_err(failed)?;
+        let staged = upload.finish().await.map_err(failed)?;
+        // Their names say what is in them.
+        let etag = Some(name.rsplit('/').next().unwrap_or(name).to_owned());
+        let object =
+            NewObject { content_type: "application/octet-stream".into(), etag, ..NewObject::default() };
+        match self.store.commit(staged, object, condition).await {
+            Err(StoreError::PreconditionFailed) => {
+                Err(Error::Conflict(format!("Object {name} has changed.")))
+            }
+            committed => committed.map(drop).map_err(failed),
+        }
+    }
+
     fn path(&self, name: &str) -> ObjectPath {
         ObjectPath::new(ACCOUNT, self.container, name)
     }
@@ -58,15 +88,7 @@ pub fn failed(error: StoreError) -> Error {
 #[async_trait]
 impl Objects for Inside {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        let mut upload = self.store.upload(self.path(name), self.policy().await?, false).with_own_etag();
-        upload.write(bytes).await.map_err(failed)?;
-        let staged = upload.finish().await.map_err(failed)?;
-        // Their names say what is in them.
-        let etag = Some(name.rsplit('/').next().unwrap_or(name).to_owned());
-        let object =
-            NewObject { content_type: "application/octet-stream".into(), etag, ..NewObject::default() };
-        self.store.commit(staged, object, Precondition::None).await.map_err(failed)?;
-        Ok(())
+        self.put_if(name, bytes, Precondition::None).await
     }
 
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {

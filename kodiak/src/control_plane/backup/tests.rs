@@ -101,6 +101,18 @@ async fn the_last_copy_of_a_replaced_database_does_not_expire() {
 }
 
 #[tokio::test]
+async fn copies_made_with_another_key_do_not_expire() {
+    let mut rig = Rig::new("");
+    rig.add(1, "real").await.unwrap();
+    let real = rig.objects.names();
+    rig.backups.vault = Vault::new(&[2; 32]);
+    for first in 2..6 {
+        rig.add(first, "new").await.unwrap();
+    }
+    assert!(real.iter().all(|name| rig.objects.names().contains(name)));
+}
+
+#[tokio::test]
 async fn a_copy_that_a_listing_omits_keeps_its_pieces() {
     let rig = Rig::new("");
     rig.add(1, "a").await.unwrap();
