@@ -31,6 +31,8 @@ use crate::{
     Response,
 };
 
+mod replicas;
+
 /// The method that all messages are calls of.
 pub const PATH: &str = "/kodiak.Cluster/Call";
 /// The protocol of the connections, in TLS.
@@ -190,12 +192,19 @@ impl Connection {
     }
 
     async fn call(self, request: Request) -> Result<Response, CallError> {
+        self.unary(PATH, request).await
+    }
+
+    async fn unary<T>(self, path: &'static str, request: T) -> Result<Response, CallError>
+    where
+        T: serde::Serialize + Send + Sync + 'static,
+    {
         let mut client = tonic::client::Grpc::with_origin(self, Uri::from_static("https://kodiak"))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         client.ready().await.map_err(|error| explained(&error))?;
-        let path = PathAndQuery::from_static(PATH);
-        let codec = Postcard::<Request, Response>::default();
+        let path = PathAndQuery::from_static(path);
+        let codec = Postcard::<T, Response>::default();
         let answer = client.unary(tonic::Request::new(request), path, codec).await;
         answer.map(tonic::Response::into_inner).map_err(|status| explained(&status))
     }
@@ -247,6 +256,11 @@ pub async fn answer(
     certificate: Option<&CertificateDer<'static>>,
     request: http::Request<Incoming>,
 ) -> http::Response<Body> {
+    if request.uri().path() == replicas::PATH {
+        let caller = membership.identify(certificate.map(|der| der.as_ref()));
+        let served = timeout(MAJORITY + ANSWER, replicas::serve(membership.clone(), caller, request)).await;
+        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
+    }
     if request.uri().path() != PATH {
         return Status::unimplemented(format!("unknown RPC path: expected {PATH}")).into_http();
     }

@@ -6,15 +6,18 @@ use kodiak_storage_api::Protection;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use crate::{ClusterMap, KeyDigest, MemberDevice, MemberState, Mode, TokenHash};
+use crate::{ClusterMap, KeyDigest, MemberDevice, Mode, TokenHash};
 
 mod error;
 mod members;
 mod policies;
+mod replicas;
 mod rings;
 mod standings;
 
 pub use error::ChangeError;
+pub use replicas::ReplicaCount;
+pub(crate) use rings::is_growing;
 pub use rings::{partitions_of, unsettled};
 pub use standings::Standings;
 
@@ -177,10 +180,11 @@ impl Change {
         }
     }
 
-    /// Whether a member is up for the first time.
+    /// Whether a member is up for the first time, or with its first devices.
     pub fn joins(&self, map: &ClusterMap) -> bool {
-        let Change::Present { name, .. } = self else { return false };
-        map.member(name).is_some_and(|member| matches!(member.state, MemberState::Joining { .. }))
+        let Change::Present { name, devices, .. } = self else { return false };
+        map.member(name)
+            .is_some_and(|member| !member.has_started() || member.is_stateless() && !devices.is_empty())
     }
 
     /// The member that is none any more after it, however it is.
@@ -269,6 +273,26 @@ pub fn apply_around(
     Ok(Some(next))
 }
 
+/// The map after `map` without the permanently lost members `names`, for a cluster that has no quorum left to decide
+/// on it. The caller must make sure that `map` is the newest one of all other members.
+///
+/// # Errors
+/// When a name is unknown, or the remaining members cannot hold the rings.
+pub fn abandon(
+    map: &ClusterMap,
+    names: &[String],
+    now: u64,
+    standings: &Standings,
+) -> Result<ClusterMap, ChangeError> {
+    let mut next = map.clone();
+    members::abandon(&mut next, names, Moment { now, standings })?;
+    (next.epoch, next.follows) = (map.epoch.next(), map.digest()?);
+    // Decoding validates the map.
+    Ok(ClusterMap::decode(&next.encode()?)?)
+}
+
+#[cfg(test)]
+mod quorum_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

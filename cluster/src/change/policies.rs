@@ -10,7 +10,7 @@ use crate::{ClusterMap, Member, Mode, Policy, RingFile};
 /// Policies at most: each has a ring in the map.
 const MAX_POLICIES: usize = 32;
 /// Copies of a replicated policy at most.
-const MAX_REPLICAS: u16 = 16;
+pub(super) const MAX_REPLICAS: u16 = 16;
 
 /// A policy begins. Nothing moves: only its own ring is made.
 pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(), ChangeError> {

@@ -1,5 +1,7 @@
 //! Brings the rings to what the members and policies say.
 
+use std::collections::BTreeSet;
+
 use kodiak_ring::{Device, NewDevice, Partition, RingBuilder, RingError, Standing};
 use kodiak_storage_api::Protection;
 
@@ -34,6 +36,8 @@ pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
     for policy in &map.policies {
         if let Protection::Erasure(code) = policy.protection
             && machines < code.fragments()
+            // A converted standalone node starts with fewer, and must still be able to change its devices.
+            && machines < nodes_in_ring(policy)?
         {
             return Err(ChangeError::FragmentsStay {
                 policy: policy.name.clone(),
@@ -44,6 +48,12 @@ pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
         }
     }
     Ok(())
+}
+
+fn nodes_in_ring(policy: &Policy) -> Result<usize, ChangeError> {
+    let ring = policy.ring.ring().map_err(|error| refuses(&policy.name, &error))?;
+    let weighted = ring.devices().filter(|device| device.weight > 0.0);
+    Ok(weighted.map(|device| &device.node).collect::<BTreeSet<_>>().len())
 }
 
 /// Machines that hold partitions.
@@ -145,12 +155,23 @@ pub fn unsettled(map: &ClusterMap) -> Result<usize, ChangeError> {
         let mut ring = file.builder()?;
         // Rings of earlier versions went by the weights alone.
         wanted.spread(&mut ring)?;
-        let open = wanted.of_devices(&members) - ring.replicas();
+        let open = wanted.target(&members, &ring) - ring.replicas();
         Ok(ring.unsettled() + (open.max(0.0) * ring.partitions() as f64) as usize)
     };
-    let wanted = [Wanted::of_directories(map); 2].into_iter().chain(map.policies.iter().map(Wanted::of));
-    let rings = map.rings().zip(wanted);
+    let rings = map.rings().zip(Wanted::of_rings(map));
     rings.map(|((name, file, _), wanted)| of(file, wanted).map_err(|error| refuses(&name, &error))).sum()
+}
+
+/// Whether a ring gets more replicas as soon as its devices are complete.
+pub(crate) fn is_growing(map: &ClusterMap) -> Result<bool, ChangeError> {
+    let members: Vec<Member> = map.active().cloned().collect();
+    for ((name, file, _), wanted) in map.rings().zip(Wanted::of_rings(map)) {
+        let ring = file.builder().map_err(|error| refuses(&name, &error))?;
+        if wanted.target(&members, &ring) > ring.replicas() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Moves what earlier changes could not; whether that leads to fewer [`unsettled`] replicas, so that it comes to an end. A
@@ -186,8 +207,9 @@ pub(super) fn settle_rings(map: &mut ClusterMap, moment: Moment<'_>) -> Result<u
     let (containers, more) = settled("container", &map.containers, directories)?;
     (map.accounts, map.containers) = (accounts, containers);
     moved += more;
-    for policy in &mut map.policies {
-        let (ring, more) = settled(&policy.name, &policy.ring, Wanted::of(policy))?;
+    let wanted = Wanted::of_policies(map);
+    for (policy, wanted) in map.policies.iter_mut().zip(wanted) {
+        let (ring, more) = settled(&policy.name, &policy.ring, wanted)?;
         policy.ring = ring;
         policy.unmoved &= more == 0;
         moved += more;
@@ -226,16 +248,29 @@ pub(super) struct Wanted {
     replicas: u16,
     /// However few devices there are.
     all: bool,
+    /// A node has been admitted and has not started yet.
+    expects_nodes: bool,
 }
 
 impl Wanted {
     pub(super) fn of(policy: &Policy) -> Wanted {
         let all = matches!(policy.protection, Protection::Erasure(_));
-        Wanted { replicas: policy.replicas, all }
+        Wanted { replicas: policy.replicas, all, expects_nodes: false }
     }
 
     fn of_directories(map: &ClusterMap) -> Wanted {
-        Wanted { replicas: map.directory_replicas, all: false }
+        let expects_nodes = map.members.iter().any(|member| !member.has_started());
+        Wanted { replicas: map.directory_replicas, all: false, expects_nodes }
+    }
+
+    fn of_policies(map: &ClusterMap) -> Vec<Wanted> {
+        let Wanted { expects_nodes, .. } = Wanted::of_directories(map);
+        map.policies.iter().map(|policy| Wanted { expects_nodes, ..Wanted::of(policy) }).collect()
+    }
+
+    /// In the order of [`ClusterMap::rings`].
+    fn of_rings(map: &ClusterMap) -> impl Iterator<Item = Wanted> + use<> {
+        [Wanted::of_directories(map); 2].into_iter().chain(Wanted::of_policies(map))
     }
 
     /// Gives each replica a machine of its own whatever the machines weigh, if there are enough: two of three replicas are
@@ -253,6 +288,38 @@ impl Wanted {
         let most = if self.all { f64::INFINITY } else { holding as f64 };
         f64::from(self.replicas).min(most).max(1.0)
     }
+
+    /// The count that `ring` should reach with these members. While more nodes are expected, a ring in use does not
+    /// outgrow the number of nodes: the copies would fill their disks, only to move again.
+    fn target(self, members: &[Member], ring: &RingBuilder) -> f64 {
+        let possible = self.of_devices(members);
+        if !self.expects_nodes || !is_in_use(ring) {
+            return possible;
+        }
+        let nodes = members.iter().filter(|member| member.devices.iter().any(|device| device.weight > 0));
+        possible.min(ring.replicas().max(nodes.count() as f64))
+    }
+}
+
+/// Whether the ring has assigned its partitions.
+fn is_in_use(ring: &RingBuilder) -> bool {
+    ring.loads().iter().any(|load| load.partitions > 0)
+}
+
+/// Takes one step towards `target` replicas. Returns whether the next step only waits for a backfill to end.
+fn resize(ring: &mut RingBuilder, target: f64, standings: &Standings) -> Result<bool, RingError> {
+    let current = ring.replicas();
+    let any_is = |standing| ring.devices().any(|(device, _)| standings.of(device) == standing);
+    let (is_filling, is_away) = (any_is(Standing::Filling), any_is(Standing::Away));
+    // One more that lacks everything could be the one that leaves no majority.
+    if target > current && (is_filling || is_away) {
+        return Ok(!is_away);
+    }
+    if target != current {
+        // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
+        ring.set_replicas(if is_in_use(ring) { target.min(2.0 * current) } else { target })?;
+    }
+    Ok(false)
 }
 
 /// Brings a ring to what the members say.
@@ -263,7 +330,6 @@ pub(super) fn settle_ring(
     moment: Moment<'_>,
 ) -> Result<usize, RingError> {
     let hours = u32::try_from(moment.now / 3600).unwrap_or(u32::MAX);
-    let standing = |device: &Device| moment.standings.of(device);
     let present: Vec<_> = ring.devices().filter(|(_, leaves)| !leaves).map(|(d, _)| d.clone()).collect();
     let wants =
         || members.iter().flat_map(|member| member.devices.iter().map(move |device| (member, device)));
@@ -283,12 +349,10 @@ pub(super) fn settle_ring(
             ring.add_device(new.weight(device.ring_weight()))?;
         }
     }
-    let replicas = wanted.of_devices(members);
-    let is_whole = |ring: &RingBuilder| ring.devices().all(|(device, _)| standing(device) == Standing::Whole);
-    // One more that lacks everything could be the one that leaves no majority.
-    if replicas < ring.replicas() || replicas > ring.replicas() && is_whole(ring) {
-        ring.set_replicas(replicas)?;
-    }
+    let target = wanted.target(members, ring);
+    let waits = resize(ring, target, moment.standings)?;
+    // A replica that moved now would leave a node that the next step gives one again.
+    let standing = |device: &Device| if waits { Standing::Filling } else { moment.standings.of(device) };
     wanted.spread(ring)?;
     let mut moved = ring.rebalance_around(hours, standing)?.moved;
     let placed: usize = ring.loads().iter().map(|load| load.partitions).sum();

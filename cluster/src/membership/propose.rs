@@ -7,7 +7,7 @@ use rand::Rng;
 use tokio::task::JoinSet;
 
 use super::{Membership, map_failed, others, peer};
-use crate::change::{Standings, apply_around, partitions_of};
+use crate::change::{ReplicaCount, Standings, apply_around, is_growing, partitions_of};
 use crate::message::{CallError, MapBytes};
 use crate::{
     Accepted, Ballot, Change, ClusterMap, Denied, Member, Peer, Proposal, Refusal, Request, Response,
@@ -48,6 +48,28 @@ impl Membership {
         if !map.voters().any(|member| member.name == self.name) {
             return self.delegate(&map, change).await;
         }
+        self.propose(|base| async move { self.next(&base, change).await }).await
+    }
+
+    /// Sets the replica count, with the guarantees of [`Membership::change`]. Only a voter can do that.
+    pub(crate) async fn set_replicas(
+        self: &Arc<Self>,
+        count: &ReplicaCount,
+    ) -> Result<Arc<ClusterMap>, Refusal> {
+        if !self.map().voters().any(|member| member.name == self.name) {
+            return Err(Refusal::Failed(format!("{} is no longer a voter: try again", self.name)));
+        }
+        self.propose(|base| std::future::ready(count.apply(&base).map_err(Refusal::Change))).await
+    }
+
+    /// Proposes the map that `next` derives from the newest one, until that is decided or `next` returns `None`.
+    async fn propose<F>(
+        self: &Arc<Self>,
+        next: impl Fn(Arc<ClusterMap>) -> F,
+    ) -> Result<Arc<ClusterMap>, Refusal>
+    where
+        F: Future<Output = Result<Option<ClusterMap>, Refusal>>,
+    {
         let _one = self.proposing.lock().await;
         let mut round = 0;
         let mut proposed: Vec<Arc<ClusterMap>> = Vec::new();
@@ -57,7 +79,7 @@ impl Membership {
             if proposed.contains(&base) {
                 return Ok(base);
             }
-            let Some(wanted) = self.next(&base, change).await? else { return Ok(base) };
+            let Some(wanted) = next(base.clone()).await? else { return Ok(base) };
             let wanted = Arc::new(wanted);
             proposed.push(wanted.clone());
             match self.attempt(&base, wanted.clone(), round).await? {
@@ -98,8 +120,10 @@ impl Membership {
         let next = next.await.map_err(|error| Refusal::Failed(error.to_string()))??;
         let comes_to_nothing = match (&next, change) {
             (None, Change::Rebalance) => true,
-            (Some(next), Change::Present { name, .. }) if change.joins(base) => {
-                partitions_of(next, name)? == 0
+            (Some(next), Change::Present { name, devices, .. })
+                if change.joins(base) && !devices.is_empty() =>
+            {
+                partitions_of(next, name)? == 0 && !is_growing(next)?
             }
             _ => false,
         };

@@ -1,0 +1,104 @@
+//! `kodiak cluster set-replicas`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use kodiak_cluster::change::ReplicaCount;
+use kodiak_cluster::message::CallError;
+use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
+
+use crate::commands::node::watch_hint;
+use crate::data;
+use crate::operator::{self, Operator};
+use crate::output::say;
+use crate::settings::Settings;
+
+pub const EXAMPLES: &str = "Examples:
+  kodiak cluster set-replicas 3 --data /srv/kodiak
+  kodiak cluster set-replicas 3 --policy Policy-0
+Safe to run under load. To grow from one replica, join the new nodes, run this command, then start the nodes.
+They receive the new replicas, and the existing ones stay in place. The replica count cannot be reduced.";
+
+/// See [`super::ClusterCommand::SetReplicas`].
+#[derive(Args, Debug)]
+pub struct SetReplicas {
+    /// New replica count, 1 to 16. Limited to the number of devices until more are added.
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=16))]
+    replicas: u16,
+    /// Storage policy to change along with accounts and containers. Repeatable. Default: all replicated
+    /// policies.
+    #[arg(long, value_name = "NAME")]
+    policy: Vec<String>,
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+}
+
+/// Records the count in the map. The cluster then grows the rings by itself.
+pub fn run(arguments: SetReplicas) -> Result<()> {
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let mut operator = Operator::open(&folder)?;
+    operator.refresh()?;
+    let count = ReplicaCount { replicas: arguments.replicas, policies: arguments.policy };
+    if count.apply(operator.map())?.is_some() {
+        propose(&folder, &operator, &count)?;
+        operator.refresh()?;
+    }
+    // The node that responded may not have learned the new map yet.
+    let expected = count.apply(operator.map())?;
+    let map = expected.as_ref().unwrap_or(operator.map());
+    say!("Map {}:", map.epoch);
+    for (name, file, wanted) in map.rings() {
+        match file.ring()?.replicas() {
+            current if current < usize::from(wanted) => say!("  {name} ring: {current} -> {wanted} replicas"),
+            current => say!("  {name} ring: {current} replicas"),
+        }
+    }
+    if let Some(note) = shortage(map, usize::from(count.replicas)) {
+        say!("{note}");
+    }
+    say!("{}", watch_hint(&folder));
+    Ok(())
+}
+
+/// Sends the count to the first voter that can take it, starting with this node.
+fn propose(folder: &Path, operator: &Operator, count: &ReplicaCount) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let home = settings.cluster.folder.context("cluster.folder is missing in the configuration")?;
+    let credentials = Home::new(&home).open(&operator.node)?.credentials;
+    let (peers, runtime) =
+        (TlsPeers::new(operator.map().cluster, credentials.client()?), operator::runtime()?);
+    let mut voters: Vec<_> = operator.map().voters().collect();
+    voters.sort_by_key(|voter| voter.name != operator.node);
+    let mut failures = Vec::new();
+    for voter in voters {
+        let peer = Peer { name: voter.name.clone(), address: voter.address, key: Some(voter.key) };
+        match runtime.block_on(peers.set_replicas(&peer, count.clone())) {
+            Ok(Response::Done(_)) => return Ok(()),
+            Ok(Response::Refused(refusal)) => return Err(refusal.into()),
+            Ok(_) => failures.push(format!("{}: unexpected response", peer.name)),
+            Err(CallError(error)) => failures.push(format!("{}: {error}", peer.name)),
+        }
+    }
+    bail!("no voting node accepted the replica count ({})", failures.join("; "))
+}
+
+/// Explains why the replicas cannot have a node each yet.
+fn shortage(map: &ClusterMap, replicas: usize) -> Option<String> {
+    let devices: Vec<usize> =
+        map.active().map(|member| member.devices.iter().filter(|device| device.weight > 0).count()).collect();
+    let (nodes, devices) =
+        (devices.iter().filter(|count| **count > 0).count(), devices.iter().sum::<usize>());
+    let waiting = map.members.iter().filter(|member| !member.has_started());
+    let waiting = waiting.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    if nodes >= replicas {
+        None
+    } else if !waiting.is_empty() {
+        Some(format!("The new replicas wait for {waiting}. Run `kodiak up -d` there."))
+    } else if devices < replicas {
+        Some(format!("The rings stop at {devices} replicas, one per device, until more devices are added."))
+    } else {
+        Some(format!("Some replicas share a node until the cluster has {replicas} nodes. It has {nodes}."))
+    }
+}
