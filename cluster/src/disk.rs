@@ -48,6 +48,21 @@ pub struct Slot {
     pub path: PathBuf,
 }
 
+impl Slot {
+    /// Creates the folder if it does not exist.
+    ///
+    /// # Errors
+    /// When it cannot be created, or is not empty.
+    pub fn create_empty(&self) -> Result<(), DiskError> {
+        let io = |source| DiskError::Io { path: self.path.clone(), source };
+        std::fs::create_dir_all(&self.path).map_err(io)?;
+        if contents(&self.path).map_err(io)?.next().is_some() {
+            return Err(DiskError::NotEmpty { device: self.device.clone(), path: self.path.clone() });
+        }
+        Ok(())
+    }
+}
+
 /// Why a disk is not used.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
@@ -186,6 +201,22 @@ struct Known {
     /// The configured folder at a standalone node's last start. Cluster members do not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     folder: Option<String>,
+    /// The standalone node that the disk's identity file may still name. The next start rewrites the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous_owner: Option<Owner>,
+}
+
+impl Known {
+    const fn new(disk: DiskId, generation: u64, start: BootId) -> Known {
+        Known { disk, generation, start, folder: None, previous_owner: None }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Owner {
+    cluster: ClusterId,
+    node: String,
 }
 
 /// The disks of this machine, noted outside of them.
@@ -218,11 +249,7 @@ impl Disks {
     /// # Errors
     /// When there is something in it.
     pub fn set_up(&mut self, slot: &Slot) -> Result<DiskId, DiskError> {
-        let io = |source| DiskError::Io { path: slot.path.clone(), source };
-        std::fs::create_dir_all(&slot.path).map_err(io)?;
-        if contents(&slot.path).map_err(io)?.next().is_some() {
-            return Err(DiskError::NotEmpty { device: slot.device.clone(), path: slot.path.clone() });
-        }
+        slot.create_empty()?;
         self.begin(slot)
     }
 
@@ -252,7 +279,7 @@ impl Disks {
     }
 
     fn begin(&mut self, slot: &Slot) -> Result<DiskId, DiskError> {
-        let known = Known { disk: DiskId::random(), generation: 0, start: BootId::random(), folder: None };
+        let known = Known::new(DiskId::random(), 0, BootId::random());
         self.write(slot, &known, known.start)?;
         let disk = known.disk;
         self.known.insert(slot.device.clone(), known);
@@ -295,10 +322,8 @@ impl Disks {
         let listed = self.known.get(&slot.device);
         let before = listed.map_or(identity.start, |known| known.start);
         let known = Known {
-            disk: identity.disk,
-            generation: identity.generation + 1,
-            start: BootId::random(),
             folder: listed.and_then(|known| known.folder.clone()),
+            ..Known::new(identity.disk, identity.generation + 1, BootId::random())
         };
         match self.write(slot, &known, before) {
             Ok(()) => _ = self.known.insert(slot.device.clone(), known),
@@ -342,10 +367,15 @@ impl Disks {
             let problem = format!("unsupported format {}, expected {FORMAT}", identity.format);
             return Err(DiskError::Damaged { device, path: file, problem });
         }
-        if identity.cluster != self.cluster {
+        let previous = self.known.get(&device).and_then(|known| known.previous_owner.as_ref());
+        let (cluster, node) = match previous {
+            Some(owner) if owner.cluster == identity.cluster => (owner.cluster, &owner.node),
+            _ => (self.cluster, &self.node),
+        };
+        if identity.cluster != cluster {
             return Err(DiskError::OtherCluster { device, path, found: identity.cluster, own: self.cluster });
         }
-        if identity.node != self.node || identity.device != device {
+        if identity.node != *node || identity.device != device {
             let (found_device, found_node) = (identity.device, identity.node);
             return Err(DiskError::OtherSlot { device, path, found_device, found_node });
         }
@@ -489,6 +519,24 @@ mod tests {
         machine.disks().open(&machine.slots).unwrap();
         std::fs::write(&machine.notes, notes).unwrap();
         machine.disks().open(&machine.slots).unwrap();
+    }
+
+    #[test]
+    fn disks_that_are_handed_over_belong_to_the_first_owner_until_the_second_opens_them() {
+        let machine = machine();
+        let (list, cluster) = (machine.notes.with_file_name("member.json"), ClusterId::random());
+        let member = || Disks::load(&list, cluster, "n2").unwrap();
+        machine.disks().hand_over(&mut member()).unwrap();
+        let ids = machine.disks().open(&machine.slots).unwrap();
+
+        machine.disks().hand_over(&mut member()).unwrap();
+        let before_start = std::fs::read(&list).unwrap();
+        member().open(&machine.slots[..1]).unwrap();
+        // The start was killed after it had rewritten one identity file.
+        std::fs::write(&list, before_start).unwrap();
+        assert_eq!(member().open(&machine.slots).unwrap(), ids);
+        assert!(machine.refused().contains("belongs to cluster"));
+        assert!(!std::fs::read_to_string(&list).unwrap().contains("previous_owner"));
     }
 
     #[test]

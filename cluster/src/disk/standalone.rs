@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{DiskError, Disks, IDENTITY, Identity, Known, Slot};
+use super::{DiskError, Disks, IDENTITY, Identity, Known, Owner, Slot};
 use crate::{BootId, ClusterId, DiskId};
 
 /// A device that holds data, but whose disk has not been seen since the device list was created.
-const EXPECTED: Known = Known { disk: DiskId([0; 16]), generation: 0, start: BootId([0; 16]), folder: None };
+const EXPECTED: Known = Known::new(DiskId([0; 16]), 0, BootId([0; 16]));
 
 impl Slot {
     /// Whether a storage node has ever opened this folder. An unreadable folder counts as used.
@@ -80,7 +80,7 @@ impl Disks {
         }
         if exists(&slot.path.join(IDENTITY)) {
             let Identity { disk, generation, start, .. } = self.read_identity(slot)?;
-            self.known.insert(slot.device.clone(), Known { disk, generation, start, folder: None });
+            self.known.insert(slot.device.clone(), Known::new(disk, generation, start));
             return self.save();
         }
         if known.is_some() && !slot.has_data() {
@@ -98,6 +98,19 @@ impl Disks {
             _ if slot.has_data() => None,
             _ => self.read_identity(slot).err(),
         }
+    }
+
+    /// Replaces the list of `member` with these disks. No disk is written, so the standalone node still starts until
+    /// the member has opened them.
+    ///
+    /// # Errors
+    /// When the member's list cannot be saved.
+    pub fn hand_over(&self, member: &mut Disks) -> Result<(), DiskError> {
+        let owner = Owner { cluster: self.cluster, node: self.node.clone() };
+        let handed =
+            |known: &Known| Known { folder: None, previous_owner: Some(owner.clone()), ..known.clone() };
+        member.known = self.known.iter().map(|(name, known)| (name.clone(), handed(known))).collect();
+        member.save()
     }
 
     /// Removes a device from the list.

@@ -1,18 +1,18 @@
-//! The devices of a standalone node: identity checks, removal and reset.
+//! The devices of a standalone node: identity checks, addition, removal and reset.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use kodiak_cluster::ClusterId;
 use kodiak_cluster::disk::{DiskError, Disks, Slot};
+use kodiak_cluster::{ClusterId, DiskId};
 use kodiak_proxy::store::Placement;
 use kodiak_ring::Ring;
 use kodiak_storage_api::Clock;
 use kodiak_storage_node::{FailedDevice, Node};
 use sha2::{Digest, Sha256};
 
-use crate::object_plane::{assignments, member};
+use crate::object_plane::{assignments, member, ring_files};
 use crate::serve;
 use crate::settings::Settings;
 
@@ -70,7 +70,7 @@ fn rings(placement: &Placement) -> impl Iterator<Item = &Ring> {
 }
 
 /// Whether a device may hold the only copy of something.
-fn has_single_copies(placement: &Placement) -> bool {
+pub fn has_single_copies(placement: &Placement) -> bool {
     rings(placement).any(|ring| ring.replicas() == 1)
 }
 
@@ -99,11 +99,7 @@ fn failed(slot: &Slot, error: &DiskError, list: &Path) -> FailedDevice {
 pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let mut devices = Devices::load_for_update(settings)?;
     for name in devices.unconfigured() {
-        ensure!(
-            !has_single_copies(&serve::placement(settings)?),
-            "device {name} is no longer in storage.devices, but may hold the only copy of some data. Add it \
-             back and drain it, then run `kodiak device remove {name}`"
-        );
+        check_unconfigured(settings, &name)?;
         devices.disks.unlist(&name)?;
     }
     let Devices { slots, mut disks, list } = devices;
@@ -122,30 +118,83 @@ pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     Ok(excluded)
 }
 
+fn check_unconfigured(settings: &Settings, name: &str) -> Result<()> {
+    ensure!(
+        !has_single_copies(&serve::placement(settings)?),
+        "device {name} is no longer in storage.devices, but may hold the only copy of some data. Add it back and \
+         drain it, then run `kodiak device remove {name}`"
+    );
+    Ok(())
+}
+
+/// What [`check_devices`] would return or refuse. Changes nothing, and works while the node runs.
+pub fn verify_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
+    let mut devices = Devices::load(settings)?;
+    devices.disks.forget_if_replaced(&devices.slots);
+    devices.unconfigured().iter().try_for_each(|name| check_unconfigured(settings, name))?;
+    let Devices { slots, disks, list } = devices;
+    let classify = |(slot, error): (&Slot, DiskError)| {
+        ensure!(error.is_unavailable(), explain(&error, &list));
+        Ok(failed(slot, &error, &list))
+    };
+    slots.iter().filter_map(|slot| Some((slot, disks.problem(slot)?))).map(classify).collect()
+}
+
 /// The devices whose disks are missing, unreadable or wrong now. Works while the node runs.
 pub fn inspect_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let Devices { slots, disks, list } = Devices::load(settings)?;
     Ok(slots.iter().filter_map(|slot| Some(failed(slot, &disks.problem(slot)?, &list))).collect())
 }
 
+/// Opens the stopped store once and requires all its disks. Each device then has a record of the partitions that it
+/// holds, which release 54fd64a did not keep. Without it, new rings would not know what needs a backfill.
+pub fn prepare_for_ring_change(settings: &Settings) -> Result<()> {
+    if let Some(FailedDevice { name, reason }) = check_devices(settings)?.first() {
+        bail!("device {name} is unavailable: {reason}. Mount, reset or remove it first");
+    }
+    serve::offline(settings, async |_| Ok(()))
+}
+
+/// Lists the disks in `member` too, and returns their ids in the order of the configuration.
+pub fn hand_over_disks(settings: &Settings, member: &mut Disks) -> Result<Vec<DiskId>> {
+    let Devices { slots, mut disks, .. } = Devices::load(settings)?;
+    slots.iter().try_for_each(|slot| disks.adopt(slot))?;
+    let ids = disks.open(&slots)?;
+    disks.hand_over(member)?;
+    Ok(ids)
+}
+
 /// Erases a device and initializes it as a new disk. The node must be stopped.
 pub fn reset(settings: &Settings, name: &str) -> Result<()> {
     let mut devices = Devices::load_for_update(settings)?;
     let slot = devices.slot(name)?;
+    check_erasable(settings, &slot)?;
+    devices.disks.reset(&slot)?;
+    Ok(())
+}
+
+/// Refuses to erase a device, also of a cluster member, that may hold the only copy of some data.
+pub fn check_erasable(settings: &Settings, slot: &Slot) -> Result<()> {
     ensure!(
         !slot.has_data() || !has_single_copies(&serve::placement(settings)?),
         "{} holds data, and this store keeps only one replica. To discard that data, empty the directory or \
          mount a new disk, then run this command again",
         slot.path.display()
     );
-    devices.disks.reset(&slot)?;
     Ok(())
 }
 
-/// Removes a device from the list if it is in no ring and holds nothing. The node must be stopped.
-pub fn remove(settings: &Settings, name: &str) -> Result<()> {
+/// Removes a device that is drained or whose disk is missing. The node must be stopped. With `force`, a missing disk
+/// may hold the only copy of some data.
+pub fn remove(settings: &Settings, name: &str, force: bool) -> Result<()> {
     let slot = Devices::load(settings)?.slot(name)?;
     let placement = serve::placement(settings)?;
+    let failed = check_devices(settings)?;
+    if failed.iter().any(|device| device.name == name) {
+        ensure!(force || !may_hold_last_copy(&placement, name, &failed), last_copy_error(name));
+        ring_files::without_device(settings, name)?.iter().try_for_each(ring_files::RingFile::save)?;
+        return Ok(Devices::load(settings)?.disks.unlist(name)?);
+    }
     ensure!(
         rings(&placement).all(|ring| ring.devices().all(|device| device.name != name)),
         "device {name} is still in a ring. Drain it with `kodiak ring set-weight`, then run `kodiak ring remove`"
@@ -156,6 +205,26 @@ pub fn remove(settings: &Settings, name: &str) -> Result<()> {
         );
     }
     Ok(Devices::load(settings)?.disks.unlist(name)?)
+}
+
+/// Why a failed device is removed only with `--force`.
+pub fn last_copy_error(name: &str) -> String {
+    format!(
+        "device {name} is unavailable, and may hold the only copy of some data. Mount it and drain it, or give up \
+         that data with `kodiak device remove {name} --force`"
+    )
+}
+
+/// Whether the devices that still work might be unable to rebuild what a failed device holds.
+fn may_hold_last_copy(placement: &Placement, name: &str, failed: &[FailedDevice]) -> bool {
+    let has_failed = |device: &&kodiak_ring::Device| failed.iter().any(|it| it.name == device.name);
+    let shares_failure = |ring: &Ring| {
+        ring.all_partitions().any(|partition| {
+            ring.primaries(partition).any(|device| device.name == name)
+                && ring.primaries(partition).filter(has_failed).count() > 1
+        })
+    };
+    has_single_copies(placement) || rings(placement).any(shares_failure)
 }
 
 fn handoff_partitions(settings: &Settings, placement: &Placement, slot: &Slot) -> Result<u64> {
