@@ -89,6 +89,20 @@ pub struct Founding {
     pub now: u64,
 }
 
+/// A standalone node that becomes a cluster of one. Its rings have assigned their partitions already.
+pub struct Conversion {
+    /// The node and its devices. Its clock, key and state are overwritten.
+    pub member: Member,
+    /// The id of the new cluster.
+    pub cluster: ClusterId,
+    /// The account ring.
+    pub accounts: RingFile,
+    /// The container ring.
+    pub containers: RingFile,
+    /// The storage policies with their rings. The first is the default.
+    pub policies: Vec<Policy>,
+}
+
 /// The folder.
 #[derive(Clone, Debug)]
 pub struct Home {
@@ -169,36 +183,59 @@ impl Home {
     /// When a file cannot be written or a ring not be made.
     pub fn found(&self, founding: Founding) -> Result<(), HomeError> {
         let Founding { mut member, cluster, directory_replicas, mut policies, ring, now } = founding;
-        let time = OffsetDateTime::now_utc();
-        let key = self.key()?;
-        let authority = self.certificate(Authority::create(cluster, time))?;
-        let certificate = self.certificate(authority.sign(cluster, &member.name, &key, time))?;
         policies.iter_mut().for_each(|policy| policy.ring = RingFile::of(&ring));
         let (name, address, devices) =
             (member.name.clone(), member.address, std::mem::take(&mut member.devices));
-        (member.clock, member.key, member.state) = (1, key.digest(), MemberState::Active);
-        let empty = ClusterMap {
+        let (accounts, containers) = (RingFile::of(&ring), RingFile::of(&ring));
+        let empty = self.first_map(Conversion { member, cluster, accounts, containers, policies })?;
+        let empty = ClusterMap { directory_replicas, ..empty };
+        let first = change::apply(&empty, &Change::Present { name, address, devices }, now)?;
+        self.create(&first.unwrap_or(empty)).map(drop)
+    }
+
+    /// Begins a cluster with existing rings. Replaces whatever an interrupted attempt has left in the folder.
+    ///
+    /// # Errors
+    /// When a file cannot be written, or the rings name devices that the member lacks.
+    pub fn convert(&self, conversion: Conversion) -> Result<Arc<ClusterMap>, HomeError> {
+        let map = self.first_map(conversion)?;
+        self.create(&ClusterMap { epoch: map.epoch.next(), ..map })
+    }
+
+    /// Map 0, which no node ever serves.
+    fn first_map(&self, parts: Conversion) -> Result<ClusterMap, HomeError> {
+        let Conversion { mut member, cluster, accounts, containers, policies } = parts;
+        // A standalone node's clock has the same number, so its timestamps stay unique.
+        (member.clock, member.key, member.state) = (1, self.key()?.digest(), MemberState::Active);
+        let directory_replicas = accounts.builder()?.replicas().max(containers.builder()?.replicas()) as u16;
+        Ok(ClusterMap {
             cluster,
             epoch: Epoch(0),
             follows: Digest([0; 32]),
             next_clock: 2,
             members: vec![member],
             removed: Vec::new(),
-            accounts: RingFile::of(&ring),
-            containers: RingFile::of(&ring),
+            accounts,
+            containers,
             directory_replicas,
             policies,
             default_policy: 0,
             tokens: Vec::new(),
-        };
-        let first = change::apply(&empty, &Change::Present { name, address, devices }, now)?;
+        })
+    }
+
+    /// Creates the certificate authority and the only member's certificate, and stores the map.
+    fn create(&self, map: &ClusterMap) -> Result<Arc<ClusterMap>, HomeError> {
+        // Only what can be read again is a map.
+        let map = Arc::new(ClusterMap::decode(&map.encode()?)?);
+        let (time, key) = (OffsetDateTime::now_utc(), self.key()?);
+        let authority = self.certificate(Authority::create(map.cluster, time))?;
+        let certificate = self.certificate(authority.sign(map.cluster, &map.members[0].name, &key, time))?;
         self.write("ca.pem", authority.pem())?;
         self.write("ca.key", &authority.key_pem())?;
         self.write("node.pem", &certificate)?;
-        // Only what can be read again is a map.
-        let first = ClusterMap::decode(&first.unwrap_or(empty).encode()?)?;
-        Stored::create(&self.register(), Arc::new(first))?;
-        Ok(())
+        Stored::create(&self.register(), map.clone())?;
+        Ok(map)
     }
 
     /// Keeps what an admitted machine was given.

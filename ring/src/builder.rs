@@ -237,6 +237,26 @@ impl RingBuilder {
         Ok(())
     }
 
+    /// Puts all devices on one node. They keep their ids and their partitions.
+    ///
+    /// # Errors
+    /// When the name is not valid, or two devices have the same name.
+    pub fn set_node(&mut self, region: u32, zone: u32, node: &str) -> Result<(), RingError> {
+        check_name("node", node)?;
+        let mut names = std::collections::HashSet::new();
+        if let Some((second, _)) =
+            self.devices().find(|(device, leaves)| !leaves && !names.insert(&device.name))
+        {
+            let (id, node, name) = (second.id, node.to_owned(), second.name.clone());
+            return Err(RingError::DuplicateDevice { id, node, name });
+        }
+        for device in &mut self.devices {
+            (device.region, device.zone, device.node) = (region, zone, node.to_owned());
+        }
+        self.epoch += 1;
+        Ok(())
+    }
+
     /// Places what has no device and moves as few replicas as weights and dispersion ask for, at most
     /// one of a partition (save those on removed devices) and none that moved within
     /// `min_part_hours`. `now` is in hours since any fixed moment.

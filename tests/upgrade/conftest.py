@@ -19,16 +19,24 @@ class Scenario:
     down: str | None = None
     #: Deletes the indexes first, so the node has to decode every record in its log segments.
     reindexed: bool = False
+    #: Adds a device and converts the node to a cluster, before the current build has served its data.
+    grown: bool = False
 
     def __str__(self):
         variant = "reindexed" if self.reindexed else f"{self.down}-down" if self.down else self.via
-        return f"{self.fixture.name}-{variant}"
+        return f"{self.fixture.name}-{'grown' if self.grown else variant}"
+
+    @property
+    def copy(self):
+        """Scenarios with the same value can share one restored copy."""
+        return (self.fixture, self.reindexed, self.grown)
 
 
 def scenarios_of(fixture):
     nodes = fixture.manifest["nodes"]
     degraded = Scenario(fixture, down=nodes[-1]) if fixture.is_cluster else Scenario(fixture, reindexed=True)
-    return [*(Scenario(fixture, via=node) for node in nodes), degraded]
+    grown = [] if fixture.is_cluster else [Scenario(fixture, grown=True)]
+    return [*(Scenario(fixture, via=node) for node in nodes), degraded, *grown]
 
 
 SCENARIOS = [scenario for fixture in Fixture.discover() for scenario in scenarios_of(fixture)]
@@ -82,7 +90,7 @@ class Runner:
         if scenario == self._scenario:
             return
         try:
-            if self._copy != (scenario.fixture, scenario.reindexed):
+            if self._copy != scenario.copy:
                 self._restore(scenario)
             self.deployment.start()
             if scenario.down:
@@ -102,16 +110,30 @@ class Runner:
         self.enter(scenario)
         return self.client
 
+    def unstarted(self, scenario):
+        """Returns a stopped copy that the current build has never run on. The next test gets another copy."""
+        if scenario in self._errors:
+            raise self._errors[scenario].with_traceback(None)
+        self._restore(scenario)
+        self._scenario = self._copy = None
+        return self.deployment
+
     def _restore(self, scenario):
         self._stack.close()
         self.deployment = self._stack.enter_context(scenario.fixture.restore())
         self._stack.enter_context(signing_clock(self.deployment.first.clock))
-        self._copy = (scenario.fixture, scenario.reindexed)
+        self._copy = scenario.copy
         if scenario.reindexed:
             indexes = list(self.deployment.first.folder.glob("*/index"))
             assert indexes, "the fixture has no index folder"
             for index in indexes:
                 shutil.rmtree(index)
+        if scenario.grown:
+            node = self.deployment.first
+            node.cli("device", "add", "d4", node.folder / "d4")
+            node.cli("cluster", "convert", "--cluster-listen", "127.0.0.1:0")
+            self.deployment.start()
+            self.deployment.wait_until_settled()
 
 
 @pytest.fixture(scope="session")
