@@ -6,6 +6,8 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::{Value, json};
 
+use crate::db::is_transient;
+
 /// What a service's functions return.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -95,7 +97,18 @@ pub enum Error {
 /// What [`Error::Full`] says first: it is known by that where only its words are left.
 pub const FULL: &str = "There is no room left";
 
+/// The messages of [`Error::Unavailable`] when the database is the cause.
+const DATABASE_UNAVAILABLE: &str = "The database is unavailable or timed out.";
+pub(crate) const DATABASE_TIMED_OUT: &str = "The database operation timed out.";
+pub(crate) const TRANSACTION_FAILED: &str = "The database transaction failed.";
+
 impl Error {
+    /// Whether the database was unreachable or too slow. A write that failed this way may have been committed.
+    pub fn is_database_unavailable(&self) -> bool {
+        let messages = [DATABASE_UNAVAILABLE, DATABASE_TIMED_OUT, TRANSACTION_FAILED];
+        matches!(self, Error::Unavailable(message) if messages.contains(&message.as_str()))
+    }
+
     /// What a disk said.
     pub fn of_disk(error: std::io::Error) -> Error {
         match error.kind() {
@@ -145,9 +158,11 @@ impl Error {
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Error {
         match error {
-            sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed | sqlx::Error::Io(_) => {
+            error
+                if matches!(error, sqlx::Error::PoolClosed | sqlx::Error::Io(_)) || is_transient(&error) =>
+            {
                 tracing::warn!(%error, "database unavailable");
-                Error::Unavailable("The database is unavailable or timed out.".into())
+                Error::Unavailable(DATABASE_UNAVAILABLE.into())
             }
             // Of SQLite and of PostgreSQL.
             sqlx::Error::Database(error) if matches!(error.code().as_deref(), Some("13" | "53100")) => {

@@ -8,9 +8,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use sqlx::Executor;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
-use super::{Write, Writers};
-use crate::error::{Error, Result};
+use super::{Write, Writers, timeouts};
+use crate::error::{DATABASE_TIMED_OUT, Error, Result, TRANSACTION_FAILED};
 use crate::request;
 
 /// A change: SQL on the rows that `data` speaks of. It waits for nothing but the database: others wait for it.
@@ -71,7 +72,7 @@ enum Fate {
 }
 
 fn lost() -> Error {
-    Error::Unavailable("The database transaction failed.".into())
+    Error::Unavailable(TRANSACTION_FAILED.into())
 }
 
 async fn commit(writers: &Writers, members: &mut [Box<dyn Member>]) -> Result<(), sqlx::Error> {
@@ -87,7 +88,7 @@ async fn commit(writers: &Writers, members: &mut [Box<dyn Member>]) -> Result<()
     if all && db.waiting.run(&mut db.transaction).await? {
         return db.commit().await;
     }
-    db.transaction.rollback().await?;
+    timeouts::limit(rollback_deadline(&db), db.transaction.rollback()).await?;
     drop(db.turn);
     if !all && members.len() == 1 {
         return Ok(());
@@ -96,16 +97,21 @@ async fn commit(writers: &Writers, members: &mut [Box<dyn Member>]) -> Result<()
     let mut db = writers.alone().await?;
     for member in members {
         let (waiting, then) = (db.waiting.len(), db.then.len());
-        db.execute("SAVEPOINT member").await?;
+        timeouts::limit(timeouts::deadline(&db), db.execute("SAVEPOINT member")).await?;
         if member.run(&mut db).await {
-            db.execute("RELEASE SAVEPOINT member").await?;
+            timeouts::limit(timeouts::deadline(&db), db.execute("RELEASE SAVEPOINT member")).await?;
         } else {
-            db.execute("ROLLBACK TO SAVEPOINT member").await?;
+            timeouts::limit(rollback_deadline(&db), db.execute("ROLLBACK TO SAVEPOINT member")).await?;
             db.waiting.truncate(waiting);
             db.then.truncate(then);
         }
     }
     db.commit().await
+}
+
+/// A change that timed out has already used part of the time that a dead connection may cost.
+fn rollback_deadline(db: &Write) -> Option<Instant> {
+    timeouts::deadline(db).map(|deadline| deadline - PATIENCE)
 }
 
 trait Member: Send {
@@ -133,7 +139,7 @@ impl<D: Send + Sync, T: Send> Member for Change<D, T> {
             let result = match tokio::time::timeout(PATIENCE, work).await {
                 Ok(Ok(result)) => result,
                 Ok(Err(_)) => Err(Error::internal("a database operation panicked")),
-                Err(_) => Err(Error::Unavailable("The database operation timed out.".into())),
+                Err(_) => Err(Error::Unavailable(DATABASE_TIMED_OUT.into())),
             };
             self.result.insert(result).is_ok()
         })

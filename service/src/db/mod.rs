@@ -5,13 +5,23 @@
 //! nothing is checked twice and no transaction is repeated. What has been committed is on stable storage.
 //!
 //! Changes that come many at a time share one transaction and its sync ([`Database::group`]).
+//!
+//! PostgreSQL may fail or go silent. `timeouts` has the limits on every wait, and `postgres` reconnects.
 
 mod bulk;
+mod failure;
 mod group;
+mod listener;
 mod migrate;
+#[cfg(test)]
+mod outage_tests;
+mod postgres;
 mod record;
 mod select;
+mod timeouts;
+pub mod transfer;
 mod typed;
+mod url;
 mod value;
 mod words;
 
@@ -20,26 +30,32 @@ use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kodiak_auth::Secret;
 use serde::{Deserialize, Serialize};
 use sqlx::any::{AnyConnectOptions, AnyPoolOptions};
 use sqlx::pool::PoolConnection;
 use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{Any, AnyConnection, AnyPool, ConnectOptions, Executor, Transaction};
+use sqlx::{Any, AnyConnection, AnyPool, ConnectOptions, Executor, SqlSafeStr, Transaction};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 pub(crate) use bulk::Bulk;
+pub use failure::is_transient;
 pub use group::Work;
+pub(crate) use listener::Listener;
 pub use migrate::Migration;
+use postgres::connect_postgres;
 pub use record::Record;
 pub use select::Select;
 /// Wraps SQL that was put together from literals. What was sent is never part of it.
 pub use sqlx::AssertSqlSafe;
 /// What [`Column`] reads.
 pub use sqlx::any::AnyRow;
+pub use timeouts::without_timeouts;
 pub use typed::{Optional, Stored, new_uuid};
+pub use url::check_url;
 pub use value::{Asked, Bind, Column, Row, Value, execute, row, rows, unknown_word};
 
 /// What queries run on: a connection, or a transaction.
@@ -76,8 +92,6 @@ impl Default for DatabaseSettings {
     }
 }
 
-/// How long a request waits for a connection, or for its turn to write.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// The advisory lock of PostgreSQL that writers take: "kodiak" in ASCII.
 const WRITERS: i64 = 0x6b6f_6469_616b;
 
@@ -107,55 +121,54 @@ pub struct Database {
     file: Option<PathBuf>,
 }
 
+/// Where connections come from.
+#[derive(Clone, Debug)]
+enum Connections {
+    Sqlite(AnyPool),
+    Postgres(Arc<postgres::Postgres>),
+}
+
 /// What transactions begin with.
 #[derive(Clone, Debug)]
 struct Writers {
-    pool: AnyPool,
+    connections: Connections,
     kind: Kind,
     turn: Arc<Semaphore>,
     /// The key of PostgreSQL's advisory lock.
     lock: i64,
+    is_suspended: Arc<AtomicBool>,
 }
 
 impl Database {
-    /// Connects. A file that does not exist is made.
+    /// Connects. A file that does not exist is made. A PostgreSQL server that is down is tried for 10 seconds;
+    /// [`is_transient`] tells whether to try again.
     pub fn open(settings: &DatabaseSettings) -> Asked<'_, Database> {
+        Box::pin(async {
+            let database = Database::connect(settings).await?;
+            database.migrate("service", SHARED).await?;
+            Ok(database)
+        })
+    }
+
+    /// Connects without creating or changing any table.
+    pub fn open_unmigrated(settings: &DatabaseSettings) -> Asked<'_, Database> {
         Box::pin(Database::connect(settings))
     }
 
     async fn connect(settings: &DatabaseSettings) -> Result<Database, sqlx::Error> {
         sqlx::any::install_default_drivers();
-        let (kind, options) = match &settings.url {
-            Some(url) => (Kind::Postgres, url.expose().parse::<AnyConnectOptions>()?),
-            None => {
-                // Others must not read what is in it; SQLite gives its log the same mode.
-                OpenOptions::new().append(true).create(true).mode(0o600).open(&settings.file)?;
-                let file = SqliteConnectOptions::new().filename(&settings.file);
-                (Kind::Sqlite, AnyConnectOptions::from_url(&file.to_url_lossy())?)
+        let (kind, connections) = match &settings.url {
+            Some(url) => {
+                let postgres = postgres::Postgres::open(url.expose(), settings.connections).await?;
+                (Kind::Postgres, Connections::Postgres(postgres))
             }
+            None => (Kind::Sqlite, Connections::Sqlite(open_sqlite(settings).await?)),
         };
-        let pool = AnyPoolOptions::new()
-            .max_connections(settings.connections)
-            .acquire_timeout(PATIENCE)
-            .test_before_acquire(kind == Kind::Postgres)
-            .after_connect(move |connection, _| {
-                Box::pin(async move {
-                    if kind == Kind::Sqlite {
-                        // FULL: the log is synced with each commit.
-                        let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; \
-                                        PRAGMA busy_timeout = 10000; PRAGMA foreign_keys = ON;";
-                        connection.execute(settings).await?;
-                    }
-                    Ok(())
-                })
-            });
-        let pool = pool.connect_with(options.disable_statement_logging()).await?;
-        let writers = Writers { pool, kind, turn: Arc::new(Semaphore::new(1)), lock: WRITERS };
+        let turn = Arc::new(Semaphore::new(1));
+        let writers = Writers { connections, kind, turn, lock: WRITERS, is_suspended: Arc::default() };
         let groups = group::Groups::start(writers.clone());
         let file = Some(settings.file.clone()).filter(|_| kind == Kind::Sqlite);
-        let database = Database { groups, writers, url: settings.url.clone(), file };
-        database.migrate("service", SHARED).await?;
-        Ok(database)
+        Ok(Database { groups, writers, url: settings.url.clone(), file })
     }
 
     /// The same database with a write lock named after `service`, so that its writers do not wait for those of other
@@ -174,10 +187,11 @@ impl Database {
 
     /// A connection for reading.
     pub fn read(&self) -> Asked<'_, PoolConnection<Any>> {
-        Box::pin(self.writers.pool.acquire())
+        Box::pin(self.writers.acquire(Instant::now() + timeouts::WAIT))
     }
 
-    /// A transaction, which no other one runs beside. Dropped, it leaves nothing.
+    /// A transaction, which no other one runs beside. Dropped, it leaves nothing. Do no slow work while holding it:
+    /// PostgreSQL ends a transaction that is idle for 7 seconds.
     pub fn write(&self) -> Asked<'_, Write> {
         Box::pin(self.writers.alone())
     }
@@ -202,7 +216,10 @@ impl Database {
         if self.writers.kind == Kind::Sqlite {
             return self.group(data, work).await;
         }
-        let mut db = Write::new(self.writers.pool.begin().await?, None, self.writers.kind);
+        let connection = self.read().await?;
+        let transaction =
+            timeouts::limit(timeouts::deadline(&connection), Transaction::begin(connection, None));
+        let mut db = Write::new(transaction.await?, None, self.writers.kind);
         let done = work(&data, &mut db).await?;
         db.commit().await?;
         Ok(done)
@@ -211,6 +228,45 @@ impl Database {
     /// Where PostgreSQL is, if that is where the state is.
     pub(crate) fn postgres(&self) -> Option<&Secret> {
         self.url.as_ref()
+    }
+
+    /// Listens for notifications on a channel of PostgreSQL. Never resolves on SQLite, which has none.
+    pub(crate) async fn listen(&self, channel: &str) -> Result<Listener, sqlx::Error> {
+        match &self.writers.connections {
+            Connections::Sqlite(_) => std::future::pending().await,
+            Connections::Postgres(postgres) => Listener::open(postgres, channel).await,
+        }
+    }
+
+    /// False while the database is suspended, and from the moment that a query finds PostgreSQL unreachable until a new
+    /// connection succeeds. Does no I/O.
+    pub fn is_reachable(&self) -> bool {
+        if self.is_suspended() {
+            return false;
+        }
+        match &self.writers.connections {
+            Connections::Sqlite(_) => true,
+            Connections::Postgres(postgres) => postgres.is_up(),
+        }
+    }
+
+    /// While this is set, all handles of this database fail as if it were unreachable. Open transactions can finish.
+    pub fn set_suspended(&self, suspended: bool) {
+        self.writers.is_suspended.store(suspended, Ordering::Release);
+    }
+
+    /// See [`Database::set_suspended`].
+    pub fn is_suspended(&self) -> bool {
+        self.writers.is_suspended.load(Ordering::Acquire)
+    }
+
+    /// How often the connections have been replaced. Each time may have been a failover that lost commits, so state that
+    /// is cached from the database has to be read again.
+    pub fn reconnects(&self) -> u64 {
+        match &self.writers.connections {
+            Connections::Sqlite(_) => 0,
+            Connections::Postgres(postgres) => postgres.reconnects(),
+        }
     }
 
     /// Whether the state is on the file system that a folder is on: a disk that dies takes both.
@@ -232,25 +288,61 @@ impl Database {
         copy.execute(&mut *self.read().await?).await.map(drop)
     }
 
-    /// Ends all connections.
+    /// Ends all connections. On PostgreSQL it waits for at most 2 seconds.
     pub async fn close(&self) {
-        self.writers.pool.close().await;
+        match &self.writers.connections {
+            Connections::Sqlite(pool) => pool.close().await,
+            Connections::Postgres(postgres) => postgres.close().await,
+        }
     }
 }
 
+async fn open_sqlite(settings: &DatabaseSettings) -> Result<AnyPool, sqlx::Error> {
+    // Others must not read what is in it; SQLite gives its log the same mode.
+    OpenOptions::new().append(true).create(true).mode(0o600).open(&settings.file)?;
+    let file = SqliteConnectOptions::new().filename(&settings.file);
+    let options = AnyConnectOptions::from_url(&file.to_url_lossy())?;
+    let pool = AnyPoolOptions::new()
+        .max_connections(settings.connections)
+        .acquire_timeout(timeouts::WAIT)
+        .test_before_acquire(false)
+        .after_connect(|connection, _| {
+            Box::pin(async move {
+                // FULL: the log is synced with each commit.
+                let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; \
+                                PRAGMA busy_timeout = 10000; PRAGMA foreign_keys = ON;";
+                connection.execute(settings).await.map(drop)
+            })
+        });
+    pool.connect_with(options.disable_statement_logging()).await
+}
+
 impl Writers {
-    async fn alone(&self) -> Result<Write, sqlx::Error> {
-        let turn = tokio::time::timeout(PATIENCE, self.turn.clone().acquire_owned());
-        let turn = turn.await.map_err(|_| sqlx::Error::PoolTimedOut)?.map_err(|_| sqlx::Error::PoolClosed)?;
-        let transaction = match self.kind {
-            Kind::Sqlite => self.pool.begin_with("BEGIN IMMEDIATE").await?,
-            Kind::Postgres => {
-                let mut transaction = self.pool.begin().await?;
-                let lock = "SELECT pg_advisory_xact_lock($1)";
-                sqlx::query(lock).bind(self.lock).execute(&mut *transaction).await?;
-                transaction
-            }
+    async fn acquire(&self, deadline: Instant) -> Result<PoolConnection<Any>, sqlx::Error> {
+        let check = || match self.is_suspended.load(Ordering::Acquire) {
+            true => Err(failure::unreachable("the use of the database is suspended".to_owned())),
+            false => Ok(()),
         };
+        check()?;
+        let connection = match &self.connections {
+            Connections::Sqlite(pool) => pool.acquire().await?,
+            Connections::Postgres(postgres) => postgres.acquire(deadline).await?,
+        };
+        // It may have been suspended during the wait.
+        check().map(|()| connection)
+    }
+
+    async fn alone(&self) -> Result<Write, sqlx::Error> {
+        let started = Instant::now();
+        let turn = timeout_at(started + timeouts::WAIT, self.turn.clone().acquire_owned());
+        let turn = turn.await.map_err(|_| sqlx::Error::PoolTimedOut)?.map_err(|_| sqlx::Error::PoolClosed)?;
+        let connection = self.acquire(started + timeouts::WAIT).await?;
+        let begin = match self.kind {
+            Kind::Sqlite => "BEGIN IMMEDIATE".into_sql_str(),
+            Kind::Postgres => AssertSqlSafe(timeouts::begin_locked(self.lock)).into_sql_str(),
+        };
+        let deadline = timeouts::deadline(&connection).map(|own| own.min(started + timeouts::BEGIN));
+        let transaction = timeouts::limit(deadline, Transaction::begin(connection, Some(begin))).await?;
         Ok(Write::new(transaction, Some(turn), self.kind))
     }
 }
@@ -271,7 +363,7 @@ impl Write {
         Write { transaction, turn, kind, waiting: bulk::Waiting::default(), hasty: false, then: Vec::new() }
     }
 
-    /// Makes it last: afterwards it is on stable storage.
+    /// Makes it last: afterwards it is on stable storage. After a transient error it may or may not be committed.
     pub fn commit(self) -> Asked<'static, ()> {
         Box::pin(self.end())
     }
@@ -280,7 +372,7 @@ impl Write {
         if !self.waiting.run(&mut self.transaction).await? {
             return Err(sqlx::Error::RowNotFound);
         }
-        self.transaction.commit().await?;
+        timeouts::limit(timeouts::deadline(&self.transaction), self.transaction.commit()).await?;
         drop(self.turn);
         self.then.into_iter().for_each(|then| then());
         Ok(())

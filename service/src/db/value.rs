@@ -5,6 +5,7 @@ use serde_json::{Map, Value as Json};
 use sqlx::any::AnyRow;
 use sqlx::{Any, AnyConnection, Decode, Row as _, SqlSafeStr, SqlStr, Type};
 
+use super::timeouts::{deadline, limit};
 use crate::clock::Timestamp;
 
 /// An argument of a query.
@@ -53,7 +54,7 @@ pub type Asked<'c, T> = BoxFuture<'c, Result<T, sqlx::Error>>;
 /// All rows.
 pub fn rows(db: &mut AnyConnection, sql: impl SqlSafeStr, values: Vec<Value>) -> Asked<'_, Vec<Row>> {
     fn rows(db: &mut AnyConnection, query: Query) -> Asked<'_, Vec<Row>> {
-        Box::pin(async { Ok(query.fetch_all(db).await?.into_iter().map(Row).collect()) })
+        Box::pin(async { Ok(limit(deadline(db), query.fetch_all(db)).await?.into_iter().map(Row).collect()) })
     }
     rows(db, query(sql.into_sql_str(), values))
 }
@@ -61,7 +62,7 @@ pub fn rows(db: &mut AnyConnection, sql: impl SqlSafeStr, values: Vec<Value>) ->
 /// The first row.
 pub fn row(db: &mut AnyConnection, sql: impl SqlSafeStr, values: Vec<Value>) -> Asked<'_, Option<Row>> {
     fn row(db: &mut AnyConnection, query: Query) -> Asked<'_, Option<Row>> {
-        Box::pin(async { Ok(query.fetch_optional(db).await?.map(Row)) })
+        Box::pin(async { Ok(limit(deadline(db), query.fetch_optional(db)).await?.map(Row)) })
     }
     row(db, query(sql.into_sql_str(), values))
 }
@@ -69,7 +70,7 @@ pub fn row(db: &mut AnyConnection, sql: impl SqlSafeStr, values: Vec<Value>) -> 
 /// How many rows it changed.
 pub fn execute(db: &mut AnyConnection, sql: impl SqlSafeStr, values: Vec<Value>) -> Asked<'_, u64> {
     fn execute(db: &mut AnyConnection, query: Query) -> Asked<'_, u64> {
-        Box::pin(async { Ok(query.execute(db).await?.rows_affected()) })
+        Box::pin(async { Ok(limit(deadline(db), query.execute(db)).await?.rows_affected()) })
     }
     execute(db, query(sql.into_sql_str(), values))
 }

@@ -155,6 +155,11 @@ impl Queue {
         Ok(found)
     }
 
+    /// Moves a job from the topic `from` to the topic `to`. A worker that holds its lease keeps it until it expires.
+    pub async fn reassign(&self, db: &mut Write, id: &str, from: &str, to: &str) -> Result<()> {
+        store::reassign(db, id, from, to).await
+    }
+
     /// Whether a job may still change something: it has neither been done nor undone.
     pub async fn is_under_way(&self, db: &mut Connection, id: &str) -> Result<bool> {
         store::is_under_way(db, id).await

@@ -6,7 +6,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sqlx::postgres::PgListener;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
@@ -99,8 +98,7 @@ impl Signals {
 
     /// Carries signals between processes, for ever.
     pub async fn carry(&self, database: &Database) {
-        let Some(url) = database.postgres() else { return std::future::pending().await };
-        tokio::join!(self.tell(database), self.hear(url.expose()));
+        tokio::join!(self.tell(database), self.hear(database));
     }
 
     async fn tell(&self, database: &Database) {
@@ -137,21 +135,20 @@ impl Signals {
         payloads
     }
 
-    async fn hear(&self, url: &str) {
+    async fn hear(&self, database: &Database) {
         loop {
-            if let Err(error) = self.hear_until_it_fails(url).await {
+            if let Err(error) = self.hear_until_it_fails(database).await {
                 tracing::debug!(%error, "failed to listen for job notifications");
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn hear_until_it_fails(&self, url: &str) -> Result<(), sqlx::Error> {
-        let mut listener = PgListener::connect(url).await?;
-        listener.listen(CHANNEL).await?;
+    async fn hear_until_it_fails(&self, database: &Database) -> Result<(), sqlx::Error> {
+        // Without a connection for a while, something may have been missed; looking every second finds it.
+        let mut listener = database.listen(CHANNEL).await?;
         loop {
-            // Without a connection for a while, something may have been missed; looking every second finds it.
-            let Some(notification) = listener.try_recv().await? else { continue };
+            let notification = listener.next().await?;
             let mut lines = notification.payload().lines();
             if lines.next() != Some(&self.process) {
                 lines.filter_map(Signal::read).for_each(|signal| self.heard(&signal));

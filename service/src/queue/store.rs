@@ -209,6 +209,11 @@ pub async fn release(db: &mut Write, worker: &str, now: Timestamp) -> Result<()>
     Ok(())
 }
 
+pub async fn reassign(db: &mut Connection, id: &str, from: &str, to: &str) -> Result<()> {
+    execute(db, "UPDATE jobs SET topic = $1 WHERE id = $2 AND topic = $3", values![to, id, from]).await?;
+    Ok(())
+}
+
 /// Marks a job that has not ended; whether there is one.
 pub async fn cancel(db: &mut Connection, id: &str, now: Timestamp) -> Result<bool> {
     // While a worker has it, that worker must stop before anybody undoes what it does.

@@ -14,10 +14,12 @@ use super::run::{Run, give_up};
 use super::signals::Signal;
 use super::store::{Claim, Job};
 use super::{GREETING, LOOK, Queue, Task, store};
-use crate::Result;
+use crate::error::{DATABASE_TIMED_OUT, Error, Result};
 
 /// Steps under way get so long at a shutdown; what is not recorded then is done again by the next worker.
 const DRAIN: Duration = Duration::from_secs(5);
+/// Shutdown does not wait longer than this for the database to release the leases.
+const RELEASE: Duration = Duration::from_secs(2);
 /// Jobs at once, unless the service says otherwise.
 const CONCURRENCY: usize = 64;
 
@@ -87,7 +89,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let released = queue.0.db.beside((worker, queue.now()), |(worker, now), db| {
             Box::pin(async move { store::release(db, worker, *now).await })
         });
-        if let Err(error) = released.await {
+        let timed_out = |_| Err(Error::Unavailable(DATABASE_TIMED_OUT.into()));
+        if let Err(error) = timeout(RELEASE, released).await.unwrap_or_else(timed_out) {
             tracing::warn!(%error, "failed to release job leases; the jobs resume when the leases expire");
         }
     }
