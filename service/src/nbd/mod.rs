@@ -5,6 +5,8 @@
 
 mod client;
 mod session;
+#[cfg(test)]
+mod session_tests;
 mod wire;
 
 use std::ops::Range;

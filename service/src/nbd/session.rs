@@ -1,6 +1,8 @@
 //! A connection: what is wanted, whether it may be had, and then its bytes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -18,6 +20,34 @@ const PAGE: u32 = 4096;
 const BUDGET: u32 = (64 << 20) / PAGE;
 /// What the smallest request takes: so many are done at once at most.
 const LEAST: u32 = BUDGET / 64;
+/// The pause before a request is repeated because the database is unavailable.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// What the requests of a connection share.
+struct Session<W> {
+    device: Arc<dyn Device>,
+    replies: Mutex<W>,
+    budget: Arc<Semaphore>,
+    /// Set once requests must not be repeated: a late write could overwrite what the next connection has written.
+    is_ending: AtomicBool,
+}
+
+/// Why a request did not succeed.
+enum Failure {
+    /// The error number for the client.
+    Reply(u32),
+    /// The session ended first. There is no reply, so a client that reconnects sends the request again.
+    Abandoned,
+}
+
+/// Ends the retries of a session, also when its task is aborted.
+struct EndOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
 
 /// Until the client has chosen an export; none if it goes away without one.
 pub async fn negotiate<R, W>(
@@ -102,55 +132,91 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Send + Unpin + 'static,
 {
-    let (replies, places) = (Arc::new(Mutex::new(replies)), Arc::new(Semaphore::new(BUDGET as usize)));
+    let places = Arc::new(Semaphore::new(BUDGET as usize));
+    let (replies, is_ending) = (Mutex::new(replies), AtomicBool::new(false));
+    let session = Arc::new(Session { device, replies, budget: places.clone(), is_ending });
+    let end = EndOnDrop(&session.is_ending);
     loop {
         let mut bytes = [0; Request::SIZE];
         requests.read_exact(&mut bytes).await.map_err(Error::internal)?;
         let request = Request::parse(&bytes).ok_or_else(|| Error::invalid("invalid NBD request header"))?;
         let (is_read, is_write) = (request.command == command::READ, request.command == command::WRITE);
         if request.command == command::DISCONNECT {
+            drop(end);
             // What it has asked for before is done first.
             let _all = places.acquire_many(BUDGET).await.map_err(Error::internal)?;
             return Ok(());
         }
         if (is_read || is_write) && request.length > wire::LONGEST {
             // What comes behind a write is not read, so nobody knows how to go on.
-            return reply(&replies, request, Err(error::INVALID)).await;
+            return reply(&session.replies, request, Err(error::INVALID)).await;
         }
         let pages = if is_read || is_write { request.length.div_ceil(PAGE).max(LEAST) } else { LEAST };
         let place = places.clone().acquire_many_owned(pages).await.map_err(Error::internal)?;
         let data =
             if is_write { read_bytes(&mut requests, request.length).await?.into() } else { Bytes::new() };
-        let (device, replies) = (device.clone(), replies.clone());
+        let session = session.clone();
         tokio::spawn(async move {
-            let done = perform(&*device, request, data).await;
+            let done = match session.perform(request, data).await {
+                Ok(pieces) => Ok(pieces),
+                Err(Failure::Reply(error)) => Err(error),
+                Err(Failure::Abandoned) => return,
+            };
             // A client that is gone is noticed when its next request does not come.
-            let _ = reply(&replies, request, done).await;
+            let _ = reply(&session.replies, request, done).await;
             drop(place);
         });
     }
 }
 
-/// What was read, or the number of the error.
-async fn perform(device: &dyn Device, request: Request, data: Bytes) -> Result<Vec<Bytes>, u32> {
-    let end = request.offset.checked_add(request.length.into()).filter(|end| *end <= device.size());
-    let range = request.offset..end.ok_or(error::INVALID)?;
-    let changes = matches!(request.command, command::WRITE | command::TRIM | command::ZERO);
-    if changes && !device.is_writable() {
-        return Err(error::NOT_PERMITTED);
+impl<W: AsyncWrite + Unpin> Session<W> {
+    /// Returns what was read.
+    ///
+    /// A guest takes an I/O error as final and remounts its file system read-only. So a request is repeated for as long as
+    /// the database is unavailable and the client stays connected. Every command is idempotent.
+    async fn perform(&self, request: Request, data: Bytes) -> Result<Vec<Bytes>, Failure> {
+        let end = request.offset.checked_add(request.length.into()).filter(|end| *end <= self.device.size());
+        let range = request.offset..end.ok_or(Failure::Reply(error::INVALID))?;
+        let changes = matches!(request.command, command::WRITE | command::TRIM | command::ZERO);
+        if changes && !self.device.is_writable() {
+            return Err(Failure::Reply(error::NOT_PERMITTED));
+        }
+        let device = &*self.device;
+        match request.command {
+            command::READ => return self.retry(|| device.read(range.clone())).await,
+            command::WRITE => self.retry(|| device.write(range.start, data.clone())).await?,
+            command::TRIM | command::ZERO => self.retry(|| device.zero(range.clone())).await?,
+            command::FLUSH => self.retry(|| device.flush()).await?,
+            _ => return Err(Failure::Reply(error::INVALID)),
+        }
+        if changes && request.flags & wire::FUA != 0 {
+            self.retry(|| device.flush()).await?;
+        }
+        Ok(Vec::new())
     }
-    let done = match request.command {
-        command::READ => return device.read(range).await.map_err(|error| failed(&error)),
-        command::WRITE => device.write(range.start, data).await,
-        command::TRIM | command::ZERO => device.zero(range).await,
-        command::FLUSH => device.flush().await,
-        _ => return Err(error::INVALID),
-    };
-    done.map_err(|error| failed(&error))?;
-    if changes && request.flags & wire::FUA != 0 {
-        device.flush().await.map_err(|error| failed(&error))?;
+
+    async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T, Failure> {
+        loop {
+            match attempt().await {
+                Err(error) if error.is_database_unavailable() => {}
+                done => return done.map_err(|error| Failure::Reply(failed(&error))),
+            }
+            tokio::time::sleep(RETRY).await;
+            if !self.is_connected().await {
+                return Err(Failure::Abandoned);
+            }
+        }
     }
-    Ok(Vec::new())
+
+    async fn is_connected(&self) -> bool {
+        // While the budget is used up, no request is read, so the end of the stream is not seen. An empty write fails if
+        // the client has closed a Unix socket. Closing the budget then ends the session.
+        if self.replies.lock().await.write(&[]).await.is_err() {
+            self.budget.close();
+            return false;
+        }
+        !self.is_ending.load(Ordering::Acquire)
+    }
 }
 
 fn failed(failure: &Error) -> u32 {
