@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::endpoint_filters::any_given;
 use super::resource::{check_name, insert};
 use super::{Change, Identity, Resource};
+use crate::CatalogEntry;
 use crate::model::{Endpoint, Region, Service, new_id};
 use crate::tokens::Event;
 
@@ -180,6 +181,13 @@ impl Identity {
         Ok(services)
     }
 
+    /// Makes this instance report these URLs in its catalog, whatever other instances have stored. Call it once, before
+    /// serving.
+    pub fn prefer_endpoints(&self, region: &str, entries: Vec<CatalogEntry>) {
+        self.preferred.get_or_init(|| (region.to_owned(), entries));
+        self.catalog.store(None);
+    }
+
     async fn cached_catalog(&self) -> Result<Arc<Cached>> {
         let epoch = self.events.epoch("").0;
         if let Some(cached) = self.catalog.load_full().filter(|cached| cached.epoch == epoch) {
@@ -201,12 +209,16 @@ impl Identity {
             let Some(service) = shown.iter_mut().find(|service| service.id == endpoint.service_id) else {
                 continue;
             };
+            let preferred =
+                self.preferred.get().filter(|(region, _)| endpoint.region_id.as_ref() == Some(region));
+            let preferred =
+                preferred.and_then(|(_, entries)| entries.iter().find(|entry| entry.kind == service.kind));
             service.endpoints.push(CatalogEndpoint {
                 id: endpoint.id,
                 interface: endpoint.interface,
                 region: endpoint.region_id.clone(),
                 region_id: endpoint.region_id,
-                url: endpoint.url,
+                url: preferred.map_or(endpoint.url, |entry| entry.url.clone()),
             });
         }
         let is_filtered = any_given(&mut db).await?;

@@ -5,6 +5,7 @@ mod application_credentials;
 mod authority;
 mod bootstrap;
 mod catalog;
+mod check;
 mod credentials;
 mod delegation;
 mod domain_options;
@@ -25,14 +26,14 @@ mod trusts;
 mod users;
 
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::BoxFuture;
 use kodiak_service::Result;
 use kodiak_service::db::{Connection, Database, Write, row};
-use kodiak_service::values;
+use kodiak_service::{heartbeat, values};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -49,11 +50,11 @@ pub use oauth1::Granted;
 pub use resource::{Resource, insert, update};
 pub use trusts::NewTrust;
 
-use crate::Settings;
 use crate::directory::Directories;
 use crate::federation::OpenId;
 use crate::store::MIGRATIONS;
 use crate::tokens::{Event, Events, TokenKeys, Vault};
+use crate::{CatalogEntry, Settings};
 use authority::Askers;
 use credentials::AccessKeys;
 use passwords::Passwords;
@@ -62,6 +63,8 @@ use passwords::Passwords;
 const UPKEEP: Duration = Duration::from_secs(600);
 /// How much longer than an identity provider says its users may be in a group.
 const CONFIRMED: Duration = Duration::from_secs(5);
+/// How often an instance checks whether the database has lost revocations, even if it serves no requests.
+const RESTORE: Duration = Duration::from_secs(5);
 
 /// Keystone's state. Clones are the same one.
 #[derive(Clone)]
@@ -81,6 +84,8 @@ pub struct Parts {
     askers: Askers,
     access_keys: AccessKeys,
     catalog: ArcSwapOption<catalog::Cached>,
+    /// A region, and the URLs that this instance reports for it.
+    preferred: OnceLock<(String, Vec<CatalogEntry>)>,
 }
 
 impl Deref for Identity {
@@ -110,6 +115,7 @@ impl Identity {
             askers: Askers::new(),
             access_keys: AccessKeys::new(),
             catalog: ArcSwapOption::empty(),
+            preferred: OnceLock::new(),
             settings,
             db,
             vault,
@@ -128,11 +134,21 @@ impl Identity {
         for domain in self.directories.domains() {
             directories.spawn(self.clone().keep_refreshed(domain.clone()));
         }
+        let restore = || self.events.restore(&self.db);
+        let restore = heartbeat::every("restore token revocations", RESTORE, stop.clone(), restore);
+        // Shutdown interrupts work that waits for the database.
+        tokio::select! {
+            _ = stop.changed() => {}
+            () = restore => {}
+            () = self.expire_regularly() => {}
+        }
+    }
+
+    async fn expire_regularly(&self) {
         let mut turns = tokio::time::interval(UPKEEP);
         let mut confirmations = tokio::time::interval(CONFIRMED);
         loop {
             tokio::select! {
-                _ = stop.changed() => return,
                 _ = turns.tick() => self.look_after_keys().await,
                 _ = confirmations.tick() => {
                     if let Err(error) = self.end_federated_memberships().await {
