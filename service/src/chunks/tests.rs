@@ -61,11 +61,18 @@ async fn remove(chunks: &Chunks, objects: &MemoryObjects, letters: &str) -> Resu
     Ok(())
 }
 
+/// Marks released chunks as freed, so that a concurrent write cannot reuse them and races with their deletion.
+async fn mark_freed(chunks: &Chunks) -> Result<()> {
+    while chunks.0.db.group(Timestamp::now(), |now, db| Box::pin(super::store::unname(db, *now))).await? {}
+    Ok(())
+}
+
 /// What a life is made of: equal chunks come and go, one after the other and side by side.
 async fn live(chunks: &Chunks, objects: &MemoryObjects) -> Result<()> {
     add(chunks, objects, "ab0c").await?;
     add(chunks, objects, "ad").await?;
     remove(chunks, objects, "ab0c").await?;
+    mark_freed(chunks).await?;
     let (swept, added, also) = tokio::join!(
         chunks.sweep(Timestamp::now()),
         add(chunks, objects, "bcb"),
@@ -74,6 +81,7 @@ async fn live(chunks: &Chunks, objects: &MemoryObjects) -> Result<()> {
     swept.and(added).and(also)?;
     remove(chunks, objects, "ad").await?;
     remove(chunks, objects, "bcb").await?;
+    mark_freed(chunks).await?;
     let (swept, added) = tokio::join!(chunks.sweep(Timestamp::now()), add(chunks, objects, "dab"));
     swept.and(added)
 }
