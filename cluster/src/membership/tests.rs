@@ -410,14 +410,23 @@ async fn who_joins_while_a_member_is_down_takes_over_its_partitions_only() {
 
 #[tokio::test(start_paused = true)]
 async fn who_could_be_given_nothing_joins_later() {
+    let cluster = Cluster::new(3, 1);
+    cluster.lacks.write().extend(["n2".into(), "n3".into()]);
+    let member = cluster.member("n1");
+    let refusal = member.change(&testing::present(4, 1)).await.unwrap_err();
+    assert_eq!(refusal, Refusal::Filling("n2 lacks 7 partitions; n3 lacks 7 partitions".into()));
+    cluster.lacks.write().clear();
+    let map = member.change(&testing::present(4, 1)).await.unwrap();
+    assert!(crate::change::partitions_of(&map, "n4").unwrap() > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_the_next_replica_needs_joins_during_a_backfill() {
     let cluster = Cluster::new(2, 1);
     cluster.lacks.write().insert("n2".into());
-    let member = cluster.member("n1");
-    let refusal = member.change(&testing::present(3, 1)).await.unwrap_err();
-    assert_eq!(refusal, Refusal::Filling("n2 lacks 7 partitions".into()));
-    cluster.lacks.write().clear();
-    let map = member.change(&testing::present(3, 1)).await.unwrap();
-    assert!(crate::change::partitions_of(&map, "n3").unwrap() > 0);
+    let map = cluster.member("n1").change(&testing::present(3, 1)).await.unwrap();
+    assert!(map.member("n3").unwrap().has_started());
+    assert!(crate::change::unsettled(&map).unwrap() > 0);
 }
 
 #[test]
