@@ -82,6 +82,19 @@ impl fmt::Display for Roles {
     }
 }
 
+/// Turns the storage role on with a node's first device, and off with its last one unless no role would be left.
+pub fn follow_devices(document: &mut toml_edit::DocumentMut, has_devices: bool) -> Result<()> {
+    let listed = document.get("roles").and_then(toml_edit::Item::as_array);
+    let names = listed.map(|list| list.iter().filter_map(toml_edit::Value::as_str).collect::<Vec<_>>());
+    let mut roles = names.map_or_else(|| Ok(Roles::default()), |names| names.join(",").parse())?;
+    let changed = if has_devices { roles.0.insert(Role::Storage) } else { roles.0.remove(&Role::Storage) };
+    if changed && !roles.0.is_empty() {
+        let names: toml_edit::Array = roles.0.iter().map(|role| role.name()).collect();
+        document.insert("roles", toml_edit::value(names));
+    }
+    Ok(())
+}
+
 /// Refuses roles that contradict the rest of the configuration.
 pub fn check(settings: &Settings) -> Result<()> {
     let roles = &settings.roles;

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import re
 from urllib.parse import urlsplit
 
 import pytest
@@ -49,6 +50,38 @@ def test_a_proxy_without_devices_serves_the_data_of_other_nodes(new_node):
     first.join_token()
 
 
+@pytest.mark.long
+def test_the_storage_role_follows_the_devices(new_node, root):
+    first = new_node().init("--replicas", 1, "--part-power", 4).up()
+    first.s3().create_bucket(Bucket="photos")
+    for number in range(20):
+        first.s3().put_object(Bucket="photos", Key=str(number), Body=b"x")
+    node = join_with(new_node, first, ["proxy"])
+    add, remove = [("add", "d1", root / "disk")], [("set-weight", "d1", 0), ("remove", "d1")]
+    for commands, has_storage in [(add, True), (remove, False)]:
+        for command in commands:
+            node.cli("device", *command)
+            wait_for_data(first)
+        node.stop()
+        assert has_rocksdb(node.up()) == has_storage
+        wait_for_data(first)
+        assert all(node.s3().get_object(Bucket="photos", Key=str(n))["Body"].read() == b"x" for n in range(20))
+
+
+@pytest.mark.long
+def test_a_proxy_can_ask_an_api_node_instead_of_the_database(new_node, new_database):
+    first = new_node().init("--replicas", 1, "--part-power", 4, KODIAK_DATABASE=new_database()).up()
+    admin, login = Administrator(first), first.endpoints()["identity"]
+    proxy = new_node("proxy").join(first, "--roles", "proxy")
+    sections = re.split(r"(?m)^(?=\[)", proxy.config.read_text())
+    kept = [text for text in sections if not re.match(r"\[(database|identity|image|volume|dashboard)\b", text)]
+    keystone = f"[proxy.keystone]\nurl = '{login['auth_url']}'\nuser = 'admin'\npassword = '{login['password']}'\n"
+    proxy.config.write_text("".join(kept) + keystone)
+    (proxy.folder / "identity.key").unlink()
+    assert admin.statuses(proxy.up()) == (200, 200)
+    assert health(proxy, "/readyz").json()["control_plane"] == {"state": "off"}
+
+
 def test_contradictory_roles_are_refused_in_the_configuration(new_node):
     node = new_node().init()
     config = node.config.read_text()
@@ -92,7 +125,8 @@ def test_a_cloud_works_with_one_node_for_each_role(new_node, new_database):
     image = glance("POST", "/images", json={"name": "a", "disk_format": "raw", "container_format": "bare"}).json()
     glance("PUT", f"/images/{image['id']}/file", data=data, headers={"Content-Type": "application/octet-stream"})
     assert glance("GET", f"/images/{image['id']}/file").content == data
-    volume = wait_until_available(cinder, "volume", cinder.create("/volumes", volume={"size": 1, "imageRef": image["id"]})["id"])
+    volume = cinder.create("/volumes", volume={"size": 1, "imageRef": image["id"]})
+    volume = wait_until_available(cinder, "volume", volume["id"])
     assert volume["os-vol-host-attr:host"].startswith("volume@")
     wait_until_available(cinder, "snapshot", cinder.create("/snapshots", snapshot={"volume_id": volume["id"]})["id"])
     wait_until_available(cinder, "backup", cinder.create("/backups", backup={"volume_id": volume["id"]})["id"])
