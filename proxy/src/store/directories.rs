@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use kodiak_storage_api::{
     Directory, DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, ListQuery, Mode,
-    NodeError, PolicyIndex, Row, RowDurability, Timestamp, Tree,
+    NodeError, PolicyIndex, Row, Timestamp, Tree,
 };
 
 use super::accounts::{Life, owner_of};
 use super::shards::without_bounds;
-use super::{Store, StoreError, Versioning, Weakness, quorum};
+use super::{Store, StoreError, Versioning, Weakness, pair, quorum};
 use kodiak_storage_api::Replica;
 
 /// Times a container's row is written again because the container has changed meanwhile.
@@ -328,19 +328,21 @@ impl Store {
 
     async fn write_account_row(&self, account: &str, row: Row) -> Result<(), StoreError> {
         let key = self.map().account(account);
-        let write = |_, replica: Replica| {
-            let rows = vec![row.clone()];
-            async move {
-                match replica.node.write_rows(replica.device, key, rows, RowDurability::Synced).await {
-                    // Accounts have no bounds.
-                    Err(NodeError::NoVote) => Ok(()),
-                    written => written,
+        let write_all = || async {
+            let replicas = self.map().account_replicas(key);
+            let write = |index, replica: Replica| {
+                let written = pair::write_row(replica, pair::partner(&replicas, index), key, row.clone());
+                async move {
+                    match written.await {
+                        // Accounts have no bounds.
+                        Err(NodeError::NoVote) => Ok(()),
+                        written => written,
+                    }
                 }
-            }
+            };
+            Ok(quorum::write(replicas.clone(), write).await?)
         };
-        let written = self
-            .by_newest_map(|| async { Ok(quorum::write(self.map().account_replicas(key), write).await?) })
-            .await;
+        let written = self.by_newest_map(write_all).await;
         written.map(drop).map_err(as_account)
     }
 

@@ -25,6 +25,7 @@ mod md5;
 mod names;
 mod object_lock;
 mod open;
+mod pair;
 mod partial;
 mod quorum;
 pub(crate) mod quota;

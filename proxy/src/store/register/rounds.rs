@@ -3,14 +3,13 @@
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kodiak_storage_api::{
-    DirectoryKey, Home, NodeError, ObjectWrite, Promise, Refusal, Replica, RowDurability, RowTarget, Stamp,
-    Timestamp, Tree,
+    DirectoryKey, Home, NodeError, ObjectWrite, Promise, Refusal, Replica, RowTarget, Stamp, Timestamp, Tree,
 };
 use tokio::time::timeout;
 
 use super::super::error::worst;
 use super::{ATTEMPTS, GRACE, Proposal, Register};
-use crate::store::{StoreError, Weakness, handoff, quorum};
+use crate::store::{StoreError, Weakness, handoff, pair, quorum};
 
 /// What the replicas answered to a version at one ballot.
 pub(super) struct Round {
@@ -266,12 +265,8 @@ impl Register<'_> {
         let wanted = |index: &usize| !have[*index] && (had < needed || !paired(index));
         let row = proposal.version.row(&self.path, self.key.policy, proposal.stamp.ballot);
         let write = |index: usize| {
-            let (replica, row) = (replicas[index].clone(), row.clone());
-            let write = async move {
-                let durability = RowDurability::Synced;
-                replica.node.write_rows(replica.device, directory, vec![row], durability).await
-            };
-            tokio::spawn(write)
+            let partner = pair::partner(replicas, index);
+            tokio::spawn(pair::write_row(replicas[index].clone(), partner, directory, row.clone()))
         };
         let mut asked: FuturesUnordered<_> = (0..replicas.len()).filter(wanted).map(write).collect();
         let (mut gone, mut moved, mut errors) = (0, 0, Vec::new());
