@@ -9,15 +9,21 @@ mod control_plane;
 mod data;
 mod endpoints;
 mod https;
+mod listeners;
 mod metrics;
 mod object_plane;
 mod operator;
 mod output;
+mod process;
+mod progress;
+mod roles;
+mod running;
 mod s3_client;
 mod serve;
 mod settings;
+mod systemd;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use std::sync::LazyLock;
 
 #[global_allocator]
@@ -51,7 +57,7 @@ struct Arguments {
 enum Command {
     /// Start Kodiak. The first start creates the data directory, rings and credentials.
     Up(commands::up::Up),
-    /// Stop a server started with `kodiak up`.
+    /// Stop a server started with `kodiak up` or `kodiak run`.
     Down(commands::down::Down),
     /// Add services to an existing data directory.
     Enable(commands::enable::Enable),
@@ -88,6 +94,13 @@ enum Command {
     /// Validate configuration files.
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
+    /// Move the control plane's state from SQLite to PostgreSQL.
+    #[command(subcommand)]
+    Database(commands::database::DatabaseCommand),
+    /// Print a shell completion script.
+    Completions(commands::completions::Completions),
+    /// Write the man pages to a directory.
+    Manpages(commands::manpages::Manpages),
     /// Print the version.
     #[command(after_help = "Example: kodiak version")]
     Version,
@@ -110,6 +123,9 @@ fn main() -> std::process::ExitCode {
         Command::Keyring(keyring) => commands::keyring::run(keyring),
         Command::Queue(queue) => commands::queue::run(queue),
         Command::Config(config) => commands::config::run(config),
+        Command::Database(database) => commands::database::run(database),
+        Command::Completions(shell) => commands::completions::run(shell, Arguments::command()),
+        Command::Manpages(pages) => commands::manpages::run(pages, Arguments::command()),
         Command::Version => {
             output::say!("kodiak {}", version());
             Ok(())
@@ -127,7 +143,6 @@ fn main() -> std::process::ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     fn look(command: &clap::Command, path: &str, without: &mut Vec<String>) {
         let path = format!("{path} {}", command.get_name());

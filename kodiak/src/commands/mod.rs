@@ -2,8 +2,10 @@
 
 pub mod addresses;
 pub mod cluster;
+pub mod completions;
 pub mod config;
 pub mod connect;
+pub mod database;
 pub mod device;
 pub mod doctor;
 pub mod down;
@@ -11,6 +13,7 @@ pub mod enable;
 pub mod identity;
 pub mod key;
 pub mod keyring;
+pub mod manpages;
 pub mod node;
 pub mod queue;
 pub mod ring;
