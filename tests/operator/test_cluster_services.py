@@ -229,3 +229,13 @@ def test_a_volume_attaches_in_a_folder_too_deep_for_a_socket_address(new_node, r
     qemu_io(cinder, volume, "write -P 9 0 64k")
     assert len(qemu_io(cinder, volume, "read -P 9 0 64k")) < 108
     node.stop()
+
+
+def test_endpoint_set_by_an_administrator_is_in_a_members_catalog(new_node, new_database):
+    node = new_node().init("--devices", 1, "--part-power", 5, KODIAK_DATABASE=new_database()).up()
+    token = node.admin_token()
+    keystone = node.keystone(token)
+    [service] = keystone("GET", "/services?type=image").json()["services"]
+    [public] = keystone("GET", f"/endpoints?service_id={service['id']}&interface=public").json()["endpoints"]
+    keystone("PATCH", f"/endpoints/{public['id']}", json={"endpoint": {"url": "https://images.example.net"}})
+    assert "https://images.example.net" in catalog(node, token)["image"]

@@ -1,5 +1,6 @@
 //! The catalog, and what it is made of.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kodiak_service::context::{Asker, Scope};
@@ -181,8 +182,8 @@ impl Identity {
         Ok(services)
     }
 
-    /// Makes this instance report these URLs in its catalog, whatever other instances have stored. Call it once, before
-    /// serving.
+    /// Makes this instance report these URLs in place of stored ones that have `$(host)s` or a loopback address, whose
+    /// scheme and port may be another instance's. Call it once, before serving.
     pub fn prefer_endpoints(&self, region: &str, entries: Vec<CatalogEntry>) {
         self.preferred.get_or_init(|| (region.to_owned(), entries));
         self.catalog.store(None);
@@ -211,8 +212,9 @@ impl Identity {
             };
             let preferred =
                 self.preferred.get().filter(|(region, _)| endpoint.region_id.as_ref() == Some(region));
-            let preferred =
-                preferred.and_then(|(_, entries)| entries.iter().find(|entry| entry.kind == service.kind));
+            let preferred = preferred
+                .filter(|_| is_node_relative(&endpoint.url))
+                .and_then(|(_, entries)| entries.iter().find(|entry| entry.kind == service.kind));
             service.endpoints.push(CatalogEndpoint {
                 id: endpoint.id,
                 interface: endpoint.interface,
@@ -226,6 +228,13 @@ impl Identity {
         self.catalog.store(Some(cached.clone()));
         Ok(cached)
     }
+}
+
+/// Whether the URL means a different server for each node that reports it.
+fn is_node_relative(url: &str) -> bool {
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    authority.starts_with("$(host)s")
+        || authority.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Puts values in the places of `$(name)s` and `%(name)s`; none if there is no value for one of them.
