@@ -32,15 +32,15 @@ use kodiak_storage_api::{
     BlockKey, DataId, DirectoryKey, KeyHash, NodeError, ObjectKey, Place, PolicyIndex, Stamp, Timestamp,
 };
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice,
-    ErrorKind, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBufferManager, WriteOptions,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice, ErrorKind,
+    FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBufferManager, WriteOptions,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::engine::fault::Fault;
 use crate::engine::needle::Location;
-use crate::engine::private;
+use crate::engine::{private, tables};
 use crate::replica::digests::{Grids, Sums, add_up};
 
 /// A column family.
@@ -124,7 +124,7 @@ impl IndexMemory {
     /// `cache` bytes of blocks read, `buffers` bytes of entries not flushed yet.
     pub fn new(cache: usize, buffers: usize) -> IndexMemory {
         IndexMemory {
-            cache: Cache::new_lru_cache(cache),
+            cache: tables::cache(cache),
             buffers: WriteBufferManager::new_write_buffer_manager(buffers, false),
         }
     }
@@ -197,14 +197,8 @@ const MEMTABLE: usize = 32 << 20;
 const MEMTABLE_FILTER: f64 = 0.005;
 
 fn family_options(memory: &IndexMemory) -> Options {
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&memory.cache);
-    table.set_bloom_filter(10.0, false);
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    table.set_format_version(5);
     let mut options = Options::default();
-    options.set_block_based_table_factory(&table);
+    options.set_block_based_table_factory(&tables::options(&memory.cache));
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(MEMTABLE);
     options.set_level_compaction_dynamic_level_bytes(true);

@@ -17,6 +17,7 @@ pub(crate) mod recover;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod sources;
+mod tables;
 pub(crate) mod volume;
 pub(crate) mod watched;
 pub(crate) mod work;
