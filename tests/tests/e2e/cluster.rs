@@ -74,9 +74,10 @@ impl Cluster {
     /// Lets a machine look for what to repair every second.
     fn hurry(&self, name: &str) -> Result<()> {
         let config = self.data(name).join("kodiak.toml");
-        let text = fs::read_to_string(&config)?;
-        ensure!(text.contains("\ninterval = 30\n"), "the configuration has no interval: {text}");
-        Ok(fs::write(&config, text.replace("\ninterval = 30\n", "\ninterval = 1\n"))?)
+        // A joining node may have copied the short interval from the member that admitted it.
+        let text = fs::read_to_string(&config)?.replace("\ninterval = 30\n", "\ninterval = 1\n");
+        ensure!(text.contains("\ninterval = 1\n"), "the configuration has no interval: {text}");
+        Ok(fs::write(&config, text)?)
     }
 
     fn init(&self, more: &[&str]) -> Result<()> {
