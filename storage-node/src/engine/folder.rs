@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::engine::disk::Disk;
 use crate::engine::fault::{self, Fault};
 use crate::engine::health::{Failure, Health};
@@ -34,6 +36,8 @@ pub struct Folder {
     pub health: Arc<Health>,
     /// Keeps other processes out. While it is open, no other file can have its inode number.
     lock: File,
+    /// Concurrent probes would share one temporary file, and the loser would report a healthy disk as failed.
+    probing: Mutex<()>,
 }
 
 impl Folder {
@@ -61,7 +65,7 @@ impl Folder {
         for named_in in [path.parent().unwrap_or(Path::new("/")), &path] {
             disk.sync_folder(named_in).map_err(failed)?;
         }
-        Ok(Folder { name, path, disk, health, lock })
+        Ok(Folder { name, path, disk, health, lock, probing: Mutex::new(()) })
     }
 
     /// Takes the device out if the path no longer leads to the folder that was opened. Open files outlive their
@@ -96,6 +100,7 @@ impl Folder {
         if self.health.failure() >= Some(Failure::ReadOnly) {
             return;
         }
+        let _probing = self.probing.lock();
         if let Err(error) = fault::retry(|| self.disk.replace(&self.path.join(PROBE), b"probe\n"))
             && matches!(Fault::of(&error), Fault::BadBlock | Fault::Device)
         {
@@ -106,5 +111,25 @@ impl Folder {
     /// Whether the process can open the files that flushing or opening an index needs.
     pub fn has_spare_descriptors(&self) -> bool {
         (0..SPARE_DESCRIPTORS).map(|_| self.lock.try_clone()).collect::<io::Result<Vec<File>>>().is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::disk::SystemDisk;
+
+    #[test]
+    fn concurrent_probes_do_not_fail_a_healthy_device() {
+        let path = tempfile::tempdir().expect("folder");
+        let device = DeviceSettings { name: "d1".into(), path: path.path().join("d1") };
+        let folder =
+            Folder::open(&device, Arc::new(SystemDisk), Arc::new(Health::new("d1"))).expect("opened");
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| (0..10).for_each(|_| folder.probe()));
+            }
+        });
+        assert_eq!(folder.health.reason(), None);
     }
 }
