@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::account_container::records::RecordCache;
+use crate::account_container::rows::{RowChange, row_key, stored_row};
 use crate::engine::index::{
     DIRECTORY_KEY, Family, Index, WriteBatch, decode, directory_key, encode, parse_directory_key, row_name,
 };
@@ -63,54 +64,6 @@ pub struct StoredDirectory {
     pub directory: Directory,
     /// The needle it came in.
     pub location: Location,
-}
-
-/// A row without its name, which is in its key.
-#[derive(Serialize, Deserialize)]
-struct StoredRow<'a> {
-    timestamp: Timestamp,
-    objects: u64,
-    bytes: u64,
-    #[serde(borrow)]
-    etag: std::borrow::Cow<'a, str>,
-    #[serde(borrow)]
-    content_type: std::borrow::Cow<'a, str>,
-    extra: Vec<(String, String)>,
-}
-
-/// Reads a live row from its value.
-pub fn decode_row(name: String, value: &[u8]) -> Result<Row, NodeError> {
-    let stored: StoredRow<'_> =
-        postcard::from_bytes(value).map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
-    Ok(Row {
-        name,
-        timestamp: stored.timestamp,
-        deleted: false,
-        objects: stored.objects,
-        bytes: stored.bytes,
-        etag: stored.etag.into_owned(),
-        content_type: stored.content_type.into_owned(),
-        extra: stored.extra,
-    })
-}
-
-fn encode_row(row: &Row) -> Vec<u8> {
-    encode(&StoredRow {
-        timestamp: row.timestamp,
-        objects: row.objects,
-        bytes: row.bytes,
-        etag: row.etag.as_str().into(),
-        content_type: row.content_type.as_str().into(),
-        extra: row.kept().cloned().collect(),
-    })
-}
-
-/// Key of a row.
-pub fn row_key(directory: &[u8; DIRECTORY_KEY], name: &str) -> Vec<u8> {
-    let mut key = Vec::with_capacity(DIRECTORY_KEY + name.len());
-    key.extend_from_slice(directory);
-    key.extend_from_slice(name.as_bytes());
-    key
 }
 
 /// Key of an account in the queue of those that are to be emptied.
@@ -482,81 +435,6 @@ impl Directories {
             batch.delete_cf(self.index.family(Family::Changed), directory_key(key));
         }
         self.index.write(batch)
-    }
-}
-
-/// Rows of one directory on their way into a batch.
-struct RowChange<'a> {
-    index: &'a Index,
-    directory: DirectoryKey,
-    container: bool,
-    key: [u8; DIRECTORY_KEY],
-    batch: WriteBatch,
-    /// Rows of this batch by name, with what counts in the totals: the index does not show them yet.
-    pending: HashMap<String, Counted>,
-    totals: Stats,
-}
-
-#[derive(Clone, Copy)]
-struct Counted {
-    timestamp: Timestamp,
-    /// Objects and bytes of a live row.
-    live: Option<(u64, u64)>,
-}
-
-fn stored_row(index: &Index, key: &[u8]) -> Result<Option<Counted>, NodeError> {
-    if let Some(value) = index.get(Family::Rows, key)? {
-        let (timestamp, objects, bytes): (Timestamp, u64, u64) = postcard::take_from_bytes(&value)
-            .map(|(counts, _)| counts)
-            .map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
-        return Ok(Some(Counted { timestamp, live: Some((objects, bytes)) }));
-    }
-    let tombstone = index.get_decoded(Family::Tombstones, key)?;
-    Ok(tombstone.map(|timestamp| Counted { timestamp, live: None }))
-}
-
-impl RowChange<'_> {
-    fn current(&self, key: &[u8], name: &str) -> Result<Option<Counted>, NodeError> {
-        if let Some(pending) = self.pending.get(name) {
-            return Ok(Some(*pending));
-        }
-        stored_row(self.index, key)
-    }
-
-    fn put(&mut self, row: &Row) -> Result<(), NodeError> {
-        let key = row_key(&self.key, &row.name);
-        let old = self.current(&key, &row.name)?;
-        if old.is_some_and(|old| old.timestamp >= row.timestamp) {
-            return Ok(());
-        }
-        let (rows, tombstones) = (self.index.family(Family::Rows), self.index.family(Family::Tombstones));
-        if let Some((objects, bytes)) = old.and_then(|old| old.live) {
-            self.totals.rows -= 1;
-            self.totals.objects -= objects;
-            self.totals.bytes -= bytes;
-            if row.deleted {
-                self.batch.delete_cf(rows, &key);
-            }
-        } else if old.is_some() && !row.deleted {
-            self.batch.delete_cf(tombstones, &key);
-        }
-        let live = (!row.deleted).then_some((row.objects, row.bytes));
-        if row.deleted {
-            self.batch.put_cf(tombstones, &key, encode(&row.timestamp));
-        } else {
-            self.totals.rows += 1;
-            self.totals.objects += row.objects;
-            self.totals.bytes += row.bytes;
-            self.batch.put_cf(rows, &key, encode_row(row));
-        }
-        let place = row_place(self.container, &self.directory, &row.name);
-        let digest = |at, deleted| Digest::of_row(&self.directory.hash, &row.name, at, deleted);
-        if let Some(old) = old {
-            self.batch.sums.remove(place, digest(old.timestamp, old.live.is_none()));
-        }
-        self.batch.sums.add(place, digest(row.timestamp, row.deleted));
-        self.pending.insert(row.name.clone(), Counted { timestamp: row.timestamp, live });
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use kodiak_storage_api::{DirectoryKey, Entry, ListQuery, NameRange, NodeError, Page, Row};
 use rocksdb::{DBRawIterator, ReadOptions};
 
-use crate::account_container::directories::decode_row;
+use crate::account_container::rows::decode_row;
 use crate::engine::index::{self, DIRECTORY_KEY, Family, Index, decode, directory_key, row_name};
 
 /// The rows of one directory that a query may show, in one column family.
@@ -20,7 +20,7 @@ fn after_prefix(prefix: &[u8]) -> Vec<u8> {
 }
 
 fn joined(directory: &[u8; DIRECTORY_KEY], name: &str) -> Vec<u8> {
-    crate::account_container::directories::row_key(directory, name)
+    crate::account_container::rows::row_key(directory, name)
 }
 
 /// The smallest key greater than `name`'s.

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use kodiak_storage_api::{DirectoryKey, Item, ItemKey, NodeError, Row};
 
-use crate::account_container::directories::row_key;
+use crate::account_container::rows::row_key;
 use crate::engine::index::{Family, WriteBatch, directory_key};
 use crate::engine::needle::{Forgotten, Kind, ObjectMeta};
 use crate::engine::writer::Shared;

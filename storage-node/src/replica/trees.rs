@@ -9,7 +9,8 @@ use kodiak_storage_api::{
 };
 use rocksdb::ReadOptions;
 
-use crate::account_container::directories::{StoredDirectory, decode_row, row_key};
+use crate::account_container::directories::StoredDirectory;
+use crate::account_container::rows::{decode_row, row_key};
 use crate::engine::apply::damaged;
 use crate::engine::device::Device;
 use crate::engine::fault;
