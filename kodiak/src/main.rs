@@ -107,7 +107,13 @@ enum Command {
 }
 
 fn main() -> std::process::ExitCode {
-    let done = match Arguments::parse().command {
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| {
+        if error.use_stderr() {
+            commands::cluster::mark_rejected_join();
+        }
+        error.exit()
+    });
+    let done = match arguments.command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
         Command::Enable(enable) => commands::enable::run(enable),

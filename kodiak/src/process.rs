@@ -13,10 +13,10 @@ const LOGGED: &str = "info,kodiak::access=off";
 pub fn log() -> Log {
     let wanted = std::env::var("KODIAK_LOG").ok().and_then(|text| Log::new(&text).ok());
     let log = wanted.or_else(|| Log::new(LOGGED).ok()).unwrap_or_default();
-    // Where standard error is closed, the complaint about that would go there too, and panic.
+    // If standard error is closed, reporting the failed write there would panic.
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let lines = if std::io::stderr().is_terminal() { lines } else { lines.with_ansi(false) };
-    // Somebody who embeds this has set up their own.
+    // This fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(lines).with(log.clone()).try_init();
     log
 }

@@ -21,6 +21,8 @@ def test_up_refuses_the_folder_of_a_failed_join(new_node):
     attempts = [
         ({"token": token[:-9]}, [], "invalid join token"),
         ({}, [], "missing join token"),
+        ({"token": token}, ["--zome", 2], "unexpected argument"),
+        ({"token": token}, ["--zone", "east"], "invalid value"),
         ({"token": token, "cluster_listen": "no-port"}, [], "invalid --cluster-listen"),
         ({"token": token}, ["--roles", "proxies"], "unknown role"),
         ({"token": token}, ["--roles", "proxy", "--devices", 2], "require the storage role"),

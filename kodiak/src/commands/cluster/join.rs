@@ -1,6 +1,9 @@
 //! `kodiak cluster join`.
 
 use std::convert::Infallible;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -82,15 +85,38 @@ impl Join {
     }
 }
 
+/// Creates cluster/ in a new data folder. `kodiak up` refuses a folder that has it but no configuration, instead of
+/// creating a standalone store.
+fn mark(folder: &Path) -> Result<Home> {
+    let home = Home::new(&folder.join(FOLDER));
+    if !folder.join(data::CONFIG).exists() {
+        data::make_folder(folder)?;
+        home.make()?;
+    }
+    Ok(home)
+}
+
+/// Marks the data folder if the command line that clap has rejected is a join.
+pub fn mark_rejected_join() {
+    let words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // Without flags, the operator only wants to see the usage.
+    if words.len() <= 2 || words[..2] != ["cluster", "join"] {
+        return;
+    }
+    let flag =
+        words.iter().enumerate().find_map(|(index, word)| match word.as_bytes().strip_prefix(b"--data")? {
+            [] => words.get(index + 1).filter(|value| !value.as_bytes().starts_with(b"-")).map(PathBuf::from),
+            rest => rest.strip_prefix(b"=").map(|value| OsStr::from_bytes(value).into()),
+        });
+    let folder = flag.or_else(|| std::env::var_os("KODIAK_DATA").map(PathBuf::from));
+    // The usage error is what gets reported.
+    let _ = mark(&folder.unwrap_or_else(data::default_folder));
+}
+
 /// Makes this machine a member. The configuration is written last: until then the same command may be repeated.
 pub fn run(arguments: Join) -> Result<()> {
     let folder = arguments.machine.folder();
-    let home = Home::new(&folder.join(FOLDER));
-    // `kodiak up` refuses a folder that has cluster/ but no configuration, instead of creating a standalone store.
-    if !folder.join(data::CONFIG).exists() {
-        data::make_folder(&folder)?;
-        home.make()?;
-    }
+    let home = mark(&folder)?;
     let (token, roles) = (arguments.token()?, arguments.roles()?);
     let Join { machine, node, proxy_url, .. } = arguments;
     let mut machine = machine.resolve()?;

@@ -18,6 +18,7 @@ mod watch;
 use anyhow::Result;
 use clap::Subcommand;
 
+pub use join::mark_rejected_join;
 use machine::MachineArguments;
 
 /// Folder of a member in its data folder.
