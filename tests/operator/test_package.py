@@ -3,6 +3,7 @@
 systemd itself does not run: package_machine.py starts the units' commands as the units describe.
 """
 
+import gzip
 import os
 import subprocess
 from pathlib import Path
@@ -53,6 +54,8 @@ def test_the_installed_files_work(machine):
     assert machine.run("systemd-analyze", "verify", "kodiak.service", "kodiak-guests.service") == ""
     assert "SUCCESS" in machine.run("promtool", "check", "rules", "/usr/share/kodiak/prometheus/alerts.yml")
     assert "Apache License" in machine.path("/usr/share/doc/kodiak/copyright").read_text()
+    notices = gzip.decompress(machine.path("/usr/share/doc/kodiak/third-party-licenses.gz").read_bytes()).decode()
+    assert "\ntokio v" in notices and "The LevelDB Authors" in notices
 
     page = machine.run("man", "--warnings", "kodiak-cluster-join", user="nobody")
     assert "--cluster-listen" in page and "EXAMPLES" in page and "warning" not in page, page
