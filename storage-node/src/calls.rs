@@ -18,12 +18,10 @@ use crate::engine::group::Request;
 use crate::engine::needle::Forgotten;
 use crate::engine::work;
 use crate::engine::writer::Shared;
+use crate::moving::{DIRECTORIES, Quorum};
 use crate::node::Node;
 use crate::object::{block, read};
 use crate::replica::{digests, trees};
-
-/// A directory's key does not tell which of the two it is.
-const DIRECTORIES: [Tree; 2] = [Tree::Accounts, Tree::Containers];
 
 /// What a replica that is being filled says of rows: it knows neither what there is not, nor the bounds.
 fn without_vote(written: Result<(), NodeError>, durability: RowDurability) -> Result<(), NodeError> {
@@ -40,14 +38,14 @@ impl StorageNode for Node {
         self.devices.slots().iter().position(|slot| slot.settings.name == name).map(|i| DeviceIndex(i as u16))
     }
 
-    async fn write_object(&self, device: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
-        let device = self.at(device)?;
+    async fn write_object(&self, index: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
+        let device = self.at(index)?;
         device.courtesy.client();
-        let filling = write.row.is_some_and(|row| {
-            let holder = self.at(row.device);
-            holder.is_ok_and(|holder| holder.held.is_missing(&DIRECTORIES, row.directory.place()))
-        });
-        let lacking = device.held.is_missing(&[Tree::Objects(write.key.policy)], write.key.place());
+        let filling = match write.row {
+            Some(row) => !self.has_directory(row.device, row.directory, Quorum::Read).await,
+            None => false,
+        };
+        let lacking = !self.has_object(index, &device, write.key).await;
         let written = device.ask(|done| Request::Object(Box::new(write), done)).await;
         match written {
             Ok(()) | Err(NodeError::NoDirectory | NodeError::Moved | NodeError::NoVote) if lacking => {
@@ -61,26 +59,28 @@ impl StorageNode for Node {
 
     async fn prepare(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: ObjectKey,
         ballot: Timestamp,
         origin: Timestamp,
     ) -> Result<Promise, NodeError> {
-        let device = self.at(device)?;
-        let doubtful = device.held.is_missing(&[Tree::Objects(key.policy)], key.place());
+        let device = self.at(index)?;
+        let doubtful = !self.has_object(index, &device, key).await;
         let promise = device.ask(|done| Request::Prepare(key, (ballot, origin), done)).await?;
         Ok(Promise { doubtful, ..promise })
     }
 
     async fn read_object(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: ObjectKey,
         data: bool,
     ) -> Result<Option<StoredVersion>, NodeError> {
-        let device = self.at(device)?;
+        let device = self.at(index)?;
         device.courtesy.client();
-        device.held.vote(&[Tree::Objects(key.policy)], key.place())?;
+        if !self.has_object(index, &device, key).await {
+            return Err(Share::no_vote());
+        }
         read::object(&device, key, data).await
     }
 
@@ -90,16 +90,18 @@ impl StorageNode for Node {
 
     async fn read_block(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: BlockKey,
         range: Range<u32>,
     ) -> Result<Bytes, NodeError> {
-        let device = self.at(device)?;
+        let device = self.at(index)?;
         device.courtesy.client();
         // Sampled first, because the backfill may finish during the read.
         let backfilling = device.held.is_missing(&[Tree::Blocks(key.policy)], key.place);
-        match block::block(&device, key, range).await {
-            Err(NodeError::NoBlock) if backfilling => Err(Share::no_vote()),
+        match block::block(&device, key, range.clone()).await {
+            Err(NodeError::NoBlock) if backfilling => {
+                Box::pin(self.read_moving_block(index, key, range)).await
+            }
             read => read,
         }
     }
@@ -110,28 +112,33 @@ impl StorageNode for Node {
 
     async fn write_directory(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         write: DirectoryWrite,
     ) -> Result<(DirectoryInfo, bool), NodeError> {
-        let device = self.at(device)?;
+        let device = self.at(index)?;
         // Only who has all rows knows whether a directory is empty, and only who has all records whether
         // there is one.
-        let creates = matches!(write.change, DirectoryChange::Create { .. });
-        if !creates && !matches!(write.change, DirectoryChange::Merge(_)) {
-            device.held.vote(&DIRECTORIES, write.key.place())?;
-        }
-        let filling = creates && device.held.is_missing(&DIRECTORIES, write.key.place());
+        let filling = match write.change {
+            DirectoryChange::Merge(_) => false,
+            DirectoryChange::Create { .. } => !self.has_directory(index, write.key, Quorum::Read).await,
+            _ if device.held.is_missing(&DIRECTORIES, write.key.place()) => {
+                return self.change_moving_directory(index, write).await;
+            }
+            _ => false,
+        };
         let written = device.ask(|done| Request::Directory(write, done)).await;
         if filling { written.and(Err(NodeError::NoVote)) } else { written }
     }
 
     async fn read_directory(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: DirectoryKey,
     ) -> Result<Option<DirectoryInfo>, NodeError> {
-        let device = self.at(device)?;
-        device.held.vote(&DIRECTORIES, key.place())?;
+        let device = self.at(index)?;
+        if !self.has_directory(index, key, Quorum::Read).await {
+            return Err(Share::no_vote());
+        }
         if let Some(info) = device.shared.directories.read_cached(&key)? {
             return Ok(info);
         }
@@ -147,13 +154,17 @@ impl StorageNode for Node {
 
     async fn write_rows(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: DirectoryKey,
         rows: Vec<Row>,
         durability: RowDurability,
     ) -> Result<(), NodeError> {
-        let device = self.at(device)?;
-        let filling = device.held.is_missing(&DIRECTORIES, key.place());
+        let device = self.at(index)?;
+        let filling = match durability.is_copy() {
+            // The backfill itself writes copies.
+            true => device.held.is_missing(&DIRECTORIES, key.place()),
+            false => !self.has_directory(index, key, Quorum::Read).await,
+        };
         let written = match durability {
             RowDurability::Synced => device.ask(|done| Request::Rows(key, rows, Fence::Up, done)).await,
             RowDurability::Copied => device.ask(|done| Request::Rows(key, rows, Fence::Down, done)).await,
@@ -171,13 +182,15 @@ impl StorageNode for Node {
 
     async fn list_rows(
         &self,
-        device: DeviceIndex,
+        index: DeviceIndex,
         key: DirectoryKey,
         query: ListQuery,
     ) -> Result<Page, NodeError> {
-        let device = self.at(device)?;
+        let device = self.at(index)?;
         device.courtesy.client();
-        device.held.vote(&DIRECTORIES, key.place())?;
+        if !self.has_directory(index, key, Quorum::Read).await {
+            return Err(Share::no_vote());
+        }
         let shared = device.shared.clone();
         let list = move || {
             let page = listing::list(&shared.applier.index, &key, &query)?;

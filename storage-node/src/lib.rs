@@ -19,6 +19,7 @@ mod engine;
 pub mod fuzzing;
 mod maintenance;
 mod monitor;
+mod moving;
 mod node;
 mod object;
 mod parallel;

@@ -10,7 +10,7 @@ use crossbeam_channel::{Sender, bounded};
 use kodiak_storage_api::{
     Assignment, Clock, DeviceIndex, Holding, Item, ItemKey, NodeError, Partitions, Timestamp, Tree,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::account_container::directories::Fence;
@@ -24,6 +24,7 @@ use crate::monitor;
 use crate::object::read;
 use crate::object::sweep::Snapshots;
 use crate::repair::RepairSettings;
+use crate::repair::on_demand::OnDemand;
 use crate::replica::audit::{AuditCursor, Audited};
 use crate::replica::{audit, digests, forget};
 use crate::startup::{OnFailure, Opener};
@@ -130,6 +131,8 @@ pub struct FailedDevice {
 /// A storage node in this process.
 pub struct Node {
     pub(crate) devices: Arc<Devices>,
+    /// Set while repair runs.
+    pub(crate) on_demand: RwLock<Option<Arc<OnDemand>>>,
     maintenance: Arc<Maintenance>,
     stop: Mutex<Option<Sender<()>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -211,6 +214,7 @@ impl Node {
         // The node exists first, so that an error below drops it and stops the writers that have started.
         let mut node = Node {
             devices,
+            on_demand: RwLock::default(),
             maintenance: maintenance.clone(),
             stop: Mutex::new(Some(stop)),
             threads: Mutex::default(),

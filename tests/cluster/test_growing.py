@@ -37,6 +37,10 @@ class Step:
     def restarts(self):
         return "kodiak down" in self.script
 
+    def split_after_start(self):
+        """Only the commands up to `kodiak up` may interrupt requests."""
+        return [Step(self.node, part) for part in re.split(r"(?<=kodiak up -d\n)", self.script) if part]
+
 
 def guide():
     blocks = re.findall(r"^```sh\n(.*?)^```", (ROOT / "docs/growing.md").read_text(), re.MULTILINE | re.DOTALL)
@@ -199,7 +203,7 @@ def test_guide_grows_a_node_into_a_cluster_that_survives_it(site):
             return sum(worker.retries for worker in load.workers)
 
         failed_requests = {}
-        for step in guide():
+        for step in (part for block in guide() for part in block.split_after_start()):
             before = retries_once_all_have_progressed()
             site.run(step.node, step.script)
             if (failed := retries_once_all_have_progressed() - before) and not step.restarts:

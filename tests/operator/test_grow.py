@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -341,3 +342,27 @@ def test_a_member_starts_after_its_missing_disk_is_removed(new_node, is_running)
     second.kill()
     assert_stored(third, objects)
     assert "no device d1" in refusal(third, "device", "remove", "d1")
+
+
+def test_one_replica_is_served_while_it_moves_to_a_new_device(filled, root):
+    node, objects = filled
+    (root / "disk").mkdir()
+    node.cli("device", "add", "d4", root / "disk")
+    # At one byte a second, the backfill does not get past its first object.
+    original = node.config.read_text()
+    node.config.write_text(re.sub(r"(?<=\[storage.repair\]\n)rate = .*", "rate = 1", original))
+    assert settings(node)["storage"]["repair"]["rate"] == 1
+    api = swift(node.up())
+    for path in list(objects)[::4]:
+        assert api.send("PUT", path, data=b"new", headers={"If-None-Match": "*"}).status_code == 412
+    for path in list(objects)[1::8]:
+        api("DELETE", path)
+        del objects[path]
+    for number in range(12):
+        objects |= fill(node, f"new{number}", count=4)
+    assert_stored(node, objects)
+    assert any(device["missing"] for device in json.loads(node.cli("cluster", "status", "--json").stdout)["devices"])
+    node.stop()
+    node.config.write_text(original)
+    node.up().cli("cluster", "watch")
+    assert_stored(node, objects)

@@ -39,5 +39,7 @@ pub async fn start(
     audit::run(node, devices.clone(), repair.audit_rate, jobs, stopped);
     let (of, clock) = (store.clone(), store.shared_clock());
     let map: CurrentMap = Arc::new(move || of.current_map());
-    Repairer::new(repair, &settings.cluster.node, map, clock, jobs.clone()).run(devices, stopped);
+    let repairer = Repairer::new(repair, &settings.cluster.node, map, clock, jobs.clone());
+    repairer.serve_moving_partitions(node, stopped);
+    repairer.run(devices, stopped);
 }

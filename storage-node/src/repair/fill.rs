@@ -59,6 +59,20 @@ pub(super) async fn filled(
     local.node.filled(local.device, tree, whole).await
 }
 
+/// Backfills one partition of accounts or containers, by the same steps as a repair pass.
+pub(super) async fn one(healer: &Healer, local: &Replica, slice: Slice, job: &Job) -> Result<(), NodeError> {
+    let Slice { tree, partition } = slice;
+    let (slices, mut pass) = ([(tree, partition)], Pass::default());
+    let before = unvouched(&healer.map, local, &slices).await?;
+    if !heal(healer, local, slice, &[]).await?.is_whole() {
+        return Ok(());
+    }
+    if before.is_empty() && unvouched(&healer.map, local, &slices).await?.is_empty() {
+        return filled(local, tree, vec![partition], &mut pass).await;
+    }
+    inherit(healer, local, (tree, &partition.into()), &[partition], (&mut pass, job)).await
+}
+
 /// Fills partitions, which have been compared with their primaries, with what any other device of the ring has of them.
 /// A block that has too few fragments even then is of an upload that failed, or lost: waiting brings no more.
 pub(super) async fn inherit(

@@ -420,7 +420,7 @@ impl Healer {
     }
 
     /// Copies records that have taken effect, and blocks.
-    async fn copy(
+    pub(super) async fn copy(
         &self,
         from: &Replica,
         to: &Replica,

@@ -9,6 +9,7 @@ mod fill;
 mod fragments;
 mod hand_back;
 pub mod heal;
+pub(crate) mod on_demand;
 pub mod replicator;
 mod settle;
 

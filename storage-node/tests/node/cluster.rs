@@ -12,11 +12,12 @@ use kodiak_storage_api::{
     Map, NodeError, Nodes, ObjectPath, ObjectWrite, Placement, Policy, PolicyIndex, Protection, Replica, Row,
     RowDurability, Stamp, StorageNode, Timestamp, Tree, Version,
 };
+use kodiak_storage_node::disk::SystemDisk;
 use kodiak_storage_node::repair::heal::Healer;
 use kodiak_storage_node::repair::replicator::{self, Pass, PassJobs};
 use kodiak_storage_node::{Node, NodeSettings};
 
-use crate::rig::{record, settings};
+use crate::rig::{Rig, record, settings};
 
 pub const POLICY: PolicyIndex = PolicyIndex(0);
 pub const TREES: [Tree; 4] = [Tree::Accounts, Tree::Containers, Tree::Objects(POLICY), Tree::Blocks(POLICY)];
@@ -46,12 +47,21 @@ impl Cluster {
 
     /// The same with another protection of blocks.
     pub fn protected(count: usize, protection: Protection) -> Cluster {
+        Cluster::build(count, count.min(3), protection)
+    }
+
+    /// `count` nodes, of which the first `replicas` are in the rings.
+    pub fn with_replicas(count: usize, replicas: usize) -> Cluster {
+        Cluster::build(count, replicas, Protection::Replicated)
+    }
+
+    fn build(count: usize, replicas: usize, protection: Protection) -> Cluster {
         let clock = Arc::new(Clock::system(1));
         let folders: Vec<_> = (0..count).map(|_| tempfile::tempdir().unwrap()).collect();
         let open = |folder: &tempfile::TempDir| Node::open(small(folder.path()), clock.clone()).unwrap();
         let nodes: Vec<_> = folders.iter().map(open).collect();
-        let mut builder = RingBuilder::new(4, count.min(3) as f64, 0, 1).unwrap();
-        for node in 0..count.min(3) {
+        let mut builder = RingBuilder::new(4, replicas as f64, 0, 1).unwrap();
+        for node in 0..replicas {
             builder.add_device(NewDevice::new(0, 0, &name(node), "d1")).unwrap();
         }
         builder.rebalance(1).unwrap();
@@ -73,6 +83,13 @@ impl Cluster {
         self.folders[node] = tempfile::tempdir().unwrap();
         self.nodes[node] = Node::open(small(self.folders[node].path()), self.clock.clone()).unwrap();
         self.map = map(&self.builder.ring().unwrap(), &self.nodes, self.protection);
+    }
+
+    /// Replaces a node by one whose device is out of service.
+    pub fn unmount(&mut self, node: usize) {
+        self.nodes[node].shutdown();
+        self.folders[node] = tempfile::tempdir().unwrap();
+        self.nodes[node] = Rig::degraded(settings(self.folder(node), 2), &["d1"], Arc::new(SystemDisk)).node;
     }
 
     /// Stops a node, lets something happen to its folder, and starts it. In another place: maps may still hold the old one.

@@ -12,6 +12,7 @@ mod listings;
 mod lossy;
 mod lost;
 mod modes;
+mod moving;
 mod power_loss;
 mod read_errors;
 mod repair;
