@@ -175,7 +175,10 @@ async fn update(
 async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<Json<Value>> {
     call.since(27)?;
     let attachment = changeable(&volumes, &call, &id).await?;
-    let others = volumes.detach(&attachment).await?;
+    let others = match attachment.has_private_socket() {
+        true => volumes.fence(&attachment, !call.query.flag("keep_connections")).await?,
+        false => volumes.detach(&attachment).await?,
+    };
     Ok(Json(json!({ "attachments": others.iter().map(|it| brief(&call, it)).collect::<Vec<_>>() })))
 }
 

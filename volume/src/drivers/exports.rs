@@ -20,10 +20,11 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::process::Command;
-use tokio::sync::{Mutex as Turn, OwnedMutexGuard, OwnedRwLockWriteGuard};
+use tokio::sync::{Mutex as Turn, MutexGuard, OwnedMutexGuard, OwnedRwLockWriteGuard};
 
 use super::iscsi::Targets;
 use super::pid_file;
+use super::private_sockets::{PrivateSockets, private_socket_name};
 use super::qemu::Opened;
 use super::served::{Lent, Server, Unflushed};
 use super::short_path::ShortPath;
@@ -55,6 +56,7 @@ pub struct Exports {
     own: Turn<HashMap<String, Server>>,
     /// For those who reach them by iSCSI.
     targets: Option<Targets>,
+    private: Turn<PrivateSockets>,
 }
 
 /// A file of this machine that goes when this is dropped, or at the next start.
@@ -112,6 +114,7 @@ impl Exports {
         }
         let targets = iscsi.map(|iscsi| Targets::new(iscsi, &folder));
         let exports = Exports {
+            private: Turn::new(PrivateSockets::new(&folder)),
             folder,
             sockets,
             turns: Mutex::default(),
@@ -148,6 +151,16 @@ impl Exports {
     /// Where a volume is reached.
     pub fn socket(&self, volume: &str) -> PathBuf {
         self.sockets.path().join(format!("{volume}.sock"))
+    }
+
+    /// The path of an attachment's private socket.
+    pub fn private_socket(&self, attachment: &str) -> PathBuf {
+        self.sockets.path().join(private_socket_name(attachment))
+    }
+
+    /// Locks the private sockets. A caller that adds one reads the attachment's row under this lock, so it cannot undo a fence.
+    pub async fn private_sockets(&self) -> MutexGuard<'_, PrivateSockets> {
+        self.private.lock().await
     }
 
     fn pid_file(&self, volume: &str) -> PathBuf {
@@ -263,7 +276,12 @@ impl Exports {
 
     /// Serves a volume no longer. What was written through it is on stable storage then.
     pub async fn stop(&self, volume: &str) -> Result<()> {
-        let _turn = self.turn(volume).await;
+        self.hold_stopped(volume).await.map(drop)
+    }
+
+    /// Like [`Exports::stop`], and the export cannot start again until the result is dropped.
+    pub async fn hold_stopped(&self, volume: &str) -> Result<OwnedMutexGuard<()>> {
+        let turn = self.turn(volume).await;
         if let Some(targets) = &self.targets {
             targets.stop(volume).await?;
         }
@@ -272,11 +290,21 @@ impl Exports {
             server.end().await?;
         }
         if let Some(pid) = self.process(volume).map_err(Error::internal)? {
-            end(pid, || !matches!(self.process(volume), Ok(None))).await;
+            let lives = || !matches!(self.process(volume), Ok(None));
+            end(pid, lives).await;
+            if lives() {
+                // It has just been killed. This waits for it.
+                end(pid, lives).await;
+            }
+            if lives() {
+                // A process that is stuck in a write survives SIGKILL, and that write can still land.
+                let message = format!("The export of volume {volume} has not exited yet. Try again shortly.");
+                return Err(Error::Unavailable(message));
+            }
         }
         remove(&self.folder.join(format!("{volume}.sock")))?;
         remove(&self.pid_file(volume))?;
-        Ok(())
+        Ok(turn)
     }
 
     /// Brings what was written to the volumes that this process serves where it stays: before it ends. What takes too long is left

@@ -18,6 +18,7 @@ mod marks;
 pub mod nfs;
 mod object;
 mod pid_file;
+mod private_sockets;
 mod qemu;
 mod rbd;
 mod served;

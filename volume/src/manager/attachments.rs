@@ -11,9 +11,11 @@ use rand::RngCore;
 use serde_json::{Value, json};
 
 use super::{Volumes, again, get};
-use crate::model::{AttachStatus, Attachment, QosSpecs, Volume, VolumeStatus, VolumeType, new_id};
+use crate::model::{
+    AttachStatus, Attachment, QosSpecs, Volume, VolumeStatus, VolumeType, new_id, wants_private_socket,
+};
 use crate::store;
-use crate::tasks::{Connect, Disconnect};
+use crate::tasks::{Connect, Disconnect, Fence};
 
 /// How long whoever asks waits for a volume's server.
 const PATIENCE: Duration = Duration::from_secs(45);
@@ -92,6 +94,10 @@ impl Volumes {
             return Err(Error::Conflict(format!("Volume {} is used by attachment {}.", volume.id, other.id)));
         }
         drop(db);
+        if let Some(old) = others.iter().find(|it| it.is_revoked() && it.instance_id == seen.instance_id) {
+            let message = format!("Attachment {} has not been fenced yet. Delete it again first.", old.id);
+            return Err(Error::Conflict(message));
+        }
         let said = connector.get("mode").and_then(Value::as_str).map(ToOwned::to_owned);
         let mode = seen.mode.clone().or(said).unwrap_or_else(|| "rw".into());
         self.export(&volume, Some(seen), (connector, mode)).await?;
@@ -110,6 +116,11 @@ impl Volumes {
         }
         if volume.readonly == Some(true) && mode != "ro" {
             return Err(Error::invalid(format!("Invalid attaching mode 'rw' for volume {}.", volume.id)));
+        }
+        if wants_private_socket(&connector) && (attachment.is_none() || connector["initiator"].is_string()) {
+            return Err(Error::invalid(
+                "The connector's private_socket needs an attachment and no iSCSI initiator.",
+            ));
         }
         let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let password = match connector.get("initiator") {
@@ -183,6 +194,28 @@ impl Volumes {
         let volume: Volume = get(&mut db, "volume", &seen.volume_id).await?;
         drop(db);
         self.part(&volume, Some(&seen.id)).await?;
+        attachments(&mut *self.db.read().await?, &volume.id).await
+    }
+
+    /// Deletes an attachment that has a private socket, and returns the remaining ones. On success its client cannot
+    /// reconnect. Its open connections are closed too, unless that would interrupt others and `interrupts_others` is false.
+    pub async fn fence(&self, seen: &Attachment, interrupts_others: bool) -> Result<Vec<Attachment>> {
+        let mut db = self.db.write().await?;
+        let mut attachment = again(&mut db, seen).await?;
+        attachment.status = AttachStatus::Detaching;
+        attachment.update(&mut db).await?;
+        let volume: Volume = get(&mut db, "volume", &attachment.volume_id).await?;
+        db.commit().await?;
+        let pool = volume.host.ok_or_else(|| Error::internal("an attached volume has no backend"))?;
+        let topic = self.detach_topic(&pool).await?;
+        let task = Fence {
+            volume: volume.id.clone(),
+            pool,
+            attachment: attachment.id,
+            interrupts_others,
+            last: false,
+        };
+        self.queue.call(&topic, &task, PATIENCE).await?;
         attachments(&mut *self.db.read().await?, &volume.id).await
     }
 

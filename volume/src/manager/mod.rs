@@ -148,7 +148,9 @@ impl Volumes {
                 let host = format!("{}@{name}", settings.host);
                 let (exports, chunks, images) = (exports.clone(), chunks.clone(), images.clone());
                 let (queue, vault, log) = (queue.clone(), vault.clone(), log.clone());
-                backends.push(Arc::new(Backend { host, driver, exports, chunks, images, queue, vault, log }));
+                let db = db.clone();
+                let backend = Backend { host, driver, exports, db, chunks, images, queue, vault, log };
+                backends.push(Arc::new(backend));
             }
         }
         let contested = exports.as_ref().filter(|_| deployment.shares_database);

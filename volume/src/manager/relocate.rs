@@ -9,7 +9,7 @@ use kodiak_service::{Error, Result, values};
 use serde_json::Value;
 
 use super::{Volumes, get};
-use crate::model::{Attachment, Service, Snapshot, Volume, VolumeStatus, topic};
+use crate::model::{Attachment, Service, Snapshot, Volume, VolumeStatus, topic, wants_private_socket};
 use crate::store::among;
 
 /// What must stay on one back end: a volume or a whole group, with the snapshots.
@@ -150,7 +150,9 @@ impl Volumes {
             Some(Value::String(_)) => None,
             _ => named.and_then(on_host).or_else(|| on_host(&self.settings.host)),
         };
-        let target = target.filter(|target| target.id != peers.current.id);
+        // Compute tunnels a private socket to its hosts, so an export can stay where it is.
+        let stays = volume.exported && by_compute && wants_private_socket(connector);
+        let target = target.filter(|target| target.id != peers.current.id && !stays);
         // Without a name, the client may be on the volume's node and have come through a load balancer.
         if volume.exported && target.is_some_and(|target| by_compute || named == Some(target.machine())) {
             return Err(Error::Conflict(format!(

@@ -224,6 +224,52 @@ async fn a_peer_takes_over_volumes_and_jobs_but_waits_until_an_attached_volume_i
 }
 
 #[tokio::test]
+async fn a_node_that_was_cut_off_cannot_write_to_a_volume_that_a_peer_has_attached() {
+    on_each_cluster(async |cluster| {
+        let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let volume = cluster.available(&a.create().await.id).await;
+        let by_compute = NewAttachment { instance: Some("server".into()), mode: None, by_compute: true };
+        let attach = async |node: &Node| {
+            let mut db = cluster.db.write().await.unwrap();
+            let reserved = Volumes::reserve(&mut db, &volume, &by_compute).await.unwrap();
+            db.commit().await.unwrap();
+            let attachment =
+                node.volumes.connect(&reserved, json!({ "private_socket": true })).await.unwrap();
+            let connection: Value = serde_json::from_str(attachment.connection.as_deref().unwrap()).unwrap();
+            let socket = UnixStream::connect(connection["socket"].as_str().unwrap()).await.unwrap();
+            (attachment, Client::open(socket.into_split(), &volume.id).await.unwrap())
+        };
+        let (old, stale) = attach(&a).await;
+        // A migration attaches through any node, and the export stays.
+        let (second, _) = attach(&b).await;
+        assert_eq!(cluster.host_of(&volume).await, "a@store#store");
+        b.volumes.fence(&second, false).await.unwrap();
+        stale.write(0, Bytes::from("old!")).await.unwrap();
+        stale.flush().await.unwrap();
+
+        // The node takes no more jobs, but keeps serving its client.
+        let Node { volumes: cut_off, folder: _folder, mut tasks, stop: _stop } = a;
+        tasks.shutdown().await;
+        cluster.expire_heartbeats("a").await;
+        b.volumes.fence(&old, true).await.unwrap();
+        let (new, client) = attach(&b).await;
+        assert_eq!(client.read(0..4).await.unwrap().concat(), b"old!");
+        client.write(0, Bytes::from("new!")).await.unwrap();
+        client.flush().await.unwrap();
+        assert!(stale.write(0, Bytes::from("late")).await.and(stale.flush().await).is_err());
+
+        // The node returns. Its first attempt may fail to flush the write above.
+        let backend = &cut_off.backends[0];
+        until(async || backend.remove_stale_sockets(None).await, Result::is_ok).await.unwrap();
+        assert!(UnixStream::connect(backend.exports.private_socket(&old.id)).await.is_err());
+        b.volumes.fence(&new, true).await.unwrap();
+        assert_eq!(b.read(&volume, "client").await, "new!");
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_second_process_with_the_same_host_name_stands_by() {
     on_each_cluster(async |cluster| {
         let (first, second) =

@@ -116,6 +116,9 @@ impl Volumes {
     /// Starts servers that died, and ends those of volumes that nobody uses. `strange` are those that were found without a
     /// user the last time: whose user is only just being let to it has one by now.
     async fn serve_those_used(&self, exports: &Exports, strange: &mut HashSet<String>) -> Result<()> {
+        if let Err(error) = self.reconcile_private_sockets().await {
+            tracing::warn!(%error, "failed to reconcile the private sockets of attachments");
+        }
         let each = join_all(self.backends.iter().map(|backend| self.serve_those_of(backend))).await;
         let used: HashSet<String> =
             each.into_iter().collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
@@ -129,6 +132,17 @@ impl Volumes {
         *strange = unused;
         // Restores the link to a deep folder for the drivers that keep its path.
         exports.sockets().map(drop)
+    }
+
+    async fn reconcile_private_sockets(&self) -> Result<()> {
+        for backend in &self.backends {
+            backend.restore_private_sockets().await?;
+        }
+        // The back ends share one folder.
+        match self.backends.first() {
+            Some(backend) => backend.remove_stale_sockets(None).await,
+            None => Ok(()),
+        }
     }
 
     /// The volumes of a back end that should be served, and are if it answers.
@@ -167,7 +181,7 @@ impl Volumes {
 /// Leaves no process behind that nobody needs. Those with a client go on, and the next start finds them.
 async fn end_idle(exports: &Exports) {
     let running = exports.running().unwrap_or_default();
-    // Who has just left, as this process after its look at a size, counts until the server has noticed.
+    // A client that has just disconnected, such as our own size check, counts as a user until the server notices.
     let all_left = async {
         while running.iter().any(|volume| exports.is_used(volume)) {
             tokio::time::sleep(LEAVING / 40).await;

@@ -2,6 +2,7 @@
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::{Error, Result, record, words};
+use serde_json::Value;
 
 words! {
     /// How far somebody is with using a volume.
@@ -54,7 +55,23 @@ record! {
     }
 }
 
+/// Whether a connector asks for an NBD socket of its own, which makes deleting the attachment a fence.
+pub fn wants_private_socket(connector: &Value) -> bool {
+    connector["private_socket"] == true
+}
+
 impl Attachment {
+    /// Whether it was last connected with [`wants_private_socket`].
+    pub fn has_private_socket(&self) -> bool {
+        let connector = self.connector.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        connector.is_some_and(|connector| wants_private_socket(&connector))
+    }
+
+    /// Whether a fence has begun. The attachment can then only be deleted.
+    pub fn is_revoked(&self) -> bool {
+        self.status == AttachStatus::Detaching
+    }
+
     /// Refuses an operation that would take the volume from a server without the compute service's knowledge.
     pub fn ensure_not_by_compute(&self) -> Result<()> {
         if !self.by_compute {

@@ -13,7 +13,7 @@ mod volumes;
 
 use kodiak_service::db::Record;
 
-pub use attachments::{AttachStatus, Attachment, Transfer};
+pub use attachments::{AttachStatus, Attachment, Transfer, wants_private_socket};
 pub use backups::{Backup, BackupStatus, Original};
 pub use groups::{Group, GroupSnapshot, GroupStatus, GroupType};
 pub use logs::LogLevel;

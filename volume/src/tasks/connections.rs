@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Backend, Step};
-use crate::model::{AttachStatus, Volume};
+use crate::model::{AttachStatus, Volume, wants_private_socket};
 use crate::store;
 
 /// Serves a volume to somebody.
@@ -51,6 +51,11 @@ impl Task for Connect {
     type Service = Backend;
 
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
+        backend.remove_stale_sockets(Some(&self.volume)).await?;
+        let private = self.attachment.as_ref().filter(|_| wants_private_socket(&self.connector));
+        if let Some(attachment) = private {
+            backend.add_private_socket(attachment, &self.volume).await?;
+        }
         backend.exports.allow(&self.volume);
         // Some may write though others only read: their clients are told.
         let socket = backend.export(&self.volume, self.key.as_deref()).await?;
@@ -61,6 +66,7 @@ impl Task for Connect {
             Some(password) => backend.exports.lead(&self.volume, password).await?,
             None => None,
         };
+        let socket = private.map_or(socket, |attachment| backend.exports.private_socket(attachment));
         let by_nbd = || json!({ "driver_volume_type": "nbd", "socket": socket, "export": self.volume });
         let mut connection = by_iscsi.unwrap_or_else(by_nbd);
         connection["volume_id"] = self.volume.clone().into();
@@ -97,7 +103,7 @@ impl Task for Connect {
         let said = |name: &str| self.connector.get(name).and_then(Value::as_str).map(ToOwned::to_owned);
         let connection = self.connection.as_ref().map(Value::to_string);
         let sql = "UPDATE volume_attachments SET status = $1, connector = $2, connection = $3, host = $4, \
-                   mountpoint = $5, mode = $6, attached_at = $7 WHERE id = $8";
+                   mountpoint = $5, mode = $6, attached_at = $7 WHERE id = $8 AND status <> $9";
         let values = values![
             status,
             self.connector.to_string(),
@@ -106,7 +112,8 @@ impl Task for Connect {
             said("mountpoint"),
             self.mode,
             Timestamp::now(),
-            attachment
+            attachment,
+            AttachStatus::Detaching
         ];
         execute(db, sql, values).await?;
         store::follow_attachments(db, &self.volume).await

@@ -4,6 +4,7 @@
 mod backups;
 mod connections;
 mod events;
+mod fence;
 mod found;
 mod images;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use std::sync::Arc;
 
 use kodiak_service::chunks::{self, Chunks};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, Write, execute};
+use kodiak_service::db::{Database, Record, Write, execute};
 use kodiak_service::log::Log;
 use kodiak_service::nbd::{Client, Device};
 use kodiak_service::queue::{Queue, Worker};
@@ -43,6 +44,7 @@ use rekey::leftover;
 pub use backups::{CopyBackup, MakeBackup, Place, RestoreBackup};
 pub use connections::{Connect, Disconnect};
 pub use events::{AnnounceExtension, EVENTS};
+pub use fence::Fence;
 pub use found::{AdoptDisk, AdoptSnapshot, FindDisks};
 pub use images::{Picture, ReimageVolume, UploadImage, converted};
 pub use logs::SetLog;
@@ -59,6 +61,8 @@ pub struct Backend {
     pub driver: Box<dyn Driver>,
     /// Serves them.
     pub exports: Arc<Exports>,
+    /// Has the attachments, which decide who may connect.
+    pub db: Database,
     /// Keeps backups.
     pub chunks: Chunks,
     /// Has images, if there is one.
@@ -98,7 +102,7 @@ impl Backend {
         let worker = worker.does::<MakeBackup>().does::<RestoreBackup>().does::<CopyBackup>();
         let worker = worker.does::<UploadImage>().does::<Connect>().does::<Disconnect>().does::<MoveVolume>();
         let worker = worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>();
-        let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>();
+        let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>().does::<Fence>();
         tokio::join!(worker.at_once(AT_ONCE).run(), carrier);
     }
 

@@ -67,8 +67,8 @@ impl Scene {
         snapshot_of("s", snapshot).insert(&mut db).await.unwrap();
         db.commit().await.unwrap();
         let queue = Queue::open(QueueSettings::default(), self.db.clone()).await.unwrap();
-        let (host, chunks) = ("h@file".into(), self.chunks.clone());
-        Backend { host, driver, exports, chunks, images: None, queue, vault: None, log: Log::default() }
+        let (host, db, chunks) = ("h@file".into(), self.db.clone(), self.chunks.clone());
+        Backend { host, driver, exports, db, chunks, images: None, queue, vault: None, log: Log::default() }
     }
 
     pub async fn add(&self, row: impl Record) {

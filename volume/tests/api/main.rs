@@ -8,6 +8,7 @@ mod cloud;
 mod connections;
 mod consistency;
 mod encryption;
+mod fencing;
 mod found;
 mod groups;
 mod images;
