@@ -2,6 +2,8 @@
 //!
 //! Each network has its own listener. Port security guarantees the source address, which identifies the port.
 
+use std::net::IpAddr;
+
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Extension, FromRequestParts, Path, State};
@@ -25,7 +27,7 @@ const EC2_VERSIONS: &str = "2009-04-04\nlatest";
 const EC2_KEYS: &str = "ami-launch-index\nhostname\ninstance-id\ninstance-type\nlocal-hostname\nlocal-ipv4\n\
     placement/\npublic-ipv4";
 /// The longest password that a guest may post, in bytes.
-const MAX_PASSWORD: usize = 1020;
+pub const MAX_PASSWORD: usize = 1020;
 
 /// What finding a guest's server takes.
 #[derive(Clone)]
@@ -44,28 +46,39 @@ pub fn router(lookup: Lookup, network: NetworkId) -> Router {
         .with_state(lookup)
 }
 
-/// The server that sent the request.
-struct Sender(Server);
+/// The server that sent the request. A gateway finds it beforehand, and passes it as an extension.
+#[derive(Clone)]
+pub struct Sender(pub Server);
 
 impl FromRequestParts<Lookup> for Sender {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, lookup: &Lookup) -> Result<Sender> {
+        if let Some(sender) = parts.extensions.remove() {
+            return Ok(sender);
+        }
         let (Some(Peer(peer)), Some(network)) = (parts.extensions.get(), parts.extensions.get::<NetworkId>())
         else {
             return Err(Error::internal("the metadata listener gave no peer address"));
         };
-        let address = format!("ip_address={}", peer.ip());
+        lookup.sender(network, peer.ip()).await
+    }
+}
+
+impl Lookup {
+    /// The server that has this fixed address.
+    pub async fn sender(&self, network: &NetworkId, ip: IpAddr) -> Result<Sender> {
+        let address = format!("ip_address={ip}");
         let conditions = [("network_id", &**network), ("fixed_ips", &address)];
-        let ports: Vec<Port> = lookup.clients.networks()?.list(Acting::Service, &conditions).await?;
-        let has_address = |port: &&Port| port.fixed_ips.iter().any(|fixed| fixed.ip_address == peer.ip());
+        let ports: Vec<Port> = self.clients.networks()?.list(Acting::Service, &conditions).await?;
+        let has_address = |port: &&Port| port.fixed_ips.iter().any(|fixed| fixed.ip_address == ip);
         let port = ports
             .iter()
             .filter(|port| port.network_id == *network)
             .find(has_address)
             .ok_or(Error::NoRoute)?;
         let server =
-            store::servers::get(&mut *lookup.db.read().await?, &port.device_id.as_str().into()).await?;
+            store::servers::get(&mut *self.db.read().await?, &port.device_id.as_str().into()).await?;
         // Any user can put another's server into the device_id of a port.
         let mut plugged = server.details.nics.iter().filter_map(NicMapping::plugged);
         if plugged.any(|bound| bound.nic.port == port.id) { Ok(Sender(server)) } else { Err(Error::NoRoute) }

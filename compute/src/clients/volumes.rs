@@ -143,7 +143,8 @@ impl Volumes {
         id: &AttachmentId,
         device: &str,
     ) -> Result<VolumeConnection> {
-        let connector = json!({ "host": server.host, "mountpoint": format!("/dev/{device}") });
+        let connector =
+            json!({ "host": server.host, "mountpoint": format!("/dev/{device}"), "private_socket": true });
         let request = self.owned(server, Method::PUT, &format!("attachments/{}", segment(id)));
         let request = request.json(json!({ "attachment": { "connector": connector } }));
         let info = unwrap::<Attachment>(request, "attachment").await?.connection_info;
@@ -164,12 +165,37 @@ impl Volumes {
     }
 
     /// Deletes every attachment of the volume to the server, also one whose creation was not recorded.
+    ///
+    /// This is the fence: on success, no client of these attachments can reach the volume.
     pub async fn detach(&self, server: &Server, volume: &VolumeId) -> Result<()> {
+        self.delete_attachments(server, volume, None, false).await
+    }
+
+    /// Like [`Volumes::detach`], for all attachments but one. A guest that uses that one has to reconnect.
+    pub async fn detach_except(&self, server: &Server, volume: &VolumeId, keep: &AttachmentId) -> Result<()> {
+        self.delete_attachments(server, volume, Some(keep), false).await
+    }
+
+    /// Like [`Volumes::detach`], for a guest that is known to have closed the volume. It interrupts no other server.
+    pub async fn release(&self, server: &Server, volume: &VolumeId) -> Result<()> {
+        self.delete_attachments(server, volume, None, true).await
+    }
+
+    async fn delete_attachments(
+        &self,
+        server: &Server,
+        volume: &VolumeId,
+        keep: Option<&AttachmentId>,
+        keep_connections: bool,
+    ) -> Result<()> {
         let request = self.owned(server, Method::GET, "attachments");
         let request = request.query("volume_id", &**volume).query("instance_id", &*server.id);
         for attachment in unwrap::<Vec<Attachment>>(request, "attachments").await? {
-            let path = format!("attachments/{}", segment(&attachment.id));
-            found(self.owned(server, Method::DELETE, &path).send().await)?;
+            if Some(&attachment.id) != keep {
+                let request =
+                    self.owned(server, Method::DELETE, &format!("attachments/{}", segment(&attachment.id)));
+                found(request.query("keep_connections", keep_connections.to_string()).send().await)?;
+            }
         }
         Ok(())
     }

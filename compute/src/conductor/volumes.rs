@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kodiak_service::db::Select;
 use kodiak_service::{Error, Result};
 
 use super::Conductor;
@@ -9,6 +10,7 @@ use crate::clients::Acting;
 use crate::clients::volumes::{Snapshot, Volume};
 use crate::model::devices::VolumeMapping;
 use crate::model::guest::{ImageId, VolumeId};
+use crate::model::host::{Role, Service};
 use crate::model::plan::Change;
 use crate::model::server::Server;
 use crate::model::{ActionId, AttachmentId, DeviceId};
@@ -113,9 +115,20 @@ impl Conductor {
 
     pub(super) async fn disconnect_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
         if let Ok(volume) = volume_of(server, id) {
-            self.clients.volumes()?.detach(server, volume).await?;
+            let volumes = self.clients.volumes()?;
+            match self.is_single_machine().await? {
+                true => volumes.release(server, volume).await?,
+                false => volumes.detach(server, volume).await?,
+            }
         }
         Ok(vec![Change::VolumeDisconnected(id.clone())])
+    }
+
+    /// Whether the only hypervisor is a control node's own. Only then is a host's word that a guest has let go enough.
+    async fn is_single_machine(&self) -> Result<bool> {
+        let hosts = Select::<Service>::new().equal("role", Role::Compute).limit(2);
+        let hosts = hosts.all(&mut *self.db.read().await?).await?;
+        Ok(matches!(hosts.as_slice(), [only] if only.node.is_some() && only.is_up()))
     }
 
     /// A volume that has snapshots or other attachments stays, and the action goes on.

@@ -20,13 +20,14 @@ use kodiak_listener::{Connection, Limits, Listener, Stream, WhenFull};
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UnixStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::{pages, spend};
+use crate::tunnel::ByteStream;
 use crate::{Compute, store};
 
 /// Connections at once, open consoles included.
@@ -41,7 +42,7 @@ const BUFFER: usize = 64 << 10;
 /// A WebSocket whose handshake has been accepted, and the guest at its other end.
 struct Session {
     browser: OnUpgrade,
-    guest: UnixStream,
+    guest: ByteStream,
 }
 
 impl Compute {
@@ -115,7 +116,7 @@ async fn accept(
         return Ok((StatusCode::FORBIDDEN, "The console token is invalid, used or expired.").into_response());
     };
     let server = store::servers::get(&mut *compute.db.read().await?, &id).await?;
-    let guest = compute.hypervisor_of(&server)?.open_console(&id).await?;
+    let guest = compute.open_console(&server).await?;
     // Clients written for websockify ask for this subprotocol and fail unless it is confirmed.
     let offered = request.headers().get(SEC_WEBSOCKET_PROTOCOL).and_then(|protocols| protocols.to_str().ok());
     if offered.is_some_and(|protocols| protocols.split(',').any(|protocol| protocol.trim() == "binary")) {
@@ -135,7 +136,7 @@ async fn relay(session: Session) -> RelayResult {
     let browser = TokioIo::new(session.browser.await?);
     let (mut to_browser, mut from_browser) =
         WebSocketStream::from_raw_socket(browser, Role::Server, Some(limits)).await.split();
-    let (mut from_guest, mut to_guest) = session.guest.into_split();
+    let (mut from_guest, mut to_guest) = tokio::io::split(session.guest);
     let input = async {
         while let Some(message) = from_browser.next().await {
             if let Message::Binary(bytes) = message? {

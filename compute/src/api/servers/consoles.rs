@@ -11,9 +11,9 @@ use super::actions::Request;
 use crate::api::call::Call;
 use crate::api::versions::REMOTE_CONSOLES;
 use crate::api::view::wrap;
-use crate::model::guest::{PowerState, ServerId};
+use crate::model::guest::{Capability, PowerState, ServerId};
 use crate::model::server::Server;
-use crate::{Compute, consoleauth};
+use crate::{Compute, consoleauth, store};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -29,10 +29,7 @@ pub async fn output(request: &Request) -> Result<Response> {
             Some(usize::try_from(lines).map_err(|_| Error::invalid("length must be at least -1."))?)
         }
     };
-    wrap(
-        "output",
-        request.compute.hypervisor_of(&request.server)?.console_log(&request.server.id, lines).await?,
-    )
+    wrap("output", request.compute.console_log(&request.server, lines).await?)
 }
 
 #[derive(Deserialize)]
@@ -66,6 +63,14 @@ async fn open(compute: &Compute, server: &Server, console: Console) -> Result<Co
     }
     if !matches!(server.power_state, PowerState::Running | PowerState::Paused) {
         return Err(Error::Conflict(format!("Instance {} has no console: it is not running.", server.id)));
+    }
+    let host =
+        store::hosts::state(&mut *compute.db.read().await?, server.host.as_deref().unwrap_or_default())
+            .await?;
+    if host.is_some_and(|state| !state.host.inventory.supports(Capability::Console)) {
+        return Err(Error::invalid(format!(
+            "Unavailable console type {type}. The server's hypervisor has no VNC."
+        )));
     }
     Ok(ConsoleView { r#type, url: consoleauth::console_url(compute, &server.id).await?, protocol })
 }

@@ -6,9 +6,10 @@ use axum::response::{IntoResponse, Response};
 use kodiak_service::{Error, Result};
 use serde::Serialize;
 
-use crate::Compute;
 use crate::api::call::Call;
 use crate::model::guest::{DiskCounters, NicCounters, PowerState, ServerId};
+use crate::tunnel::HostDiagnostics;
+use crate::{Compute, Driver};
 
 /// Before microversion 2.48 the format is up to the hypervisor, so every version gets this one.
 #[derive(Serialize)]
@@ -66,13 +67,13 @@ pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<Ser
     if !matches!(server.power_state, PowerState::Running | PowerState::Paused) {
         return Err(Error::Conflict(format!("Instance {id} has no diagnostics: it is not running.")));
     }
-    let found = compute.hypervisor_of(&server)?.diagnostics(&id).await?;
+    let HostDiagnostics { counters: found, driver } = compute.diagnostics(&server).await?;
     let cpus =
         found.cpu_time.iter().enumerate().map(|(id, time)| CpuView { id, time: *time, utilisation: () });
     let view = DiagnosticsView {
         state: server.power_state,
         driver: "libvirt",
-        hypervisor: if compute.settings.hypervisor.driver == crate::Driver::Kvm { "kvm" } else { "qemu" },
+        hypervisor: if driver == Driver::Kvm { "kvm" } else { "qemu" },
         hypervisor_os: "linux",
         uptime: (),
         config_drive: server.config_drive,

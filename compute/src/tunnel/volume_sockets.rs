@@ -1,0 +1,199 @@
+//! The sockets through which a host's guests reach volumes on other machines.
+//!
+//! Guests outlive the agent. Each socket therefore has a file, from which a restarted agent serves it again before it has
+//! reached any gateway. The files are not synced: a guest does not outlive its machine, and starting it rewrites them.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use kodiak_host::{Host, SharedSocket};
+use kodiak_service::{Error, Result};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::task::AbortHandle;
+
+use super::sockets::{accept, bind, file_error, remove};
+use super::{Dial, Tunnel};
+use crate::model::guest::{Guest, ServerId, VolumeDisk, VolumeId};
+
+const FOLDER: &str = "volume-sockets";
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The volume sockets of one host. Clones share them.
+#[derive(Clone)]
+pub struct VolumeSockets(Option<Arc<Sockets>>);
+
+struct Sockets {
+    host: Host,
+    dial: Arc<dyn Dial>,
+    folder: PathBuf,
+    /// Whether QEMU opens the volumes that this machine exports directly.
+    has_exports: bool,
+    /// By [`Saved::name`].
+    served: Mutex<BTreeMap<String, Served>>,
+}
+
+/// The content of a socket's file.
+#[derive(Clone, Serialize, Deserialize)]
+struct Saved {
+    server: ServerId,
+    volume: VolumeId,
+    epoch: i64,
+}
+
+impl Saved {
+    /// Short enough for a socket address, and safe as a file name whatever the ids contain.
+    fn name(&self) -> String {
+        let digest = blake3::hash(format!("{}/{}", self.server, self.volume).as_bytes());
+        format!("volume-{}", &digest.to_hex()[..32])
+    }
+}
+
+/// Dropping it closes the socket and its connections.
+struct Served {
+    /// What the next connection presents.
+    epoch: Arc<AtomicI64>,
+    task: AbortHandle,
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl VolumeSockets {
+    /// For a machine that exports all volumes itself.
+    pub fn direct() -> VolumeSockets {
+        VolumeSockets(None)
+    }
+
+    /// For a joined host: every volume goes through a tunnel. `folder` is the hypervisor's.
+    pub fn on_host(host: Host, dial: Arc<dyn Dial>, folder: impl AsRef<Path>) -> VolumeSockets {
+        VolumeSockets::new(host, dial, folder.as_ref(), false)
+    }
+
+    /// For the hypervisor of a control node. With `has_peers`, the volumes of other nodes go through a tunnel.
+    pub fn on_control_node(
+        host: Host,
+        dial: Arc<dyn Dial>,
+        folder: impl AsRef<Path>,
+        has_peers: bool,
+    ) -> VolumeSockets {
+        match (host.is_system(), has_peers) {
+            // The system's QEMU cannot enter the folder of the exports.
+            (true, _) => VolumeSockets::on_host(host, dial, folder),
+            (false, true) => VolumeSockets::new(host, dial, folder.as_ref(), true),
+            (false, false) => VolumeSockets::direct(),
+        }
+    }
+
+    fn new(host: Host, dial: Arc<dyn Dial>, folder: &Path, has_exports: bool) -> VolumeSockets {
+        let (folder, served) = (folder.join(FOLDER), Mutex::default());
+        VolumeSockets(Some(Arc::new(Sockets { host, dial, folder, has_exports, served })))
+    }
+
+    /// Serves the sockets of a guest's volumes, and returns the guest with the paths that QEMU must open.
+    pub async fn localize(&self, guest: &Guest) -> Result<Guest> {
+        let mut guest = guest.clone();
+        let Some(sockets) = &self.0 else { return Ok(guest) };
+        let mut served = sockets.served.lock().await;
+        for disk in &mut guest.volumes {
+            if sockets.has_exports && disk.socket.symlink_metadata().is_ok() {
+                continue;
+            }
+            let saved = Saved { server: guest.id.clone(), volume: disk.id.clone(), epoch: guest.epoch };
+            sockets.save(&saved)?;
+            disk.socket = sockets.serve(&mut served, saved)?;
+        }
+        Ok(guest)
+    }
+
+    /// Closes a server's sockets and their connections, except for those of `keep`.
+    pub async fn release(&self, server: &ServerId, keep: &[VolumeDisk]) -> Result<()> {
+        let Some(sockets) = &self.0 else { return Ok(()) };
+        let mut served = sockets.served.lock().await;
+        for saved in sockets.load()? {
+            if saved.server == *server && keep.iter().all(|disk| disk.id != saved.volume) {
+                served.remove(&saved.name());
+                remove(&sockets.socket(&saved)?.outside)?;
+                remove(&sockets.folder.join(saved.name()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Serves the sockets that an earlier process left. All sockets close with the last clone of this value.
+    pub async fn run(&self) -> Infallible {
+        while let Some(sockets) = &self.0
+            && let Err(error) = sockets.restore().await
+        {
+            tracing::error!(?error, "failed to serve the volume sockets of guests");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        std::future::pending().await
+    }
+}
+
+impl Sockets {
+    fn socket(&self, saved: &Saved) -> Result<SharedSocket> {
+        self.host.shared_socket(&format!("{}.sock", saved.name())).map_err(Error::internal)
+    }
+
+    /// Returns the socket's path as QEMU sees it. Open connections continue when the epoch changes.
+    fn serve(&self, served: &mut BTreeMap<String, Served>, saved: Saved) -> Result<PathBuf> {
+        let (name, socket) = (saved.name(), self.socket(&saved)?);
+        if let Some(known) = served.get(&name).filter(|_| socket.outside.exists()) {
+            known.epoch.store(saved.epoch, Ordering::Relaxed);
+            return Ok(socket.inside);
+        }
+        let epoch = Arc::new(AtomicI64::new(saved.epoch));
+        let current = epoch.clone();
+        let tunnel = move || Tunnel::Volume {
+            server: saved.server.clone(),
+            volume: saved.volume.clone(),
+            epoch: current.load(Ordering::Relaxed),
+        };
+        let task = tokio::spawn(accept(bind(&socket.outside)?, self.dial.clone(), tunnel)).abort_handle();
+        served.insert(name, Served { epoch, task });
+        Ok(socket.inside)
+    }
+
+    async fn restore(&self) -> Result<()> {
+        let mut served = self.served.lock().await;
+        self.load()?.into_iter().try_for_each(|saved| self.serve(&mut served, saved).map(drop))
+    }
+
+    fn save(&self, saved: &Saved) -> Result<()> {
+        let (temporary, path) = (self.folder.join("new"), self.folder.join(saved.name()));
+        fs::create_dir_all(&self.folder).map_err(file_error("create", &self.folder))?;
+        let content = serde_json::to_vec(saved).map_err(Error::internal)?;
+        fs::write(&temporary, content)
+            .and_then(|()| fs::rename(&temporary, &path))
+            .map_err(file_error("write", &path))
+    }
+
+    fn load(&self) -> Result<Vec<Saved>> {
+        let entries = match fs::read_dir(&self.folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(file_error("list", &self.folder))?,
+        };
+        let mut all = Vec::new();
+        for entry in entries {
+            let path = entry.map_err(file_error("list", &self.folder))?.path();
+            let content = fs::read(&path).map_err(file_error("read", &path))?;
+            match serde_json::from_slice::<Saved>(&content) {
+                Ok(saved) if path.ends_with(saved.name()) => all.push(saved),
+                // Left by a crash.
+                _ => remove(&path)?,
+            }
+        }
+        Ok(all)
+    }
+}
