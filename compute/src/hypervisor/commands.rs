@@ -9,10 +9,11 @@ use tokio::sync::watch;
 use super::disks::{self, Files};
 use super::domain::{Definition, Placement};
 use super::error::{from_host, remove};
+use super::layout::Layout;
 use super::libvirt::Connection;
 use super::power::{self, Action, DomainState};
 use super::records::LastPower;
-use super::{Inner, blocking, config_drive, console, image_server};
+use super::{Driver, Inner, blocking, config_drive, console, image_server, migration, xen};
 use crate::model::guest::{Command, Guest, PowerState};
 
 /// A command in progress. Its creator holds the guest's lock.
@@ -26,10 +27,11 @@ pub struct Operation<'a> {
 
 impl Operation<'_> {
     pub async fn execute(&self, command: &Command) -> Result<PowerState> {
+        self.check_transit(command).await?;
         match command {
             Command::Prepare => {
                 // Invalid input must not stop a guest that runs.
-                self.definition()?.domain()?;
+                self.domain_xml()?;
                 self.power_off().await?;
                 self.prepare().await?;
             }
@@ -55,6 +57,15 @@ impl Operation<'_> {
             Command::DropKeptDisks => self.on_files(disks::drop_kept).await?,
             Command::Snapshot { image } => self.snapshot(image).await?,
             Command::Destroy => self.destroy().await?,
+            Command::FetchDisks { from } => self.fetch_disks(from).await?,
+            Command::PrepareIncoming => self.prepare_incoming().await?,
+            Command::Migrate { id, to, timeout_seconds } => {
+                self.migrate(id, to, Duration::from_secs(*timeout_seconds)).await?;
+            }
+            Command::ForceMigration => return self.hypervisor.force_migration(self.guest).await,
+            Command::AbortMigration { id } => self.end_migration(id).await?,
+            Command::FinishIncoming => self.finish_incoming().await?,
+            Command::CancelIncoming => return self.cancel_incoming().await,
         }
         self.hypervisor.refresh(&self.libvirt, &self.guest.id).await
     }
@@ -63,7 +74,7 @@ impl Operation<'_> {
         self.libvirt.state(&self.guest.id).await
     }
 
-    async fn act(&self, action: Action) -> Result<()> {
+    pub async fn act(&self, action: Action) -> Result<()> {
         self.libvirt.act(&self.guest.id, action).await
     }
 
@@ -75,7 +86,7 @@ impl Operation<'_> {
         Files(self.hypervisor.records.folder(&self.guest.id))
     }
 
-    async fn on_files(&self, work: impl FnOnce(&Files) -> Result<()> + Send + 'static) -> Result<()> {
+    pub async fn on_files(&self, work: impl FnOnce(&Files) -> Result<()> + Send + 'static) -> Result<()> {
         let files = self.files();
         blocking(move || work(&files)).await
     }
@@ -90,6 +101,11 @@ impl Operation<'_> {
     }
 
     pub fn definition(&self) -> Result<Definition<'_>> {
+        self.definition_with(None)
+    }
+
+    /// The definition for a guest that already runs on another host with this layout.
+    pub fn definition_with(&self, layout: Option<Layout>) -> Result<Definition<'_>> {
         let (hypervisor, files) = (self.hypervisor, self.files());
         let socket = |name: &str| match hypervisor.is_real() {
             true => hypervisor.host.shared_socket(name).map(|socket| socket.inside).map_err(from_host),
@@ -100,29 +116,51 @@ impl Operation<'_> {
             image_socket: socket(image_server::SOCKET)?,
             vnc_socket: socket(&console::socket_name(&self.guest.id))?,
             has_config_drive: files.config_drive().exists(),
+            cpu_model: hypervisor.cpu_model.clone(),
+            layout,
             files,
         };
         Definition::new(self.guest, placement)
     }
 
+    fn domain_xml(&self) -> Result<String> {
+        let domain = match self.hypervisor.driver {
+            Driver::Xen => xen::domain(self.guest, &self.files())?,
+            _ => self.definition()?.domain()?,
+        };
+        Ok(domain.to_string())
+    }
+
     pub async fn define(&self) -> Result<()> {
-        self.libvirt.define(self.definition()?.domain()?.to_string()).await
+        self.libvirt.define(self.domain_xml()?).await
+    }
+
+    pub async fn check_images(&self) -> Result<()> {
+        for image in self.guest.root.iter().map(|root| &root.image).chain(&self.guest.rescue) {
+            disks::check_image(&*self.hypervisor.images, image).await?;
+        }
+        Ok(())
     }
 
     async fn prepare(&self) -> Result<()> {
         let (hypervisor, guest) = (self.hypervisor, self.guest);
         // This also validates the device names, which become file names.
-        self.definition()?.domain()?;
+        self.domain_xml()?;
         if !hypervisor.records.has_domain(&guest.id) {
             self.record(LastPower::Off).await?;
         }
         if hypervisor.is_real() {
-            for image in guest.root.iter().map(|root| &root.image).chain(&guest.rescue) {
-                disks::check_image(&*hypervisor.images, image).await?;
-            }
-            let guest = guest.clone();
+            self.check_images().await?;
+            let images = hypervisor.host.shared_socket(image_server::SOCKET).map_err(from_host)?.outside;
+            let (guest, driver) = (guest.clone(), hypervisor.driver);
+            let old_nvram = hypervisor.host.domain_nvram(&guest.id);
             self.on_files(move |files| {
-                disks::prepare(files, &guest)?;
+                if driver == Driver::Xen {
+                    xen::prepare_disks(files, &guest, &images)?;
+                } else {
+                    disks::adopt_nvram(files, &old_nvram)?;
+                    disks::prepare(files, &guest)?;
+                }
                 config_drive::prepare(files, guest.config_drive.as_ref())
             })
             .await?;
@@ -140,6 +178,7 @@ impl Operation<'_> {
         }
         self.plug_nics().await?;
         if !state.is_on() {
+            self.admit_qemu().await?;
             self.act(Action::Start).await?;
         }
         self.record(LastPower::Running(self.hypervisor.instance().unwrap_or_default())).await?;
@@ -185,7 +224,7 @@ impl Operation<'_> {
         }
     }
 
-    async fn destroy(&self) -> Result<()> {
+    pub async fn destroy(&self) -> Result<()> {
         let (hypervisor, id) = (self.hypervisor, &self.guest.id);
         power::power_off(&self.libvirt, id).await?;
         if self.state().await? != DomainState::Missing {
@@ -196,11 +235,14 @@ impl Operation<'_> {
                 hypervisor.records.set_nics(id, Vec::new()).await?;
             }
             hypervisor.networking.remove_unused(&hypervisor.records).await?;
-            for name in [console::socket_name(id), super::snapshot::socket_name(id)] {
+            let sockets = [console::socket_name(id), super::snapshot::socket_name(id)];
+            for name in sockets.into_iter().chain(migration::socket_names(id)) {
                 remove(&hypervisor.host.shared_socket(&name).map_err(from_host)?.outside)?;
             }
             hypervisor.host.domain_logs(id).iter().try_for_each(|log| remove(log))?;
+            remove(&hypervisor.host.domain_nvram(id))?;
         }
+        hypervisor.release_volumes(id, &[]).await?;
         hypervisor.records.remove(id).await
     }
 }

@@ -11,7 +11,7 @@ use super::disks::Files;
 use super::error::{from_host, from_io};
 use super::records::check_id;
 use super::{Hypervisor, blocking};
-use crate::model::guest::ServerId;
+use crate::model::guest::{Capability, ServerId};
 
 /// The same limit as Nova's.
 const MAX_LOG_BYTES: u64 = 100 << 10;
@@ -32,6 +32,7 @@ impl Hypervisor {
     /// Connects to the guest's VNC server, which asks for no password.
     pub async fn open_console(&self, id: &ServerId) -> Result<UnixStream> {
         check_id(id)?;
+        self.0.driver.require(Capability::Console)?;
         if !self.0.is_real() {
             return Err(Error::NotImplemented("Servers of the test driver have no console.".into()));
         }
@@ -43,6 +44,18 @@ impl Hypervisor {
             _ => from_io("connect to", &path)(error),
         })
     }
+}
+
+/// The end of the log, to move with the guest. It blocks.
+pub fn export_log(files: &Files) -> Result<String> {
+    let path = files.console_log();
+    Ok(String::from_utf8_lossy(&read_log(&path).map_err(from_io("read", &path))?).into_owned())
+}
+
+/// Puts another host's log before what the guest writes here. It blocks.
+pub fn import_log(files: &Files, log: &str) -> Result<()> {
+    let path = files.console_log().with_extension("log.0");
+    std::fs::write(&path, log).map_err(from_io("write", &path))
 }
 
 /// virtlogd renames a full log to `console.log.0`.

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use kodiak_service::{Error, Result};
 use serde::Deserialize;
 
+use super::Driver;
 use super::commands::Operation;
 use super::domain::{NIC_ALIAS, VOLUME_ALIAS};
 use super::error::{fault, from_host};
 use super::power::{DomainState, POLL};
+use crate::model::guest::Capability;
 
 /// How long a guest has to release a device. It may still be booting.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,6 +26,16 @@ pub struct Devices {
     pub interfaces: Vec<Interface>,
 }
 
+impl Devices {
+    pub fn mac_addresses(&self) -> BTreeSet<String> {
+        self.interfaces.iter().map(|nic| nic.mac.address.to_lowercase()).collect()
+    }
+
+    pub fn disk_names(&self) -> BTreeSet<String> {
+        self.disks.iter().map(|disk| disk.target.dev.clone()).collect()
+    }
+}
+
 #[derive(Debug, Deserialize)]
 pub struct Disk {
     pub target: Target,
@@ -32,12 +44,14 @@ pub struct Disk {
 
 #[derive(Debug, Deserialize)]
 pub struct Interface {
+    /// Xen names a NIC only once it exists.
+    #[serde(default)]
     pub target: Target,
     pub mac: Mac,
     alias: Option<Alias>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub struct Target {
     #[serde(rename = "@dev")]
     pub dev: String,
@@ -70,19 +84,26 @@ impl Operation<'_> {
             // The next start defines the domain with the right devices.
             return Ok(());
         }
+        let driver = self.hypervisor.driver;
+        if state.is_on() && driver == Driver::Xen {
+            let attached = parse(&self.libvirt.xml(&self.guest.id).await?)?.mac_addresses();
+            if attached != self.guest.nics.iter().map(|nic| nic.mac.to_lowercase()).collect::<BTreeSet<_>>() {
+                driver.require(Capability::HotPlug)?;
+            }
+        }
         self.define().await?;
         if state == DomainState::Saved {
             // Restoring the memory needs the old taps. The devices change after that.
             return Ok(());
         }
         // libvirt's test driver cannot hot-plug.
-        if state.is_on() && self.hypervisor.is_real() {
+        let is_live = state.is_on() && matches!(driver, Driver::Qemu | Driver::Kvm);
+        if is_live {
             self.hot_plug().await?;
-            self.unplug_other_nics().await?;
-            self.wait_for_nics().await
-        } else {
-            self.unplug_other_nics().await
         }
+        self.hypervisor.release_volumes(&self.guest.id, &self.guest.volumes).await?;
+        self.unplug_other_nics().await?;
+        if is_live { self.wait_for_nics().await } else { Ok(()) }
     }
 
     async fn hot_plug(&self) -> Result<()> {

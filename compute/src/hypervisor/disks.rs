@@ -1,6 +1,7 @@
 //! A guest's local disks. Every function here blocks, except the check of an image.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,23 +9,26 @@ use std::process::Command;
 use kodiak_service::nbd::Exports;
 use kodiak_service::{Error, Result};
 
-use super::error::{from_io, remove, run};
+use super::error::{fault, from_io, remove, run};
 use super::records::create_folder;
-use crate::model::guest::{BaseImage, BlankDisk, Guest};
+use crate::model::guest::{BaseImage, BlankDisk, Guest, RootDisk};
 
 /// Offsets in a qcow2 header.
 const BACKING_FILE_AT: usize = 8;
 const SIZE_AT: u64 = 24;
+const ENCRYPTION_AT: usize = 32;
 const VERSION_AT: usize = 7;
 const INCOMPATIBLE_FEATURES_AT: usize = 79;
 const EXTERNAL_DATA_FILE: u8 = 0b100;
+
+pub const ROOT: &str = "root.qcow2";
 
 /// The names in a guest's folder.
 #[derive(Clone, Debug)]
 pub struct Files(pub PathBuf);
 
 impl Files {
-    fn disks(&self) -> PathBuf {
+    pub fn disks(&self) -> PathBuf {
         self.0.join("disks")
     }
 
@@ -32,14 +36,18 @@ impl Files {
         self.0.join("kept-disks")
     }
 
+    pub fn disk(&self, generation: i64, name: &str) -> PathBuf {
+        self.disks().join(format!("{generation}.{name}"))
+    }
+
     pub fn root(&self, guest: &Guest) -> PathBuf {
-        self.disks().join(format!("{}root.qcow2", generation_prefix(guest)))
+        self.disk(generation(guest), ROOT)
     }
 
     pub fn blank(&self, guest: &Guest, disk: &BlankDisk) -> PathBuf {
         // A resize can move the swap disk to another device.
         let name = if disk.swap { "swap" } else { &disk.device };
-        self.disks().join(format!("{}{name}.raw", generation_prefix(guest)))
+        self.disk(generation(guest), &format!("{name}.raw"))
     }
 
     pub fn rescue(&self) -> PathBuf {
@@ -48,6 +56,11 @@ impl Files {
 
     pub fn config_drive(&self) -> PathBuf {
         self.0.join("config-drive.iso")
+    }
+
+    /// The variables of the UEFI firmware.
+    pub fn nvram(&self) -> PathBuf {
+        self.0.join("nvram.fd")
     }
 
     pub fn console_log(&self) -> PathBuf {
@@ -65,8 +78,13 @@ impl Files {
     }
 }
 
-fn generation_prefix(guest: &Guest) -> String {
-    format!("{}.", guest.root.as_ref().map_or(0, |root| root.generation))
+pub fn generation(guest: &Guest) -> i64 {
+    guest.root.as_ref().map_or(0, |root| root.generation)
+}
+
+/// The size in bytes that the guest sees.
+pub fn root_size(root: &RootDisk) -> u64 {
+    root.size.max(root.image.virtual_size)
 }
 
 /// QEMU's name for the image's format. Other formats, such as VMDK, can refer to files of the host.
@@ -87,38 +105,94 @@ pub async fn check_image(images: &dyn Exports, image: &BaseImage) -> Result<()> 
     }
     let device = images.open(&image.id).await?;
     let header = device.read(0..device.size().min(512)).await?.concat();
-    let problem = if header.len() <= INCOMPATIBLE_FEATURES_AT || !header.starts_with(b"QFI\xfb") {
-        "is not in the qcow2 format"
-    } else if header[BACKING_FILE_AT..][..8] != [0; 8] {
-        "has a backing file"
-    } else if header[VERSION_AT] >= 3 && header[INCOMPATIBLE_FEATURES_AT] & EXTERNAL_DATA_FILE != 0 {
-        "has an external data file"
-    } else {
-        return Ok(());
-    };
+    let Some(problem) = header_problem(&header) else { return Ok(()) };
     Err(Error::invalid(format!(
         "Image {} {problem}. Convert it with qemu-img and upload it again.",
         image.id
     )))
 }
 
+fn header_problem(header: &[u8]) -> Option<&'static str> {
+    if header.len() <= INCOMPATIBLE_FEATURES_AT || !header.starts_with(b"QFI\xfb") {
+        Some("is not in the qcow2 format")
+    } else if header[BACKING_FILE_AT..][..8] != [0; 8] {
+        Some("has a backing file")
+    } else if header[VERSION_AT] >= 3 && header[INCOMPATIBLE_FEATURES_AT] & EXTERNAL_DATA_FILE != 0 {
+        Some("has an external data file")
+    } else {
+        None
+    }
+}
+
+/// Refuses an overlay from another host that refers to other files, or holds a disk of more than `size` bytes.
+pub fn check_overlay(path: &Path, size: u64) -> Result<()> {
+    let mut header = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(512).read_to_end(&mut header));
+    read.map_err(from_io("read", path))?;
+    let problem = match header_problem(&header) {
+        Some(problem) => problem,
+        None if header[ENCRYPTION_AT..][..4] != [0; 4] => "is encrypted",
+        // Big-endian numbers compare like their bytes.
+        None if header[SIZE_AT as usize..][..8] > size.next_multiple_of(512).to_be_bytes()[..] => {
+            "is larger than the server's disk"
+        }
+        None => return Ok(()),
+    };
+    Err(fault(format!("The disk from the other host {problem}. Check the server's files on that host.")))
+}
+
+/// Moves UEFI variables from libvirt's own folder, where an earlier definition had them.
+pub fn adopt_nvram(files: &Files, old: &Path) -> Result<()> {
+    if exists(old)? && !exists(&files.nvram())? {
+        create(files, &files.nvram(), |temporary| {
+            fs::copy(old, temporary).map(drop).map_err(from_io("copy", old))
+        })?;
+    }
+    remove(old)
+}
+
+/// Replaces the local disks with empty ones, for a live migration to fill.
+pub fn prepare_empty(files: &Files, guest: &Guest) -> Result<()> {
+    remove(&files.disks())?;
+    remove(&files.rescue())?;
+    prepare_overlays(files, guest)?;
+    for disk in &guest.blank_disks {
+        create(files, &files.blank(guest, disk), |temporary| {
+            File::create(temporary)
+                .and_then(|file| file.set_len(disk.size))
+                .map_err(from_io("create", temporary))
+        })?;
+    }
+    Ok(())
+}
+
 /// Creates the disks that are missing, grows those that are too small, and removes those of other generations.
 pub fn prepare(files: &Files, guest: &Guest) -> Result<()> {
+    prepare_overlays(files, guest)?;
+    prepare_others(files, guest)
+}
+
+fn prepare_overlays(files: &Files, guest: &Guest) -> Result<()> {
     let folder = files.disks();
     create_folder(&folder).map_err(from_io("create", &folder))?;
     if let Some(root) = &guest.root {
-        prepare_overlay(files, &files.root(guest), root.size.max(root.image.virtual_size))?;
+        prepare_overlay(files, &files.root(guest), root_size(root))?;
     }
     match &guest.rescue {
-        Some(image) => prepare_overlay(files, &files.rescue(), image.virtual_size)?,
-        None => remove(&files.rescue())?,
+        Some(image) => prepare_overlay(files, &files.rescue(), image.virtual_size),
+        None => remove(&files.rescue()),
     }
+}
+
+/// Prepares the blank disks, and removes the disks of other generations.
+pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
+    let folder = files.disks();
     for disk in &guest.blank_disks {
         prepare_blank(files, &files.blank(guest, disk), disk)?;
     }
     for entry in fs::read_dir(&folder).map_err(from_io("list", &folder))? {
         let entry = entry.map_err(from_io("list", &folder))?;
-        if !entry.file_name().to_string_lossy().starts_with(&generation_prefix(guest)) {
+        if !entry.file_name().to_string_lossy().starts_with(&format!("{}.", generation(guest))) {
             remove(&entry.path())?;
         }
     }
@@ -207,6 +281,6 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Unlike `Path::exists`, this does not take a read error for a missing disk.
-fn exists(path: &Path) -> Result<bool> {
+pub fn exists(path: &Path) -> Result<bool> {
     path.try_exists().map_err(from_io("read", path))
 }

@@ -7,6 +7,7 @@ use kodiak_service::{Error, Result};
 use super::Driver;
 use super::disks::{self, Files};
 use super::hardware::Hardware;
+use super::layout::Layout;
 use super::xml::{Element, element};
 use crate::model::guest::{BaseImage, Guest, Nic, VolumeDisk};
 
@@ -38,6 +39,9 @@ pub struct Placement {
     pub image_socket: PathBuf,
     pub vnc_socket: PathBuf,
     pub has_config_drive: bool,
+    pub cpu_model: Option<String>,
+    /// What an incoming guest must keep from its last host.
+    pub layout: Option<Layout>,
 }
 
 pub struct Definition<'a> {
@@ -57,6 +61,7 @@ impl<'a> Definition<'a> {
             Driver::Qemu => "qemu",
             Driver::Kvm => "kvm",
             Driver::Test => "test",
+            Driver::Xen => "xen",
         };
         // cloud-init recognises OpenStack by the product name.
         let entry = |name, value: &str| element("entry").with("name", name).text(value);
@@ -93,17 +98,36 @@ impl<'a> Definition<'a> {
         if self.placement.driver == Driver::Test {
             return element("os").child(kind);
         }
+        let layout = self.placement.layout.as_ref();
+        let machine = layout.map_or(self.hardware.machine, Layout::machine);
         let os = element("os")
-            .child(kind.with("arch", "x86_64").with("machine", self.hardware.machine))
+            .child(kind.with("arch", "x86_64").with("machine", machine))
             .child(element("smbios").with("mode", "sysinfo"));
         if !self.hardware.uefi {
             return os;
         }
+        let nvram = element("nvram").text(self.placement.files.nvram().display());
+        if let Some(layout) = layout {
+            // libvirt selects firmware only for a guest that boots.
+            return os.children(layout.firmware(nvram));
+        }
         os.with("firmware", "efi")
+            .child(nvram)
             .child(element("firmware").child(disabled("feature").with("name", "secure-boot")))
     }
 
     fn cpu(&self) -> Option<Element> {
+        if let Some(layout) = &self.placement.layout {
+            return layout.cpu();
+        }
+        match self.placement.cpu_model.as_deref() {
+            Some("host-model") => return Some(element("cpu").with("mode", "host-model")),
+            Some(model) => {
+                let model = element("model").with("fallback", "forbid").text(model);
+                return Some(element("cpu").with("mode", "custom").with("check", "partial").child(model));
+            }
+            None => {}
+        }
         // These features make QEMU's basic CPU an x86-64-v2, which current distributions require.
         let features = ["ssse3", "sse4.1", "sse4.2", "popcnt"]
             .map(|name| element("feature").with("policy", "require").with("name", name));
@@ -113,7 +137,7 @@ impl<'a> Definition<'a> {
                 Some(cpu.with("mode", "custom").child(element("model").text("qemu64")).children(features))
             }
             Driver::Kvm => Some(cpu.with("mode", "host-passthrough")),
-            Driver::Test => None,
+            Driver::Test | Driver::Xen => None,
         }
     }
 
@@ -121,16 +145,17 @@ impl<'a> Definition<'a> {
         let (guest, files, bus) = (self.guest, &self.placement.files, self.hardware.disk_bus);
         let mut disks = Vec::new();
         if let Some(image) = &guest.rescue {
-            disks.push(self.overlay(&files.rescue(), image)?.children(position(0, bus)));
+            disks.push(self.overlay(&files.rescue(), image)?.children(self.position(0, bus)));
         }
         if let Some(root) = &guest.root {
             disks.push(
-                self.overlay(&files.root(guest), &root.image)?.children(position(self.index("vda")?, bus)),
+                self.overlay(&files.root(guest), &root.image)?
+                    .children(self.position(self.index("vda")?, bus)),
             );
         }
         for blank in &guest.blank_disks {
             let disk = file_disk(&files.blank(guest, blank), "raw");
-            disks.push(disk.children(position(self.index(&blank.device)?, bus)));
+            disks.push(disk.children(self.position(self.index(&blank.device)?, bus)));
         }
         for volume in &guest.volumes {
             disks.push(self.volume(volume)?);
@@ -156,16 +181,31 @@ impl<'a> Definition<'a> {
         Ok(target(self.index("vda")?, self.hardware.disk_bus))
     }
 
-    /// The position of a device such as `vdb`, counted from 0. A rescue disk moves the others up by one.
-    fn index(&self, device: &str) -> Result<u32> {
-        let letters = device.strip_prefix("vd").unwrap_or_default();
-        if !(1..=2).contains(&letters.len()) || !letters.bytes().all(|letter| letter.is_ascii_lowercase()) {
-            return Err(Error::invalid(format!(
-                "Device name {device:?} is not valid. Use a name such as vdb."
-            )));
+    /// libvirt's names for the disks that the guest writes to and that are files of this host.
+    pub fn local_targets(&self) -> Result<Vec<String>> {
+        let guest = self.guest;
+        let mut indexes = Vec::from_iter(guest.rescue.as_ref().map(|_| 0));
+        let blanks = guest.blank_disks.iter().map(|blank| blank.device.as_str());
+        for device in guest.root.iter().map(|_| "vda").chain(blanks) {
+            indexes.push(self.index(device)?);
         }
-        let number = letters.bytes().fold(0, |number, letter| number * 26 + u32::from(letter - b'a') + 1);
-        Ok(number - 1 + u32::from(self.guest.rescue.is_some()))
+        Ok(indexes.into_iter().map(|index| target(index, self.hardware.disk_bus)).collect())
+    }
+
+    /// A rescue disk moves the others up by one.
+    fn index(&self, device: &str) -> Result<u32> {
+        Ok(device_index(device)? + u32::from(self.guest.rescue.is_some()))
+    }
+
+    /// The PCI address that a device had on the guest's last host.
+    fn address(&self, find: impl FnOnce(&Layout) -> Option<Element>) -> Option<Element> {
+        self.placement.layout.as_ref().and_then(find)
+    }
+
+    fn position(&self, index: u32, bus: &str) -> impl Iterator<Item = Element> {
+        position(index, bus)
+            .into_iter()
+            .chain(self.address(|layout| layout.disk_address(&target(index, bus))))
     }
 
     fn overlay(&self, path: &Path, image: &BaseImage) -> Result<Element> {
@@ -196,7 +236,7 @@ impl<'a> Definition<'a> {
             .with("type", "network")
             .child(disk_driver("raw"))
             .child(nbd_source(&volume.socket, &volume.export))
-            .children(position(self.index(&volume.device)?, bus))
+            .children(self.position(self.index(&volume.device)?, bus))
             .child(element("serial").text(&volume.id))
             .child(element("alias").with("name", format!("{VOLUME_ALIAS}{}", volume.id)))
             .children(volume.read_only.then(|| element("readonly")))
@@ -217,9 +257,13 @@ impl<'a> Definition<'a> {
             .children((self.hardware.nic_model == "virtio").then_some(driver))
             .child(element("rom").with("enabled", "no"))
             .child(element("alias").with("name", format!("{NIC_ALIAS}{}", nic.port)))
+            .children(self.address(|layout| layout.nic_address(&nic.mac)))
     }
 
     fn controllers(&self) -> Vec<Element> {
+        if let Some(layout) = &self.placement.layout {
+            return layout.controllers();
+        }
         let controller = |kind, model| element("controller").with("type", kind).with("model", model);
         let mut controllers = vec![controller("usb", "none")];
         if self.placement.has_config_drive || self.hardware.disk_bus == "scsi" {
@@ -241,12 +285,26 @@ impl<'a> Definition<'a> {
         [
             element("serial").with("type", "null").child(log),
             element("graphics").with("type", "vnc").child(listen),
-            element("video").child(element("model").with("type", self.hardware.video_model)),
-            element("input").with("type", "tablet").with("bus", "virtio"),
-            element("rng").with("model", "virtio").child(entropy),
+            element("video")
+                .child(element("model").with("type", self.hardware.video_model))
+                .children(self.address(Layout::video_address)),
+            element("input")
+                .with("type", "tablet")
+                .with("bus", "virtio")
+                .children(self.address(Layout::tablet_address)),
+            element("rng").with("model", "virtio").child(entropy).children(self.address(Layout::rng_address)),
             element("memballoon").with("model", "none"),
         ]
     }
+}
+
+/// The position of a device such as `vdb`, counted from 0.
+pub fn device_index(device: &str) -> Result<u32> {
+    let letters = device.strip_prefix("vd").unwrap_or_default();
+    if !(1..=2).contains(&letters.len()) || !letters.bytes().all(|letter| letter.is_ascii_lowercase()) {
+        return Err(Error::invalid(format!("Device name {device:?} is not valid. Use a name such as vdb.")));
+    }
+    Ok(letters.bytes().fold(0, |number, letter| number * 26 + u32::from(letter - b'a') + 1) - 1)
 }
 
 fn disabled(name: &'static str) -> Element {

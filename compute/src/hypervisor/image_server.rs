@@ -1,6 +1,8 @@
-//! Serves images to QEMU over NBD. The socket's folder admits only Kodiak's user, so export names carry no token.
+//! Serves images to QEMU over NBD. The socket's folder admits only Kodiak and QEMU, so export names carry no token.
 
 use std::convert::Infallible;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,5 +50,8 @@ pub async fn serve(host: &Host, images: &Arc<dyn Exports>) -> Infallible {
 fn bind(host: &Host) -> Result<UnixListener> {
     let path = host.shared_socket(SOCKET).map_err(from_host)?.outside;
     remove(&path)?;
-    UnixListener::bind(&path).map_err(from_io("listen on", &path))
+    let listener = UnixListener::bind(&path).map_err(from_io("listen on", &path))?;
+    // The system's QEMU is another user. The folder decides who connects.
+    fs::set_permissions(&path, Permissions::from_mode(0o666)).map_err(from_io("share", &path))?;
+    Ok(listener)
 }

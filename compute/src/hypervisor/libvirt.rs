@@ -8,15 +8,17 @@ use std::sync::Arc;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use virt::connect::Connect;
-use virt::domain::Domain;
+use virt::domain::{Domain, MigrateParameters};
 use virt::error::{Error as VirtError, ErrorNumber};
 use virt::sys;
 
 use super::blocking;
 use super::devices::Devices;
 use super::error::fault;
+use super::migration::MigrationCall;
 use super::power::{Action, DomainState};
 use super::records::is_server_id;
+use super::xen::Machine;
 use crate::model::guest::{Diagnostics, DiskCounters, NicCounters, ServerId};
 
 type VirtResult<T> = std::result::Result<T, VirtError>;
@@ -56,13 +58,22 @@ impl Libvirt {
             if let Some(connection) = current.as_ref().filter(|open| open.0.0.get_hostname().is_ok()) {
                 return Ok(connection.clone());
             }
-            let opened = Connect::open(Some(&uri)).map_err(|error| {
-                Error::Unavailable(format!("libvirtd is unreachable: {}", error.message()))
-            })?;
-            Ok(current.insert(Connection(Arc::new(Handle(opened)))).clone())
+            Ok(current.insert(open(&uri)?).clone())
         })
         .await
     }
+
+    /// A connection for one long call. libvirtd limits the calls in progress on each connection.
+    pub async fn connect_separately(&self) -> Result<Connection> {
+        let uri = self.uri.clone();
+        blocking(move || open(&uri)).await
+    }
+}
+
+fn open(uri: &str) -> Result<Connection> {
+    let opened = Connect::open(Some(uri))
+        .map_err(|error| Error::Unavailable(format!("libvirtd is unreachable: {}", error.message())))?;
+    Ok(Connection(Arc::new(Handle(opened))))
 }
 
 impl Connection {
@@ -95,6 +106,15 @@ impl Connection {
 
     pub async fn version(&self) -> Result<i64> {
         self.call(|connect| connect.get_hyp_version().map(i64::from)).await
+    }
+
+    pub async fn capabilities(&self) -> Result<String> {
+        self.call(Connect::get_capabilities).await
+    }
+
+    pub async fn machine(&self) -> Result<Machine> {
+        let node = self.call(Connect::get_node_info).await?;
+        Ok(Machine { cpus: node.cpus.into(), memory_mib: (node.memory >> 10) as i64 })
     }
 
     pub async fn state(&self, id: &ServerId) -> Result<DomainState> {
@@ -138,6 +158,38 @@ impl Connection {
     /// The live definition if the guest is on, otherwise the stored one.
     pub async fn xml(&self, id: &ServerId) -> Result<String> {
         self.on_domain(id, |domain| domain.get_xml_desc(0)).await
+    }
+
+    /// The live definition, with what another host needs to continue the guest.
+    pub async fn migratable_xml(&self, id: &ServerId) -> Result<String> {
+        self.on_domain(id, |domain| domain.get_xml_desc(sys::VIR_DOMAIN_XML_MIGRATABLE)).await
+    }
+
+    /// Returns once the guest is paused on the target and its process here has ended.
+    pub async fn migrate(&self, id: &ServerId, call: MigrationCall) -> Result<()> {
+        let flags = call.flags() | sys::VIR_MIGRATE_AUTO_CONVERGE | sys::VIR_MIGRATE_ABORT_ON_ERROR;
+        let parameters = MigrateParameters {
+            uri: Some(call.memory_uri),
+            disks_uri: (!call.disks.is_empty()).then_some(call.disks_uri),
+            migrate_disks: call.disks,
+            ..MigrateParameters::default()
+        };
+        let target = call.libvirt_uri;
+        self.on_domain(id, move |domain| domain.migrate_to_uri3(Some(&target), parameters, flags)).await
+    }
+
+    pub async fn allow_downtime(&self, id: &ServerId, milliseconds: u64) -> Result<()> {
+        self.on_domain(id, move |domain| domain.migrate_set_max_downtime(milliseconds, 0).map(drop)).await
+    }
+
+    /// Whether a migration or a backup is in progress.
+    pub async fn has_job(&self, id: &ServerId) -> Result<bool> {
+        self.on_domain(id, |domain| match domain.get_job_info() {
+            Ok(job) => Ok(job.r#type != sys::VIR_DOMAIN_JOB_NONE as c_int),
+            Err(_) if !domain.is_active()? => Ok(false),
+            Err(error) => Err(error),
+        })
+        .await
     }
 
     pub async fn act(&self, id: &ServerId, action: Action) -> Result<()> {
@@ -188,9 +240,9 @@ impl Connection {
         .await
     }
 
-    /// Ends the domain's backup job, if it has one.
+    /// Ends the domain's backup or migration, if it has one.
     #[expect(unsafe_code, reason = "the virt crate lacks this call")]
-    pub async fn end_backup(&self, id: &ServerId) -> Result<()> {
+    pub async fn abort_job(&self, id: &ServerId) -> Result<()> {
         self.on_domain(id, |domain| {
             // SAFETY: the domain outlives the call.
             match checked(unsafe { sys::virDomainAbortJob(domain.as_ptr()) }) {
@@ -255,6 +307,7 @@ fn state(domain: &Domain) -> VirtResult<DomainState> {
         (sys::VIR_DOMAIN_PAUSED, _) => DomainState::Paused,
         (sys::VIR_DOMAIN_SHUTOFF, _) if domain.has_managed_save(0)? => DomainState::Saved,
         (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_CRASHED) => DomainState::Crashed,
+        (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED) => DomainState::Migrated,
         (sys::VIR_DOMAIN_SHUTOFF, _) => DomainState::Off,
         _ => DomainState::Running,
     })

@@ -11,9 +11,10 @@ use tokio::time::sleep;
 
 use super::disks::Files;
 use super::libvirt::Connection;
+use super::migration::Transit;
 use super::power::{self, Action, DomainState};
 use super::records::LastPower;
-use super::{Hypervisor, Inner, image_server};
+use super::{Driver, Hypervisor, Inner, image_server, xen};
 use crate::model::guest::ServerId;
 
 const RESUME_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,11 +31,16 @@ impl Hypervisor {
             let _ = stop.wait_for(|stop| *stop).await;
         };
         if !inner.is_real() {
-            return stopped.await;
+            return tokio::select! {
+                () = stopped => {}
+                never = inner.epochs.keep_pruning(&inner.records) => match never {},
+            };
         }
         tokio::select! {
             () = stopped => {}
             never = image_server::serve(&inner.host, &inner.images) => match never {},
+            never = inner.volumes.run() => match never {},
+            never = inner.epochs.keep_pruning(&inner.records) => match never {},
             never = inner.keep_resuming() => match never {},
             never = inner.keep_repairing() => match never {},
         }
@@ -49,14 +55,23 @@ impl Hypervisor {
         self.0.closing.store(true, Ordering::Relaxed);
         let Some(libvirt) = self.0.connect_if_running().await? else { return Ok(()) };
         let guests = libvirt.states().await?;
-        join_all(guests.keys().map(|id| self.0.interrupt(&libvirt, id))).await.into_iter().collect()
+        join_all(guests.keys().filter(|id| self.0.owns(id)).map(|id| self.0.interrupt(&libvirt, id)))
+            .await
+            .into_iter()
+            .collect()
     }
 }
 
 impl Inner {
     async fn interrupt(&self, libvirt: &Connection, id: &ServerId) -> Result<()> {
+        self.transfers.abort(id, None);
         // A command may take long, as a snapshot does. The guest then stops regardless, and the command fails.
         let _lock = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.records.lock(id)?.lock_owned()).await;
+        if matches!(self.records.get(id).transit, Some(Transit::Incoming { .. })) {
+            // The guest may still run on the source, so it must not be resumed for a shutdown.
+            return power::power_off(libvirt, id).await;
+        }
+        self.settle_migration(libvirt, id).await?;
         self.refresh(libvirt, id).await?;
         if !libvirt.state(id).await?.is_on() {
             return Ok(());
@@ -83,7 +98,10 @@ impl Inner {
     async fn resume_stalled(&self) -> Result<()> {
         let Some(libvirt) = self.connect_if_running().await? else { return Ok(()) };
         for (id, state) in libvirt.paused().await? {
-            if state == DomainState::Stalled && !matches!(self.records.get(&id).power, LastPower::Paused(_)) {
+            let record = self.records.get(&id);
+            let is_held = matches!(record.power, LastPower::Paused(_))
+                || matches!(record.transit, Some(Transit::Incoming { .. }));
+            if state == DomainState::Stalled && !is_held && self.owns(&id) {
                 match libvirt.act(&id, Action::Resume).await {
                     Ok(()) => tracing::debug!(server = %id, "resumed a guest after an I/O error"),
                     Err(error) => tracing::warn!(server = %id, %error, "failed to resume a guest"),
@@ -116,6 +134,9 @@ impl Inner {
         self.networking.remove_unused(&self.records).await?;
         // A snapshot that a killed process began keeps copying the blocks that its guest overwrites.
         for id in self.records.all().into_keys() {
+            if self.driver == Driver::Xen {
+                xen::trim_console_log(&Files(self.records.folder(&id)))?;
+            }
             if Files(self.records.folder(&id)).snapshot_scratch().exists()
                 && let Ok(_lock) = self.records.lock(&id)?.try_lock_owned()
             {

@@ -1,18 +1,22 @@
 //! Runs guests on libvirt. It knows no SQL: every command carries the guest's whole configuration.
 #![cfg_attr(not(feature = "libvirt"), allow(dead_code))]
 
+mod access;
 mod commands;
 mod config_drive;
 mod console;
 mod devices;
 mod disks;
 mod domain;
+mod epochs;
 mod error;
 mod hardware;
 mod image_server;
+mod layout;
 #[cfg_attr(not(feature = "libvirt"), path = "without_libvirt.rs")]
 mod libvirt;
 mod maintenance;
+mod migration;
 mod networking;
 mod power;
 mod records;
@@ -20,6 +24,7 @@ mod snapshot;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
 mod tests;
+mod xen;
 mod xml;
 
 use std::collections::BTreeMap;
@@ -36,12 +41,18 @@ use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use self::access::Access;
 use self::commands::Operation;
+use self::epochs::Epochs;
 use self::error::{from_host, from_io};
 use self::libvirt::{Connection, Libvirt};
+use self::migration::Transfers;
 use self::networking::Networking;
 use self::records::Records;
-use crate::model::guest::{Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId};
+use crate::model::guest::{
+    Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,
+};
+use crate::tunnel::{Dial, VolumeSockets};
 
 /// How guests are run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +65,24 @@ pub enum Driver {
     Kvm,
     /// libvirt's test driver. Guests have power states, but no process, disks or network.
     Test,
+    /// Xen HVM guests, through the libxl driver of the system's libvirtd.
+    Xen,
+}
+
+impl Driver {
+    fn unsupported(self) -> &'static [Capability] {
+        if self == Driver::Xen { xen::UNSUPPORTED } else { &[] }
+    }
+
+    fn require(self, capability: Capability) -> Result<()> {
+        if !self.unsupported().contains(&capability) {
+            return Ok(());
+        }
+        Err(Error::NotImplemented(format!(
+            "The {self:?} hypervisor driver lacks the capability {:?}. Use a host with the kvm or qemu driver.",
+            capability.word()
+        )))
+    }
 }
 
 /// The `[compute.hypervisor]` section of the configuration.
@@ -64,11 +93,15 @@ pub struct HypervisorSettings {
     pub driver: Driver,
     /// Holds each server's local disks and console log. Default `servers`.
     pub folder: PathBuf,
+    /// The guests' CPU: `host-model`, or a name from `virsh cpu-models x86_64`. Without it, KVM guests get the
+    /// host's own CPU, and live-migrate only to an identical one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_model: Option<String>,
 }
 
 impl Default for HypervisorSettings {
     fn default() -> HypervisorSettings {
-        HypervisorSettings { driver: Driver::default(), folder: "servers".into() }
+        HypervisorSettings { driver: Driver::default(), folder: "servers".into(), cpu_model: None }
     }
 }
 
@@ -92,6 +125,10 @@ pub struct HypervisorDependencies {
     pub snapshots: Arc<dyn SnapshotUpload>,
     /// Requests carry the guest's fixed IP in the `Peer` extension.
     pub metadata: MetadataRouter,
+    /// Reaches the other host of a migration.
+    pub dial: Arc<dyn Dial>,
+    /// Gives QEMU a local socket for each volume.
+    pub volumes: VolumeSockets,
 }
 
 /// The guests of one host.
@@ -100,9 +137,15 @@ pub struct Hypervisor(Arc<Inner>);
 
 struct Inner {
     driver: Driver,
+    cpu_model: Option<String>,
     host: Host,
     images: Arc<dyn Exports>,
     snapshots: Arc<dyn SnapshotUpload>,
+    dial: Arc<dyn Dial>,
+    volumes: VolumeSockets,
+    access: Access,
+    epochs: Epochs,
+    transfers: Transfers,
     libvirt: Libvirt,
     records: Records,
     networking: Networking,
@@ -116,7 +159,8 @@ struct Inner {
 impl Hypervisor {
     /// Reads the guests' records. It starts nothing.
     pub fn open(settings: HypervisorSettings, dependencies: HypervisorDependencies) -> Result<Hypervisor> {
-        let HypervisorDependencies { host, images, snapshots, metadata } = dependencies;
+        let HypervisorDependencies { host, images, snapshots, metadata, dial, volumes } = dependencies;
+        check_settings(&settings, &host)?;
         let records = Records::load(&settings.folder, settings.driver != Driver::Test)?;
         let uri = match settings.driver {
             Driver::Test => {
@@ -125,18 +169,27 @@ impl Hypervisor {
                 std::fs::write(&node, "<node/>").map_err(from_io("write", &node))?;
                 format!("test://{}", uri_path(&node))
             }
-            _ => format!("qemu+unix:///session?socket={}", uri_path(&host.libvirt_socket())),
+            Driver::Xen => format!("xen+unix:///system?socket={}", uri_path(&host.libvirt_socket())),
+            Driver::Qemu | Driver::Kvm => {
+                format!("qemu+unix:///{}?socket={}", libvirt_mode(&host), uri_path(&host.libvirt_socket()))
+            }
         };
         Ok(Hypervisor(Arc::new(Inner {
             driver: settings.driver,
             libvirt: Libvirt::new(uri)?,
-            networking: Networking::new(host.clone(), metadata),
+            networking: Networking::new(host.clone(), metadata, settings.driver),
+            cpu_model: settings.cpu_model,
+            access: Access::default(),
+            epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
+            transfers: Transfers::default(),
             test_instance: uuid::Uuid::new_v4().to_string(),
             version: AtomicI64::new(0),
             closing: AtomicBool::new(false),
             host,
             images,
             snapshots,
+            dial,
+            volumes,
             records,
         })))
     }
@@ -144,17 +197,24 @@ impl Hypervisor {
     /// Applies a command, starting the host if necessary, and returns the resulting power state.
     ///
     /// Commands for one guest run one at a time. If the future is dropped, a command that is waiting for the guest
-    /// or uploading a snapshot is abandoned, and any other runs to its end.
+    /// or uploading a snapshot is abandoned, as is a migration. Any other runs to its end.
     pub async fn execute(&self, guest: &Guest, command: &Command) -> Result<PowerState> {
-        let lock = self.0.records.lock(&guest.id)?.lock_owned().await;
+        records::check_id(&guest.id)?;
+        command.requires().map_or(Ok(()), |capability| self.0.driver.require(capability))?;
+        if *command == Command::ForceMigration {
+            return self.0.force_migration(guest).await;
+        }
+        let lock = self.0.lock_for(guest, command).await?;
         let (_waiting, caller) = watch::channel(());
         let (inner, guest, command) = (self.0.clone(), guest.clone(), command.clone());
         let task = tokio::spawn(async move {
             let _lock = lock;
+            inner.epochs.admit(&guest, &command).await?;
             // A server that failed for lack of a prerequisite must remain deletable.
             if !inner.records.has_domain(&guest.id) && inner.instance().is_none() {
                 match command {
                     Command::Destroy => {
+                        inner.release_volumes(&guest.id, &[]).await?;
                         return inner.records.remove(&guest.id).await.map(|()| PowerState::Unknown);
                     }
                     Command::Stop { .. } | Command::SyncDevices | Command::DropKeptDisks => {
@@ -163,13 +223,21 @@ impl Hypervisor {
                     _ => {}
                 }
             }
-            if inner.is_real() {
-                inner.host.start().await.map_err(from_host)?;
-            }
-            let libvirt = inner.libvirt.connect().await?;
+            let libvirt = inner.start_and_connect().await?;
+            let opens_volumes = matches!(
+                command,
+                Command::Prepare | Command::Start | Command::SyncDevices | Command::PrepareIncoming
+            );
+            let guest =
+                if opens_volumes && inner.is_real() { inner.volumes.localize(&guest).await? } else { guest };
             Operation { hypervisor: &inner, libvirt, guest: &guest, caller }.execute(&command).await
         });
         task.await.map_err(Error::internal)?
+    }
+
+    /// How this host runs its guests.
+    pub fn driver(&self) -> Driver {
+        self.0.driver
     }
 
     /// The machine's resources. It does not start the host.
@@ -180,11 +248,18 @@ impl Hypervisor {
         {
             inner.version.store(libvirt.version().await?, Ordering::Relaxed);
         }
-        let resources =
-            if inner.is_real() { machine_resources(inner.records.root())? } else { test_resources() };
+        let resources = match inner.driver {
+            Driver::Qemu | Driver::Kvm => machine_resources(inner.records.root())?,
+            Driver::Xen => {
+                xen::resources(&inner.libvirt.connect().await?, machine_resources(inner.records.root())?)
+                    .await?
+            }
+            Driver::Test => test_resources(),
+        };
         Ok(Inventory {
             hypervisor_version: inner.version.load(Ordering::Relaxed),
             architecture: "x86_64".into(),
+            unsupported: inner.driver.unsupported().to_vec(),
             ..resources
         })
     }
@@ -196,6 +271,7 @@ impl Hypervisor {
 
     /// The counters of a guest that is on.
     pub async fn diagnostics(&self, id: &ServerId) -> Result<Diagnostics> {
+        self.0.driver.require(Capability::Diagnostics)?;
         let off = || Error::Conflict(format!("Server {id} is not running."));
         let libvirt = self.0.connect_if_running().await?.ok_or_else(off)?;
         if !libvirt.state(id).await?.is_on() {
@@ -216,12 +292,47 @@ impl Inner {
         if self.is_real() { self.host.instance() } else { Some(self.test_instance.clone()) }
     }
 
+    /// Whether a domain is Kodiak's. The system's libvirtd has other people's too.
+    fn owns(&self, id: &ServerId) -> bool {
+        !self.host.is_system() || self.records.has_domain(id)
+    }
+
+    async fn start_and_connect(&self) -> Result<Connection> {
+        if self.is_real() {
+            self.host.start().await.map_err(from_host)?;
+        }
+        self.libvirt.connect().await
+    }
+
+    async fn release_volumes(&self, id: &ServerId, keep: &[VolumeDisk]) -> Result<()> {
+        if self.is_real() { self.volumes.release(id, keep).await } else { Ok(()) }
+    }
+
     async fn connect_if_running(&self) -> Result<Option<Connection>> {
         match self.instance() {
             Some(_) => self.libvirt.connect().await.map(Some),
             None => Ok(None),
         }
     }
+}
+
+fn check_settings(settings: &HypervisorSettings, host: &Host) -> Result<()> {
+    if settings.driver == Driver::Xen && !host.is_system() {
+        return Err(Error::invalid(
+            "The hypervisor driver \"xen\" needs the system's libvirtd. Add [host.system] to the configuration.",
+        ));
+    }
+    if settings.cpu_model.is_some() && !matches!(settings.driver, Driver::Qemu | Driver::Kvm) {
+        return Err(Error::invalid(
+            "The hypervisor's cpu_model needs the driver \"kvm\" or \"qemu\". Remove it.",
+        ));
+    }
+    Ok(())
+}
+
+/// The path in the URI of the host's QEMU driver.
+fn libvirt_mode(host: &Host) -> &'static str {
+    if host.is_system() { "system" } else { "session" }
 }
 
 /// Refuses `hw_*` image properties that no guest can have.

@@ -7,9 +7,9 @@ use kodiak_service::Result;
 use kodiak_service::serve::{self, ServerSettings};
 use tokio::sync::{Mutex, watch};
 
-use super::MetadataRouter;
 use super::error::from_host;
 use super::records::{LastPower, Records};
+use super::{Driver, MetadataRouter, xen};
 use crate::model::guest::{NetworkId, Nic, ServerId};
 
 /// Limits for each network, so that one tenant cannot use up Kodiak's file descriptors.
@@ -24,6 +24,7 @@ const METADATA_LIMITS: ServerSettings = ServerSettings {
 pub struct Networking {
     host: Host,
     metadata: MetadataRouter,
+    driver: Driver,
     /// Holding this lock also keeps a removal from racing with a plug.
     listeners: Mutex<Listeners>,
 }
@@ -38,18 +39,25 @@ struct Listener {
 }
 
 impl Networking {
-    pub fn new(host: Host, metadata: MetadataRouter) -> Networking {
-        Networking { host, metadata, listeners: Mutex::default() }
+    pub fn new(host: Host, metadata: MetadataRouter, driver: Driver) -> Networking {
+        Networking { host, metadata, driver, listeners: Mutex::default() }
     }
 
     /// Plugs taps, and serves metadata on their networks. The NICs must be in the guest's record.
     pub async fn plug(&self, guest: &ServerId, nics: &[Nic]) -> Result<()> {
         let mut listeners = self.listeners.lock().await;
         for nic in nics {
-            self.host.plug(&tap(guest, nic), nic.mtu).await.map_err(from_host)?;
+            self.plug_one(guest, nic).await?;
             self.listen(&mut listeners, &nic.network).await?;
         }
         Ok(())
+    }
+
+    async fn plug_one(&self, guest: &ServerId, nic: &Nic) -> Result<()> {
+        if self.driver == Driver::Xen {
+            xen::create_bridge(&self.host, nic).await?;
+        }
+        self.host.plug(&tap(guest, nic), nic.mtu).await.map_err(from_host)
     }
 
     async fn listen(&self, listeners: &mut Listeners, network: &NetworkId) -> Result<()> {
@@ -75,7 +83,7 @@ impl Networking {
             }
             for nic in &record.nics {
                 if taps.iter().all(|tap| tap.port != *nic.port) {
-                    self.host.plug(&tap(&id, nic), nic.mtu).await.map_err(from_host)?;
+                    self.plug_one(&id, nic).await?;
                 }
                 self.listen(&mut listeners, &nic.network).await?;
             }
@@ -91,6 +99,9 @@ impl Networking {
         let networks: BTreeSet<&str> = nics.iter().map(|nic| &*nic.network).collect();
         for tap in self.host.taps().await.map_err(from_host)? {
             if !ports.contains(tap.port.as_str()) {
+                if self.driver == Driver::Xen {
+                    xen::remove_bridge(&self.host, &tap.port).await?;
+                }
                 self.host.unplug(&tap.port).await.map_err(from_host)?;
             }
         }

@@ -7,7 +7,8 @@ use kodiak_service::Result;
 
 use super::Inner;
 use super::libvirt::Connection;
-use super::records::LastPower;
+use super::migration::Transit;
+use super::records::{LastPower, Record};
 use crate::model::guest::{PowerState, ServerId};
 
 pub const POLL: Duration = Duration::from_millis(100);
@@ -23,6 +24,8 @@ pub enum DomainState {
     Saved,
     /// Off, because QEMU died.
     Crashed,
+    /// Off, because a live migration completed.
+    Migrated,
     Running,
     /// Paused because a disk is unreachable or full.
     Stalled,
@@ -59,12 +62,15 @@ fn observe(last: &LastPower, domain: DomainState, instance: &str) -> LastPower {
         (Domain::Missing, Last::Running(_) | Last::Paused(_)) => Last::Interrupted,
         (_, Last::Running(then) | Last::Paused(then)) if then != instance => Last::Interrupted,
         (Domain::Crashed, Last::Running(_) | Last::Paused(_)) => Last::Crashed,
-        (Domain::Off, Last::Running(_) | Last::Paused(_) | Last::Suspended | Last::Undefined) => Last::Off,
+        (
+            Domain::Off | Domain::Migrated,
+            Last::Running(_) | Last::Paused(_) | Last::Suspended | Last::Undefined,
+        ) => Last::Off,
         _ => last.clone(),
     }
 }
 
-fn reported(power: &LastPower) -> PowerState {
+pub fn reported(power: &LastPower) -> PowerState {
     match power {
         LastPower::Undefined | LastPower::Interrupted => PowerState::Unknown,
         LastPower::Off => PowerState::Shutdown,
@@ -75,11 +81,25 @@ fn reported(power: &LastPower) -> PowerState {
     }
 }
 
+/// The state to report while a migration, and not the domain, decides it.
+fn in_transit(record: &Record) -> Option<PowerState> {
+    match record.transit.as_ref()? {
+        Transit::Fetching | Transit::Incoming { .. } => Some(PowerState::Unknown),
+        Transit::Outgoing { .. } => Some(reported(&record.power)),
+        Transit::Left { .. } => Some(PowerState::Migrated),
+        Transit::Arrived { .. } => None,
+    }
+}
+
 impl Inner {
     /// Reads a guest's state and records it. The caller holds the guest's lock.
     pub(super) async fn refresh(&self, libvirt: &Connection, id: &ServerId) -> Result<PowerState> {
+        let record = self.records.get(id);
+        if let Some(state) = in_transit(&record) {
+            return Ok(state);
+        }
         let domain = libvirt.state(id).await?;
-        let last = self.records.get(id).power;
+        let last = record.power;
         let power = observe(&last, domain, &self.instance().unwrap_or_default());
         if power != last {
             self.records.set_power(id, power.clone()).await?;
@@ -95,14 +115,16 @@ impl Inner {
             Some(libvirt) => libvirt.states().await?,
             None => BTreeMap::new(),
         };
-        for id in domains.keys() {
+        for id in domains.keys().filter(|id| self.owns(id)) {
             records.entry(id.clone()).or_default();
         }
         let mut states = BTreeMap::new();
         for (id, record) in records {
             let domain = domains.get(&id).copied().unwrap_or(DomainState::Missing);
             let power = observe(&record.power, domain, &instance);
-            let state = if power != record.power
+            let state = if let Some(state) = in_transit(&record) {
+                state
+            } else if power != record.power
                 && let Some(libvirt) = &libvirt
                 && let Ok(_lock) = self.records.lock(&id)?.try_lock_owned()
             {

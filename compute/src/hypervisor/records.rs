@@ -13,15 +13,21 @@ use serde::{Deserialize, Serialize};
 
 use super::blocking;
 use super::error::{from_io, remove};
+use super::migration::Transit;
 use crate::model::guest::{Nic, ServerId};
 
 const FILE: &str = "record.json";
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     pub power: LastPower,
     /// A NIC is recorded before its tap is created. A tap that no record has is removed.
     pub nics: Vec<Nic>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transit: Option<Transit>,
+    /// The last live migration that failed or was aborted here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_migration: Option<String>,
 }
 
 /// The last known power state. libvirt forgets why a domain is off when it restarts.
@@ -109,6 +115,10 @@ impl Records {
         self.save(id, Record { nics, ..self.get(id) }).await
     }
 
+    pub async fn set_transit(&self, id: &ServerId, transit: Option<Transit>) -> Result<()> {
+        self.save(id, Record { transit, ..self.get(id) }).await
+    }
+
     /// Creates the guest's folder if necessary.
     pub async fn save(&self, id: &ServerId, record: Record) -> Result<()> {
         if self.cache.lock().get(id) == Some(&record) {
@@ -116,8 +126,10 @@ impl Records {
         }
         let json = serde_json::to_vec(&record).map_err(Error::internal)?;
         let (folder, durable) = (self.folder(id), self.durable);
-        blocking(move || write(&folder, &json, durable).map_err(from_io("write the record in", &folder)))
-            .await?;
+        blocking(move || {
+            write(&folder, FILE, &json, durable).map_err(from_io("write the record in", &folder))
+        })
+        .await?;
         self.cache.lock().insert(id.clone(), record);
         Ok(())
     }
@@ -147,15 +159,16 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn write(folder: &Path, json: &[u8], durable: bool) -> io::Result<()> {
+/// Replaces a file atomically, and creates its folder if necessary.
+pub fn write(folder: &Path, name: &str, json: &[u8], durable: bool) -> io::Result<()> {
     create_folder(folder)?;
-    let temporary = folder.join("record.new");
+    let temporary = folder.join(name).with_extension("new");
     let mut file = File::create(&temporary)?;
     file.write_all(json)?;
     if durable {
         file.sync_all()?;
     }
-    fs::rename(temporary, folder.join(FILE))?;
+    fs::rename(temporary, folder.join(name))?;
     if durable {
         folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?;
     }

@@ -34,7 +34,7 @@ impl Inner {
     /// Ends the backup job of a snapshot, if there is one. The caller holds the guest's lock.
     pub(super) async fn end_snapshot(&self, libvirt: &Connection, id: &ServerId) -> Result<()> {
         if self.is_real() && libvirt.state(id).await?.is_on() {
-            libvirt.end_backup(id).await?;
+            libvirt.abort_job(id).await?;
         }
         remove(&Files(self.records.folder(id)).snapshot_scratch())
     }

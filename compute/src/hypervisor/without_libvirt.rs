@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use kodiak_service::{Error, Result};
 
 use super::devices::Devices;
+use super::migration::MigrationCall;
 use super::power::{Action, DomainState};
+use super::xen::Machine;
 use crate::model::guest::{Diagnostics, ServerId};
 
 pub enum Libvirt {}
@@ -25,6 +27,10 @@ impl Libvirt {
     pub async fn connect(&self) -> Result<Connection> {
         match *self {}
     }
+
+    pub async fn connect_separately(&self) -> Result<Connection> {
+        match *self {}
+    }
 }
 
 macro_rules! unreachable_methods {
@@ -39,15 +45,21 @@ macro_rules! unreachable_methods {
 
 unreachable_methods! {
     version() -> i64;
+    capabilities() -> String;
+    machine() -> Machine;
     state(&ServerId) -> DomainState;
     states() -> BTreeMap<ServerId, DomainState>;
     paused() -> BTreeMap<ServerId, DomainState>;
     define(String) -> ();
     xml(&ServerId) -> String;
+    migratable_xml(&ServerId) -> String;
+    migrate(&ServerId, MigrationCall) -> ();
+    allow_downtime(&ServerId, u64) -> ();
+    has_job(&ServerId) -> bool;
     act(&ServerId, Action) -> ();
     attach(&ServerId, String) -> ();
     request_detach(&ServerId, &str) -> ();
     begin_backup(&ServerId, String) -> ();
-    end_backup(&ServerId) -> ();
+    abort_job(&ServerId) -> ();
     diagnostics(&ServerId, Devices) -> Diagnostics;
 }

@@ -20,6 +20,10 @@ impl Element {
         self
     }
 
+    pub fn with_optional(self, name: &'static str, value: Option<&String>) -> Element {
+        value.into_iter().fold(self, |element, value| element.with(name, value))
+    }
+
     pub fn text(mut self, value: impl Display) -> Element {
         self.content.push_str(&escape(&value.to_string()));
         self

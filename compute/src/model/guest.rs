@@ -23,6 +23,9 @@ ids! {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Guest {
     pub id: ServerId,
+    /// The placement epoch. A host refuses a command with a lower one than it has seen for this server.
+    #[serde(default)]
+    pub epoch: i64,
     /// The user's name for the server: arbitrary text.
     pub name: String,
     pub vcpus: u32,
@@ -39,6 +42,26 @@ pub struct Guest {
     pub hardware: BTreeMap<String, String>,
     /// Boot from this image instead, with the root disk as the next disk.
     pub rescue: Option<BaseImage>,
+}
+
+impl Guest {
+    /// A guest without a configuration, which is enough for `Destroy`.
+    pub fn bare(id: ServerId, epoch: i64) -> Guest {
+        Guest {
+            id,
+            epoch,
+            name: String::new(),
+            vcpus: 0,
+            memory_mib: 0,
+            root: None,
+            blank_disks: Vec::new(),
+            volumes: Vec::new(),
+            nics: Vec::new(),
+            config_drive: None,
+            hardware: BTreeMap::new(),
+            rescue: None,
+        }
+    }
 }
 
 /// An image that the host can read by its id from the `images` exports.
@@ -125,6 +148,60 @@ pub enum Command {
     },
     /// Power the guest off and remove its domain, taps and files.
     Destroy,
+    /// On the target of a cold migration: copy the local disks of the stopped guest from the host `from`.
+    FetchDisks {
+        from: String,
+    },
+    /// On the target of a live migration: plug the NICs and wait for the guest.
+    PrepareIncoming,
+    /// On the source: move the running or paused guest to the host `to`. It succeeds only with `Migrated`.
+    Migrate {
+        /// Identifies the migration. One that failed or was aborted never starts again.
+        id: String,
+        to: String,
+        timeout_seconds: u64,
+    },
+    /// On the source: pause the guest so that a `Migrate` in progress converges. It does not wait.
+    ForceMigration,
+    /// On the source: end the migration. The result is `Migrated` if the guest has left, and otherwise its state.
+    AbortMigration {
+        id: String,
+    },
+    /// On the target, only after the source reported `Migrated`: let the guest continue.
+    FinishIncoming,
+    /// On the target: discard an incoming guest and report `Unknown`, or keep one that has arrived and report `Migrated`.
+    CancelIncoming,
+}
+
+words! {
+    /// What not every hypervisor driver can do.
+    pub enum Capability {
+        Volumes = "volumes",
+        /// Attaching and detaching devices of a guest that is on.
+        HotPlug = "hot_plug",
+        /// Images of a local root disk, which backups and shelving need too.
+        Snapshot = "snapshot",
+        Suspend = "suspend",
+        Rescue = "rescue",
+        ColdMigration = "cold_migration",
+        LiveMigration = "live_migration",
+        /// The VNC console.
+        Console = "console",
+        Diagnostics = "diagnostics",
+    }
+}
+
+impl Command {
+    /// The capability without which a host refuses the command.
+    pub fn requires(&self) -> Option<Capability> {
+        match self {
+            Command::Suspend => Some(Capability::Suspend),
+            Command::Snapshot { .. } => Some(Capability::Snapshot),
+            Command::FetchDisks { .. } => Some(Capability::ColdMigration),
+            Command::PrepareIncoming | Command::Migrate { .. } => Some(Capability::LiveMigration),
+            _ => None,
+        }
+    }
 }
 
 words! {
@@ -139,6 +216,8 @@ words! {
         Shutdown = "shutdown",
         Crashed = "crashed",
         Suspended = "suspended",
+        /// The guest has left this host by live migration. Its old files remain until `Destroy`.
+        Migrated = "migrated",
     }
 }
 
@@ -153,6 +232,15 @@ pub struct Inventory {
     /// As libvirt encodes it, or 0 before libvirt has been started.
     pub hypervisor_version: i64,
     pub architecture: String,
+    /// What the host's driver cannot do.
+    #[serde(default)]
+    pub unsupported: Vec<Capability>,
+}
+
+impl Inventory {
+    pub fn supports(&self, capability: Capability) -> bool {
+        !self.unsupported.contains(&capability)
+    }
 }
 
 /// Counters of a running guest.

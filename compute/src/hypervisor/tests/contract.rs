@@ -6,13 +6,14 @@ use super::super::Driver;
 use super::guest;
 use super::lab::Lab;
 use crate::model::guest::PowerState::{Paused, Running, Shutdown, Suspended, Unknown};
-use crate::model::guest::{Command, Guest};
+use crate::model::guest::{Capability, Command, Guest};
 
-const POWER_OFF: Command = Command::Stop { timeout_seconds: 0 };
+pub const POWER_OFF: Command = Command::Stop { timeout_seconds: 0 };
 
 async fn commands_can_be_repeated(lab: &Lab) {
     let network = lab.network().await;
     let guest = Guest { nics: vec![lab.port(&network, 10).await], ..guest() };
+    let inventory = lab.hypervisor.inventory().await.unwrap();
     let snapshot = |name: &str| Command::Snapshot { image: name.into() };
     for (command, state) in [
         (POWER_OFF, Unknown),
@@ -34,18 +35,30 @@ async fn commands_can_be_repeated(lab: &Lab) {
         (Command::KeepDisks, Shutdown),
         (Command::DropKeptDisks, Shutdown),
     ] {
-        lab.expect(&guest, command, state).await;
+        if command.requires().is_some_and(|capability| !inventory.supports(capability)) {
+            assert!(matches!(lab.hypervisor.execute(&guest, &command).await, Err(Error::NotImplemented(_))));
+        } else if state != Suspended || inventory.supports(Capability::Suspend) {
+            lab.expect(&guest, command, state).await;
+        }
     }
-    assert!(["on", "off"].iter().all(|name| !lab.images.0.lock()[*name].is_empty()));
-    for command in [Command::Pause, Command::Suspend] {
+    if inventory.supports(Capability::Snapshot) {
+        assert!(["on", "off"].iter().all(|name| !lab.images.0.lock()[*name].is_empty()));
+    }
+    let suspend = inventory.supports(Capability::Suspend).then_some(Command::Suspend);
+    for command in [Command::Pause].into_iter().chain(suspend) {
         assert!(matches!(lab.hypervisor.execute(&guest, &command).await, Err(Error::Conflict(_))));
     }
-    assert!(matches!(lab.hypervisor.diagnostics(&guest.id).await, Err(Error::Conflict(_))));
+    let while_off = lab.hypervisor.diagnostics(&guest.id).await;
 
     lab.expect(&guest, Command::Start, Running).await;
-    let diagnostics = lab.hypervisor.diagnostics(&guest.id).await.unwrap();
-    assert_eq!((diagnostics.cpu_time.len(), diagnostics.disks.len()), (1, 1));
-    assert_eq!(diagnostics.nics[0].mac_address, guest.nics[0].mac);
+    if inventory.supports(Capability::Diagnostics) {
+        assert!(matches!(while_off, Err(Error::Conflict(_))));
+        let diagnostics = lab.hypervisor.diagnostics(&guest.id).await.unwrap();
+        assert_eq!((diagnostics.cpu_time.len(), diagnostics.disks.len()), (1, 1));
+        assert_eq!(diagnostics.nics[0].mac_address, guest.nics[0].mac);
+    } else {
+        assert!(matches!(while_off, Err(Error::NotImplemented(_))));
+    }
     assert!(lab.hypervisor.inventory().await.unwrap().hypervisor_version > 0);
 
     lab.expect(&guest, Command::Destroy, Unknown).await;
@@ -57,8 +70,12 @@ async fn only_interrupted_guests_are_unknown(lab: &mut Lab) {
     let guests = [guest(), guest(), guest()];
     let [on, off, suspended] = &guests;
     lab.expect(off, Command::Prepare, Shutdown).await;
-    lab.expect(suspended, Command::Start, Running).await;
-    lab.expect(suspended, Command::Suspend, Suspended).await;
+    let can_suspend = lab.hypervisor.inventory().await.unwrap().supports(Capability::Suspend);
+    if can_suspend {
+        lab.expect(suspended, Command::Start, Running).await;
+        lab.expect(suspended, Command::Suspend, Suspended).await;
+    }
+    let guests = &guests[..if can_suspend { 3 } else { 2 }];
     lab.expect(on, Command::Start, Running).await;
     lab.hypervisor.shut_down_guests().await.unwrap();
     assert!(matches!(lab.hypervisor.execute(on, &Command::Start).await, Err(Error::Unavailable(_))));
@@ -69,16 +86,21 @@ async fn only_interrupted_guests_are_unknown(lab: &mut Lab) {
         assert_eq!(lab.state(guest).await, state);
     }
     assert_eq!(lab.host.instance(), None);
-    for guest in &guests {
+    for guest in guests {
         lab.expect(guest, Command::Start, Running).await;
         lab.expect(guest, Command::Destroy, Unknown).await;
     }
 }
 
+/// Checks what the driver declares, and that it refuses the rest.
+pub async fn check(lab: &mut Lab) {
+    commands_can_be_repeated(lab).await;
+    only_interrupted_guests_are_unknown(lab).await;
+}
+
 async fn contract(driver: Driver) {
     let mut lab = Lab::new(driver).await;
-    commands_can_be_repeated(&lab).await;
-    only_interrupted_guests_are_unknown(&mut lab).await;
+    check(&mut lab).await;
     lab.end().await;
 }
 

@@ -6,18 +6,24 @@ use super::super::Driver;
 use super::super::devices;
 use super::super::disks::Files;
 use super::super::domain::{Definition, Placement};
+use super::super::layout::Layout;
 use super::{guest, nic};
 use crate::model::guest::{BlankDisk, Guest, VolumeDisk};
 
-fn xml(guest: &Guest) -> Result<String> {
-    let placement = Placement {
+fn placement() -> Placement {
+    Placement {
         driver: Driver::Qemu,
         files: Files("/servers/it's".into()),
         image_socket: "/run/images.sock".into(),
         vnc_socket: "/run/vnc.sock".into(),
         has_config_drive: true,
-    };
-    Ok(Definition::new(guest, placement)?.domain()?.to_string())
+        cpu_model: None,
+        layout: None,
+    }
+}
+
+fn xml(guest: &Guest) -> Result<String> {
+    Ok(Definition::new(guest, placement())?.domain()?.to_string())
 }
 
 fn targets(guest: &Guest) -> Vec<String> {
@@ -99,4 +105,55 @@ fn what_cannot_be_honoured_is_refused_by_name() {
     }
     refused("../x", &|guest| guest.blank_disks[0].device = "../x".into());
     refused("a><b", &|guest| guest.volumes[0].limits = [("a><b".into(), "1".into())].into());
+}
+
+#[test]
+fn the_cpu_model_is_honoured() {
+    for (model, expected) in [("host-model", "<cpu mode='host-model'/>"), ("EPYC", "'forbid'>EPYC</model>")] {
+        let (guest, placement) = (guest(), Placement { cpu_model: Some(model.into()), ..placement() });
+        let xml = Definition::new(&guest, placement).unwrap().domain().unwrap().to_string();
+        assert!(xml.contains(expected), "{xml}");
+    }
+}
+
+const SOURCE_DOMAIN: &str = "<domain><os><type machine='pc-q35-7.1'>hvm</type><kernel>/source/kernel</kernel>
+    <loader>/usr/share/code.fd</loader><nvram template='/usr/share/vars.fd'>/source/nvram</nvram></os>
+    <cpu mode='custom'><model>EPYC</model><feature policy='disable' name='svm'/></cpu>
+    <devices><emulator>/source/emulator</emulator>
+    <disk><source file='/source/disk'/><target dev='vda'/><address type='pci' bus='0x07' slot='0x00'/></disk>
+    <controller type='pci' index='7' model='pcie-root-port'><model name='x'/><target chassis='7'/></controller>
+    <disk><target dev='sdzz'/><address type='drive' bus='0'/></disk>
+    <filesystem><source dir='/source/folder'/></filesystem></devices></domain>";
+
+#[test]
+fn an_incoming_guest_keeps_its_addresses_and_gets_only_files_of_this_host() {
+    let guest = Guest { hardware: [("hw_firmware_type".into(), "uefi".into())].into(), ..guest() };
+    let layout = Layout::parse(SOURCE_DOMAIN).unwrap();
+    layout.check_devices(&xml(&guest).unwrap()).unwrap();
+    assert!(layout.check_devices(&xml(&full_guest()).unwrap()).is_err());
+    let placement = Placement { layout: Some(layout), ..placement() };
+    let xml = Definition::new(&guest, placement).unwrap().domain().unwrap().to_string();
+    assert!(!xml.contains("/source/"), "{xml}");
+    for expected in [
+        "machine='pc-q35-7.1'",
+        "<boot order='1'/><address type='pci' bus='0x07' slot='0x00'/>",
+        "<controller type='pci' index='7' model='pcie-root-port'><target chassis='7'/>",
+        "<feature policy='disable' name='svm'/>",
+        "<nvram template='/usr/share/vars.fd'>/servers/",
+    ] {
+        assert!(xml.contains(expected), "{expected} in {xml}");
+    }
+}
+
+#[test]
+fn a_layout_cannot_name_other_files_or_options() {
+    for (from, to) in [
+        ("/usr/share/code.fd", "/elsewhere/code.fd"),
+        ("/usr/share/vars.fd", "/usr/share/../../vars.fd"),
+        ("pc-q35-7.1", "pc,kernel=x"),
+        ("EPYC", "EPYC,x=y"),
+        ("type='pci' index", "type='virtio-serial' index"),
+    ] {
+        assert!(Layout::parse(&SOURCE_DOMAIN.replace(from, to)).is_err(), "{to}");
+    }
 }

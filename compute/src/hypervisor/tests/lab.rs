@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::super::{Driver, Hypervisor, HypervisorDependencies, HypervisorSettings, SnapshotUpload};
+use super::peers::Peers;
 use crate::model::guest::{Command, Guest, ImageId, NetworkId, Nic, PowerState};
+use crate::tunnel::VolumeSockets;
 
 /// Emulated guests are slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,6 +70,8 @@ pub struct Lab {
     /// Too deep for the path of a Unix socket, and with characters that need quoting.
     pub folder: PathBuf,
     pub driver: Driver,
+    /// The hosts that this one can reach.
+    pub peers: Arc<Peers>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
     temporary: Arc<tempfile::TempDir>,
@@ -75,7 +79,35 @@ pub struct Lab {
 
 impl Lab {
     pub async fn new(driver: Driver) -> Lab {
+        Lab::create(driver, tempfile::tempdir().unwrap()).await
+    }
+
+    /// A host on a libvirtd and an Open vSwitch that Kodiak did not start. Only one can exist at a time.
+    pub async fn on_system(driver: Driver) -> Lab {
         let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("system");
+        std::fs::create_dir(&folder).unwrap();
+        let script = include_str!("../../../../tests/guest/system-daemons");
+        let status = Process::new("sh").args(["-c", script, "sh"]).arg(&folder).status().await.unwrap();
+        assert!(status.success(), "{:?}", std::fs::read_to_string(folder.join("log")));
+        Lab::create(driver, temporary).await
+    }
+
+    /// Lets two hosts reach each other as `a` and `b`, and gives them the same ssh key.
+    pub fn join(a: &Lab, b: &Lab) {
+        a.peers.add("b", &b.hypervisor);
+        b.peers.add("a", &a.hypervisor);
+        if a.driver != Driver::Test {
+            std::fs::copy(a.root().join("key"), b.root().join("key")).unwrap();
+            std::fs::copy(a.root().join("key.pub"), b.root().join("key.pub")).unwrap();
+        }
+    }
+
+    pub fn root(&self) -> &Path {
+        self.temporary.path()
+    }
+
+    async fn create(driver: Driver, temporary: tempfile::TempDir) -> Lab {
         let images = Arc::new(Images::default());
         let key = temporary.path().join("key");
         if driver != Driver::Test {
@@ -88,23 +120,31 @@ impl Lab {
     }
 
     fn open(driver: Driver, temporary: Arc<tempfile::TempDir>, images: Arc<Images>) -> Lab {
-        let folder = temporary.path().join("a deep, odd & 'quoted' folder ".repeat(4));
-        let host = Host::new(Settings { folder: folder.join("host"), uplink: true });
+        let system = temporary.path().join("system");
+        let (folder, settings) = match system.exists() {
+            true => (temporary.path().join("data"), system_settings(&system)),
+            false => (temporary.path().join("a deep, odd & 'quoted' folder ".repeat(4)), Settings::default()),
+        };
+        let host = Host::new(Settings { folder: folder.join("host"), ..settings });
+        let peers = Arc::new(Peers::default());
         let key = std::fs::read_to_string(temporary.path().join("key.pub")).unwrap_or_default();
         let dependencies = HypervisorDependencies {
             host: host.clone(),
             images: images.clone(),
             snapshots: images.clone(),
             metadata: Arc::new(move |network| metadata_service(network, &key)),
+            dial: peers.clone(),
+            volumes: VolumeSockets::direct(),
         };
-        let settings = HypervisorSettings { driver, folder: folder.join("servers") };
+        let settings =
+            HypervisorSettings { driver, folder: folder.join("servers"), ..HypervisorSettings::default() };
         let hypervisor = Hypervisor::open(settings, dependencies).unwrap();
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         tasks.spawn(hypervisor.clone().run(stopped.clone()));
         let supervisor = host.clone();
         tasks.spawn(async move { supervisor.supervise(stopped).await });
-        Lab { hypervisor, host, images, folder, driver, stop, tasks, temporary }
+        Lab { hypervisor, host, images, folder, driver, peers, stop, tasks, temporary }
     }
 
     /// Stops the background work, as the end of Kodiak's process does.
@@ -146,7 +186,11 @@ impl Lab {
     /// Runs `ovn-nbctl` with arguments that are separated by `|`.
     async fn nbctl(&self, line: &str) -> String {
         let mut command = Process::from(self.host.command("ovn-nbctl").unwrap());
-        command.current_dir(self.folder.join("host/live"));
+        command.current_dir(if self.host.is_system() {
+            self.root().join("system")
+        } else {
+            self.folder.join("host/live")
+        });
         succeed(command.args(["--db=unix:/proc/self/cwd/nb.sock", "--timeout=60"]).args(line.split('|')))
             .await
     }
@@ -154,9 +198,14 @@ impl Lab {
     /// Creates a network that is bridged to the provider network, with a metadata port.
     pub async fn network(&self) -> NetworkId {
         let id = NetworkId::random();
+        self.add_network(&id).await;
+        id
+    }
+
+    pub async fn add_network(&self, id: &NetworkId) {
         if self.driver != Driver::Test {
             self.host.start().await.unwrap();
-            let port = metadata_port(&id);
+            let port = metadata_port(id);
             self.nbctl(&format!(
                 "ls-add|{id}|--|lsp-add|{id}|bridge|--|lsp-set-type|bridge|localnet|--|lsp-set-addresses|bridge|\
                  unknown|--|lsp-set-options|bridge|network_name={PHYSICAL_NETWORK}|--|lsp-add|{id}|{port}|--|\
@@ -164,14 +213,18 @@ impl Lab {
             ))
             .await;
         }
-        id
     }
 
     /// Creates a port whose address is 203.0.113.`number`.
     pub async fn port(&self, network: &NetworkId, number: u8) -> Nic {
         let nic = super::nic(network, number);
+        self.add_port(&nic, number).await;
+        nic
+    }
+
+    pub async fn add_port(&self, nic: &Nic, number: u8) {
         if self.driver != Driver::Test {
-            let Nic { port, mac, .. } = &nic;
+            let Nic { port, mac, network, .. } = nic;
             let options = format!(
                 "server_id=203.0.113.2,server_mac=\"fa:16:3e:00:01:01\",lease_time=3600,router=203.0.113.1,\
                  classless_static_route=\"{{{METADATA_ADDRESS}/32,0.0.0.0,0.0.0.0/0,203.0.113.1}}\""
@@ -183,7 +236,6 @@ impl Lab {
             ))
             .await;
         }
-        nic
     }
 
     pub async fn try_ssh(&self, number: u8, script: &str) -> Output {
@@ -206,6 +258,21 @@ impl Lab {
         })
         .await
     }
+}
+
+/// The settings for the daemons that `tests/guest/system-daemons` started in `folder`.
+fn system_settings(folder: &Path) -> Settings {
+    let database = |name| [format!("unix:{}/{name}.sock", folder.display())];
+    let system = serde_json::json!({
+        "libvirt_socket": folder.join("libvirt/libvirt-sock"),
+        "ovs_folder": folder,
+        "ovn_folder": folder.join("no-controller"),
+        "datapath": "netdev",
+        "bridge_mappings": {PHYSICAL_NETWORK: "br-ex"},
+    });
+    let ovn = serde_json::json!({"northbound": database("nb"), "southbound": database("sb")});
+    serde_json::from_value(serde_json::json!({"tunnel_address": "192.0.2.1", "system": system, "ovn": ovn}))
+        .unwrap()
 }
 
 pub async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {

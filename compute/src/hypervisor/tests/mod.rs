@@ -1,9 +1,13 @@
-//! Tests of the hypervisor as a whole. Those in `real` need QEMU and OVN: `make hypervisor` runs them.
+//! Tests of the hypervisor as a whole. Those in `real` and `real_migration` need QEMU and OVN: `make hypervisor` runs them.
 
 mod contract;
 mod definitions;
 mod lab;
+mod migration;
+mod peers;
 mod real;
+mod real_migration;
+mod xen;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +20,7 @@ fn guest() -> Guest {
     let image = BaseImage { id: "guest".into(), format: "qcow2".into(), virtual_size: 128 * MIB };
     Guest {
         id: ServerId::random(),
+        epoch: 1,
         name: HOSTILE_NAME.into(),
         vcpus: 1,
         memory_mib: 128,

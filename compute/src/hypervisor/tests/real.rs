@@ -16,16 +16,16 @@ use crate::model::guest::PowerState::{Running, Shutdown, Suspended, Unknown};
 use crate::model::guest::{BaseImage, BlankDisk, Command, Guest, RootDisk, VolumeDisk, VolumeId};
 
 /// The last byte of the guest's address.
-const GUEST: u8 = 10;
-const STOP: Command = Command::Stop { timeout_seconds: 300 };
+pub const GUEST: u8 = 10;
+pub const STOP: Command = Command::Stop { timeout_seconds: 300 };
 const ASK_METADATA: &str = "timeout 5 wget -qO- http://169.254.169.254/caller";
 
-async fn networked_guest(lab: &Lab) -> Guest {
+pub async fn networked_guest(lab: &Lab) -> Guest {
     let network = lab.network().await;
     Guest { nics: vec![lab.port(&network, GUEST).await], ..guest() }
 }
 
-async fn boot(lab: &Lab, guest: &Guest) {
+pub async fn boot(lab: &Lab, guest: &Guest) {
     let started = Instant::now();
     lab.expect(guest, Command::Start, Running).await;
     lab.ssh(GUEST, "true").await;
@@ -33,11 +33,14 @@ async fn boot(lab: &Lab, guest: &Guest) {
 }
 
 /// Exports a file that begins with `content` as a volume, until the process is dropped.
-async fn volume(folder: &std::path::Path, content: &str) -> (VolumeDisk, tokio::process::Child) {
+pub async fn volume(folder: &std::path::Path, content: &str) -> (VolumeDisk, tokio::process::Child) {
     let (file, socket) = (folder.join("volume"), folder.join("volume.sock"));
     std::fs::write(&file, format!("{content}\n{}", "\0".repeat(MIB as usize - content.len() - 1))).unwrap();
     let mut server = tokio::process::Command::new("qemu-nbd");
-    server.args(["-t", "-f", "raw", "-x", "volume", "-k"]).args([&socket, &file]).kill_on_drop(true);
+    server
+        .args(["-t", "--shared=2", "-f", "raw", "-x", "volume", "-k"])
+        .args([&socket, &file])
+        .kill_on_drop(true);
     let server = server.spawn().unwrap();
     until("the volume's socket", async || socket.exists().then_some(())).await;
     let volume = VolumeDisk {
