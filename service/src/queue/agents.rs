@@ -6,6 +6,20 @@
 //!
 //! An agent that is away is waited for as long as the job may take. When its stream ends, it gives up what it was doing, and does it again
 //! for whoever asks next: steps stand that anyhow. Whoever makes the connections has both ends ping each other, so that a machine that is gone is noticed.
+//!
+//! There are two ways to run a stream:
+//!
+//! - [`Agents::serve`] and [`Agent::run`] carry only steps, for a worker that runs all the time.
+//! - [`serve_session`] and [`Agent::run_sessions`] run it as a [`Session`], which has a protocol version, a fencing epoch,
+//!   state reports and a worker of its own. An agent can then move between several processes.
+
+mod agent;
+mod session;
+#[cfg(test)]
+mod session_tests;
+mod transport;
+mod uplink;
+mod wire;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,69 +28,29 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
-use http::uri::{PathAndQuery, Uri};
-use hyper::body::Incoming;
-use hyper::client::conn::http2::SendRequest;
 use parking_lot::Mutex;
-use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
-use tracing::Instrument;
 
-use super::store::Failure;
 use super::{Event, Queue, Task};
 use crate::db::Write;
 use crate::error::{Error, Result};
 use crate::request;
+use wire::{Order, Report};
+
+pub use agent::Agent;
+pub use session::{Session, SessionHandler, serve_session};
+pub use transport::{http2_client, http2_server};
+pub use uplink::{Reporter, Uplink};
+pub use wire::MAX_PAYLOAD;
 
 /// The method that the stream is a call of.
 pub const PATH: &str = "/kodiak.Agents/Work";
-/// How often an agent tries to reach the queue.
-const RETRY: Duration = Duration::from_secs(1);
 /// Messages that are on their way to an agent.
 const WAITING: usize = 1_024;
-
-/// What an agent is asked to do.
-#[derive(Clone, PartialEq, Message)]
-struct Order {
-    /// Its answer names it.
-    #[prost(uint64, tag = "1")]
-    call: u64,
-    #[prost(string, tag = "2")]
-    task: String,
-    /// Empty: nobody waits for this call any more.
-    #[prost(string, tag = "3")]
-    step: String,
-    #[prost(bool, tag = "4")]
-    undo: bool,
-    /// The task, as JSON.
-    #[prost(string, tag = "5")]
-    data: String,
-    /// Id of the client's request that it is for.
-    #[prost(string, optional, tag = "6")]
-    request: Option<String>,
-}
-
-/// What an agent says: at first its topic, then what came of each call.
-#[derive(Clone, PartialEq, Message)]
-struct Report {
-    #[prost(uint64, tag = "1")]
-    call: u64,
-    #[prost(string, tag = "2")]
-    topic: String,
-    /// The task as the step left it.
-    #[prost(string, tag = "3")]
-    data: String,
-    /// Of the error; zero if there is none.
-    #[prost(uint32, tag = "4")]
-    status: u32,
-    #[prost(string, tag = "5")]
-    error: String,
-}
 
 type Answer = oneshot::Sender<Result<String>>;
 
@@ -98,6 +72,12 @@ impl Link {
     fn take(&self, call: u64) -> Option<Answer> {
         self.calls.lock().as_mut()?.remove(&call)
     }
+
+    /// Passes a step's result to its caller, if that still waits.
+    fn deliver(&self, report: Report) {
+        let Some(answer) = self.take(report.call) else { return };
+        let _ = answer.send(wire::outcome(report.status, &report.error).map(|()| report.data));
+    }
 }
 
 /// The agents that are connected to this process.
@@ -113,7 +93,7 @@ struct Parts {
 impl Agents {
     /// What the worker of a topic works with.
     pub fn hand(&self, topic: &str) -> Arc<Hand> {
-        Arc::new(Hand { agents: self.clone(), topic: topic.to_owned() })
+        Arc::new(Hand { agents: self.clone(), topic: topic.to_owned(), needs_step_names: false })
     }
 
     /// Serves an agent until it is gone. `may` says whether whoever is at the other end, as its certificate says, does the work
@@ -135,9 +115,7 @@ impl Agents {
     /// Takes what an agent says until it says nothing more.
     async fn listen(self, topic: String, link: Arc<Link>, mut reports: Streaming<Report>) {
         while let Some(Ok(report)) = reports.next().await {
-            let Some(answer) = link.take(report.call) else { continue };
-            let failure = Failure { status: report.status.into(), text: report.error };
-            let _ = answer.send(if report.status == 0 { Ok(report.data) } else { Err(failure.error()) });
+            link.deliver(report);
         }
         self.0.links.send_if_modified(|links| {
             // A new stream of the same agent may have taken its place.
@@ -189,12 +167,18 @@ impl tonic::server::StreamingService<Report> for Door {
 pub struct Hand {
     agents: Agents,
     topic: String,
+    /// A session refuses tasks without [`Task::STEP_NAMES`].
+    needs_step_names: bool,
 }
 
 impl Hand {
     /// The task as the step left it. If the agent goes away meanwhile, it is asked again when it is back.
-    async fn perform<T: Task>(&self, task: &T, step: T::Step, undo: bool) -> Result<T> {
+    pub async fn perform<T: Task>(&self, task: &T, step: T::Step, undo: bool) -> Result<T> {
+        if self.needs_step_names && T::STEP_NAMES.len() != T::STEPS.len() {
+            return Err(Error::Invalid(format!("Task {} needs STEP_NAMES to run on an agent.", T::NAME)));
+        }
         let data = serde_json::to_string(task).map_err(Error::internal)?;
+        wire::check_size(T::NAME, data.len())?;
         let mut links = self.agents.0.links.subscribe();
         loop {
             let link = links.wait_for(|links| links.contains_key(&self.topic)).await;
@@ -207,10 +191,11 @@ impl Hand {
             let order = Order {
                 call,
                 task: T::NAME.into(),
-                step: format!("{step:?}"),
+                step: wire::step_name::<T>(step),
                 undo,
                 data: data.clone(),
                 request: request::id().map(|id| id.to_string()),
+                ..Order::default()
             };
             let sent = link.orders.send(order).await.is_ok();
             if sent && let Ok(answer) = answered.await {
@@ -245,6 +230,7 @@ pub struct ByAgent<T>(pub T);
 impl<T: Task> Task for ByAgent<T> {
     const NAME: &'static str = T::NAME;
     const STEPS: &'static [T::Step] = T::STEPS;
+    const STEP_NAMES: &'static [&'static str] = T::STEP_NAMES;
     const DEADLINE: Duration = T::DEADLINE;
     const ATTEMPTS: u32 = T::ATTEMPTS;
 
@@ -267,138 +253,5 @@ impl<T: Task> Task for ByAgent<T> {
 
     async fn follow_up(&self, event: Event<'_, T::Step>, db: &mut Write, queue: &Queue) -> Result<()> {
         self.0.follow_up(event, db, queue).await
-    }
-}
-
-type Doer<S> = fn(Arc<S>, Order) -> BoxFuture<'static, Result<String>>;
-
-/// Does the work of a topic on a machine without the database.
-pub struct Agent<S> {
-    topic: String,
-    service: Arc<S>,
-    tasks: HashMap<&'static str, Doer<S>>,
-}
-
-impl<S: Send + Sync + 'static> Agent<S> {
-    /// One for a topic, which has no other.
-    pub fn new(topic: &str, service: Arc<S>) -> Agent<S> {
-        Agent { topic: topic.to_owned(), service, tasks: HashMap::new() }
-    }
-
-    /// Does the steps of such tasks.
-    pub fn does<T: Task<Service = S>>(mut self) -> Agent<S> {
-        self.tasks.insert(T::NAME, |service, order| Box::pin(perform::<T>(service, order)));
-        self
-    }
-
-    /// Works until `stop` changes. `connect` makes an HTTP/2 connection to a process with the queue.
-    pub async fn run<E, C>(self, connect: impl Fn() -> C, mut stop: watch::Receiver<bool>)
-    where
-        E: std::fmt::Display,
-        C: Future<Output = Result<SendRequest<Body>, E>>,
-    {
-        let work = async {
-            loop {
-                let ended = match connect().await {
-                    Ok(connection) => {
-                        self.work(connection).await.map_err(|status| status.message().to_owned())
-                    }
-                    Err(error) => Err(error.to_string()),
-                };
-                if let Err(error) = ended {
-                    tracing::warn!(error, topic = self.topic, "agent's connection to the job queue failed");
-                }
-                tokio::time::sleep(RETRY).await;
-            }
-        };
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => {}
-            () = work => {}
-        }
-    }
-
-    /// Until the stream ends. What is under way then is given up.
-    pub(super) async fn work(&self, connection: SendRequest<Body>) -> Result<(), Status> {
-        let mut client =
-            tonic::client::Grpc::with_origin(Connection(connection), Uri::from_static("https://kodiak"));
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (reports, said) = mpsc::channel(WAITING);
-        let hello = Report { topic: self.topic.clone(), ..Report::default() };
-        let said = stream::unfold(said, async |mut said| said.recv().await.map(|report| (report, said)));
-        let said = tonic::Request::new(stream::iter([hello]).chain(said));
-        let (path, codec) = (PathAndQuery::from_static(PATH), ProstCodec::<Report, Order>::default());
-        let mut orders = client.streaming(said, path, codec).await?.into_inner();
-        let (mut running, mut calls) = (JoinSet::new(), HashMap::new());
-        while let Some(order) = orders.message().await? {
-            while running.try_join_next().is_some() {}
-            calls.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
-            if order.step.is_empty() {
-                calls.remove(&order.call).inspect(tokio::task::AbortHandle::abort);
-                continue;
-            }
-            let (call, done, reports) = (order.call, self.perform(order), reports.clone());
-            let work = async move {
-                let report = match done.await {
-                    Ok(data) => Report { call, data, ..Report::default() },
-                    Err(error) => {
-                        let Failure { status, text } = Failure::from(&error);
-                        let status = u32::try_from(status).unwrap_or(500);
-                        Report { call, status, error: text, ..Report::default() }
-                    }
-                };
-                let _ = reports.send(report).await;
-            };
-            calls.insert(call, running.spawn(work));
-        }
-        Ok(())
-    }
-
-    fn perform(&self, order: Order) -> BoxFuture<'static, Result<String>> {
-        match self.tasks.get(order.task.as_str()) {
-            Some(perform) => {
-                let request: Option<Arc<str>> = order.request.as_deref().map(Arc::from);
-                let span = tracing::info_span!(
-                    "step",
-                    task = order.task,
-                    step = order.step,
-                    request = request.as_deref()
-                );
-                let work = perform(self.service.clone(), order);
-                Box::pin(request::on_behalf(request, work).instrument(span))
-            }
-            // During an upgrade it may come to know it.
-            None => {
-                let unknown = Error::Unavailable(format!("The agent does not support task {}.", order.task));
-                Box::pin(async { Err(unknown) })
-            }
-        }
-    }
-}
-
-async fn perform<T: Task>(service: Arc<T::Service>, order: Order) -> Result<String> {
-    let mut task: T = serde_json::from_str(&order.data).map_err(Error::internal)?;
-    let step = T::STEPS.iter().find(|step| format!("{step:?}") == order.step);
-    let step = *step.ok_or_else(|| Error::internal(format!("{} has no step {}", order.task, order.step)))?;
-    match order.undo {
-        false => task.act(step, &service).await?,
-        true => task.undo(step, &service).await?,
-    }
-    serde_json::to_string(&task).map_err(Error::internal)
-}
-
-/// hyper's connection as tonic wants it.
-struct Connection(SendRequest<Body>);
-
-impl tonic::client::GrpcService<Body> for Connection {
-    type ResponseBody = Incoming;
-    type Error = hyper::Error;
-    type Future = BoxFuture<'static, hyper::Result<http::Response<Incoming>>>;
-
-    fn poll_ready(&mut self, context: &mut std::task::Context<'_>) -> std::task::Poll<hyper::Result<()>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(self.0.send_request(request))
     }
 }

@@ -44,7 +44,7 @@ mod worker;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -101,13 +101,16 @@ struct Parts {
     lengths: Arc<Mutex<HashMap<String, i64>>>,
     /// Microseconds by which the database's clock is ahead of this machine's: leases go by one clock.
     ahead: Arc<AtomicI64>,
+    /// Set by the first worker of an agent session. From then on [`Queue::background`] polls for all of them.
+    has_sessions: Arc<AtomicBool>,
 }
 
 impl Queue {
     /// Opens it over the database of the control plane. [`Queue::background`] has to run as well.
     pub async fn open(settings: QueueSettings, db: Database) -> Result<Queue> {
         let signals = Arc::new(Signals::new(db.postgres().is_some()));
-        let parts = Parts { db, settings, signals, lengths: Arc::default(), ahead: Arc::default() };
+        let (lengths, ahead, has_sessions) = (Arc::default(), Arc::default(), Arc::default());
+        let parts = Parts { db, settings, signals, lengths, ahead, has_sessions };
         let queue = Queue(Arc::new(parts));
         queue.look_at_clock().await?;
         queue.measure().await?;

@@ -85,7 +85,8 @@ impl Signals {
         }
     }
 
-    fn heard(&self, signal: &Signal) {
+    /// Wakes the listeners of this process only.
+    pub fn heard(&self, signal: &Signal) {
         if let Some(listeners) = self.listeners.lock().get(signal) {
             listeners.send_replace(());
         }

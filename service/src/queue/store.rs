@@ -209,6 +209,23 @@ pub async fn release(db: &mut Write, worker: &str, now: Timestamp) -> Result<()>
     Ok(())
 }
 
+/// Ends every lease of a topic. The workers that held them can record nothing more.
+pub async fn revoke_leases(db: &mut Write, topic: &str, now: Timestamp) -> Result<()> {
+    let sql = format!(
+        "UPDATE jobs SET worker = NULL, due = $2, epoch = epoch + 1, attempts = attempts - 1 WHERE id IN (
+            SELECT id FROM jobs WHERE topic = $1 AND worker IS NOT NULL AND due IS NOT NULL {})",
+        db.skip_locked()
+    );
+    execute(db, AssertSqlSafe(sql), values![topic, now]).await?;
+    Ok(())
+}
+
+/// The topics that have a job to claim.
+pub async fn due_topics(db: &mut Connection, now: Timestamp) -> Result<Vec<String>> {
+    let found = rows(db, "SELECT DISTINCT topic FROM jobs WHERE due <= $1", values![now]).await?;
+    Ok(found.iter().map(|row| row.get("topic")).collect::<Result<_, _>>()?)
+}
+
 pub async fn reassign(db: &mut Connection, id: &str, from: &str, to: &str) -> Result<()> {
     execute(db, "UPDATE jobs SET topic = $1 WHERE id = $2 AND topic = $3", values![to, id, from]).await?;
     Ok(())

@@ -27,6 +27,9 @@ pub trait Task: Serialize + DeserializeOwned + Send + Sync + 'static {
     const NAME: &'static str;
     /// The steps, in their order. Their names are in the database, too.
     const STEPS: &'static [Self::Step];
+    /// The names by which an [agent](super::agents) is told the steps, in the order of [`Task::STEPS`]. They must not change
+    /// between releases. A task that runs in a [`Session`](super::agents::Session) must declare them.
+    const STEP_NAMES: &'static [&'static str] = &[];
     /// From the moment it is made; what is not done then is undone.
     const DEADLINE: Duration = Duration::from_secs(3600);
     /// Times that a step is tried before the task is undone.

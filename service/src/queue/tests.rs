@@ -55,6 +55,7 @@ pub(super) struct House {
 impl Task for House {
     const NAME: &'static str = "test.house";
     const STEPS: &'static [Step] = &[Step::Reserve, Step::Build, Step::Light];
+    const STEP_NAMES: &'static [&'static str] = &["reserve", "build", "light"];
 
     type Step = Step;
     type Service = Site;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::{Queue, SILENCE, TopicStatus, store};
+use super::signals::Signal;
+use super::{LOOK, Queue, SILENCE, TopicStatus, store};
 use crate::Result;
 use crate::clock::Timestamp;
 use crate::db::row;
@@ -26,8 +27,27 @@ impl Queue {
                 _ = stop.changed() => {}
                 () = self.0.signals.carry(&self.0.db) => {}
                 () = self.look_after() => {}
+                () = self.poll_for_sessions() => {}
             }
         })
+    }
+
+    /// One query a second finds retries, expired leases and lost wake-ups for the workers of all agent sessions.
+    async fn poll_for_sessions(&self) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            if !self.0.has_sessions.load(Ordering::Relaxed) {
+                continue;
+            }
+            match self.due_topics().await {
+                Ok(due) => due.into_iter().for_each(|topic| self.0.signals.heard(&Signal::Topic(topic))),
+                Err(error) => tracing::debug!(%error, "failed to look for due jobs"),
+            }
+        }
+    }
+
+    async fn due_topics(&self) -> Result<Vec<String>> {
+        store::due_topics(&mut *self.0.db.read().await?, self.now()).await
     }
 
     async fn look_after(&self) {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -30,6 +31,8 @@ pub struct Worker<S> {
     context: Context<S>,
     concurrency: usize,
     tasks: HashMap<&'static str, Runner<S>>,
+    /// See [`Session::worker`](super::agents::Session::worker).
+    is_for_session: bool,
 }
 
 /// What jobs run with.
@@ -58,7 +61,13 @@ impl<S: Send + Sync + 'static> Worker<S> {
     pub fn new(queue: &Queue, topic: &str, service: Arc<S>, stop: watch::Receiver<bool>) -> Worker<S> {
         let worker = Uuid::new_v4().simple().to_string().into();
         let context = Context { queue: queue.clone(), topic: topic.into(), worker, service, stop };
-        Worker { context, concurrency: CONCURRENCY, tasks: HashMap::new() }
+        Worker { context, concurrency: CONCURRENCY, tasks: HashMap::new(), is_for_session: false }
+    }
+
+    pub(super) fn for_session(mut self) -> Worker<S> {
+        self.context.queue.0.has_sessions.store(true, Ordering::Relaxed);
+        self.is_for_session = true;
+        self
     }
 
     /// Does such tasks. Workers of a topic all do the same ones.
@@ -82,7 +91,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
             () = self.work(&mut running) => {}
         }
         let ended = async { while running.join_next().await.is_some() {} };
-        if timeout(DRAIN, ended).await.is_err() {
+        // The steps of a session that has ended cannot finish.
+        let drain = if self.is_for_session { Duration::ZERO } else { DRAIN };
+        if timeout(drain, ended).await.is_err() {
             running.shutdown().await;
         }
         let Context { queue, worker, .. } = self.context;
@@ -101,8 +112,11 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let mut greeted: Option<Instant> = None;
         // Whether there may be more than was taken.
         let mut more = true;
+        if self.is_for_session {
+            self.revoke_leases().await;
+        }
         loop {
-            if greeted.is_none_or(|greeted| greeted.elapsed() >= GREETING) {
+            if !self.is_for_session && greeted.is_none_or(|greeted| greeted.elapsed() >= GREETING) {
                 self.greet().await;
                 greeted = Some(Instant::now());
             }
@@ -122,8 +136,18 @@ impl<S: Send + Sync + 'static> Worker<S> {
             tokio::select! {
                 _ = news.changed() => more = true,
                 _ = running.join_next(), if more && !running.is_empty() => {}
-                () = tokio::time::sleep(LOOK) => more = true,
+                () = tokio::time::sleep(LOOK), if !self.is_for_session => more = true,
             }
+        }
+    }
+
+    async fn revoke_leases(&self) {
+        let Context { queue, topic, .. } = self.context.clone();
+        let revoked = queue.0.db.beside((topic, queue.now()), |(topic, now), db| {
+            Box::pin(async move { store::revoke_leases(db, topic, *now).await })
+        });
+        if let Err(error) = revoked.await {
+            tracing::warn!(%error, "failed to take over job leases; the jobs resume when the leases expire");
         }
     }
 
