@@ -101,6 +101,13 @@ pub const FULL: &str = "There is no room left";
 const DATABASE_UNAVAILABLE: &str = "The database is unavailable or timed out.";
 pub(crate) const DATABASE_TIMED_OUT: &str = "The database operation timed out.";
 pub(crate) const TRANSACTION_FAILED: &str = "The database transaction failed.";
+pub(crate) const POSTGRES_UNREACHABLE: &str = "PostgreSQL is unreachable";
+
+/// Whether a formatted error was caused by a database outage.
+pub(crate) fn mentions_outage(text: &str) -> bool {
+    let messages = [DATABASE_UNAVAILABLE, DATABASE_TIMED_OUT, TRANSACTION_FAILED, POSTGRES_UNREACHABLE];
+    messages.iter().any(|message| text.contains(message))
+}
 
 impl Error {
     /// Whether the database was unreachable or too slow. A write that failed this way may have been committed.

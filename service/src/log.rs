@@ -1,19 +1,25 @@
 //! What this process logs, which can be changed while it runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
-use tracing::callsite::rebuild_interest_cache;
+use tracing::callsite::{Identifier, rebuild_interest_cache};
+use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
-use tracing::{Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::Context;
 
+use crate::error::mentions_outage;
+
 /// The lines of all requests. Who wants to see more of the whole process does not mean these.
 pub const ACCESS: &str = "kodiak::access";
+/// Each place in the code warns about a database outage at most this often.
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Decides it, as a layer over what writes the lines. Clones are the same one; one that is no layer of anything only remembers.
 #[derive(Clone, Default)]
@@ -25,6 +31,16 @@ struct Parts {
     levels: BTreeMap<String, LevelFilter>,
     /// Those that have had something to say.
     known: BTreeSet<&'static str>,
+    outage_warnings: HashMap<Identifier, Instant>,
+}
+
+/// Set if a field of an event names a database outage.
+struct IsOutage(bool);
+
+impl Visit for IsOutage {
+    fn record_debug(&mut self, _: &Field, value: &dyn std::fmt::Debug) {
+        self.0 = self.0 || mentions_outage(&format!("{value:?}"));
+    }
 }
 
 impl Parts {
@@ -41,7 +57,7 @@ impl Log {
         let mut levels: BTreeMap<String, LevelFilter> =
             targets.iter().map(|(begin, level)| (begin.to_owned(), level)).collect();
         levels.insert(String::new(), targets.default_level().unwrap_or(LevelFilter::OFF));
-        Ok(Log(Arc::new(RwLock::new(Parts { levels, known: BTreeSet::new() }))))
+        Ok(Log(Arc::new(RwLock::new(Parts { levels, ..Parts::default() }))))
     }
 
     /// From which level on each part logs whose name begins so.
@@ -78,6 +94,24 @@ impl<S: Subscriber> Layer<S> for Log {
         *about.level() <= self.0.read().level(about.target())
     }
 
+    /// Every retry loop fails during a database outage. The connection pool logs when it begins and ends.
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let mut is_outage = IsOutage(false);
+        if *event.metadata().level() == Level::WARN {
+            event.record(&mut is_outage);
+        }
+        if !is_outage.0 {
+            return true;
+        }
+        let (mut parts, place) = (self.0.write(), event.metadata().callsite());
+        let is_due =
+            parts.outage_warnings.get(&place).is_none_or(|at| at.elapsed() >= OUTAGE_WARNING_INTERVAL);
+        if is_due {
+            parts.outage_warnings.insert(place, Instant::now());
+        }
+        is_due
+    }
+
     fn max_level_hint(&self) -> Option<LevelFilter> {
         self.0.read().levels.values().max().copied()
     }
@@ -87,7 +121,6 @@ impl<S: Subscriber> Layer<S> for Log {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use tracing::Event;
     use tracing_subscriber::layer::SubscriberExt;
 
     use super::*;
@@ -128,6 +161,23 @@ mod tests {
             log.set("", LevelFilter::ERROR);
             assert_eq!(logged(), 0);
         });
+    }
+
+    #[test]
+    fn each_place_warns_once_a_minute_about_a_database_outage() {
+        let _alone = ALONE.lock();
+        let lines = Arc::new(AtomicUsize::new(0));
+        let log = Log::new("info").unwrap();
+        let subscriber = tracing_subscriber::registry().with(Lines(lines.clone())).with(log);
+        let error = crate::Error::from(sqlx::Error::PoolClosed);
+        tracing::subscriber::with_default(subscriber, || {
+            for _ in 0..10 {
+                tracing::warn!(%error, "one loop failed");
+                tracing::warn!(?error, "another loop failed");
+                tracing::warn!(error = "disk full", "unrelated");
+            }
+        });
+        assert_eq!(lines.load(Ordering::Relaxed), 12);
     }
 
     #[test]

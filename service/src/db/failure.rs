@@ -57,6 +57,14 @@ pub(super) fn unreachable(message: String) -> sqlx::Error {
     io::Error::new(ErrorKind::NotConnected, message).into()
 }
 
+/// The message without sqlx's prefix for I/O errors.
+pub(super) fn cause(error: &sqlx::Error) -> String {
+    match error {
+        sqlx::Error::Io(cause) => cause.to_string(),
+        error => error.to_string(),
+    }
+}
+
 /// Replaces the errors that a misconfigured PgBouncer causes with the setting that fixes them.
 pub(super) fn explain_pooler(error: sqlx::Error) -> sqlx::Error {
     let Some(message) = error.as_database_error().map(|error| error.message()) else { return error };

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::timeouts::{self, CONNECT, PING, WAIT};
 use super::url::{self, Server};
 use super::{failure, row};
+use crate::error::POSTGRES_UNREACHABLE;
 use crate::values;
 
 /// The pause between two attempts to connect.
@@ -88,7 +89,7 @@ impl Postgres {
                     Err(error) if !failure::is_transient(&error) && !pool.connections.is_closed() => {
                         return Err(error);
                     }
-                    Err(error) => self.replace(&pool, started, &error.to_string()),
+                    Err(error) => self.replace(&pool, started, &failure::cause(&error)),
                 }
             }
         };
@@ -109,7 +110,7 @@ impl Postgres {
                     let changed =
                         changes.wait_for(|state| !matches!(state, State::Down(same) if *same == until));
                     if Instant::now() >= until || timeout_at(until, changed).await.is_err() {
-                        return Err(failure::unreachable("PostgreSQL is unreachable".to_owned()));
+                        return Err(failure::unreachable(POSTGRES_UNREACHABLE.to_owned()));
                     }
                 }
                 State::Closed => return Err(sqlx::Error::PoolClosed),
@@ -213,7 +214,7 @@ async fn reconnect(postgres: Weak<Postgres>, last: usize) {
             }
             Err(error) if error.to_string() == reported => {}
             Err(error) => {
-                tracing::warn!(%error, "the database is unreachable; retrying");
+                tracing::warn!(error = failure::cause(&error), "the database is unreachable; retrying");
                 reported = error.to_string();
             }
         }
@@ -283,7 +284,7 @@ impl Pool {
             timeout(PING, connection.ping()).await.unwrap_or_else(|_| Err(failure::timed_out()))
         {
             drop(connection.detach());
-            return Err(failure::unreachable(error.to_string()));
+            return Err(failure::unreachable(failure::cause(&error)));
         }
         self.acquired.fetch_add(1, Ordering::Relaxed);
         Ok(connection)

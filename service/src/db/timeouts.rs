@@ -55,7 +55,7 @@ pub(super) fn session_settings() -> String {
     format!(
         "SET idle_in_transaction_session_timeout = {}; SET lock_timeout = {}; SET statement_timeout = {}; \
          SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; \
-         SET tcp_user_timeout = 11000",
+         SET tcp_user_timeout = 11000; SET client_min_messages = warning",
         IDLE_TRANSACTION.as_millis(),
         LOCK.as_millis(),
         STATEMENT.as_millis(),
