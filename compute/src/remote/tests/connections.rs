@@ -1,0 +1,118 @@
+//! Sessions and tunnels across several gateways.
+
+use super::*;
+
+#[tokio::test]
+async fn a_tunnel_carries_both_directions_and_finds_its_gateway() {
+    on_each_cloud(async |cloud| {
+        let southbound = Backend { has_southbound: true, ..Backend::default() };
+        let (_plain, central) =
+            (cloud.gateway().await, cloud.gateway_with(GatewaySettings::default(), southbound).await);
+        let client = cloud.enrol("h1").await;
+        let mut stream = client.dial(Tunnel::Southbound).await.unwrap();
+        assert_eq!(greeting(&mut stream).await, "h1");
+        let (mut read, mut write) = tokio::io::split(stream);
+        let (sent, mut received) = ((0..=250).cycle().take(1 << 20).collect::<Vec<u8>>(), Vec::new());
+        let send = async {
+            write.write_all(&sent).await?;
+            write.shutdown().await
+        };
+        tokio::try_join!(send, read.read_to_end(&mut received)).unwrap();
+        assert!(received == sent);
+
+        let callback = Tunnel::Callback { gateway: central.address.clone(), ticket: "t".into() };
+        assert_fails(client.dial(callback).await, 403, "Not yours.");
+        let node = NodeDial::new(cloud.db.clone(), cloud.vault.clone(), "Control 1");
+        assert_eq!(greeting(&mut node.dial(Tunnel::Southbound).await.unwrap()).await, "Control 1");
+        central.running.stop().await;
+        assert_fails(client.dial(Tunnel::Southbound).await, 503, "Not here.");
+        assert!(client.dial(Tunnel::Images).await.is_ok());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn removal_cuts_the_session_and_the_tunnels_on_every_gateway() {
+    on_each_cloud(async |cloud| {
+        let nodes = [cloud.gateway().await, cloud.gateway().await];
+        let (client, bystander) = (cloud.enrol("h1").await, cloud.enrol("h2").await);
+        let mut tunnels = Vec::new();
+        for node in &nodes {
+            tunnels.push(tunnel_with(node, client.tls()).await.unwrap());
+        }
+        let mut kept = bystander.dial(Tunnel::Images).await.unwrap();
+        let (agent, mut gateway) = (Running::agent(&client), client.gateway());
+        gateway.wait_for(Option::is_some).await.unwrap();
+
+        assert_eq!(cloud.hosts.remove("h1", false).await.unwrap(), 0);
+        for mut tunnel in tunnels {
+            assert!(tunnel.read_to_end(&mut Vec::new()).await.is_err());
+        }
+        gateway.wait_for(Option::is_none).await.unwrap();
+        agent.stop().await;
+        assert_eq!(greeting(&mut kept).await, "h2");
+        kept.write_all(b"still here\n").await.unwrap();
+        kept.flush().await.unwrap();
+        assert_eq!(greeting(&mut kept).await, "still here");
+
+        // Joining again does not revive the old key.
+        let again = cloud.enrol("h1").await;
+        assert_fails(client.dial(Tunnel::Images).await, 403, "revoked");
+        assert!(!opens_session(client.connect().await.unwrap(), "h1").await);
+        assert!(opens_session(again.connect().await.unwrap(), "h1").await);
+        assert_eq!(cloud.hosts.list().await.unwrap()[0].session, 3);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_host_fails_over_to_a_gateway_that_started_after_it_joined() {
+    on_each_cloud(async |cloud| {
+        let first = cloud.gateway().await;
+        let client = cloud.enrol("h1").await;
+        let second = cloud.gateway().await;
+        let agent = Running::agent(&client);
+        let folder = Folder(cloud.path("h1"));
+        until(async || folder.gateways().unwrap().len(), |count: &usize| *count == 2).await;
+        let old = first.backend.session(1).await;
+        first.running.stop().await;
+
+        let new = second.backend.session(2).await;
+        assert_eq!(*client.gateway().borrow(), Some(second.address.clone()));
+        let mut db = cloud.db.read().await.unwrap();
+        assert_fails(old.check(&mut db).await, 409, "superseded");
+        new.check(&mut db).await.unwrap();
+        agent.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_session_ends_the_old_one() {
+    on_each_cloud(async |cloud| {
+        let node = cloud.gateway().await;
+        let client = cloud.enrol("h1").await;
+        let agent = Running::agent(&client);
+        let old = node.backend.session(1).await;
+        let twin = Client::open(&cloud.path("h1")).unwrap();
+        assert!(opens_session(twin.connect().await.unwrap(), "h1").await);
+        old.stream.ended().await;
+        node.backend.session(3).await;
+        agent.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_full_gateway_refuses_until_a_connection_closes() {
+    on_each_cloud(async |cloud| {
+        let settings = GatewaySettings { max_connections: 1, ..GatewaySettings::default() };
+        let _node = cloud.gateway_with(settings, Backend::default()).await;
+        let client = cloud.enrol("h1").await;
+        let first = client.dial(Tunnel::Images).await.unwrap();
+        assert_fails(client.dial(Tunnel::Images).await, 503, "max_connections");
+        drop(first);
+        until(async || client.dial(Tunnel::Images).await.is_ok(), |is_open: &bool| *is_open).await;
+    })
+    .await;
+}
