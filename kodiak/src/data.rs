@@ -1,8 +1,10 @@
 //! The data folder that `kodiak up` makes: devices, rings, credentials, configuration.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::commands::addresses::Addresses;
+use crate::commands::host;
 use crate::control_plane::descriptor::{NewService, SERVICES};
 use crate::settings::{ClusterSettings, LISTING_ROWS, MetricsSettings, ProxySettings, Settings};
 
@@ -76,7 +79,27 @@ fn check_unused(data: &Path) -> Result<()> {
          completed. Run that command again. If this node was a working member, restore {CONFIG} from a backup. \
          For a standalone store, choose another directory with --data"
     );
+    ensure!(
+        !data.join(host::folder::JOINING).exists() && !data.join(host::folder::CONFIG).exists(),
+        "{folder} is for a hypervisor host, but `kodiak host join` has not completed. Run that command again. For a \
+         store, choose another directory with --data"
+    );
     Ok(())
+}
+
+/// The data folder of the command line, if clap has rejected that and it is this subcommand with flags.
+pub fn folder_of_rejected(command: [&str; 2]) -> Option<PathBuf> {
+    let words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // Without flags, the operator only wants to see the usage.
+    if words.len() <= 2 || words[..2] != command {
+        return None;
+    }
+    let flag =
+        words.iter().enumerate().find_map(|(index, word)| match word.as_bytes().strip_prefix(b"--data")? {
+            [] => words.get(index + 1).filter(|value| !value.as_bytes().starts_with(b"-")).map(PathBuf::from),
+            rest => rest.strip_prefix(b"=").map(|value| OsStr::from_bytes(value).into()),
+        });
+    Some(flag.or_else(|| std::env::var_os("KODIAK_DATA").map(PathBuf::from)).unwrap_or_else(default_folder))
 }
 
 /// Makes a data folder, unless it is there; if it was made, what the services chose, for a person. The configuration is

@@ -85,6 +85,9 @@ enum Command {
     /// Add, reweight, remove and reset cluster devices.
     #[command(subcommand)]
     Device(commands::device::DeviceCommand),
+    /// Join, run, list, drain and remove hypervisor hosts.
+    #[command(subcommand)]
+    Host(commands::host::HostCommand),
     /// Bootstrap the identity service, rotate token keys or restore a database backup.
     #[command(subcommand)]
     Identity(commands::identity::IdentityCommand),
@@ -110,6 +113,7 @@ fn main() -> std::process::ExitCode {
     let arguments = Arguments::try_parse().unwrap_or_else(|error| {
         if error.use_stderr() {
             commands::cluster::mark_rejected_join();
+            commands::host::mark_rejected_join();
         }
         error.exit()
     });
@@ -125,6 +129,7 @@ fn main() -> std::process::ExitCode {
         Command::Cluster(cluster) => commands::cluster::run(cluster),
         Command::Node(node) => commands::node::run(node),
         Command::Device(device) => commands::device::run(device),
+        Command::Host(host) => commands::host::run(host),
         Command::Identity(identity) => commands::identity::run(identity),
         Command::Keyring(keyring) => commands::keyring::run(keyring),
         Command::Queue(queue) => commands::queue::run(queue),

@@ -1,13 +1,17 @@
 //! `kodiak doctor`: checks whether this machine can run servers.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 use clap::Args;
-use kodiak_host::Check;
+use kodiak_compute::HostClient;
+use kodiak_host::{Check, Host, Role};
 use serde::Serialize;
 
+use crate::commands::host::folder;
 use crate::control_plane::compute;
-use crate::operator;
 use crate::output::say;
+use crate::{data, operator};
 
 const EXAMPLES: &str = "Example: kodiak doctor
 The exit status is 1 if something is missing. The object store and the other services need none of this.";
@@ -16,6 +20,10 @@ The exit status is 1 if something is missing. The object store and the other ser
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Doctor {
+    /// Data directory. If it is a hypervisor host's, only what its host.toml needs is checked. Default:
+    /// `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -42,7 +50,13 @@ fn libvirt_support() -> Check {
 /// Prints each check, and how to fix those that fail.
 pub fn run(arguments: Doctor) -> Result<()> {
     let mut checks = vec![libvirt_support()];
-    checks.extend(kodiak_host::prerequisites());
+    let data = arguments.data.unwrap_or_else(data::default_folder);
+    if folder::is_host(&data) {
+        let role = Role::Joined(HostClient::open(&data.join(folder::CREDENTIALS))?.name().into());
+        checks.extend(Host::with_role(folder::load(&data)?.host, role).prerequisites());
+    } else {
+        checks.extend(kodiak_host::prerequisites());
+    }
     let failed = checks.iter().filter(|check| !check.ok).count();
     let kvm = operator::runtime()?.block_on(kodiak_host::probe_kvm());
     let report = Report { ok: failed == 0, kvm, checks };

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use kodiak_host::Host;
 
+use crate::commands::host::folder as joined;
 use crate::endpoints::Endpoints;
 use crate::output::{complain, say};
 use crate::settings::Settings;
@@ -43,6 +44,10 @@ pub fn run(arguments: Down) -> Result<()> {
         restart(&folder)?;
     }
     let idle = if folder.exists() { data::lock(&folder)?.map(Some) } else { Some(None) };
+    if idle.is_some() && joined::is_host(&folder) {
+        // Another `kodiak down` would take a killed agent's process ID for that of the lock's holder.
+        joined::Status::remove(&folder);
+    }
     let was_running = idle.is_none();
     // While the lock is held, no new server adopts the daemons that are being stopped.
     let _lock = match idle {
@@ -63,6 +68,9 @@ pub fn run(arguments: Down) -> Result<()> {
 fn host_settings(folder: &Path) -> kodiak_host::Settings {
     let default = kodiak_host::Settings::default();
     let default = kodiak_host::Settings { folder: folder.join(&default.folder), ..default };
+    if joined::is_host(folder) {
+        return joined::load(folder).map_or(default, |settings| settings.host);
+    }
     Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host)
 }
 
@@ -81,10 +89,16 @@ fn restart(folder: &Path) -> Result<()> {
 /// With a `host_folder`, the server shuts its guests down first.
 fn stop_server(folder: &Path, host_folder: Option<&Path>) -> Result<data::Lock> {
     // A killed server holds the lock until its last thread has ended.
-    let Some(endpoints) = running::endpoints(folder).or_else(|| Endpoints::load(folder)) else {
+    let process = match joined::is_host(folder) {
+        true => joined::Status::load(folder).map(|status| status.pid),
+        false => {
+            running::endpoints(folder).or_else(|| Endpoints::load(folder)).map(|endpoints| endpoints.pid)
+        }
+    };
+    let Some(process) = process else {
         bail!("the store in {} is starting, or another command is using it; try again", folder.display());
     };
-    let pid = i32::try_from(endpoints.pid).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(process).ok().and_then(rustix::process::Pid::from_raw);
     let pid = pid.context("endpoints.json has no valid process ID")?;
     // A full disk must not keep the server from stopping.
     // Older servers look only in the data folder, which `kodiak run` may have read-only.
@@ -101,5 +115,5 @@ fn stop_server(folder: &Path, host_folder: Option<&Path>) -> Result<data::Lock> 
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    bail!("process {} is still running after {} s", endpoints.pid, PATIENCE.as_secs())
+    bail!("process {process} is still running after {} s", PATIENCE.as_secs())
 }

@@ -10,6 +10,7 @@ pub mod device;
 pub mod doctor;
 pub mod down;
 pub mod enable;
+pub mod host;
 pub mod identity;
 pub mod key;
 pub mod keyring;

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use crate::commands::addresses::Addresses;
+use crate::commands::host;
 use crate::control_plane::descriptor::SERVICES;
 use crate::data::{self, Shape};
 use crate::endpoints::Endpoints;
@@ -28,7 +29,8 @@ const EXAMPLES: &str = "Examples:
   kodiak up --data /srv/kodiak --devices 4 --replicas 2
   kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json
 The first start saves the addresses in kodiak.toml. Later, they override it for one run.
-An option that cannot take effect prints a warning.";
+An option that cannot take effect prints a warning.
+In the data directory of a hypervisor host, this starts the host's agent. See `kodiak host join`.";
 
 /// How long a start in the background may take before it is given up.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -133,6 +135,9 @@ pub fn run(arguments: Up) -> Result<()> {
         data::make_folder(&folder)?;
     }
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
+    if host::folder::is_host(&folder) {
+        return up_host(&folder, &arguments);
+    }
     let Some(lock) = running::lock_unless_serving(&folder)? else { return already(&folder, &arguments) };
     if let Some(notes) = data::create(&folder, &shape)? {
         tell!(
@@ -161,6 +166,19 @@ pub fn run(arguments: Up) -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
+    let others = [
+        ("devices", arguments.devices.is_some()),
+        ("replicas", arguments.replicas.is_some()),
+        ("tls", arguments.tls),
+    ];
+    let others = others.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
+    for name in arguments.addresses().into_iter().map(|(name, _)| name).chain(others) {
+        complain(format_args!("Warning: --{name} has no effect on a hypervisor host."));
+    }
+    host::agent::up(folder, arguments.detach)
 }
 
 fn already(folder: &Path, arguments: &Up) -> Result<()> {
