@@ -15,7 +15,7 @@ use crate::Compute;
 /// The date that Nova gives for all of version 2.1.
 const UPDATED: &str = "2013-07-23T11:33:21Z";
 /// Microversions have replaced extensions, but Horizon and older tools still look for these.
-const EXTENSIONS: [(&str, &str); 22] = [
+const EXTENSIONS: [(&str, &str); 25] = [
     ("os-admin-actions", "AdminActions"),
     ("os-aggregates", "Aggregates"),
     ("os-availability-zone", "AvailabilityZone"),
@@ -24,12 +24,15 @@ const EXTENSIONS: [(&str, &str); 22] = [
     ("os-config-drive", "ConfigDrive"),
     ("os-console-output", "ConsoleOutput"),
     ("os-consoles", "Consoles"),
+    ("os-evacuate", "Evacuate"),
     ("os-flavor-access", "FlavorAccess"),
     ("os-flavor-extra-specs", "FlavorExtraSpecs"),
     ("os-hypervisors", "Hypervisors"),
     ("os-instance-actions", "InstanceActions"),
     ("os-keypairs", "Keypairs"),
     ("os-lock-server", "LockServer"),
+    ("os-migrate-server", "MigrateServer"),
+    ("os-migrations", "Migrations"),
     ("os-pause-server", "PauseServer"),
     ("os-quota-sets", "Quotas"),
     ("os-rescue", "Rescue"),

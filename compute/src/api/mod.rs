@@ -13,6 +13,7 @@ mod groups;
 mod hypervisors;
 mod images;
 mod keypairs;
+mod migrations;
 mod quotas;
 mod security_groups;
 mod servers;
@@ -36,6 +37,7 @@ pub fn routes() -> Routes<Compute> {
         .and(hypervisors::routes())
         .and(images::routes())
         .and(keypairs::routes())
+        .and(migrations::routes())
         .and(quotas::routes())
         .and(security_groups::routes())
         .and(services::routes())

@@ -1,5 +1,6 @@
 //! The conductor role: does the steps of an action that involve the image, volume and network services.
 
+mod handover;
 pub mod images;
 mod ports;
 mod volumes;
@@ -56,6 +57,8 @@ impl Conductor {
             Work::BindPort(device) => self.bind_port(server, device).await,
             Work::RefreshPorts => self.refresh_ports(server).await,
             Work::ReleasePort(device) => self.release_port(server, device).await,
+            Work::SharePorts => self.share_ports(server).await.map(no_changes),
+            Work::HandOver => self.hand_over(server, &ticket.action).await,
         }
     }
 }

@@ -107,6 +107,31 @@ impl Conductor {
         Ok(changes)
     }
 
+    /// Changes each of the server's ports that still exists.
+    async fn update_ports(&self, server: &Server, fields: Value) -> Result<()> {
+        for bound in server.details.nics.iter().filter_map(|nic| nic.port.as_ref()) {
+            let networks = self.clients.networks()?;
+            let port = networks.get::<Port>(Acting::Service, &bound.nic.port).await?;
+            if let Some(port) = port.filter(|port| port.device_id == *server.id) {
+                found(networks.update_port(Acting::Service, &port, fields.clone()).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn share_ports(&self, server: &Server) -> Result<()> {
+        let mut fields = binding(server);
+        fields["binding:profile"] = json!({ "migrating_to": server.second_host() });
+        self.update_ports(server, fields).await
+    }
+
+    /// Binds the ports to the server's host alone.
+    pub(super) async fn rebind_ports(&self, server: &Server) -> Result<()> {
+        let mut fields = binding(server);
+        fields["binding:profile"] = json!({});
+        self.update_ports(server, fields).await
+    }
+
     /// Deletes the NIC's port if compute created it, and otherwise unbinds it.
     pub(super) async fn release_port(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
         let Some(nic) = nic(server, id) else { return Ok(Vec::new()) };

@@ -12,7 +12,8 @@ use crate::agent::{self, RunCommand};
 use crate::conductor::{self, Conduct};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
-use crate::model::guest::Command;
+use crate::model::guest::{Capability, Command};
+use crate::model::migration::MigrationStatus;
 use crate::model::plan::{self, Change, Step};
 use crate::model::server::Server;
 use crate::model::state::{TaskState, Transition, Verb, VmState};
@@ -45,6 +46,15 @@ pub fn outcome(event: Event<'_, OneStep>, recorded: Option<Outcome>) -> Outcome 
 pub fn admit(server: &Server, verb: Verb) -> Result<Transition> {
     let is_unbuilt = server.vm_state == VmState::Error && server.host.is_none();
     let needs_guest = !matches!(verb, Verb::Delete | Verb::Lock | Verb::Unlock);
+    let ignores_guest =
+        !needs_guest || matches!(verb, Verb::ExtendVolume | Verb::Evacuate | Verb::ResumeMigration);
+    if server.vm_state == VmState::Error && server.live_move().is_some() && !ignores_guest {
+        return Err(Error::Conflict(format!(
+            "Cannot '{}' instance {}: its live migration was interrupted, and ends when its hosts respond.",
+            verb.name(),
+            server.id
+        )));
+    }
     server.state().transition(verb).filter(|_| !(is_unbuilt && needs_guest)).ok_or_else(|| {
         let state = match server.task_state {
             Some(task) => format!("task_state {}", task.word()),
@@ -52,6 +62,36 @@ pub fn admit(server: &Server, verb: Verb) -> Result<Transition> {
         };
         Error::Conflict(format!("Cannot '{}' instance {} while it is in {state}", verb.name(), server.id))
     })
+}
+
+/// What the driver of the server's host must support for `verb`.
+fn capabilities(server: &Server, verb: Verb) -> Vec<Capability> {
+    let hot_plug = (server.vm_state != VmState::Stopped).then_some(Capability::HotPlug);
+    match verb {
+        Verb::Suspend => vec![Capability::Suspend],
+        Verb::Rescue => vec![Capability::Rescue],
+        Verb::Snapshot | Verb::Backup | Verb::Shelve if server.details.root.is_some() => {
+            vec![Capability::Snapshot]
+        }
+        Verb::AttachVolume => [Capability::Volumes].into_iter().chain(hot_plug).collect(),
+        Verb::DetachVolume | Verb::AttachPort | Verb::DetachPort => Vec::from_iter(hot_plug),
+        _ => Vec::new(),
+    }
+}
+
+/// Refuses `verb` if the driver of the server's host lacks the capability.
+pub async fn require(db: &mut Write, server: &Server, verb: Verb, capability: Capability) -> Result<()> {
+    let Some(host) = &server.host else { return Ok(()) };
+    match store::hosts::state(db, host).await? {
+        Some(state) if !state.host.inventory.supports(capability) => Err(Error::invalid(format!(
+            "Cannot '{}' instance {}: its hypervisor ({}) does not support {}.",
+            verb.name(),
+            server.id,
+            state.host.inventory.hypervisor_type,
+            capability.word().replace('_', " ")
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// An action that is about to be added.
@@ -70,6 +110,9 @@ pub async fn begin(
 ) -> Result<ActionId> {
     let NewAction { actor, verb, mut steps } = new;
     let transition = admit(server, verb)?;
+    for capability in capabilities(server, verb) {
+        require(db, server, verb, capability).await?;
+    }
     // An error can interrupt a resize. The way out of the error keeps the flavor and disks that the guest has.
     if server.vm_state == VmState::Error
         && server.details.resize.is_some()
@@ -121,7 +164,7 @@ async fn abandon(db: &mut Write, queue: &Queue, action: &mut Action) -> Result<(
     match (&action.job_id, action.progress.steps.front()) {
         _ if action.failure.is_some() => {}
         // A command can wait for minutes. The host finishes or drops it before it takes the guest's next one.
-        (Some(job), Some(Step::Guest(_))) => drop(queue.cancel(db, job).await?),
+        (Some(job), Some(step)) if step.is_on_host() => drop(queue.cancel(db, job).await?),
         (Some(_), _) => {}
         (None, _) => roll_back(action, abandoned()),
     }
@@ -145,21 +188,36 @@ pub async fn resume(db: &mut Write, queue: &Queue, ticket: &Ticket, outcome: Out
     let mut server: Server = store::get(db, "server", &ticket.server).await?;
     action.job_id = None;
     action.progress.jobs += 1;
-    let was_on_host = matches!(action.progress.steps.pop_front(), Some(Step::Guest(_)));
-    match outcome {
-        Ok(changes) => changes.into_iter().for_each(|change| change.apply(&mut server, None)),
-        Err(failure) => fail(action, failure, was_on_host),
+    let step = action.progress.steps.pop_front().ok_or_else(|| Error::internal("a job has no step"))?;
+    let is_overtaken = action.progress.abandoned && action.failure.is_none();
+    match (outcome, step) {
+        (Ok(changes), step) => {
+            let changes = changes.into_iter().flat_map(|change| step.interpret(change));
+            changes.for_each(|change| change.apply(&mut server, None));
+        }
+        (Err(failure), Step::Try { otherwise, .. }) if !is_overtaken => {
+            tracing::warn!(server = %server.id, action = action.name, reason = failure.message, "step failed");
+            action.progress.tolerated.get_or_insert(failure);
+            prepend(action, otherwise);
+        }
+        (Err(failure), step) => fail(action, failure, step.is_on_host() || server.details.moving.is_some()),
     }
     drive(db, queue, &mut server, pending).await
 }
 
-fn fail(action: &mut Action, failure: Failure, was_on_host: bool) {
+fn prepend(action: &mut Action, steps: Vec<Step>) {
+    steps.into_iter().rev().for_each(|step| action.progress.steps.push_front(step));
+}
+
+fn fail(action: &mut Action, failure: Failure, affects_guest: bool) {
     tracing::warn!(server = %action.server_id, action = action.name, reason = failure.message, "step failed");
     match action.failure {
         None if action.progress.abandoned => roll_back(action, abandoned()),
         None => roll_back(action, failure),
         // The rollback failed too, so the guest is in no known state.
-        Some(_) if was_on_host => action.progress.steps = [Step::Apply(Change::State(VmState::Error))].into(),
+        Some(_) if affects_guest => {
+            action.progress.steps = [Step::Apply(Change::State(VmState::Error))].into()
+        }
         // The devices that are not released yet stay in the server's row, where a detach or delete finds them.
         Some(_) => action.progress.steps.retain(|step| matches!(step, Step::Apply(Change::State(_)))),
     }
@@ -169,7 +227,7 @@ fn fail(action: &mut Action, failure: Failure, was_on_host: bool) {
 async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: Vec<Action>) -> Result<()> {
     for action in pending.iter_mut().take_while(|action| action.job_id.is_none()) {
         while action.pending && action.job_id.is_none() {
-            advance(db, queue, server, action)?;
+            advance(db, queue, server, action).await?;
         }
         action.host = server.host.clone().or(action.host.take());
         action.updated_at = Timestamp::now();
@@ -183,11 +241,11 @@ async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: 
 }
 
 /// Takes the action's next step: applies it, enqueues its job, or ends the action if there is none.
-fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Action) -> Result<()> {
+async fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Action) -> Result<()> {
     let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
     let Some(step) = action.progress.steps.pop_front() else {
         (action.pending, action.progress.rollback) = (false, Vec::new());
-        return Ok(());
+        return close_failed_migration(db, server, action).await;
     };
     let is_abandoned = action.progress.abandoned && action.failure.is_none();
     let job = match &step {
@@ -201,6 +259,21 @@ fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Acti
             action.progress.rollback.clone_from(steps);
             None
         }
+        Step::When(condition, steps) => {
+            if condition.holds(server) {
+                prepend(action, steps.clone());
+            }
+            None
+        }
+        Step::Fail => {
+            let failure = action.progress.tolerated.take();
+            fail(action, failure.unwrap_or_else(|| Failure::new("The migration was interrupted.")), true);
+            None
+        }
+        Step::Record(status) => {
+            store::migrations::advance(db, &server.id, *status).await?;
+            None
+        }
         _ if step.is_moot(server) => None,
         _ if is_abandoned => {
             roll_back(action, abandoned());
@@ -208,23 +281,50 @@ fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Acti
         }
         // A guest that is about to be destroyed is not asked to release a device, which it may never do.
         Step::Guest(Command::SyncDevices) if action.progress.abandoned => None,
-        Step::Schedule => Some(queue.cast(db, scheduler::TOPIC, &Schedule { ticket })?),
-        Step::Conductor(work) => {
-            Some(queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone()))?)
-        }
-        Step::Guest(command) => match &server.host {
-            Some(host) => {
-                Some(queue.cast(db, &agent::topic(host), &RunCommand::new(ticket, server, command))?)
-            }
-            None => {
+        _ => {
+            let job = enqueue(db, queue, server, ticket, step.job())?;
+            if job.is_none() {
                 fail(action, Failure::new("The server has no host."), true);
-                None
             }
-        },
+            job
+        }
     };
     if job.is_some() {
         action.progress.steps.push_front(step);
         action.job_id = job;
     }
     Ok(())
+}
+
+/// The id of the step's job, or `None` if the server lacks the host that the step is for.
+fn enqueue(
+    db: &mut Write,
+    queue: &Queue,
+    server: &Server,
+    ticket: Ticket,
+    step: &Step,
+) -> Result<Option<String>> {
+    let (host, command) = match step {
+        Step::Schedule => return queue.cast(db, scheduler::TOPIC, &Schedule { ticket }).map(Some),
+        Step::Conductor(work) => {
+            return queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone())).map(Some);
+        }
+        Step::Guest(command) => (server.host.as_deref(), command),
+        Step::OtherHost(command) => (server.second_host(), command),
+        _ => return Err(Error::internal("a step that is not a job was tried")),
+    };
+    host.map(|host| queue.cast(db, &agent::topic(host), &RunCommand::new(ticket, server, command)))
+        .transpose()
+}
+
+/// Records the failure of an action that has ended in its migration, unless the migration can still succeed.
+async fn close_failed_migration(db: &mut Write, server: &Server, action: &Action) -> Result<()> {
+    use TaskState::{Migrating, Rebuilding, ResizeReverting, Resizing};
+    let moves = matches!(action.task_state, Some(Migrating | Rebuilding | ResizeReverting | Resizing));
+    let goes_on = server.vm_state == VmState::Resized || server.live_move().is_some();
+    if action.failure.is_none() || !moves || goes_on {
+        return Ok(());
+    }
+    let status = if action.progress.abandoned { MigrationStatus::Cancelled } else { MigrationStatus::Error };
+    store::migrations::advance(db, &server.id, status).await
 }

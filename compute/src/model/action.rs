@@ -47,6 +47,9 @@ pub struct Progress {
     pub jobs: u32,
     /// A later action has overtaken this one: roll back when the current job ends.
     pub abandoned: bool,
+    /// The first failure of a [`Step::Try`], which [`Step::Fail`] reports.
+    #[serde(default)]
+    pub tolerated: Option<Failure>,
 }
 
 /// Why a step failed, as an API error.

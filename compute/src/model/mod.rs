@@ -6,6 +6,8 @@ pub mod flavor;
 pub mod guest;
 pub mod host;
 pub mod instance_data;
+pub mod migration;
+pub mod move_plan;
 pub mod plan;
 pub mod project;
 pub mod server;
@@ -34,6 +36,8 @@ ids! {
     pub struct AggregateId;
     /// Identifies an attachment of the volume service.
     pub struct AttachmentId;
+    /// Identifies a migration, resize or evacuation.
+    pub struct MigrationId;
 }
 
 /// Text values by key.

@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::action::Failure;
 use super::devices::{BoundPort, NicMapping, ROOT_DEVICE, VolumeConnection, VolumeMapping};
 use super::guest::{BaseImage, Command, ImageId, PowerState, VolumeId};
+use super::migration::{Handover, MigrationStatus};
+use super::move_plan::Condition;
 use super::server::{Fault, Server};
-use super::state::VmState;
-use super::{AttachmentId, DeviceId, Metadata};
+use super::state::{Status, VmState};
+use super::{AttachmentId, DeviceId, Metadata, move_plan};
 
 /// How long a guest has to shut down, unless its image sets `os_shutdown_timeout`.
 const SHUTDOWN_SECONDS: u64 = 60;
@@ -23,10 +25,20 @@ pub enum Step {
     Conductor(Work),
     /// A job for the server's host.
     Guest(Command),
+    /// A job for the other host of a server that is moving.
+    OtherHost(Command),
     /// A change to the server's row, made in the transaction that ends the step before it.
     Apply(Change),
     /// Sets the steps that run if a later one fails.
     OnFailure(Vec<Step>),
+    /// A job whose failure starts no rollback: the steps of `otherwise` run, and then the action goes on.
+    Try { step: Box<Step>, otherwise: Vec<Step> },
+    /// Steps that run only if the condition holds when they are reached.
+    When(Condition, Vec<Step>),
+    /// Starts the rollback, with the reason why the first `Try` failed.
+    Fail,
+    /// Sets the status of the server's migration in progress, if it has one.
+    Record(MigrationStatus),
 }
 
 /// What the conductor does with other services. Each can be repeated.
@@ -62,6 +74,10 @@ pub enum Work {
     /// Read the ports again, and forget those that have been deleted.
     RefreshPorts,
     ReleasePort(DeviceId),
+    /// Let the target of a live migration plug the ports too.
+    SharePorts,
+    /// Bind the ports and volumes to the server's host, as its `handover` requires.
+    HandOver,
 }
 
 /// An image that a snapshot goes into.
@@ -82,6 +98,13 @@ pub enum Change {
         zone: String,
     },
     Unplaced,
+    /// Exchange the server's host and the other host of its move.
+    SwitchHosts,
+    EndMove,
+    /// Whether the guest of a live migration is the target's.
+    Arrived(bool),
+    SharingPorts,
+    HandedOver,
     /// The guest has been started with its first-boot data.
     Launched,
     /// Replace the local disks with new ones on this image.
@@ -106,8 +129,19 @@ impl Change {
         match self {
             Change::State(state) => enter(server, state, failure),
             Change::Power(power) => server.power_state = power,
-            Change::Placed { host, zone } => (server.host, server.zone) = (Some(host), Some(zone)),
-            Change::Unplaced => (server.host, server.zone) = (None, details.placement.zone.clone()),
+            Change::Placed { host, zone } => {
+                server.set_host(Some(host), Some(zone));
+                server.require_handover(Handover::Reconnect);
+            }
+            Change::Unplaced => {
+                let zone = details.placement.zone.clone();
+                server.set_host(None, zone);
+            }
+            Change::SwitchHosts => server.switch_hosts(),
+            Change::EndMove => server.end_move(),
+            Change::Arrived(has_arrived) => set(details.moving.as_mut(), |it| it.has_arrived = has_arrived),
+            Change::SharingPorts => server.require_handover(Handover::Ports),
+            Change::HandedOver => details.handover = None,
             Change::Launched => {
                 details.encrypted_admin_password = None;
                 server.launched_at.get_or_insert_with(Timestamp::now);
@@ -165,18 +199,33 @@ impl Step {
             Step::Guest(Command::Destroy | Command::SyncDevices) => server.host.is_none(),
             Step::Conductor(Work::RefreshPorts) => server.details.nics.iter().all(|nic| nic.port.is_none()),
             Step::Conductor(Work::DeleteShelvedImage) => server.details.shelved_image.is_none(),
+            Step::Conductor(Work::SharePorts | Work::HandOver) => server.details.handover.is_none(),
+            Step::OtherHost(_) => server.details.moving.is_none(),
+            Step::Try { step, .. } => step.is_moot(server),
             _ => false,
         }
     }
+
+    /// The step itself, or the one that it tries.
+    pub fn job(&self) -> &Step {
+        match self {
+            Step::Try { step, .. } => step,
+            step => step,
+        }
+    }
+
+    pub fn is_on_host(&self) -> bool {
+        matches!(self.job(), Step::Guest(_) | Step::OtherHost(_))
+    }
 }
 
-use Step::{Apply, Conductor, Guest, OnFailure};
+use Step::{Apply, Conductor, Guest, OnFailure, Record};
 
-const ERROR: Step = Apply(Change::State(VmState::Error));
-const POWER_OFF: Step = Guest(Command::Stop { timeout_seconds: 0 });
+pub(super) const ERROR: Step = Apply(Change::State(VmState::Error));
+pub(super) const POWER_OFF: Step = Guest(Command::Stop { timeout_seconds: 0 });
 
 /// A guest that is paused or suspended cannot react to a shutdown request.
-fn shut_down(server: &Server) -> Step {
+pub(super) fn shut_down(server: &Server) -> Step {
     if matches!(server.vm_state, VmState::Paused | VmState::Suspended) {
         return POWER_OFF;
     }
@@ -186,12 +235,17 @@ fn shut_down(server: &Server) -> Step {
 }
 
 pub fn start() -> Vec<Step> {
-    vec![Conductor(Work::RefreshPorts), Guest(Command::Start), Apply(Change::Launched)]
+    vec![
+        Conductor(Work::HandOver),
+        Conductor(Work::RefreshPorts),
+        Guest(Command::Start),
+        Apply(Change::Launched),
+    ]
 }
 
 /// Starts a guest that is off. A root volume has no attachment after a failed rebuild.
 pub fn power_on(server: &Server) -> Vec<Step> {
-    let mut steps = Vec::new();
+    let mut steps = vec![Conductor(Work::HandOver)];
     for mapping in &server.details.volumes {
         if mapping.device == ROOT_DEVICE && mapping.attachment.is_none() {
             steps.extend(connect(mapping));
@@ -209,8 +263,8 @@ pub fn start_stopped(server: &Server) -> Vec<Step> {
     [vec![OnFailure(vec![POWER_OFF])], power_on(server)].concat()
 }
 
-fn start_unless(stay_stopped: bool) -> Vec<Step> {
-    if stay_stopped { vec![Guest(Command::Prepare)] } else { start() }
+pub(super) fn start_unless(stay_stopped: bool) -> Vec<Step> {
+    if stay_stopped { vec![Conductor(Work::HandOver), Guest(Command::Prepare)] } else { start() }
 }
 
 pub fn stop(server: &Server) -> Vec<Step> {
@@ -267,7 +321,10 @@ pub fn create(server: &Server) -> Vec<Step> {
 pub fn delete(server: &Server) -> Vec<Step> {
     let is_owned = |it: &VolumeMapping| (it.new.is_some() || it.attachment.is_some()) && !it.unplugged;
     let tear_down = tear_down(server, |mapping| mapping.delete_on_termination && is_owned(mapping));
-    [vec![OnFailure(vec![ERROR])], tear_down, vec![Conductor(Work::DeleteShelvedImage)]].concat()
+    let is_resized = server.state().status() == Status::VerifyResize;
+    let migration = Record(if is_resized { MigrationStatus::Confirmed } else { MigrationStatus::Cancelled });
+    let first = [vec![OnFailure(vec![ERROR]), migration], move_plan::leave_other_host()].concat();
+    [first, tear_down, vec![Conductor(Work::DeleteShelvedImage)]].concat()
 }
 
 /// Shuts the guest down to boot another image. The image is checked first, and pinned again after the long wait.
@@ -304,11 +361,13 @@ pub fn resize(server: &Server) -> Vec<Step> {
     let mut steps =
         vec![OnFailure(cancel), shut_down(server), Guest(Command::DropKeptDisks), Guest(Command::KeepDisks)];
     steps.extend([Apply(Change::SwapFlavors), OnFailure(revert(stopped))]);
-    [steps, start_unless(stopped)].concat()
+    [steps, start_unless(stopped), vec![Record(MigrationStatus::Finished)]].concat()
 }
 
+/// The first step fails if the server's host is down, so the copy on the other host then stays.
 pub fn confirm_resize() -> Vec<Step> {
-    vec![Guest(Command::DropKeptDisks), Apply(Change::EndResize)]
+    [vec![Guest(Command::DropKeptDisks)], move_plan::leave_other_host(), vec![Apply(Change::EndResize)]]
+        .concat()
 }
 
 fn revert(stay_stopped: bool) -> Vec<Step> {
@@ -317,7 +376,14 @@ fn revert(stay_stopped: bool) -> Vec<Step> {
 }
 
 pub fn revert_resize(server: &Server) -> Vec<Step> {
-    [vec![OnFailure(vec![ERROR]), shut_down(server)], revert(server.state().resized_while_stopped)].concat()
+    let steps = match server.details.moving {
+        Some(_) => move_plan::revert(server),
+        None => {
+            [vec![OnFailure(vec![ERROR]), shut_down(server)], revert(server.state().resized_while_stopped)]
+                .concat()
+        }
+    };
+    [steps, vec![Record(MigrationStatus::Reverted)]].concat()
 }
 
 /// The first job creates the image, so that the API can wait for it alone.
@@ -356,8 +422,9 @@ pub fn unshelve(server: &Server) -> Vec<Step> {
     let rollback = OnFailure(vec![Guest(Command::Destroy), Apply(Change::Unplaced)]);
     // From here on the guest may have written to its disk, which a rollback would lose.
     let running = vec![OnFailure(Vec::new()), Apply(Change::State(VmState::Active))];
-    [vec![rollback, Step::Schedule], power_on(server), running, vec![Conductor(Work::DeleteShelvedImage)]]
-        .concat()
+    // The host may have the remains of an earlier placement.
+    let place = vec![rollback, Step::Schedule, Guest(Command::Destroy)];
+    [place, power_on(server), running, vec![Conductor(Work::DeleteShelvedImage)]].concat()
 }
 
 pub fn rescue(server: &Server, image: BaseImage) -> Vec<Step> {

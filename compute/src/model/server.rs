@@ -14,6 +14,7 @@ use super::devices::{NicMapping, ROOT_DEVICE, VolumeMapping};
 use super::flavor::Flavor;
 use super::guest::{BaseImage, BlankDisk, Guest, ImageId, PowerState, RootDisk, ServerId};
 use super::host::{Claim, Resources};
+use super::migration::{Handover, Move};
 use super::project::PublicKey;
 use super::state::{State, Status, TaskState, VmState};
 use super::{DeviceId, FlavorId, GIB, GroupId, MIB, Metadata, bytes, gibibytes, instance_data};
@@ -34,6 +35,8 @@ record! {
         pub task_state: Option<TaskState>,
         pub power_state: PowerState,
         pub host: Option<String>,
+        /// Derived: the second host of a server that is moving.
+        pub other_host: Option<String>,
         pub zone: Option<String>,
         /// Derived.
         pub flavor_id: FlavorId,
@@ -72,6 +75,17 @@ pub struct Details {
     pub resize: Option<Resize>,
     /// What the host's counters include. Only the store changes it.
     pub claim: Option<Claim>,
+    /// What the counters of a move's other host include.
+    pub other_claim: Option<Claim>,
+    /// See [`Server::epoch`].
+    #[serde(default)]
+    pub epoch: i64,
+    /// The first epoch that the server's host was given.
+    #[serde(default)]
+    pub host_epoch: i64,
+    pub moving: Option<Move>,
+    /// Set while ports or volumes are not yet bound to the server's host alone. No guest starts before that is done.
+    pub handover: Option<Handover>,
     pub placement: Placement,
     /// The base of the local root disk. A server that boots from a volume has none.
     pub root: Option<BaseImage>,
@@ -104,7 +118,7 @@ pub struct Details {
     pub actions: i64,
 }
 
-/// A resize that has been neither confirmed nor reverted.
+/// A resize or cold migration that has been neither confirmed nor reverted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Resize {
     /// The new flavor until the guest has it, then the old one. The server is counted for the larger of the two.
@@ -142,6 +156,11 @@ impl Details {
             flavor,
             resize: None,
             claim: None,
+            other_claim: None,
+            epoch: 0,
+            host_epoch: 0,
+            moving: None,
+            handover: None,
             placement: Placement::default(),
             root: None,
             generation: 0,
@@ -208,8 +227,16 @@ impl Details {
 
     /// What the server consumes on a host.
     pub fn resources(&self) -> Resources {
-        let flavors = || [&self.flavor].into_iter().chain(self.resize.as_ref().map(|resize| &resize.other));
-        let most = |amount: &dyn Fn(&Flavor) -> i64| flavors().map(amount).max().unwrap_or_default();
+        self.largest_of(&[&self.flavor, self.other_flavor()])
+    }
+
+    fn other_flavor(&self) -> &Flavor {
+        self.resize.as_ref().map_or(&self.flavor, |resize| &resize.other)
+    }
+
+    fn largest_of(&self, flavors: &[&Flavor]) -> Resources {
+        let most =
+            |amount: &dyn Fn(&Flavor) -> i64| flavors.iter().copied().map(amount).max().unwrap_or_default();
         let disk = |flavor: &Flavor| {
             gibibytes(self.root_size(flavor)) + flavor.ephemeral_gib + gibibytes(bytes(flavor.swap_mib, MIB))
         };
@@ -245,6 +272,7 @@ impl Server {
             task_state: None,
             power_state: PowerState::Unknown,
             host: None,
+            other_host: None,
             zone: details.placement.zone.clone(),
             flavor_id: details.flavor.id.clone(),
             vcpus: 0,
@@ -276,6 +304,7 @@ impl Server {
     pub fn derive(&mut self) {
         self.status = self.state().status();
         self.deleted = self.vm_state == VmState::Deleted;
+        self.other_host = self.second_host().map(String::from);
         let details = &self.details;
         let in_use =
             |image: &Option<BaseImage>| image.as_ref().filter(|_| !self.deleted).map(|it| it.id.clone());
@@ -289,7 +318,18 @@ impl Server {
 
     /// What its host should be counting for it.
     pub fn claim(&self) -> Option<Claim> {
-        self.host.clone().map(|host| Claim { host, resources: self.details.resources() })
+        let details = &self.details;
+        let resources = match details.moving {
+            Some(_) => details.largest_of(&[&details.flavor]),
+            None => details.resources(),
+        };
+        self.host.clone().map(|host| Claim { host, resources })
+    }
+
+    /// What the other host of a move should be counting. In a resize, each host counts its own flavor.
+    pub fn other_claim(&self) -> Option<Claim> {
+        let resources = self.details.largest_of(&[self.details.other_flavor()]);
+        self.second_host().map(|host| Claim { host: host.into(), resources })
     }
 
     /// The configuration that the guest should have now.
@@ -303,6 +343,7 @@ impl Server {
         };
         Guest {
             id: self.id.clone(),
+            epoch: self.epoch(),
             name: self.name.clone(),
             vcpus: u32::try_from(details.flavor.vcpus).unwrap_or(u32::MAX),
             memory_mib: details.flavor.memory_mib.unsigned_abs(),

@@ -10,6 +10,8 @@ use crate::model::project::ServerGroup;
 pub struct Member {
     pub server: ServerId,
     pub host: Option<String>,
+    /// The second host of a member that is moving.
+    pub other_host: Option<String>,
 }
 
 /// The oldest groups of one project, or of all.
@@ -19,9 +21,14 @@ pub async fn list(db: &mut Connection, project: Option<&str>, limit: i64) -> Res
 }
 
 pub async fn members(db: &mut Connection, group: &GroupId) -> Result<Vec<Member>> {
-    let sql = "SELECT id, host FROM compute_servers WHERE group_id = $1 AND deleted = 0 ORDER BY id";
+    let sql =
+        "SELECT id, host, other_host FROM compute_servers WHERE group_id = $1 AND deleted = 0 ORDER BY id";
     let rows = rows(db, sql, values![group]).await?;
-    rows.iter().map(|row| Ok(Member { server: row.get("id")?, host: row.get("host")? })).collect()
+    rows.iter()
+        .map(|row| {
+            Ok(Member { server: row.get("id")?, host: row.get("host")?, other_host: row.get("other_host")? })
+        })
+        .collect()
 }
 
 /// Its members stay where they are.

@@ -7,7 +7,7 @@ use kodiak_service::{Error, Result, values};
 use crate::model::guest::{PowerState, ServerId};
 use crate::model::host::Claim;
 use crate::model::server::Server;
-use crate::model::state::VmState;
+use crate::model::state::{Status, VmState};
 
 /// A server that has not been deleted.
 pub async fn get(db: &mut Connection, id: &ServerId) -> Result<Server> {
@@ -29,6 +29,12 @@ pub async fn save(db: &mut Write, server: &mut Server) -> Result<()> {
         count(db, server.details.claim.as_ref(), -1).await?;
         count(db, claim.as_ref(), 1).await?;
         server.details.claim = claim;
+    }
+    let other = server.other_claim();
+    if other != server.details.other_claim {
+        count(db, server.details.other_claim.as_ref(), -1).await?;
+        count(db, other.as_ref(), 1).await?;
+        server.details.other_claim = other;
     }
     server.update(db).await.map(drop)
 }
@@ -59,6 +65,17 @@ pub async fn on_host(db: &mut Connection, host: &str) -> Result<Vec<Summary>> {
         summaries.push(Summary { id, vm_state, power_state });
     }
     Ok(summaries)
+}
+
+/// The servers whose host or other host this is.
+pub async fn using_host(db: &mut Connection, host: &str) -> Result<Vec<ServerId>> {
+    let sql = "SELECT id FROM compute_servers WHERE host = $1 OR other_host = $1 ORDER BY created_at, id";
+    rows(db, sql, values![host]).await?.iter().map(|row| Ok(row.get("id")?)).collect()
+}
+
+/// The servers that have two hosts and are in the error state.
+pub async fn failed_moves(db: &mut Connection) -> Result<Vec<Server>> {
+    Ok(Select::new().and("other_host > ''", Vec::new()).equal("status", Status::Error).all(db).await?)
 }
 
 /// The hosts of those of a project's servers that have one.

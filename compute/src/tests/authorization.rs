@@ -80,7 +80,7 @@ fn request(route: &Route, cloud: &Cloud, owned: &Owned) -> (String, Value) {
         ("{network}", "net"),
     ];
     let path = names.iter().fold(route.path.to_owned(), |path, (name, value)| path.replace(name, value));
-    let path = ["{key}", "{name}", "{alias}", "{class}", "{request}"]
+    let path = ["{key}", "{name}", "{alias}", "{class}", "{request}", "{migration}"]
         .iter()
         .fold(path, |path, name| path.replace(name, "k"));
     let body = match route.path.replace("/v2.1/", "").replace("servers/{id}", "").as_str() {
@@ -123,7 +123,7 @@ async fn every_route_refuses_anonymous_callers_other_projects_and_writes_by_read
             let path = format!("/v2.1/servers/{}/action", owned.server);
             let status = async |token| cloud.post(token, &path, json!({ *action: null })).await.status;
             assert_eq!((status(BOB).await, status(READER).await), (404, 403), "{action}");
-            if rule.ends_with("admin-actions") {
+            if ["admin-actions", "evacuate", "migrate"].iter().any(|word| rule.contains(word)) {
                 assert_eq!(status(ALICE).await, 403, "{action}");
             }
         }

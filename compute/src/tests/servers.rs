@@ -163,11 +163,11 @@ async fn a_repeated_create_returns_the_first_server() {
 async fn the_reconciler_follows_a_guest_that_stopped_and_restarts_one_that_was_lost() {
     on_each_cloud(async |cloud| {
         let (stopped, lost) = (cloud.boot(json!({})).await, cloud.boot(json!({})).await);
-        let hypervisor = cloud.compute.agent().hypervisor;
+        let hypervisor = cloud.hypervisor("local");
         for (id, command) in [(&stopped, Command::Stop { timeout_seconds: 0 }), (&lost, Command::Destroy)] {
             hypervisor.execute(&cloud.settled(id).await.guest(false), &command).await.unwrap();
         }
-        cloud.compute.compare_guests().await.unwrap();
+        cloud.compare_local_guests().await;
         assert_eq!(cloud.settled(&stopped).await.vm_state, VmState::Stopped);
         let server = cloud.settled(&lost).await;
         assert_eq!(hypervisor.power_states().await.unwrap()[&server.id], PowerState::Running);

@@ -11,13 +11,14 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::create::check_placement;
-use super::{begin_delete, consoles, interfaces, rebuild, snapshots};
+use super::{begin_delete, consoles, interfaces, moves, rebuild, snapshots};
 use crate::Compute;
 use crate::api::call::Call;
 use crate::api::fields::{Description, Name, parameters};
 use crate::api::versions::{LOCK_REASON, UNSHELVE_HOST, UNSHELVE_ZONE};
 use crate::api::view::empty;
 use crate::model::guest::{Command, ServerId};
+use crate::model::migration::{Handover, MigrationStatus};
 use crate::model::plan::{self, Change, Step};
 use crate::model::server::{Lock, Placement, Server};
 use crate::model::state::{Verb, VmState};
@@ -30,14 +31,14 @@ const RULES: [(&str, &str); 35] = [
     ("confirmResize", "os_compute_api:servers:resize"),
     ("createBackup", "os_compute_api:os-create-backup"),
     ("createImage", "os_compute_api:servers:create_image"),
-    ("evacuate", "os_compute_api:os-admin-actions"),
+    ("evacuate", "os_compute_api:os-evacuate"),
     ("forceDelete", "os_compute_api:servers:delete"),
     ("injectNetworkInfo", "os_compute_api:os-admin-actions"),
     ("lock", "os_compute_api:os-lock-server"),
-    ("migrate", "os_compute_api:os-admin-actions"),
+    ("migrate", "os_compute_api:os-migrate-server:migrate"),
     ("os-getConsoleOutput", "os_compute_api:os-console-output"),
     ("os-getVNCConsole", "os_compute_api:os-remote-consoles"),
-    ("os-migrateLive", "os_compute_api:os-admin-actions"),
+    ("os-migrateLive", "os_compute_api:os-migrate-server:migrate_live"),
     ("os-resetState", "os_compute_api:os-admin-actions"),
     ("os-start", "os_compute_api:servers:start"),
     ("os-stop", "os_compute_api:servers:stop"),
@@ -117,8 +118,11 @@ pub async fn act(
         "unlock" => unlock(request).await,
         "rebuild" => rebuild::rebuild(request).await,
         "resize" => rebuild::resize(request).await,
-        "confirmResize" => request.begin(Verb::ConfirmResize, |_| plan::confirm_resize()).await,
+        "confirmResize" => request.begin(Verb::ConfirmResize, confirm_resize).await,
         "revertResize" => request.begin(Verb::RevertResize, plan::revert_resize).await,
+        "migrate" => moves::migrate(request).await,
+        "os-migrateLive" => moves::migrate_live(request).await,
+        "evacuate" => moves::evacuate(request).await,
         "rescue" => rebuild::rescue(request).await,
         "unrescue" => request.begin(Verb::Unrescue, plan::unrescue).await,
         "createImage" => snapshots::create_image(request).await,
@@ -143,6 +147,10 @@ pub async fn act(
         }
         _ => Err(Error::NotImplemented(format!("The action {name} is not supported."))),
     }
+}
+
+fn confirm_resize(_: &Server) -> Vec<Step> {
+    [plan::confirm_resize(), vec![Step::Record(MigrationStatus::Confirmed)]].concat()
 }
 
 #[derive(Deserialize)]
@@ -227,6 +235,10 @@ async fn reset_state(request: &Request) -> Result<Response> {
     let server = &mut edit.server;
     if server.task_state.is_some() || server.host.is_none() || server.details.resize.is_some() {
         let why = "it has an action in progress, an unconfirmed resize or no host";
+        return Err(Error::Conflict(format!("Cannot reset the state of instance {}: {why}.", server.id)));
+    }
+    if server.details.moving.is_some() || server.details.handover == Some(Handover::Fence) {
+        let why = "a move to another host was interrupted";
         return Err(Error::Conflict(format!("Cannot reset the state of instance {}: {why}.", server.id)));
     }
     Change::State(state).apply(server, None);

@@ -42,7 +42,7 @@ const PARAMETERS: [&str; 18] = [
     "tenant_id",
 ];
 /// Statuses of Nova's that no server has here.
-const UNUSED_STATUSES: [&str; 5] = ["MIGRATING", "PASSWORD", "SHELVED", "SOFT_DELETED", "UNKNOWN"];
+const UNUSED_STATUSES: [&str; 4] = ["PASSWORD", "SHELVED", "SOFT_DELETED", "UNKNOWN"];
 /// The memory that one compiled filter may take, in bytes.
 const MAX_REGEX: usize = 64 << 10;
 

@@ -9,6 +9,7 @@ mod history;
 mod interfaces;
 mod labels;
 mod list;
+mod moves;
 mod nics;
 mod rebuild;
 mod snapshots;

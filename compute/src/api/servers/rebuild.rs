@@ -20,14 +20,15 @@ use crate::api::flavors;
 use crate::api::versions::{NO_PERSONALITY, REBUILD_KEY, REIMAGE_VOLUME, RESCUE_VOLUME_BACKED};
 use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
+use crate::manager::moves::Mover;
 use crate::manager::workflow::admit;
 use crate::model::flavor::Flavor;
 use crate::model::guest::BaseImage;
-use crate::model::server::{Resize, Server};
-use crate::model::state::{Verb, VmState};
+use crate::model::server::Server;
+use crate::model::state::Verb;
 use crate::model::{gibibytes, plan};
+use crate::store;
 use crate::store::quotas::QUOTAS;
-use crate::{scheduler, store};
 
 /// A rescue disk may have this size even if the server's own disk is smaller. The scheduler does not count it.
 const RESCUE_GIB: i64 = 10;
@@ -212,10 +213,9 @@ pub async fn resize(request: &Request) -> Result<Response> {
     QUOTAS.check(db, &server.project_id, &more).await?;
     check_new_flavor(server, &flavor)?;
     server.details.name_blank_disks(&flavor)?;
-    server.details.resize = Some(Resize { other: flavor, was_stopped: server.vm_state == VmState::Stopped });
-    scheduler::check_resize(db, server).await?;
     Basics { disk_config: new.disk_config, ..Basics::default() }.apply(call, server)?;
-    let steps = plan::resize(server);
-    edit.begin(&call.actor(), Verb::Resize, steps).await?;
+    let actor = &call.actor();
+    let steps = Mover { db, server, actor, requested: None }.resize(flavor).await?;
+    edit.begin(actor, Verb::Resize, steps).await?;
     empty(StatusCode::ACCEPTED)
 }

@@ -214,7 +214,9 @@ impl Surroundings {
             tracing::warn!(%error, "showing the stored addresses of servers");
         }
         if call.has(HOST_STATUS) && call.is_admin() {
-            surroundings.hosts = store::hosts::states(&mut *compute.db.read().await?).await?;
+            let names: BTreeSet<&str> = servers.iter().filter_map(|server| server.host.as_deref()).collect();
+            let mut db = compute.db.read().await?;
+            surroundings.hosts = store::hosts::states_of(&mut db, &Vec::from_iter(names), &[]).await?;
         }
         Ok(surroundings)
     }
@@ -384,7 +386,7 @@ fn extended<'a>(call: &Call, server: &'a Server, around: &Surroundings) -> Exten
         vm_state: server.vm_state,
         task_state: server.task_state,
         power_state: match server.power_state {
-            PowerState::Unknown => 0,
+            PowerState::Unknown | PowerState::Migrated => 0,
             PowerState::Running => 1,
             PowerState::Paused => 3,
             PowerState::Shutdown => 4,
