@@ -1,10 +1,10 @@
-//! Neutron v2: networks, subnets, ports, routers, floating IPs and security groups on OVN.
+//! Neutron v2: networks, subnets, ports, routers, floating IPs and security groups.
 //!
 //! A request passes through `api` (routes, lists, views), `manager` (validation and changes) and `store` (SQL). `model` has
 //! the types and the address arithmetic. Every change also records which resource changed, in the same transaction. `tasks`
-//! hands those resources to a mechanism driver in `drivers`, which translates them into OVN's northbound database.
+//! hands those resources to a mechanism driver in `drivers`, which applies them to OVN or another back end.
 //!
-//! The database is the source of truth, and the API works while OVN is not running. This crate knows no other service.
+//! The database is the source of truth, and the API works while the back end is not running. This crate knows no other service.
 
 mod api;
 mod drivers;
@@ -30,7 +30,9 @@ use kodiak_service::queue::Queue;
 use kodiak_service::{Error, Result, Routes, error, openapi};
 use tokio::sync::{Notify, watch};
 
-pub use settings::Settings;
+pub use drivers::netconf::Switch;
+pub use model::IdRange;
+pub use settings::{Driver, PhysicalNetwork, Settings};
 
 /// The shared handles that the service needs.
 pub struct Dependencies {
@@ -38,7 +40,7 @@ pub struct Dependencies {
     pub db: Database,
     /// The control plane's queue. The OVN driver has a change log of its own and sends no jobs.
     pub queue: Queue,
-    /// Runs OVN.
+    /// Runs the back end on this machine.
     pub host: Host,
 }
 
@@ -50,14 +52,26 @@ pub struct Networks {
     host: Host,
     /// Wakes the driver after a commit in this process.
     changed: Arc<Notify>,
+    feeds: Arc<drivers::linuxbridge::Feeds>,
 }
 
 /// Migrates the database and opens the service. [`Networks::background`] must run as well.
 pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Networks>> {
     Box::pin(async move {
+        settings.check()?;
+        let (driver, backend) = (settings.primary(), given.host.backend_name());
+        if driver.name() != backend {
+            return Err(Error::invalid(format!(
+                "[network] drivers starts with \"{driver}\", but [host] backend is \"{backend}\". Make them equal."
+            )));
+        }
         given.db.migrate("network", store::MIGRATIONS).await?;
         let db = given.db.with_own_lock("network");
-        Ok(Networks { settings: Arc::new(settings), db, host: given.host, changed: Arc::default() })
+        let mut transaction = db.write().await?;
+        manager::support::adopt_database(&mut transaction, &settings).await?;
+        transaction.commit().await?;
+        let (settings, host) = (Arc::new(settings), given.host);
+        Ok(Networks { settings, db, host, changed: Arc::default(), feeds: Arc::default() })
     })
 }
 
@@ -91,16 +105,16 @@ impl Networks {
         Ok(framed(router, frame))
     }
 
-    /// Keeps OVN in step with the database whenever the host runs, until `stop` is set.
+    /// Keeps the back ends in step with the database, until `stop` is set.
     pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
         Box::pin(tasks::run(self, stop))
     }
 
-    /// Creates the networks `public` and `private` and a router between them, once per cloud.
+    /// Creates the default networks of the primary driver, once per cloud.
     pub fn bootstrap<'a>(&'a self, admin_project_id: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut db = self.db.write().await?;
-            manager::bootstrap(&mut db, admin_project_id).await?;
+            manager::bootstrap(&mut db, &self.settings, admin_project_id).await?;
             self.commit(db).await
         })
     }

@@ -3,20 +3,25 @@
 //! A change is removed from the log only after the back end has it, and each connection starts with a full comparison. A
 //! crash at any point therefore only repeats work.
 
+mod lease;
+mod secondary;
+
 use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
 use std::time::Duration;
 
-use kodiak_host::CHASSIS;
+use futures_util::future::join_all;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::{Result, heartbeat};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use self::lease::Lease;
 use crate::Networks;
-use crate::drivers::Mechanism;
-use crate::drivers::ovn::Ovn;
+use crate::drivers::netconf::{Netconf, Switch};
+use crate::drivers::{self, Mechanism};
 use crate::model::{Key, PortId, Status, Unit};
-use crate::store::{self, changes, ports, units};
+use crate::store::{changes, ports, units};
 
 /// Changes in one transaction of the back end.
 const BATCH: i64 = 500;
@@ -24,6 +29,8 @@ const BATCH: i64 = 500;
 const POLL: Duration = Duration::from_secs(1);
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_secs(2);
+/// Each attempt is an SSH login, which switches log and may rate-limit.
+const LAST_SWITCH_RETRY: Duration = Duration::from_secs(30);
 /// The age at which a change that no driver took is dropped.
 const CHANGE_LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -34,56 +41,78 @@ pub async fn run(service: Networks, mut stop: watch::Receiver<bool>) {
         Ok(db.commit().await?)
     });
     let stopped = async { stop.wait_for(|stop| *stop).await.map(drop) };
+    let switches =
+        join_all(service.settings.switches.iter().map(|(name, switch)| run_switch(&service, name, switch)));
+    let drivers = async { tokio::join!(run_primary(&service), switches) };
     tokio::select! {
         _ = stopped => {}
         () = expire => {}
-        () = stay_connected(&service) => {}
+        _ = drivers => {}
     }
 }
 
-async fn stay_connected(service: &Networks) {
-    let mut started = service.host.started();
-    let (mut retry, mut last_failure) = (FIRST_RETRY, String::new());
-    while started.wait_for(|started| *started).await.is_ok() {
+async fn run_primary(service: &Networks) {
+    let name = service.settings.primary().name();
+    let lease = Lease::new(service, name.to_owned());
+    keep_trying(name, FIRST_RETRY, LAST_RETRY, || async {
+        // A process that cannot reach the back end must not take the lease, so the connection comes first.
+        lease.wait_until_free().await?;
+        let mut driver = drivers::connect(service).await?;
+        lease.hold(serve(service, &mut *driver)).await
+    })
+    .await;
+}
+
+async fn run_switch(service: &Networks, name: &str, switch: &Switch) {
+    let label = format!("netconf/{name}");
+    let lease = Lease::new(service, label.clone());
+    keep_trying(&label, POLL, LAST_SWITCH_RETRY, || async {
+        lease.wait_until_free().await?;
+        let mut driver = Netconf::new(service.db.clone(), name, switch);
+        lease.hold(secondary::serve(service, &switch.physical_network, &mut driver)).await
+    })
+    .await;
+}
+
+/// Repeats `attempt` with exponential backoff, and logs each new error.
+async fn keep_trying<F>(driver: &str, first: Duration, last: Duration, attempt: impl Fn() -> F)
+where
+    F: Future<Output = Result<Infallible>>,
+{
+    let (mut retry, mut last_failure) = (first, String::new());
+    loop {
         let began = Instant::now();
-        let Err(error) =
-            async { serve(service, &mut Ovn::connect(&service.host.northbound_socket()).await?).await }.await;
-        if began.elapsed() > LAST_RETRY {
-            (retry, last_failure) = (FIRST_RETRY, String::new());
+        let Err(error) = attempt().await;
+        if began.elapsed() > last {
+            (retry, last_failure) = (first, String::new());
         }
         let failure = format!("{error:?}");
-        if failure != last_failure && *started.borrow() {
-            tracing::warn!(error = failure, "cannot update OVN; retrying");
+        if failure != last_failure {
+            tracing::warn!(driver, error = failure, "cannot update the network back end; retrying");
         }
         last_failure = failure;
         sleep(retry).await;
-        retry = LAST_RETRY.min(retry * 2);
+        retry = last.min(retry * 2);
     }
 }
 
-async fn serve(service: &Networks, driver: &mut dyn Mechanism) -> Result<std::convert::Infallible> {
-    let started_at = Timestamp::now();
+async fn serve(service: &Networks, driver: &mut dyn Mechanism) -> Result<Infallible> {
     let differences = reconcile(service, driver).await?;
-    tracing::info!(differences, "connected to OVN");
+    tracing::info!(differences, driver = %service.settings.primary(), "connected to the network back end");
     // Ports that the back end does not mention are down.
     let active = ports::active(&mut *service.db.read().await?).await?;
     let mut states: HashMap<PortId, bool> = active.into_iter().map(|port| (port, false)).collect();
     let period = Duration::from_secs(service.settings.reconcile_every.get().into());
-    let (mut next_heartbeat, mut next_comparison) = (Instant::now(), Instant::now() + period);
+    let mut next_comparison = Instant::now() + period;
     loop {
         let has_more = apply_changes(service, driver).await?;
         states.extend(driver.take_link_states());
         record_link_states(service, std::mem::take(&mut states)).await?;
-        if Instant::now() >= next_heartbeat {
-            let mut db = service.db.write().await?;
-            store::heartbeat(&mut db, CHASSIS, started_at).await?;
-            db.commit().await?;
-            next_heartbeat = Instant::now() + heartbeat::INTERVAL;
-        }
+        driver.maintain(&service.db).await?;
         if Instant::now() >= next_comparison {
             let differences = reconcile(service, driver).await?;
             if differences > 0 {
-                tracing::info!(differences, "the periodic comparison updated OVN");
+                tracing::info!(differences, "the periodic comparison updated the network back end");
             }
             next_comparison = Instant::now() + period;
         }

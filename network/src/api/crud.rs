@@ -17,7 +17,7 @@ use super::views::Viewed;
 use super::{reader, without_nul, wrap};
 use crate::Networks;
 use crate::manager::input::{Text, clearable, set};
-use crate::manager::{self, Actor, Managed, parse};
+use crate::manager::{self, Actor, Managed, parse, support};
 use crate::model::{Meta, Resource, invalid};
 use crate::store::listing::{self, Listed, Page};
 use crate::store::{self, Persistent};
@@ -35,7 +35,8 @@ pub async fn list<R: Listed + Viewed>(
     State(service): State<Networks>,
     caller: Caller,
 ) -> Result<Json<Value>> {
-    let actor = reader(&caller)?;
+    caller.permit()?;
+    let actor = Actor::of(&caller, &service.settings)?;
     let mut db = service.db.read().await?;
     let page = listing::page::<R>(&mut db, actor.scope(), &caller.query).await?;
     let links = page_links(&caller, &page);
@@ -87,12 +88,12 @@ pub async fn respond<R: Viewed>(
 
 /// A resource that the caller sees. One that another project shares counts as the caller's own.
 pub async fn readable<R: Persistent>(db: &mut Connection, caller: &Caller, id: &str) -> Result<R> {
-    reader(caller)?.find(db, id).await
+    store::find(db, reader(caller)?, id).await
 }
 
 /// A resource that the route's rule lets the caller change.
 pub async fn writable<R: Persistent>(db: &mut Write, caller: &Caller, id: &str) -> Result<R> {
-    let resource: R = Actor::of(caller)?.find(db, id).await?;
+    let resource: R = store::find(db, Actor::scope_of(caller)?, id).await?;
     caller.context.permit(&of(resource.project()))?;
     Ok(resource)
 }
@@ -104,7 +105,7 @@ pub async fn show<R: Viewed>(
 ) -> Result<Json<Value>> {
     let mut db = service.db.read().await?;
     let resource: R = readable(&mut db, &caller, &id).await?;
-    respond(&mut db, &Actor::of(&caller)?, resource, &caller.query).await
+    respond(&mut db, &Actor::of(&caller, &service.settings)?, resource, &caller.query).await
 }
 
 #[derive(Default, Deserialize)]
@@ -165,7 +166,7 @@ pub async fn create<R: Managed + Viewed>(
     caller: Caller,
     Idempotent { body, once }: Idempotent<Attributes>,
 ) -> Result<Answer> {
-    let (actor, mut body) = (Actor::of(&caller)?, without_nul(body)?);
+    let (actor, mut body) = (Actor::of(&caller, &service.settings)?, without_nul(body)?);
     let is_bulk = body.contains_key(R::NAMES.plural) && !body.contains_key(R::NAMES.singular);
     let items = match body.remove(R::NAMES.plural) {
         Some(items) if is_bulk => bulk_items(items, R::NAMES.singular)?,
@@ -175,6 +176,7 @@ pub async fn create<R: Managed + Viewed>(
     let mut requests = Vec::new();
     for mut attributes in items {
         let mut meta = Meta::new(&take_project(&mut attributes, &caller)?, "");
+        R::NEEDS.map_or(Ok(()), |feature| support::require(&service.settings, true, feature))?;
         take_labels(&mut attributes, R::HAS_NAME, &mut meta)?;
         requests.push((meta, parse(attributes)?));
     }
@@ -234,7 +236,7 @@ pub async fn update<R: Managed + Viewed>(
     headers: HeaderMap,
     Body(body): Body<Attributes>,
 ) -> Result<Json<Value>> {
-    let actor = Actor::of(&caller)?;
+    let actor = Actor::of(&caller, &service.settings)?;
     let mut attributes = unwrap(without_nul(body)?, R::NAMES.singular)?;
     let mut db = service.db.write().await?;
     let before: R = writable(&mut db, &caller, &id).await?;
@@ -257,7 +259,7 @@ pub async fn delete<R: Managed>(
     let mut db = service.db.write().await?;
     let resource: R = writable(&mut db, &caller, &id).await?;
     check_revision(&headers, resource.meta())?;
-    resource.check_delete(&Actor::of(&caller)?)?;
+    resource.check_delete(&Actor::of(&caller, &service.settings)?)?;
     manager::delete(&mut db, &resource).await?;
     service.commit(db).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -1,7 +1,7 @@
 //! Versions and extensions. Clients change their requests by the extension list, so it names only what works.
 
 use axum::Json;
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use http::Method;
 use kodiak_service::call::Caller;
 use kodiak_service::frame::BaseUrl;
@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::crud::Link;
 use super::wrap;
-use crate::Networks;
-use crate::model::not_found;
+use crate::model::{Feature, not_found};
+use crate::{Networks, Settings};
 
 /// Aliases and names.
 const EXTENSIONS: &[(&str, &str)] = &[
@@ -52,6 +52,20 @@ const EXTENSIONS: &[(&str, &str)] = &[
     ("subnet_allocation", "Subnet pools"),
     ("tag", "Tags on networks"),
 ];
+
+/// The feature without which an extension is not listed.
+fn needed_by(alias: &str) -> Option<Feature> {
+    match alias {
+        "allowed-address-pairs" | "port-security" | "port-security-groups-filtering" | "security-group" => {
+            Some(Feature::SecurityGroups)
+        }
+        "ext-gw-mode" | "extraroute" | "extraroute-atomic" | "fip-port-details" | "router" => {
+            Some(Feature::Routers)
+        }
+        "extra_dhcp_opt" => Some(Feature::DhcpOptions),
+        _ => None,
+    }
+}
 
 pub fn routes() -> Routes<Networks> {
     Routes::new()
@@ -98,9 +112,10 @@ struct Extension {
     links: [Link; 0],
 }
 
-fn all_extensions() -> impl Iterator<Item = Extension> {
+fn all_extensions(settings: &Settings) -> impl Iterator<Item = Extension> {
     let updated = "2026-12-25T00:00:00Z";
-    EXTENSIONS.iter().map(move |&(alias, name)| Extension {
+    let works = move |alias| needed_by(alias).is_none_or(|feature| settings.supports(feature));
+    EXTENSIONS.iter().filter(move |extension| works(extension.0)).map(move |&(alias, name)| Extension {
         alias,
         name,
         description: name,
@@ -109,14 +124,18 @@ fn all_extensions() -> impl Iterator<Item = Extension> {
     })
 }
 
-async fn extensions(caller: Caller) -> Result<Json<Value>> {
+async fn extensions(State(service): State<Networks>, caller: Caller) -> Result<Json<Value>> {
     caller.permit()?;
-    wrap("extensions", all_extensions().collect::<Vec<_>>())
+    wrap("extensions", all_extensions(&service.settings).collect::<Vec<_>>())
 }
 
-async fn extension(caller: Caller, Path(alias): Path<String>) -> Result<Json<Value>> {
+async fn extension(
+    State(service): State<Networks>,
+    caller: Caller,
+    Path(alias): Path<String>,
+) -> Result<Json<Value>> {
     caller.permit()?;
-    let found = all_extensions().find(|extension| extension.alias == alias);
+    let found = all_extensions(&service.settings).find(|extension| extension.alias == alias);
     wrap(
         "extension",
         found
@@ -131,7 +150,9 @@ struct Provider {
     default: bool,
 }
 
-async fn providers(caller: Caller) -> Result<Json<Value>> {
+async fn providers(State(service): State<Networks>, caller: Caller) -> Result<Json<Value>> {
     caller.permit()?;
-    wrap("service_providers", [Provider { service_type: "L3_ROUTER_NAT", name: "ovn", default: true }])
+    let router =
+        Provider { service_type: "L3_ROUTER_NAT", name: service.settings.primary().name(), default: true };
+    wrap("service_providers", service.settings.supports(Feature::Routers).then_some(router).as_slice())
 }

@@ -19,7 +19,9 @@ use serde_json::Value;
 
 use crate::Networks;
 use crate::manager::{Actor, security_groups};
-use crate::model::{FloatingIp, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool};
+use crate::model::{
+    Feature, FloatingIp, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+};
 use crate::store;
 
 /// Create, show and delete.
@@ -79,6 +81,7 @@ async fn list_security_groups(State(service): State<Networks>, caller: Caller) -
     let named = caller.query.get("project_id").or(caller.query.get("tenant_id"));
     let named = named.filter(|project| crud::is_project_id(project) && caller.is_admin());
     if let Some(project) = named.or(caller.project().ok())
+        && service.settings.supports(Feature::SecurityGroups)
         && store::group_named(&mut *service.db.read().await?, project, security_groups::DEFAULT)
             .await?
             .is_none()
@@ -90,10 +93,10 @@ async fn list_security_groups(State(service): State<Networks>, caller: Caller) -
     crud::list::<SecurityGroup>(State(service), caller).await
 }
 
-/// Checks the route's rule for the token's own project.
-fn reader(caller: &Caller) -> Result<Actor> {
+/// Checks the route's rule for the token's own project. Returns the project that limits what the caller sees.
+fn reader(caller: &Caller) -> Result<Option<&str>> {
     caller.permit()?;
-    Actor::of(caller)
+    Actor::scope_of(caller)
 }
 
 /// `{key: value}`

@@ -62,7 +62,10 @@ async fn change_interface<const ADD: bool>(
     let mut router: Router = writable(&mut db, &caller, &id).await?;
     let request = parse(without_nul(body)?)?;
     let port = match ADD {
-        true => routers::add_interface(&mut db, &Actor::of(&caller)?, &mut router, request).await?,
+        true => {
+            routers::add_interface(&mut db, &Actor::of(&caller, &service.settings)?, &mut router, request)
+                .await?
+        }
         false => routers::remove_interface(&mut db, &mut router, request).await?,
     };
     service.commit(db).await?;
@@ -90,7 +93,7 @@ async fn change_routes<const ADD: bool>(
     if ADD {
         routes.extend(given);
     }
-    let actor = Actor::of(&caller)?;
+    let actor = Actor::of(&caller, &service.settings)?;
     routers::set_routes(&mut db, &actor, &mut router, routes).await?;
     let response = respond(&mut db, &actor, router, &caller.query).await?;
     service.commit(db).await?;

@@ -1,6 +1,6 @@
 //! Resources as the API shows them. A page of views costs a fixed number of queries.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 
 use async_trait::async_trait;
@@ -9,6 +9,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Connection;
 use serde::{Serialize, Serializer};
 
+use crate::Driver;
 use crate::manager::Actor;
 use crate::model::dhcp::ExtraOption;
 use crate::model::ipam::Range;
@@ -254,13 +255,42 @@ struct Binding {
     #[serde(rename = "binding:host_id")]
     host_id: String,
     #[serde(rename = "binding:vif_details")]
-    vif_details: Empty,
+    vif_details: VifDetails,
     #[serde(rename = "binding:profile")]
-    profile: Empty,
+    profile: Profile,
+}
+
+/// Empty while the port is unbound.
+#[derive(Default, Serialize)]
+struct VifDetails {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port_filter: Option<bool>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    bound_drivers: BTreeMap<&'static str, Driver>,
 }
 
 #[derive(Serialize)]
-struct Empty {}
+struct Profile {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    migrating_to: Option<String>,
+}
+
+impl Binding {
+    fn new(actor: &Actor, port: &Port) -> Binding {
+        let driver = actor.settings.primary();
+        let details = VifDetails {
+            port_filter: Some(actor.settings.supports(Feature::SecurityGroups)),
+            bound_drivers: [("0", driver)].into(),
+        };
+        let (vif_type, vif_details) = match driver {
+            _ if port.host_id.is_empty() => ("unbound", VifDetails::default()),
+            Driver::Linuxbridge => ("bridge", details),
+            _ => ("ovs", details),
+        };
+        let profile = Profile { migrating_to: port.migrating_to.clone() };
+        Binding { vif_type, host_id: port.host_id.clone(), vif_details, profile }
+    }
+}
 
 #[async_trait]
 impl Viewed for Port {
@@ -269,12 +299,7 @@ impl Viewed for Port {
     async fn views(_: &mut Connection, actor: &Actor, items: Vec<Port>) -> Result<Vec<PortView>> {
         let view = |port: Port| PortView {
             details: PortDetails::new(&port),
-            binding: actor.may("get_port:binding", port.project()).then_some(Binding {
-                vif_type: if port.host_id.is_empty() { "unbound" } else { "ovs" },
-                host_id: port.host_id,
-                vif_details: Empty {},
-                profile: Empty {},
-            }),
+            binding: actor.may("get_port:binding", port.project()).then(|| Binding::new(actor, &port)),
             standard: Standard::new(&port.id, port.meta),
             fixed_ips: port.fixed_ips.0,
             port_security_enabled: port.port_security_enabled,

@@ -9,7 +9,7 @@ use super::addresses::{self, Device, IpRequest};
 use super::input::nullable;
 use super::{Actor, Managed, admit};
 use crate::model::{
-    FLOATING_IP, FixedIp, FloatingIp, FloatingIpId, Ip, Meta, Network, NetworkId, Port, PortId,
+    FLOATING_IP, Feature, FixedIp, FloatingIp, FloatingIpId, Ip, Meta, Network, NetworkId, Port, PortId,
     ROUTER_INTERFACE, Resource, RouterId, SubnetId, bad_request, conflict, invalid, not_found,
 };
 use crate::store::{self, ports};
@@ -36,6 +36,7 @@ pub struct Association {
 impl Managed for FloatingIp {
     type Create = NewFloatingIp;
     type Update = Association;
+    const NEEDS: Option<Feature> = Some(Feature::Routers);
     const HAS_NAME: bool = false;
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewFloatingIp) -> Result<FloatingIp> {

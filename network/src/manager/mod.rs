@@ -8,8 +8,12 @@ mod networks;
 mod ports;
 pub mod routers;
 pub mod security_groups;
+mod segments;
 mod subnet_pools;
 mod subnets;
+pub mod support;
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kodiak_service::body::{Attributes, overlay};
@@ -20,7 +24,8 @@ use serde::de::DeserializeOwned;
 
 pub use defaults::bootstrap;
 
-use crate::model::Meta;
+use crate::Settings;
+use crate::model::{Feature, Meta};
 use crate::store::{self, Persistent, QUOTAS};
 
 /// The user on whose behalf a change is made.
@@ -30,19 +35,27 @@ pub struct Actor {
     context: Option<Context>,
     /// Absent for an administrator.
     project: Option<String>,
+    /// They decide what the drivers let any user do.
+    pub settings: Arc<Settings>,
 }
 
 impl Actor {
-    const SERVICE: Actor = Actor { context: None, project: None };
+    fn service(settings: &Arc<Settings>) -> Actor {
+        Actor { context: None, project: None, settings: settings.clone() }
+    }
+
+    pub fn of(caller: &Caller, settings: &Arc<Settings>) -> Result<Actor> {
+        let project = Actor::scope_of(caller)?.map(str::to_owned);
+        Ok(Actor { context: Some(caller.context.clone()), project, settings: settings.clone() })
+    }
 
     /// Fails for a token that neither has a project nor administers the cloud.
-    pub fn of(caller: &Caller) -> Result<Actor> {
-        let project = match caller.project() {
-            _ if caller.is_admin() => None,
-            Ok(project) => Some(project.to_owned()),
-            Err(_) => return Err(Error::Refused("This request requires a project-scoped token.".into())),
-        };
-        Ok(Actor { context: Some(caller.context.clone()), project })
+    pub fn scope_of(caller: &Caller) -> Result<Option<&str>> {
+        match caller.project() {
+            _ if caller.is_admin() => Ok(None),
+            Ok(project) => Ok(Some(project)),
+            Err(_) => Err(Error::Refused("This request requires a project-scoped token.".into())),
+        }
     }
 
     /// The project that limits what the actor sees.
@@ -70,6 +83,8 @@ pub trait Managed: Persistent {
     type Create: DeserializeOwned + Clone + Send + Sync + 'static;
     type Update: DeserializeOwned + Send;
     const HAS_NAME: bool = true;
+    /// The feature without which no such resource can be created.
+    const NEEDS: Option<Feature> = None;
 
     /// Validates and stores a new resource.
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: Self::Create) -> Result<Self>;

@@ -1,20 +1,20 @@
-//! Networks: Geneve overlays for projects, flat and VLAN networks for providers.
+//! Networks: overlays for projects, flat and VLAN networks for providers.
 
 use async_trait::async_trait;
-use kodiak_host::PHYSICAL_NETWORK;
 use kodiak_service::Result;
 use kodiak_service::db::Write;
 use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
 use super::input::{Text, Unsupported, set_flag, set_number};
-use super::{Actor, Managed, admit, delete};
-use crate::model::{FLOATING_IP, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, invalid};
+use super::support::require;
+use super::{Actor, Managed, admit, delete, segments};
+use crate::Settings;
+use crate::model::{
+    FLOATING_IP, Feature, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, invalid,
+};
 use crate::store::{self, changes, ports};
 
-const PHYSICAL_MTU: i64 = 1500;
-/// Geneve with OVN's options takes 58 bytes of each frame.
-const OVERLAY_MTU: i64 = PHYSICAL_MTU - 58;
 const MIN_MTU: i64 = 68;
 pub(super) const MIN_IPV6_MTU: i64 = 1280;
 
@@ -65,21 +65,27 @@ impl Managed for Network {
         actor.require_if(request.shared.0, "create_network:shared", project)?;
         actor.require_if(request.is_external.0, "create_network:router:external", project)?;
         actor.require_if(is_provider, "create_network:provider", project)?;
-        let network_type = request.network_type.unwrap_or(NetworkType::Geneve);
-        let network = Network {
+        let settings = &*actor.settings;
+        let network_type = segments::choose_type(settings, request.network_type)?;
+        let is_secured = settings.supports(Feature::SecurityGroups);
+        let mut network = Network {
             id: NetworkId::random(),
             meta,
             admin_state_up: request.admin_state_up.is_none_or(|flag| flag.0),
             shared: request.shared.0,
             is_external: request.is_external.0,
-            mtu: request.mtu.map(|mtu| mtu.0).filter(|mtu| *mtu != 0).unwrap_or(max_mtu(network_type)),
-            port_security_enabled: request.port_security_enabled.is_none_or(|flag| flag.0),
+            mtu: request.mtu.map_or(0, |mtu| mtu.0),
+            port_security_enabled: request.port_security_enabled.map_or(is_secured, |flag| flag.0),
             network_type,
             physical_network: request.physical_network.map(|name| name.0),
             segmentation_id: request.segmentation_id.map(|id| id.0),
         };
-        check_mtu(&network, MIN_MTU)?;
-        check_provider(db, &network).await?;
+        if network.mtu == 0 {
+            network.mtu = segments::max_mtu(settings, &network)?;
+        }
+        check_mtu(settings, &network, MIN_MTU)?;
+        check_support(settings, &network)?;
+        segments::reserve(db, settings, &mut network).await?;
         admit(db, network).await
     }
 
@@ -114,7 +120,10 @@ impl Managed for Network {
             }
         }
         let has_ipv6 = store::subnets_of(db, &[id]).await?.iter().any(|subnet| subnet.ip_version == 6);
-        check_mtu(self, if has_ipv6 { MIN_IPV6_MTU } else { MIN_MTU })?;
+        if self.mtu != before.mtu {
+            check_mtu(&actor.settings, self, if has_ipv6 { MIN_IPV6_MTU } else { MIN_MTU })?;
+        }
+        check_support(&actor.settings, self)?;
         if self.mtu != before.mtu || self.admin_state_up != before.admin_state_up {
             changes::record_attached(db, id).await?;
         }
@@ -137,12 +146,8 @@ impl Managed for Network {
     }
 }
 
-fn max_mtu(network_type: NetworkType) -> i64 {
-    if network_type == NetworkType::Geneve { OVERLAY_MTU } else { PHYSICAL_MTU }
-}
-
-fn check_mtu(network: &Network, min: i64) -> Result<()> {
-    let (mtu, max) = (network.mtu, max_mtu(network.network_type));
+fn check_mtu(settings: &Settings, network: &Network, min: i64) -> Result<()> {
+    let (mtu, max) = (network.mtu, segments::max_mtu(settings, network)?);
     if (min..=max).contains(&mtu) {
         Ok(())
     } else {
@@ -150,26 +155,7 @@ fn check_mtu(network: &Network, min: i64) -> Result<()> {
     }
 }
 
-async fn check_provider(db: &mut Write, network: &Network) -> Result<()> {
-    let (error, what) =
-        match (network.network_type, network.physical_network.as_deref(), network.segmentation_id) {
-            (NetworkType::Geneve, None, None) => return Ok(()),
-            (NetworkType::Geneve, ..) => {
-                return Err(invalid("a geneve network takes no physical network or segmentation id"));
-            }
-            (_, name, _) if name != Some(PHYSICAL_NETWORK) => {
-                return Err(invalid(format!("provider:physical_network must be '{PHYSICAL_NETWORK}'")));
-            }
-            (NetworkType::Flat, _, None) => ("FlatNetworkInUse", "a flat network".to_owned()),
-            (NetworkType::Flat, ..) => return Err(invalid("a flat network takes no segmentation id")),
-            (NetworkType::Vlan, _, Some(vlan @ 1..=4094)) => ("VlanIdInUse", format!("VLAN {vlan}")),
-            (NetworkType::Vlan, ..) => {
-                return Err(invalid("provider:segmentation_id must be from 1 to 4094"));
-            }
-        };
-    let others = store::networks_on(db, PHYSICAL_NETWORK).await?;
-    if others.iter().any(|other| other.segmentation_id == network.segmentation_id) {
-        return Err(conflict(error, format!("Physical network {PHYSICAL_NETWORK} already has {what}.")));
-    }
-    Ok(())
+fn check_support(settings: &Settings, network: &Network) -> Result<()> {
+    require(settings, network.port_security_enabled, Feature::SecurityGroups)?;
+    require(settings, !network.admin_state_up, Feature::AdminState)
 }

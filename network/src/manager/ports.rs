@@ -7,11 +7,12 @@ use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
 use super::addresses::{self, IpRequest};
-use super::input::{Text, Unsupported, check_list, clearable, set, set_flag};
+use super::input::{Text, check_list, clearable, set, set_flag};
+use super::support::require;
 use super::{Actor, Managed, admit, floating_ips, security_groups};
 use crate::model::dhcp::ExtraOption;
 use crate::model::{
-    AddressOrCidr, AddressPair, Mac, Meta, Network, NetworkId, Port, Resource, SecurityGroup,
+    AddressOrCidr, AddressPair, Feature, Mac, Meta, Network, NetworkId, Port, Resource, SecurityGroup,
     SecurityGroupId, Segment, Status, bad_request, conflict, invalid,
 };
 use crate::store;
@@ -40,8 +41,14 @@ pub struct PortRequest {
     host_id: Option<Text>,
     #[serde(rename = "binding:vnic_type")]
     _vnic_type: Option<VnicType>,
-    #[serde(rename = "binding:profile")]
-    _profile: Unsupported,
+    #[serde(rename = "binding:profile", deserialize_with = "clearable")]
+    profile: Option<Profile>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Profile {
+    migrating_to: Option<Text>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -153,6 +160,10 @@ async fn apply(
     set(&mut port.device_id, request.device_id.map(|text| text.0));
     set(&mut port.device_owner, request.device_owner.map(|text| text.0));
     set(&mut port.host_id, request.host_id.map(|text| text.0));
+    if port.host_id != before.host_id {
+        port.migrating_to = None;
+    }
+    set(&mut port.migrating_to, request.profile.map(|profile| profile.migrating_to.map(|host| host.0)));
     set(&mut port.security_groups.0, request.security_groups);
     let mac = port.mac_address;
     let pair = |pair: PairRequest| AddressPair {
@@ -184,7 +195,46 @@ async fn apply(
         addresses::assign(db, segment, port, &requests).await?;
     }
     merge_dhcp_options(port, request.extra_dhcp_opts.unwrap_or_default())?;
+    check_migration(port)?;
+    check_hosts(db, &segment.network, before, port).await?;
+    let is_secured = port.port_security_enabled
+        || !port.security_groups.is_empty()
+        || !port.allowed_address_pairs.is_empty();
+    require(&actor.settings, is_secured, Feature::SecurityGroups)?;
+    require(&actor.settings, !port.extra_dhcp_opts.is_empty(), Feature::DhcpOptions)?;
+    require(&actor.settings, !port.admin_state_up, Feature::AdminState)?;
     check_security(db, actor, before, port).await
+}
+
+/// Refuses a new host whose OVN chassis is known to lack the port's physical network.
+async fn check_hosts(db: &mut Write, network: &Network, before: &Port, port: &Port) -> Result<()> {
+    let Some(physical) = &network.physical_network else { return Ok(()) };
+    let is_new = |host: &str| host != before.host_id && before.migrating_to.as_deref() != Some(host);
+    for host in [Some(port.host_id.as_str()), port.migrating_to.as_deref()].into_iter().flatten() {
+        if is_new(host)
+            && let Some(agent) = store::backend::agent_on(db, host).await?
+            && agent.details.chassis.is_some()
+            && !agent.details.bridge_mappings.contains_key(physical)
+        {
+            let message = format!(
+                "Cannot bind port {}: its host is not connected to the physical network of network {}. \
+                 An administrator must add a bridge mapping, or choose another host.",
+                port.id, network.id
+            );
+            return Err(conflict("PortBindingFailed", message));
+        }
+    }
+    Ok(())
+}
+
+fn check_migration(port: &Port) -> Result<()> {
+    match &port.migrating_to {
+        Some(_) if port.host_id.is_empty() => Err(invalid("migrating_to requires a binding:host_id")),
+        Some(target) if target.is_empty() || *target == port.host_id => {
+            Err(invalid(format!("migrating_to is '{target}', and must name another host")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn authorize(actor: &Actor, network: &Network, before: &Port, port: &Port, ips: &[IpRequest]) -> Result<()> {
@@ -205,6 +255,7 @@ fn authorize(actor: &Actor, network: &Network, before: &Port, port: &Port, ips: 
         owner,
     )?;
     actor.require_if(port.host_id != before.host_id, "create_port:binding:host_id", project)?;
+    actor.require_if(port.migrating_to != before.migrating_to, "create_port:binding:profile", project)?;
     actor.require_if(
         new_device && (before.is_on_server() || port.is_on_server()),
         "create_port:server",

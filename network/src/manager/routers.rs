@@ -10,8 +10,8 @@ use super::addresses::{self, Device, IpRequest};
 use super::input::{Unsupported, check_list, clearable, set, set_flag};
 use super::{Actor, Managed, admit};
 use crate::model::{
-    Link, Meta, Network, NetworkId, Port, PortId, ROUTER_GATEWAY, ROUTER_INTERFACE, Resource, Route, Router,
-    RouterId, Status, Subnet, SubnetId, bad_request, conflict, invalid, not_found,
+    Feature, Link, Meta, Network, NetworkId, Port, PortId, ROUTER_GATEWAY, ROUTER_INTERFACE, Resource, Route,
+    Router, RouterId, Status, Subnet, SubnetId, bad_request, conflict, invalid, not_found,
 };
 use crate::store;
 
@@ -49,6 +49,7 @@ pub struct InterfaceRequest {
 impl Managed for Router {
     type Create = RouterRequest;
     type Update = RouterRequest;
+    const NEEDS: Option<Feature> = Some(Feature::Routers);
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: RouterRequest) -> Result<Router> {
         let blank = Router {

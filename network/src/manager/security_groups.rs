@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::input::Unsupported;
 use super::{Actor, Managed, admit};
 use crate::model::{
-    AddressOrCidr, Direction, Ethertype, Meta, Protocol, Resource, SecurityGroup, SecurityGroupId,
+    AddressOrCidr, Direction, Ethertype, Feature, Meta, Protocol, Resource, SecurityGroup, SecurityGroupId,
     SecurityRule, SecurityRuleId, bad_request, conflict, invalid,
 };
 use crate::store::{self, ports};
@@ -43,6 +43,7 @@ fn default_exists() -> kodiak_service::Error {
 impl Managed for SecurityGroup {
     type Create = GroupRequest;
     type Update = GroupRequest;
+    const NEEDS: Option<Feature> = Some(Feature::SecurityGroups);
 
     async fn create(db: &mut Write, _: &Actor, meta: Meta, request: GroupRequest) -> Result<SecurityGroup> {
         request.check()?;
@@ -141,6 +142,7 @@ pub struct NewRule {
 impl Managed for SecurityRule {
     type Create = NewRule;
     type Update = serde::de::IgnoredAny;
+    const NEEDS: Option<Feature> = Some(Feature::SecurityGroups);
     const HAS_NAME: bool = false;
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewRule) -> Result<SecurityRule> {

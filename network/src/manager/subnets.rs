@@ -9,11 +9,13 @@ use serde::Deserialize;
 
 use super::input::{Unsupported, check_list, clearable, nullable, set, set_flag};
 use super::networks::MIN_IPV6_MTU;
+use super::support::require;
 use super::{Actor, Managed, addresses, admit, subnet_pools};
+use crate::Settings;
 use crate::model::ipam::{self, Range};
 use crate::model::{
-    Cidr, Ip, Ipv6Mode, Meta, Network, NetworkId, Port, Resource, Route, Subnet, SubnetId, SubnetPoolId,
-    bad_request, conflict, invalid,
+    Cidr, Feature, Ip, Ipv6Mode, Meta, Network, NetworkId, Port, Resource, Route, Subnet, SubnetId,
+    SubnetPoolId, bad_request, conflict, invalid,
 };
 use crate::store::{self, changes, ports};
 
@@ -75,6 +77,7 @@ impl Managed for Subnet {
         check_prefix(db, &network, cidr).await?;
         let gateway_ip = request.gateway_ip.unwrap_or(Some(ipam::hosts(cidr).start));
         let pools = request.allocation_pools.filter(|pools| !pools.is_empty());
+        let has_dhcp = actor.settings.supports(dhcp_feature(cidr.version()));
         let subnet = Subnet {
             id: SubnetId::random(),
             meta,
@@ -86,10 +89,11 @@ impl Managed for Subnet {
             allocation_pools: Stored(pools.unwrap_or_else(|| ipam::default_pools(cidr, gateway_ip))),
             dns_nameservers: Stored(request.dns_nameservers.unwrap_or_default()),
             host_routes: Stored(request.host_routes.unwrap_or_default()),
-            enable_dhcp: request.enable_dhcp.is_none_or(|flag| flag.0),
+            enable_dhcp: request.enable_dhcp.map_or(has_dhcp, |flag| flag.0),
             ipv6_ra_mode: request.ipv6_ra_mode,
             ipv6_address_mode: request.ipv6_address_mode,
         };
+        check_support(&actor.settings, &subnet)?;
         check(&subnet)?;
         let subnet = admit(db, subnet).await?;
         store::save(db, &mut network).await?;
@@ -102,7 +106,7 @@ impl Managed for Subnet {
     async fn change(
         &mut self,
         db: &mut Write,
-        _: &Actor,
+        actor: &Actor,
         before: &Subnet,
         request: SubnetUpdate,
     ) -> Result<()> {
@@ -112,6 +116,7 @@ impl Managed for Subnet {
         set_flag(&mut self.enable_dhcp, request.enable_dhcp);
         let affects_ports = *self != Subnet { meta: self.meta.clone(), ..before.clone() };
         set(&mut self.allocation_pools.0, request.allocation_pools);
+        check_support(&actor.settings, self)?;
         check(self)?;
         if let Some(old) = before.gateway_ip.filter(|old| Some(*old) != self.gateway_ip)
             && let Some(port) = ports::holder(db, &self.id, old).await?
@@ -155,6 +160,18 @@ async fn check_prefix(db: &mut Write, network: &Network, cidr: Cidr) -> Result<(
         return Err(invalid(format!("{cidr} overlaps with another subnet of network {}", network.id)));
     }
     Ok(())
+}
+
+fn dhcp_feature(ip_version: i64) -> Feature {
+    if ip_version == 6 { Feature::Ipv6Autoconfiguration } else { Feature::Dhcp }
+}
+
+fn check_support(settings: &Settings, subnet: &Subnet) -> Result<()> {
+    require(settings, subnet.ip_version == 6, Feature::Ipv6)?;
+    require(settings, subnet.ipv6_mode().is_some(), Feature::Ipv6Autoconfiguration)?;
+    require(settings, subnet.enable_dhcp, dhcp_feature(subnet.ip_version))?;
+    // Only DHCP delivers host routes.
+    require(settings, !subnet.host_routes.is_empty(), Feature::Dhcp)
 }
 
 fn check(subnet: &Subnet) -> Result<()> {

@@ -1,10 +1,12 @@
 //! Resources and address arithmetic, without I/O.
 
 mod address;
+mod capabilities;
 pub mod dhcp;
 mod firewall;
 pub mod ipam;
 mod resources;
+mod segments;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,8 +18,10 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Record;
 
 pub use address::{AddressOrCidr, Cidr, Ip, Mac};
+pub use capabilities::{Capabilities, Feature};
 pub use firewall::{Direction, Ethertype, Protocol};
 pub use resources::*;
+pub use segments::IdRange;
 
 /// Stores a type in a text column and in JSON through its `Display` and `FromStr`.
 macro_rules! stored_as_text {

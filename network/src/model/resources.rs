@@ -1,5 +1,7 @@
 //! The resources of the API, as they are stored.
 
+use std::collections::BTreeMap;
+
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Column, DbError, Record, Row, Stored, Value};
 use kodiak_service::{ids, record, values, words};
@@ -89,6 +91,7 @@ fn read_meta(row: &Row) -> Result<Meta, DbError> {
 words! {
     pub enum NetworkType {
         Geneve = "geneve",
+        Vxlan = "vxlan",
         Flat = "flat",
         Vlan = "vlan",
     }
@@ -203,6 +206,8 @@ resource! {
         device_id: String,
         device_owner: String,
         host_id: String,
+        /// The host that the port is bound to as well during a live migration.
+        migrating_to: Option<String>,
         port_security_enabled: bool,
         fixed_ips: Stored<Vec<FixedIp>>,
         security_groups: Stored<Vec<SecurityGroupId>>,
@@ -224,6 +229,7 @@ impl Port {
             device_id: String::new(),
             device_owner: String::new(),
             host_id: String::new(),
+            migrating_to: None,
             port_security_enabled: false,
             fixed_ips: Stored::default(),
             security_groups: Stored::default(),
@@ -307,5 +313,16 @@ record! {
         pub created_at: Timestamp,
         pub started_at: Timestamp,
         pub heartbeat_at: Timestamp,
+        pub details: Stored<AgentDetails>,
     }
+}
+
+/// What OVN knows about an agent's chassis. It is empty for other drivers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentDetails {
+    pub chassis: Option<String>,
+    pub gateway: bool,
+    pub tunnel_address: Option<String>,
+    pub bridge_mappings: BTreeMap<String, String>,
 }

@@ -1,7 +1,7 @@
 //! The change log: units that the mechanism driver has yet to apply.
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{AssertSqlSafe, Connection, execute, rows};
+use kodiak_service::db::{AssertSqlSafe, Connection, execute, row, rows};
 use kodiak_service::{Error, Result, values};
 
 use crate::model::{Key, Kind, NetworkId, ROUTER_GATEWAY, ROUTER_INTERFACE};
@@ -24,7 +24,14 @@ pub async fn record(db: &mut Connection, key: Option<Key>) -> Result<()> {
         values![key.kind as i64, key.id, rand::random::<i64>(), Timestamp::now()],
     )
     .await?;
+    execute(db, "UPDATE network_backend SET generation = generation + 1", values![]).await?;
     Ok(())
+}
+
+/// A number that grows with every recorded change, for readers that do not consume the log.
+pub async fn generation(db: &mut Connection) -> Result<i64> {
+    let found = row(db, "SELECT generation FROM network_backend", values![]).await?;
+    Ok(found.map(|row| row.get("generation")).transpose()?.unwrap_or(0))
 }
 
 /// Records a change of every port and router on a network.

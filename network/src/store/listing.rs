@@ -314,7 +314,7 @@ mod tests {
         on_each_database(async |database| {
             database.migrate("network", MIGRATIONS).await.unwrap();
             let mut db = database.write().await.unwrap();
-            crate::manager::bootstrap(&mut db, "p").await.unwrap();
+            crate::manager::bootstrap(&mut db, &Default::default(), "p").await.unwrap();
             let marker = page::<Port>(&mut db, Some("p"), &query("")).await.unwrap().items[0].id.clone();
             db.commit().await.unwrap();
             let plan = async |project, text: &str| {

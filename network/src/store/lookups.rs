@@ -1,11 +1,13 @@
 //! Queries that follow the references between resources.
 
-use kodiak_service::db::{Connection, Select};
+use std::collections::BTreeSet;
+
+use kodiak_service::db::{Connection, Select, rows};
 use kodiak_service::{Result, values};
 
 use super::{get, having, visible};
 use crate::model::{
-    FloatingIp, Link, Network, NetworkId, Port, PortId, ROUTER_GATEWAY, RouterId, SecurityGroup,
+    FloatingIp, Link, Network, NetworkId, NetworkType, Port, PortId, ROUTER_GATEWAY, RouterId, SecurityGroup,
     SecurityGroupId, SecurityRule, Segment, Subnet, SubnetPool, SubnetPoolId,
 };
 
@@ -24,6 +26,23 @@ pub async fn segment(db: &mut Connection, id: &NetworkId) -> Result<Segment> {
 
 pub async fn networks_on(db: &mut Connection, physical_network: &str) -> Result<Vec<Network>> {
     having(db, "physical_network", &[physical_network]).await
+}
+
+pub async fn physical_networks_in_use(db: &mut Connection) -> Result<Vec<String>> {
+    let sql = "SELECT DISTINCT physical_network FROM networks WHERE physical_network IS NOT NULL";
+    let found = rows(db, sql, values![]).await?;
+    Ok(found.iter().map(|row| row.get("physical_network")).collect::<Result<_, _>>()?)
+}
+
+/// The VLAN ids in use on a physical network, or the VXLAN ids in use.
+pub async fn segmentation_ids(
+    db: &mut Connection,
+    network_type: NetworkType,
+    physical_network: Option<&str>,
+) -> Result<BTreeSet<i64>> {
+    let sql = "SELECT segmentation_id FROM networks WHERE network_type = $1 AND COALESCE(physical_network, '') = $2";
+    let found = rows(db, sql, values![network_type, physical_network.unwrap_or_default()]).await?;
+    Ok(found.iter().map(|row| row.get("segmentation_id")).collect::<Result<_, _>>()?)
 }
 
 pub async fn subnets_from(db: &mut Connection, pool: &SubnetPoolId) -> Result<Vec<Subnet>> {

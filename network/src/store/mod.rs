@@ -1,10 +1,12 @@
 //! All SQL. [`insert`], [`save`] and [`remove`] also record the change for the mechanism driver.
 
+pub mod backend;
 pub mod changes;
 pub mod listing;
 mod lookups;
 pub mod ports;
 mod quotas;
+pub mod switches;
 pub mod units;
 
 use async_trait::async_trait;
@@ -19,8 +21,10 @@ use crate::model::{
     FloatingIp, Key, Kind, Network, Port, Resource, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
 };
 
-pub const MIGRATIONS: &[Migration] =
-    &[Migration { version: 1, sql: include_str!("../../migrations/0001.sql") }];
+pub const MIGRATIONS: &[Migration] = &[
+    Migration { version: 1, sql: include_str!("../../migrations/0001.sql") },
+    Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
+];
 
 const OWN: &str = "project_id = ?";
 

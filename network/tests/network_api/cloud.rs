@@ -103,13 +103,38 @@ fn wrapped(path: &str, attributes: Value) -> Value {
 
 impl Cloud {
     pub async fn new(db: Database, settings: Settings) -> Cloud {
+        Cloud::with(db, settings, |_| {}).await
+    }
+
+    /// The host gets the back end of the primary driver, and then `adjust` changes its settings.
+    pub async fn with(
+        db: Database,
+        settings: Settings,
+        adjust: impl FnOnce(&mut kodiak_host::Settings),
+    ) -> Cloud {
+        Cloud::open(db, settings, adjust).await.unwrap()
+    }
+
+    pub async fn open(
+        db: Database,
+        settings: Settings,
+        adjust: impl FnOnce(&mut kodiak_host::Settings),
+    ) -> Result<Cloud> {
         let folder = tempfile::tempdir().unwrap();
-        let host = Host::new(kodiak_host::Settings { folder: folder.path().join("host"), uplink: false });
+        let backend = serde_json::from_value(json!(settings.primary())).unwrap_or_default();
+        let mut own = kodiak_host::Settings {
+            folder: folder.path().join("host"),
+            uplink: false,
+            backend,
+            ..Default::default()
+        };
+        adjust(&mut own);
+        let host = Host::new(own);
         let queue = Queue::open(QueueSettings::default(), db.clone()).await.unwrap();
         let given = Dependencies { db: db.clone(), queue, host: host.clone() };
-        let service = kodiak_network::open(settings, given).await.unwrap();
-        service.bootstrap("admin").await.unwrap();
-        Cloud { router: service.router(Arc::new(Trusting)).unwrap(), service, db, host, folder }
+        let service = kodiak_network::open(settings, given).await?;
+        service.bootstrap("admin").await?;
+        Ok(Cloud { router: service.router(Arc::new(Trusting)).unwrap(), service, db, host, folder })
     }
 
     pub async fn send(&self, request: http::request::Builder, body: &Value) -> Response {
@@ -189,6 +214,11 @@ pub struct Tenant {
 
 pub fn request(token: &str, method: &str, path: &str) -> http::request::Builder {
     Request::builder().method(method).uri(format!("/v2.0/{path}")).header("x-auth-token", token)
+}
+
+/// A `[network]` section.
+pub fn settings(section: Value) -> Settings {
+    serde_json::from_value(section).unwrap()
 }
 
 pub async fn on_each_cloud(test: impl AsyncFn(&Cloud)) {

@@ -1,9 +1,17 @@
-//! The network service through its HTTP API, on each database and with a real OVN.
+//! The network service through its HTTP API, on each database and with real back ends.
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod access;
+mod backends;
+mod chassis;
 mod cloud;
+mod contract;
+mod external_ovn;
+mod linuxbridge;
 mod lists;
+mod machine;
+mod netconf;
+mod openflow;
 mod ovn;
 mod recovery;
 mod resources;

@@ -1,0 +1,52 @@
+//! The state of the drivers themselves: which one the cloud uses, and which process runs it.
+
+use std::time::Duration;
+
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{AssertSqlSafe, Connection, Record, Select, execute, row};
+use kodiak_service::{Result, values};
+
+use crate::model::Agent;
+
+/// The primary driver of the last start.
+pub async fn driver(db: &mut Connection) -> Result<Option<String>> {
+    let found = row(db, "SELECT driver FROM network_backend", values![]).await?;
+    Ok(found.map(|row| row.get("driver")).transpose()?)
+}
+
+pub async fn set_driver(db: &mut Connection, driver: &str) -> Result<()> {
+    let sql = "INSERT INTO network_backend (id, driver, generation) VALUES (1, $1, 0)
+        ON CONFLICT (id) DO UPDATE SET driver = excluded.driver";
+    execute(db, sql, values![driver]).await?;
+    Ok(())
+}
+
+pub async fn agent_on(db: &mut Connection, host: &str) -> Result<Option<Agent>> {
+    Ok(Select::new().equal("host", host).first(db).await?)
+}
+
+pub async fn forget_agents(db: &mut Connection) -> Result<()> {
+    execute(db, "DELETE FROM network_agents", values![]).await?;
+    Ok(())
+}
+
+pub async fn count<R: Record>(db: &mut Connection) -> Result<i64> {
+    let sql = format!("SELECT COUNT(*) AS total FROM {}", R::TABLE);
+    let found = row(db, AssertSqlSafe(sql), values![]).await?;
+    Ok(found.map(|row| row.get("total")).transpose()?.unwrap_or(0))
+}
+
+/// Whether a process other than `holder` has the lease.
+pub async fn is_leased(db: &mut Connection, name: &str, holder: &str) -> Result<bool> {
+    let sql = "SELECT name FROM network_leases WHERE name = $1 AND holder <> $2 AND expires_at > $3";
+    Ok(row(db, sql, values![name, holder, Timestamp::now()]).await?.is_some())
+}
+
+/// Takes or renews a lease. Returns false if another process has it.
+pub async fn lease(db: &mut Connection, name: &str, holder: &str, duration: Duration) -> Result<bool> {
+    let sql = "INSERT INTO network_leases (name, holder, expires_at) VALUES ($1, $2, $3)
+        ON CONFLICT (name) DO UPDATE SET holder = excluded.holder, expires_at = excluded.expires_at
+        WHERE network_leases.holder = excluded.holder OR network_leases.expires_at <= $4";
+    let now = Timestamp::now();
+    Ok(execute(db, sql, values![name, holder, now.after(duration), now]).await? > 0)
+}
