@@ -7,9 +7,12 @@
 //!    - `scheduler` chooses a host;
 //!    - `conductor` works with the other services;
 //!    - `agent`, the compute role, gives commands to the `hypervisor`.
-//! 3. `manager::reconcile` compares the hypervisor with the database and repairs the differences.
+//! 3. `manager::guests` compares each hypervisor with the database and repairs the differences.
 //!
 //! `consoleauth` and `cert` are the other two roles. `metadata` is the service that guests ask about themselves.
+//!
+//! A joined host runs a [`HostAgent`] and has no database. It connects to a gateway (`remote`), through which its guests'
+//! images, volumes and consoles travel (`tunnel`).
 
 mod agent;
 mod api;
@@ -21,12 +24,14 @@ mod hypervisor;
 mod manager;
 mod metadata;
 mod model;
+mod remote;
 mod scheduler;
 mod settings;
 mod store;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
 mod tests;
+mod tunnel;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,11 +46,17 @@ use kodiak_service::microversion::negotiate;
 use kodiak_service::policy::{Policy, PolicyError};
 use kodiak_service::{Error, Result, Routes, error, openapi};
 
+pub use agent::HostAgent;
 pub use api::action_rules;
 pub use conductor::images::ImageManifests;
 pub use hypervisor::{Driver, HypervisorSettings};
-pub use manager::{Compute, Dependencies};
-pub use settings::{ConsoleSettings, Settings};
+pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
+pub use manager::{Compute, Dependencies, Node};
+pub use remote::{
+    Client as HostClient, GatewaySettings, HostStatus, HostSummary, HostToken, Hosts, join as join_host,
+};
+pub use settings::{ConsoleSettings, HostSettings, ProcessRole, Settings};
+pub use tunnel::{ByteStream, Duplex, NetworkFeed};
 
 /// Migrates the service's tables and registers this host. It starts no daemon.
 pub fn open(settings: Settings, dependencies: Dependencies) -> BoxFuture<'static, Result<Compute>> {

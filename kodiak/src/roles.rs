@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
+use kodiak_compute::ProcessRole;
 use serde::{Deserialize, Serialize};
 
 use crate::control_plane::descriptor;
@@ -100,6 +101,7 @@ pub fn check(settings: &Settings) -> Result<()> {
     let roles = &settings.roles;
     ensure!(!roles.0.is_empty(), "roles is empty: list one or more of {}", Roles::default());
     check_storage(settings)?;
+    check_compute(settings)?;
     if roles.is_all() {
         // Each service runs if it has a section.
         return Ok(());
@@ -115,12 +117,6 @@ pub fn check(settings: &Settings) -> Result<()> {
         !roles.has(Role::Volume) || settings.volume.is_some(),
         "the volume role requires a [volume] section: add one, or remove the role"
     );
-    let runs_guests = roles.has(Role::Api) && settings.compute.is_some();
-    ensure!(
-        !runs_guests || settings.volume.is_none() || roles.has(Role::Volume),
-        "[compute] requires the volume role on the same node, because guests attach volumes through local \
-         sockets: add the role, or remove [compute]"
-    );
     if settings.database.url.is_none() {
         check_sqlite(settings)?;
     }
@@ -130,6 +126,19 @@ pub fn check(settings: &Settings) -> Result<()> {
         !(has_catalog && proxy_is_remote) || settings.proxy.public_url.is_some(),
         "the api role without the proxy role requires proxy.public_url: set it to the URL of a proxy node or \
          load balancer, which the service catalog gives to clients"
+    );
+    Ok(())
+}
+
+fn check_compute(settings: &Settings) -> Result<()> {
+    let Some(compute) = &settings.compute else { return Ok(()) };
+    // A control node needs no hypervisor of its own.
+    use ProcessRole::{Api, Cert, Conductor, Consoleauth, Scheduler};
+    let needed = [Api, Scheduler, Conductor, Consoleauth, Cert];
+    ensure!(
+        settings.database.url.is_some() || needed.into_iter().all(|role| compute.runs(role)),
+        "the control plane uses SQLite, so compute.roles must list api, scheduler, conductor, consoleauth and cert: \
+         add them, or move to PostgreSQL with `kodiak database migrate` and run them on other nodes"
     );
     Ok(())
 }
@@ -227,7 +236,7 @@ mod tests {
 
     #[test]
     fn contradictions_are_refused_with_the_key_to_change() {
-        let cases: [(&str, &str, &[&str], &str); 12] = [
+        let cases: [(&str, &str, &[&str], &str); 11] = [
             ("", MEMBER, &[], "roles is empty"),
             ("storage", MEMBER, &[], "storage.devices is empty"),
             ("proxy", MEMBER, &[DEVICE], "storage.devices lists d1"),
@@ -238,13 +247,26 @@ mod tests {
             ("volume", MEMBER, &[POSTGRES, "[identity]\n"], "requires a [volume] section"),
             ("proxy", MEMBER, &[SERVICES], "the api role must run on this node"),
             ("proxy,api", MEMBER, &[SERVICES], "the volume role must run on this node"),
-            ("proxy,api", MEMBER, &[POSTGRES, SERVICES, "[compute]\n"], "[compute] requires the volume role"),
             ("api", MEMBER, &[POSTGRES, SERVICES], "requires proxy.public_url"),
         ];
         for (roles, cluster, rest, expected) in cases {
             let error = checked(roles, cluster, rest).expect_err(expected).to_string();
             assert!(error.contains(expected), "{roles}: {error}");
         }
+    }
+
+    #[test]
+    fn compute_does_not_need_the_volume_role() {
+        checked("proxy,api", MEMBER, &[POSTGRES, SERVICES, "[compute]\n"]).unwrap();
+    }
+
+    #[test]
+    fn on_sqlite_only_the_hypervisor_can_be_elsewhere() {
+        let with =
+            |roles: &str| checked("proxy,storage,api,volume", "", &[DEVICE, SERVICES, "[compute]\n", roles]);
+        with("roles = ['api', 'scheduler', 'conductor', 'consoleauth', 'cert']\n").unwrap();
+        let error = with("roles = ['api', 'compute']\n").unwrap_err().to_string();
+        assert!(error.contains("compute.roles must list"), "{error}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
+use kodiak_compute::ProcessRole;
 use kodiak_proxy::s3::{S3Settings, WebsiteSettings};
 use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::{
@@ -21,6 +22,7 @@ use kodiak_storage_api::{Mode, Protection, check_policy_name};
 use kodiak_storage_node::NodeSettings;
 use serde::{Deserialize, Serialize};
 
+use crate::control_plane::compute;
 use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
 use crate::object_plane::users::RoleSettings;
@@ -258,7 +260,7 @@ impl Settings {
             *file = folder.join(&*file);
         }
         // Daemons with another working directory use it.
-        settings.host.folder = std::path::absolute(folder.join(&settings.host.folder))?;
+        settings.host.resolve(&std::path::absolute(folder.join("."))?);
         settings.tls.as_mut().map(|tls| tls.resolve_paths(folder)).transpose()?;
         for service in SERVICES {
             (service.resolve_paths)(&mut settings, folder);
@@ -275,6 +277,16 @@ impl Settings {
     /// Whether this process runs the volume back ends.
     pub fn runs_volume_worker(&self) -> bool {
         self.roles.has(Role::Volume) && self.volume.is_some()
+    }
+
+    /// Whether this process runs a role of the compute service.
+    pub fn runs_compute(&self, role: ProcessRole) -> bool {
+        self.roles.has(Role::Api) && self.compute.as_ref().is_some_and(|own| own.runs(role))
+    }
+
+    /// The address of the gateway for joined hosts, if this process runs one.
+    pub fn gateway_address(&self) -> Option<SocketAddr> {
+        self.compute.as_ref()?.hosts.listen.filter(|_| self.runs_services())
     }
 
     /// Whether this process runs an API or a worker of the control plane.
@@ -334,6 +346,9 @@ impl Settings {
             self.compute.is_none() || self.image.is_some() || self.proxy.keystone.is_some(),
             "[compute] requires [image] or [proxy.keystone]. Add one to the configuration"
         );
+        if self.compute.is_some() || self.network.is_some() {
+            self.host.check(&compute::host_role(self)).map_err(anyhow::Error::msg)?;
+        }
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
         if let Err(why) = self.proxy.website.check(&self.proxy.s3.front().domains) {
             bail!("proxy.website.domains: {why}");

@@ -173,7 +173,6 @@ def test_enable_adds_the_services_to_members_that_have_only_identity(new_node, n
     remove_sections(first, "image", "volume", "dashboard")
     second = new_node("n2").join(first.up(), "--devices", 1)
     assert "volume" not in tomllib.loads(second.config.read_text())
-    assert "single node" in second.cli("enable", "network", check=False).stderr
     second.cli("enable", "image", "volume", "dashboard")
     cinder = second.up().cinder(first.admin_token())
     assert host_of(cinder, create(cinder, "volume", size=1)) == "n2@store#store"

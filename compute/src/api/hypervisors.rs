@@ -49,8 +49,7 @@ view! {
     struct DetailView<'a> {
         hypervisor_type: &'a str,
         hypervisor_version: i64,
-        /// Guests are not reached through an address of the host.
-        host_ip: &'static str,
+        host_ip: &'a str,
         service: ServiceView<'a>,
     } optional {
         cpu_info: Value,
@@ -143,7 +142,7 @@ fn detailed<'a>(call: &Call, state: &'a HostState) -> Result<HypervisorView<'a>>
     let details = DetailView {
         hypervisor_type: &host.inventory.hypervisor_type,
         hypervisor_version: host.inventory.hypervisor_version,
-        host_ip: "127.0.0.1",
+        host_ip: host.address.as_deref().unwrap_or("127.0.0.1"),
         service: ServiceView { id, host: &service.host, disabled_reason },
         cpu_info: call
             .before(BRIEF_HYPERVISORS, if call.has(CPU_INFO_OBJECT) { cpu } else { cpu.to_string().into() }),

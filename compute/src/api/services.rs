@@ -5,19 +5,20 @@ use std::fmt;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
+use http::StatusCode;
 use kodiak_service::body::Body;
 use kodiak_service::db::Record;
 use kodiak_service::fields::Flag;
-use kodiak_service::{Error, Result, Routes};
+use kodiak_service::{Error, Result, Routes, heartbeat};
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
 use super::fields::Name;
 use super::versions::{FORCED_DOWN, SERVICE_UUID};
 use super::view::{time, wrap};
-use crate::Compute;
 use crate::model::host::{HostState, Role, Service};
 use crate::store::hosts;
+use crate::{Compute, remote};
 
 /// The zone of the roles that run no guests.
 const INTERNAL_ZONE: &str = "internal";
@@ -26,6 +27,7 @@ pub fn routes() -> Routes<Compute> {
     Routes::new()
         .get("/v2.1/os-services", "os_compute_api:os-services", list)
         .put("/v2.1/os-services/{id}", "os_compute_api:os-services", update)
+        .delete("/v2.1/os-services/{id}", "os_compute_api:os-services", delete)
         .get("/v2.1/os-availability-zone", "os_compute_api:os-availability-zone:list", list_zones)
         .get("/v2.1/os-availability-zone/detail", "os_compute_api:os-availability-zone:detail", detail_zones)
 }
@@ -157,6 +159,30 @@ async fn update(
         "service",
         ServiceView { id, zone, state, updated_at, status, forced_down, disabled_reason, ..whole },
     )
+}
+
+/// Removes the entry of a service that no longer runs.
+async fn delete(State(compute): State<Compute>, call: Call, Path(id): Path<String>) -> Result<StatusCode> {
+    check_id(&call, &id)?;
+    let mut db = compute.db.write().await?;
+    let mut services = hosts::services(&mut db).await?.into_iter();
+    let found = services.find(|service| public_id(&call, service.number, &service.id).to_string() == id);
+    let Service { id, host, role, updated_at, .. } = found.ok_or_else(|| Error::not_found("service", &id))?;
+    if remote::is_enrolled(&mut db, &host).await? {
+        return Err(Error::Conflict(format!("{host} is a joined host. Run `kodiak host remove {host}`.")));
+    }
+    if heartbeat::is_up(updated_at) {
+        let binary = role.word();
+        return Err(Error::Conflict(format!(
+            "{binary} is running on {host}. Stop it and wait until it is down."
+        )));
+    }
+    if role == Role::Compute {
+        hosts::forget(&mut db, &host).await?;
+    }
+    Service::delete(&mut db, &id).await?;
+    db.commit().await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 impl Changes {

@@ -1,43 +1,48 @@
 //! The running service: what it is made of, and how a server is changed.
 
 pub mod create;
+pub mod drain;
+mod guests;
+pub mod moves;
 mod reconcile;
+mod roles;
 pub mod workflow;
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use kodiak_host::Host;
 use kodiak_service::chunks::Chunks;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Write};
 use kodiak_service::peer::Peer;
-use kodiak_service::queue::{Queue, Worker};
+use kodiak_service::queue::Queue;
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
-use tokio::sync::{Mutex, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::agent::{self, Agent, RunCommand};
+use crate::agent::order::Machine;
 use crate::clients::Clients;
 use crate::conductor::images::{BaseImages, ImageManifests};
-use crate::conductor::{self, Conduct, Conductor};
-use crate::hypervisor::{Hypervisor, HypervisorDependencies};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor};
 use crate::model::guest::ServerId;
 use crate::model::plan::Step;
 use crate::model::server::Server;
 use crate::model::state::Verb;
-use crate::scheduler::{self, Schedule};
-use crate::{Settings, cert, consoleauth, metadata, store};
+use crate::tunnel::{GatewayState, NetworkFeed};
+use crate::{Settings, store};
 use workflow::NewAction;
 
-/// Jobs of the conductor, and of the host, that run at once. Most of them wait for a guest or another service.
-const JOBS_AT_ONCE: usize = 256;
+/// The control node that runs the service.
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// Its name, `cluster.node`.
+    pub name: String,
+    /// Whether it is in a cluster, whose other members may run the service too.
+    pub is_member: bool,
+}
 
 /// What the service gets from the process that runs it.
 pub struct Dependencies {
@@ -61,6 +66,10 @@ pub struct Dependencies {
     pub manifests: Option<Arc<dyn ImageManifests>>,
     /// The URL of the listener that is given to [`Compute::serve_console`].
     pub console_url: String,
+    /// This node.
+    pub node: Node,
+    /// Serves the state of the linuxbridge back end to hosts, if the network service runs in this process.
+    pub network_feed: Option<NetworkFeed>,
 }
 
 /// The compute service. Clones share it.
@@ -76,11 +85,13 @@ pub struct Parts {
     pub(crate) clients: Clients,
     pub(crate) vault: Arc<Vault>,
     pub(crate) console_url: String,
-    base_images: BaseImages,
-    hypervisor: Hypervisor,
+    pub(crate) base_images: BaseImages,
+    pub(crate) host: Host,
+    /// The hypervisor of this process, with the compute role.
+    pub(crate) machine: Option<Arc<Machine>>,
+    pub(crate) tunnels: GatewayState,
+    node: Node,
     started_at: Timestamp,
-    /// Held while guests are compared with their servers. True once they are being shut down with the host.
-    draining: Mutex<bool>,
 }
 
 impl Deref for Compute {
@@ -91,85 +102,18 @@ impl Deref for Compute {
     }
 }
 
+/// A [`Compute`] for one of its own parts, which must not keep it alive.
+pub struct WeakCompute(Weak<Parts>);
+
+impl WeakCompute {
+    pub fn upgrade(&self) -> Option<Compute> {
+        self.0.upgrade().map(Compute)
+    }
+}
+
 impl Compute {
-    pub(crate) async fn open(settings: Settings, given: Dependencies) -> Result<Compute> {
-        settings.check().map_err(Error::Invalid)?;
-        given.db.migrate("compute", store::MIGRATIONS).await?;
-        let db = given.db.with_own_lock("compute");
-        let clients = Clients::new(given.image, given.volume, given.network);
-        let base_images = BaseImages {
-            db: given.db,
-            chunks: given.chunks,
-            manifests: given.manifests,
-            source: clients.images.clone(),
-        };
-        let lookup = metadata::Lookup { db: db.clone(), clients: clients.clone() };
-        let dependencies = HypervisorDependencies {
-            host: given.host,
-            images: Arc::new(base_images.clone()),
-            snapshots: Arc::new(clients.images.clone()),
-            metadata: Arc::new(move |network| metadata::router(lookup.clone(), network)),
-        };
-        let compute = Compute(Arc::new(Parts {
-            hypervisor: Hypervisor::open(settings.hypervisor.clone(), dependencies)?,
-            queue: given.queue.writing_to(db.clone()),
-            vault: Arc::new(given.vault),
-            console_url: given.console_url,
-            started_at: Timestamp::now(),
-            draining: Mutex::new(false),
-            settings,
-            db,
-            clients,
-            base_images,
-        }));
-        compute.send_heartbeat().await?;
-        Ok(compute)
-    }
-
-    /// Runs the roles until `stop` is set. Guests keep running after that.
-    pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
-        let (queue, mut tasks) = (&self.queue, JoinSet::new());
-        let conductor = Worker::new(queue, conductor::TOPIC, Arc::new(self.conductor()), stop.clone());
-        let agent =
-            Worker::new(queue, &agent::topic(&self.settings.host), Arc::new(self.agent()), stop.clone());
-        let scheduler = Worker::new(queue, scheduler::TOPIC, Arc::new(()), stop.clone());
-        tasks.spawn(scheduler.does::<Schedule>().run());
-        tasks.spawn(conductor.does::<Conduct>().at_once(JOBS_AT_ONCE).run());
-        tasks.spawn(agent.does::<RunCommand>().at_once(JOBS_AT_ONCE).run());
-        tasks.spawn(consoleauth::worker(&self, stop.clone()).run());
-        tasks.spawn(cert::worker(&self, stop.clone()).run());
-        tasks.spawn(self.hypervisor.clone().run(stop.clone()));
-        tasks.spawn(self.reconcile(stop));
-        Box::pin(async move { drop(tasks.join_all().await) })
-    }
-
-    pub(crate) fn conductor(&self) -> Conductor {
-        Conductor {
-            db: self.db.clone(),
-            clients: self.clients.clone(),
-            base_images: self.base_images.clone(),
-        }
-    }
-
-    pub(crate) fn agent(&self) -> Agent {
-        Agent { hypervisor: self.hypervisor.clone(), vault: self.vault.clone() }
-    }
-
-    /// Shuts every guest down before the host stops. Servers that are active start again with the service.
-    pub async fn shut_down_guests(&self) -> Result<()> {
-        *self.draining.lock().await = true;
-        self.hypervisor.shut_down_guests().await
-    }
-
-    /// The hypervisor that has the server's guest.
-    pub(crate) fn hypervisor_of(&self, server: &Server) -> Result<&Hypervisor> {
-        match &server.host {
-            Some(host) if *host == self.settings.host => Ok(&self.hypervisor),
-            Some(host) => {
-                Err(Error::Unavailable(format!("Server {} is on another host, {host}.", server.id)))
-            }
-            None => Err(Error::Conflict(format!("Instance {} is not ready: it has no host.", server.id))),
-        }
+    pub(crate) fn downgrade(&self) -> WeakCompute {
+        WeakCompute(Arc::downgrade(&self.0))
     }
 
     /// Opens a transaction on a server that has not been deleted.

@@ -3,105 +3,116 @@
 use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, new_uuid};
-use kodiak_service::heartbeat::{INTERVAL, every};
+use kodiak_service::db::{Record, Write};
+use kodiak_service::heartbeat::{self, INTERVAL, every};
 use kodiak_service::peer::found;
 use kodiak_service::{Error, Result};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::{Compute, workflow};
-use crate::model::action::{Action, Actor, Failure, Ticket};
-use crate::model::guest::{Command, PowerState, ServerId};
-use crate::model::plan;
-use crate::model::server::Server;
-use crate::model::state::{Verb, VmState};
-use crate::store;
+use crate::agent::order::POWER_INTERVAL;
+use crate::agent::{Agent, Guests};
+use crate::model::action::{Action, Failure, Ticket};
+use crate::model::host::{Report, Role, Service};
+use crate::{remote, store};
 
-/// How soon a guest that powered itself off is shown as stopped.
-const POWER_INTERVAL: Duration = Duration::from_secs(3);
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 /// A job that has just pinned an image has this long to record that its server uses it.
 const PIN_GRACE: Duration = Duration::from_secs(600);
-/// The user in the history of actions that no request caused.
-const SYSTEM_USER: &str = "kodiak";
-
-/// What brings a server and its guest into agreement.
-fn repair(vm_state: VmState, power: PowerState) -> Option<Verb> {
-    match (vm_state, power) {
-        (VmState::Active, PowerState::Shutdown | PowerState::Crashed) => Some(Verb::Stop),
-        (VmState::Active | VmState::Paused | VmState::Rescued | VmState::Resized, PowerState::Unknown) => {
-            Some(Verb::Recover)
-        }
-        _ => None,
-    }
-}
 
 impl Compute {
+    /// The conductor's periodic work.
     pub(super) async fn reconcile(self, stop: watch::Receiver<bool>) {
         tokio::join!(
-            self.clone().send_heartbeats(stop.clone()),
-            every("compute power states", POWER_INTERVAL, stop.clone(), || self.compare_guests()),
             every("compute lost jobs", INTERVAL, stop.clone(), || self.fail_lost_jobs()),
+            every("compute moves", INTERVAL, stop.clone(), || self.finish_moves()),
             every("compute clean-up", CLEAN_UP_INTERVAL, stop, || self.clean_up()),
         );
+    }
+
+    /// Keeps the hypervisor of this process in agreement with the database.
+    pub(super) async fn watch_local_guests(self, agent: Agent, stop: watch::Receiver<bool>) {
+        let guests = Mutex::new(Guests::default());
+        let compare = || async {
+            self.compare_guests(&agent, &mut *guests.lock().await, Duration::ZERO).await.map(drop)
+        };
+        every("compute power states", POWER_INTERVAL, stop, compare).await;
     }
 
     pub(crate) async fn send_heartbeats(self, stop: watch::Receiver<bool>) {
         every("compute heartbeat", INTERVAL, stop, || self.send_heartbeat()).await;
     }
 
-    pub(super) async fn send_heartbeat(&self) -> Result<()> {
-        let inventory = self.hypervisor.inventory().await?;
-        let report = store::hosts::Report {
-            host: self.settings.host.clone(),
-            zone: self.settings.availability_zone.clone(),
-            capacity: self.settings.capacity(&inventory),
-            inventory,
-            started_at: self.started_at,
+    async fn send_heartbeat(&self) -> Result<()> {
+        // A failure of the hypervisor must not show the other roles as down.
+        let (report, observed) = match self.local_report().await {
+            Ok(report) => (report, Ok(())),
+            Err(error) => (None, Err(error)),
         };
-        self.db.group(report, |report, db| Box::pin(store::hosts::record_heartbeat(db, report))).await
+        let recorded = self.db.group((self.clone(), report), |(compute, report), db| {
+            Box::pin(compute.record_heartbeat(db, report.as_ref()))
+        });
+        recorded.await.and(observed)
     }
 
-    pub(crate) async fn compare_guests(&self) -> Result<()> {
-        let draining = self.draining.lock().await;
-        if *draining {
-            return Ok(());
-        }
-        let observed_at = Timestamp::now();
-        let mut guests = self.hypervisor.power_states().await?;
-        let servers = store::servers::on_host(&mut *self.db.read().await?, &self.settings.host).await?;
-        for server in servers {
-            let power = guests.remove(&server.id).unwrap_or(PowerState::Unknown);
-            let has_changed = power != server.power_state && power != PowerState::Unknown;
-            if has_changed || repair(server.vm_state, power).is_some() {
-                found(self.adopt(&server.id, power, observed_at).await)?;
-            }
-        }
-        for id in guests.keys() {
-            // A guest that the database does not know may belong to a database that is being restored.
-            let server = Server::get(&mut *self.db.read().await?, id).await?;
-            if let Some(server) = server.filter(|server| server.deleted) {
-                self.hypervisor.execute(&server.guest(false), &Command::Destroy).await?;
+    async fn local_report(&self) -> Result<Option<Report>> {
+        let Some(machine) = &self.machine else { return Ok(None) };
+        Ok(Some(Report {
+            zone: self.settings.availability_zone.clone(),
+            inventory: machine.hypervisor.inventory().await?,
+            allocation: self.settings.allocation(),
+            address: self.host.settings().tunnel_address.map(Into::into),
+            network: self.host.backend_name().into(),
+            started_at: self.started_at,
+        }))
+    }
+
+    fn services(&self) -> impl Iterator<Item = Role> + Send {
+        self.settings.roles.iter().filter_map(|role| role.service())
+    }
+
+    async fn record_heartbeat(&self, db: &mut Write, report: Option<&Report>) -> Result<()> {
+        let (name, node) = (&self.settings.host, Some(self.node.name.as_str()));
+        for role in self.services() {
+            match (role, report) {
+                (Role::Compute, Some(report)) => store::hosts::record_report(db, name, node, report).await?,
+                (Role::Compute, None) => {}
+                _ => store::hosts::record_heartbeat(db, name, node, role).await?,
             }
         }
         Ok(())
     }
 
-    /// Acts on a guest's power state, unless the server has changed since it was observed.
-    async fn adopt(&self, id: &ServerId, power: PowerState, observed_at: Timestamp) -> Result<()> {
-        let mut edit = self.edit(id).await?;
-        if edit.server.updated_at >= observed_at
-            || !store::actions::pending(&mut edit.db, id).await?.is_empty()
-        {
-            return Ok(());
+    /// Takes `compute.host` for this node, and makes `os-services` list the roles that it runs now.
+    pub(super) async fn register(&self) -> Result<()> {
+        let roles: Vec<Role> = self.services().collect();
+        let (name, report) = (&self.settings.host, self.local_report().await?);
+        let mut db = self.db.write().await?;
+        if !roles.is_empty() && remote::is_enrolled(&mut db, name).await? {
+            return Err(Error::Invalid(format!(
+                "compute.host is {name:?}, the name of a joined host; set another"
+            )));
         }
-        let server = &mut edit.server;
-        server.power_state = power;
-        let Some(verb) = repair(server.vm_state, power) else { return edit.save().await.map(drop) };
-        tracing::info!(server = %id, power = power.word(), action = verb.name(), "guest differs from its server");
-        let steps = if verb == Verb::Stop { plan::stop(server) } else { plan::recover(server) };
-        let (project, request) = (server.project_id.clone(), format!("req-{}", new_uuid()));
-        edit.begin(&Actor { project, user: SYSTEM_USER.into(), request }, verb, steps).await.map(drop)
+        let has_servers =
+            store::hosts::state(&mut db, name).await?.is_some_and(|state| state.host.servers > 0);
+        for service in store::hosts::services_on(&mut db, name).await? {
+            let is_in_use = has_servers || heartbeat::is_up(service.updated_at);
+            match service.node.filter(|node| self.node.is_member && *node != self.node.name) {
+                Some(_) if roles.is_empty() => {}
+                Some(node) if is_in_use => {
+                    return Err(Error::Invalid(format!(
+                        "compute.host is {name:?}, which the node {node} uses; set it to a name of this node's own, \
+                         such as {:?}",
+                        self.node.name
+                    )));
+                }
+                // A hypervisor stays in the list, as down, until the operator deletes its service.
+                _ if service.role == Role::Compute || roles.contains(&service.role) => {}
+                _ => drop(Service::delete(&mut db, &service.id).await?),
+            }
+        }
+        self.record_heartbeat(&mut db, report.as_ref()).await?;
+        Ok(db.commit().await?)
     }
 
     /// Fails the steps whose job ended without a result, such as one that no worker could read.

@@ -1,5 +1,7 @@
 //! Hypervisor hosts, the roles that run on them, and aggregates.
 
+use std::net::IpAddr;
+
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Stored;
 use kodiak_service::{heartbeat, record, words};
@@ -26,6 +28,49 @@ pub struct Claim {
     pub resources: Resources,
 }
 
+/// How much of a host's hardware the scheduler hands out.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Allocation {
+    pub cpu_ratio: f64,
+    pub ram_ratio: f64,
+    pub disk_ratio: f64,
+    pub reserved_memory_mib: u32,
+}
+
+impl Allocation {
+    /// Validates the ratios. The error names the key, after `prefix`.
+    pub fn check(&self, prefix: &str) -> Result<(), String> {
+        let ratios = [("cpu", self.cpu_ratio), ("ram", self.ram_ratio), ("disk", self.disk_ratio)];
+        match ratios.iter().find(|(_, ratio)| !(0.01..=1e6).contains(ratio)) {
+            Some((name, ratio)) => {
+                Err(format!("{prefix}{name}_allocation_ratio is {ratio}; set it between 0.01 and 1000000"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub fn capacity(&self, inventory: &Inventory) -> Resources {
+        let times = |amount: i64, ratio: f64| (amount.max(0) as f64 * ratio) as i64;
+        Resources {
+            vcpus: times(inventory.vcpus, self.cpu_ratio),
+            memory_mib: times(inventory.memory_mib - i64::from(self.reserved_memory_mib), self.ram_ratio),
+            disk_gib: times(inventory.disk_gib, self.disk_ratio),
+        }
+    }
+}
+
+/// What a host says of itself with each heartbeat.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub zone: String,
+    pub inventory: Inventory,
+    pub allocation: Allocation,
+    pub address: Option<IpAddr>,
+    /// The name of its network back end.
+    pub network: String,
+    pub started_at: Timestamp,
+}
+
 record! {
     /// A hypervisor. Its counters are the sum of its servers' claims.
     #[derive(Clone, Debug)]
@@ -36,13 +81,19 @@ record! {
         /// Its zone unless an aggregate names another.
         pub default_zone: String,
         pub inventory: Stored<Inventory>,
-        /// The inventory after reserves and allocation ratios.
-        pub capacity: Stored<Resources>,
+        /// The capacity is the inventory after reserves and allocation ratios.
+        pub capacity_vcpus: i64,
+        pub capacity_memory_mib: i64,
+        pub capacity_disk_gib: i64,
         pub used_vcpus: i64,
         pub used_memory_mib: i64,
         pub used_disk_gib: i64,
         pub servers: i64,
         pub started_at: Timestamp,
+        /// False from the end of a joined host's session until its next one.
+        pub connected: bool,
+        /// Its address for traffic between hosts.
+        pub address: Option<String>,
     }
 }
 
@@ -64,6 +115,8 @@ record! {
         pub number: i64,
         pub host: String,
         pub role: Role,
+        /// The control node that runs it. A joined host has none.
+        pub node: Option<String>,
         /// A disabled compute service gets no new servers.
         pub disabled: bool,
         pub disabled_reason: Option<String>,
@@ -123,9 +176,9 @@ impl HostState {
     pub fn free(&self) -> Resources {
         let host = &self.host;
         Resources {
-            vcpus: host.capacity.vcpus - host.used_vcpus,
-            memory_mib: host.capacity.memory_mib - host.used_memory_mib,
-            disk_gib: host.capacity.disk_gib - host.used_disk_gib,
+            vcpus: host.capacity_vcpus - host.used_vcpus,
+            memory_mib: host.capacity_memory_mib - host.used_memory_mib,
+            disk_gib: host.capacity_disk_gib - host.used_disk_gib,
         }
     }
 }

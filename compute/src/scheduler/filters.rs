@@ -1,7 +1,10 @@
 //! The choice of a host, as a pure function.
 
+use std::borrow::Borrow;
+
 use crate::model::Metadata;
-use crate::model::host::{HostState, Resources};
+use crate::model::guest::{Capability, Inventory};
+use crate::model::host::{HostState, Resources, ZONE_KEY};
 use crate::model::project::{GroupPolicy, ServerGroup};
 
 /// The prefix of flavor extra specs that must match the metadata of an aggregate.
@@ -19,6 +22,10 @@ pub struct Request {
     pub whole: Resources,
     pub zone: Option<String>,
     pub host: Option<String>,
+    pub excluded: Vec<String>,
+    /// The inventory of the host that the guest's disks or memory come from.
+    pub source: Option<Inventory>,
+    pub capabilities: Vec<Capability>,
     pub extra_specs: Metadata,
     pub same_hosts: Vec<String>,
     pub different_hosts: Vec<String>,
@@ -28,8 +35,31 @@ pub struct Request {
 }
 
 impl Request {
-    fn members_on(&self, state: &HostState) -> i64 {
-        self.member_hosts.iter().map(|host| i64::from(*host == state.host.name)).sum()
+    fn members_on(&self, name: &str) -> i64 {
+        self.member_hosts.iter().map(|host| i64::from(host == name)).sum()
+    }
+
+    /// Whether a soft group policy draws the server to the other members (1) or away from them (-1).
+    pub fn attraction(&self) -> i64 {
+        match self.group.as_ref().map(|group| group.policy) {
+            Some(GroupPolicy::SoftAffinity) => 1,
+            Some(GroupPolicy::SoftAntiAffinity) => -1,
+            _ => 0,
+        }
+    }
+
+    /// Whether a host is worth loading, judged by its name and aggregates alone. [`choose`] still decides.
+    pub fn favours(&self, name: &str, default_zone: &str, aggregates: &[&Metadata]) -> bool {
+        let zone = aggregates.iter().find_map(|it| it.get(ZONE_KEY)).map_or(default_zone, String::as_str);
+        let is_in = |hosts: &[String]| hosts.iter().any(|host| host == name);
+        self.zone.iter().all(|wanted| wanted == zone)
+            && admits_project(self, aggregates)
+            && has_extra_specs(self, aggregates)
+            && (self.same_hosts.is_empty() || is_in(&self.same_hosts))
+            && !is_in(&self.different_hosts)
+            && !is_in(&self.excluded)
+            && suits_group(self, name)
+            && self.attraction() * self.members_on(name) >= 0
     }
 }
 
@@ -40,16 +70,22 @@ struct Filter {
 
 const FILTERS: &[Filter] = &[
     Filter { name: "requested host", passes: |want, it| want.host.iter().all(|host| *host == it.host.name) },
+    Filter { name: "excluded hosts", passes: |want, it| !want.excluded.contains(&it.host.name) },
     Filter { name: "service up and enabled", passes: |_, it| it.service.is_up() && !it.service.disabled },
     Filter { name: "availability zone", passes: |want, it| want.zone.iter().all(|zone| zone == it.zone()) },
-    Filter { name: "aggregate projects", passes: admits_project },
-    Filter { name: "aggregate extra specs", passes: has_extra_specs },
+    Filter { name: "aggregate projects", passes: |want, it| admits_project(want, &it.aggregates) },
+    Filter { name: "aggregate extra specs", passes: |want, it| has_extra_specs(want, &it.aggregates) },
     Filter {
         name: "same_host hint",
         passes: |want, it| want.same_hosts.is_empty() || want.same_hosts.contains(&it.host.name),
     },
     Filter { name: "different_host hint", passes: |want, it| !want.different_hosts.contains(&it.host.name) },
-    Filter { name: "server group", passes: suits_group },
+    Filter { name: "server group", passes: |want, it| suits_group(want, &it.host.name) },
+    Filter { name: "hypervisor type", passes: matches_source },
+    Filter {
+        name: "hypervisor capabilities",
+        passes: |want, it| want.capabilities.iter().all(|needed| it.host.inventory.supports(*needed)),
+    },
     Filter {
         name: "free vCPUs",
         passes: |want, it| {
@@ -74,30 +110,38 @@ fn listed(values: &str) -> impl Iterator<Item = &str> {
     values.split(',').map(str::trim)
 }
 
-fn admits_project(request: &Request, state: &HostState) -> bool {
-    let keys = state.aggregates.iter().flatten().filter(|(key, _)| key.starts_with("filter_tenant_id"));
+fn matches_source(request: &Request, state: &HostState) -> bool {
+    let target = &state.host.inventory;
+    request.source.iter().all(|source| {
+        source.hypervisor_type == target.hypervisor_type && source.architecture == target.architecture
+    })
+}
+
+fn admits_project<M: Borrow<Metadata>>(request: &Request, aggregates: &[M]) -> bool {
+    let keys = aggregates.iter().flat_map(M::borrow).filter(|(key, _)| key.starts_with("filter_tenant_id"));
     let projects: Vec<&str> = keys.flat_map(|(_, projects)| listed(projects)).collect();
     projects.is_empty() || projects.contains(&&*request.project)
 }
 
-fn has_extra_specs(request: &Request, state: &HostState) -> bool {
+fn has_extra_specs<M: Borrow<Metadata>>(request: &Request, aggregates: &[M]) -> bool {
     request.extra_specs.iter().all(|(key, wanted)| {
         let Some(key) = key.strip_prefix(AGGREGATE_SPEC) else { return true };
-        let values = state.aggregates.iter().filter_map(|metadata| metadata.get(key));
+        let values = aggregates.iter().filter_map(|metadata| M::borrow(metadata).get(key));
         values.flat_map(|values| listed(values)).any(|value| value == wanted)
     })
 }
 
-fn suits_group(request: &Request, state: &HostState) -> bool {
+fn suits_group(request: &Request, host: &str) -> bool {
     let Some(group) = &request.group else { return true };
     match group.policy {
-        GroupPolicy::Affinity => request.member_hosts.is_empty() || request.members_on(state) > 0,
-        GroupPolicy::AntiAffinity => request.members_on(state) < group.max_per_host.unwrap_or(1),
+        GroupPolicy::Affinity => request.member_hosts.is_empty() || request.members_on(host) > 0,
+        GroupPolicy::AntiAffinity => request.members_on(host) < group.max_per_host.unwrap_or(1),
         GroupPolicy::SoftAffinity | GroupPolicy::SoftAntiAffinity => true,
     }
 }
 
-/// The host that suits a soft group policy best and then has the most free memory. The error says what each filter removed.
+/// The best host: connected, then best for a soft group policy, then with the most free memory. The error says what
+/// each filter removed.
 pub fn choose<'a>(request: &Request, hosts: &'a [HostState]) -> Result<&'a HostState, String> {
     let mut remaining: Vec<&HostState> = hosts.iter().collect();
     let mut explanation = String::from("No valid host was found.");
@@ -108,12 +152,10 @@ pub fn choose<'a>(request: &Request, hosts: &'a [HostState]) -> Result<&'a HostS
             explanation += &format!(" The filter \"{}\" removed {}.", filter.name, names(&removed));
         }
     }
-    let attraction = match request.group.as_ref().map(|group| group.policy) {
-        Some(GroupPolicy::SoftAffinity) => 1,
-        Some(GroupPolicy::SoftAntiAffinity) => -1,
-        _ => 0,
+    let weight = |state: &&HostState| {
+        let group = request.attraction() * request.members_on(&state.host.name);
+        (state.host.connected, group, state.free().memory_mib)
     };
-    let weight = |state: &&HostState| (attraction * request.members_on(state), state.free().memory_mib);
     remaining.into_iter().max_by_key(weight).ok_or(explanation)
 }
 
@@ -131,7 +173,6 @@ mod tests {
     use kodiak_service::db::Stored;
 
     use super::*;
-    use crate::model::guest::Inventory;
     use crate::model::host::{Host, Role, Service};
 
     fn host(name: &str, used_memory_mib: i64) -> HostState {
@@ -142,18 +183,23 @@ mod tests {
             name: name.into(),
             default_zone: "nova".into(),
             inventory: Stored(Inventory { vcpus: 2, memory_mib: 1024, ..Inventory::default() }),
-            capacity: Stored(Resources { vcpus: 8, memory_mib: 1024, disk_gib: 10 }),
+            capacity_vcpus: 8,
+            capacity_memory_mib: 1024,
+            capacity_disk_gib: 10,
             used_vcpus: 0,
             used_memory_mib,
             used_disk_gib: 0,
             servers: 0,
             started_at: now,
+            connected: true,
+            address: None,
         };
         let service = Service {
             id: name.into(),
             number: 1,
             host: name.into(),
             role: Role::Compute,
+            node: None,
             disabled: false,
             disabled_reason: None,
             forced_down: false,
@@ -195,6 +241,23 @@ mod tests {
         assert_eq!(with(GroupPolicy::SoftAffinity, "busy"), "busy");
         assert_eq!(with(GroupPolicy::AntiAffinity, "empty"), "busy");
         assert_eq!(with(GroupPolicy::SoftAntiAffinity, "empty"), "busy");
+    }
+
+    #[test]
+    fn a_host_without_a_session_is_the_last_choice() {
+        let mut hosts = [host("away", 0), host("busy", 512)];
+        hosts[0].host.connected = false;
+        assert_eq!(chosen(&Request::default(), &hosts), "busy");
+        assert_eq!(chosen(&Request { excluded: vec!["busy".into()], ..Request::default() }, &hosts), "away");
+    }
+
+    #[test]
+    fn a_move_needs_the_same_hypervisor_and_the_capability() {
+        let mut hosts = [host("other", 0), host("limited", 0), host("busy", 512)];
+        hosts[0].host.inventory.hypervisor_type = "Xen".into();
+        hosts[1].host.inventory.unsupported = vec![Capability::LiveMigration];
+        let (source, capabilities) = (Some(Inventory::default()), vec![Capability::LiveMigration]);
+        assert_eq!(chosen(&Request { source, capabilities, ..Request::default() }, &hosts), "busy");
     }
 
     #[test]

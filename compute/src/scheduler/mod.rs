@@ -4,6 +4,9 @@
 //! cannot both take the last free space.
 
 mod filters;
+mod search;
+
+use std::time::Instant;
 
 use kodiak_service::db::{Record, Write};
 use kodiak_service::queue::{Event, Queue, Task};
@@ -12,12 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::manager::workflow::{self, OneStep, Outcome};
 use crate::model::action::{Failure, Ticket};
+use crate::model::guest::Capability;
 use crate::model::host::Resources;
 use crate::model::plan::Change;
 use crate::model::project::ServerGroup;
 use crate::model::server::Server;
 use crate::store;
-use filters::{Request, choose};
+use filters::Request;
 
 pub const TOPIC: &str = "compute.scheduler";
 
@@ -55,24 +59,69 @@ impl Task for Schedule {
     }
 }
 
+/// What a move to another host asks of that host.
+#[derive(Clone, Debug, Default)]
+pub struct Move {
+    pub requested: Option<String>,
+    /// Besides the server's own host.
+    pub excluded: Vec<String>,
+    pub live: bool,
+    pub copies_disks: bool,
+    /// The server's host is down, so the group members on it do not hold the server back.
+    pub evacuation: bool,
+}
+
+/// The scheduler's decision.
+#[derive(Debug)]
+pub struct Chosen {
+    pub host: String,
+    pub zone: String,
+}
+
+/// The chosen host, or the explanation of why there is none.
+pub type Choice = Result<Chosen, String>;
+
 async fn place(db: &mut Write, server: &Server) -> Result<Outcome> {
+    let started = Instant::now();
+    let request = Request { host: server.details.placement.host.clone(), ..request(db, server, None).await? };
+    let choice = search::best(db, &request).await?;
+    metrics::histogram!("kodiak_compute_schedule_seconds").record(started.elapsed());
+    Ok(choice.map(|Chosen { host, zone }| vec![Change::Placed { host, zone }]).map_err(Failure::new))
+}
+
+/// Chooses another host for a server. The caller claims it by saving the server in the same transaction.
+pub async fn find_host(db: &mut Write, server: &Server, wanted: &Move) -> Result<Choice> {
+    let abandoned = server.host.as_deref().filter(|_| wanted.evacuation);
+    let mut request = request(db, server, abandoned).await?;
+    request.more = request.whole;
+    request.host.clone_from(&wanted.requested);
+    request.excluded = wanted.excluded.iter().chain(&server.host).cloned().collect();
+    request.capabilities.extend(wanted.live.then_some(Capability::LiveMigration));
+    request.capabilities.extend(wanted.copies_disks.then_some(Capability::ColdMigration));
+    if let Some(source) = server.host.as_deref().filter(|_| !wanted.evacuation) {
+        request.source = store::hosts::state(db, source).await?.map(|state| state.host.inventory.0);
+    }
+    search::best(db, &request).await
+}
+
+/// What the server asks of any host. Group members on the host `abandoned` do not count.
+async fn request(db: &mut Write, server: &Server, abandoned: Option<&str>) -> Result<Request> {
     let placement = &server.details.placement;
     let mut request = Request {
         zone: placement.zone.clone(),
-        host: placement.host.clone(),
         same_hosts: store::servers::hosts_of(db, &server.project_id, &placement.same_host).await?,
         different_hosts: store::servers::hosts_of(db, &server.project_id, &placement.different_host).await?,
+        capabilities: Vec::from_iter((!server.details.volumes.is_empty()).then_some(Capability::Volumes)),
         ..sized(server)
     };
+    request.same_hosts.retain(|host| Some(host.as_str()) != abandoned);
     if let Some(group) = &server.group_id {
-        let members = store::groups::members(db, group).await?;
-        request.member_hosts = members.into_iter().filter_map(|member| member.host).collect();
+        let others = store::groups::members(db, group).await?.into_iter().filter(|it| it.server != server.id);
+        let hosts = others.flat_map(|member| member.host.into_iter().chain(member.other_host));
+        request.member_hosts = hosts.filter(|host| Some(host.as_str()) != abandoned).collect();
         request.group = ServerGroup::get(db, group).await?;
     }
-    Ok(match choose(&request, &store::hosts::states(db).await?) {
-        Ok(state) => Ok(vec![Change::Placed { host: state.host.name.clone(), zone: state.zone().into() }]),
-        Err(explanation) => Err(Failure::new(explanation)),
-    })
+    Ok(request)
 }
 
 /// Checks that the server's host has room for the resize in its details. The caller saves it in the same transaction.
@@ -81,7 +130,7 @@ pub async fn check_resize(db: &mut Write, server: &Server) -> Result<()> {
     if let Some(resize) = &server.details.resize {
         request.extra_specs.clone_from(&resize.other.extra_specs);
     }
-    choose(&request, &store::hosts::states(db).await?).map(drop).map_err(Error::Invalid)
+    search::best(db, &request).await?.map(drop).map_err(Error::Invalid)
 }
 
 fn sized(server: &Server) -> Request {

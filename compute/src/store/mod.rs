@@ -6,6 +6,7 @@ pub mod credentials;
 pub mod flavors;
 pub mod groups;
 pub mod hosts;
+pub mod migrations;
 pub mod quotas;
 pub mod search;
 pub mod servers;
@@ -14,8 +15,12 @@ use kodiak_service::db::{Connection, Migration, Record, Write, row};
 use kodiak_service::page::Manner;
 use kodiak_service::{Error, Result, values};
 
-pub const MIGRATIONS: &[Migration] =
-    &[Migration { version: 1, sql: include_str!("../../migrations/0001.sql") }];
+pub const MIGRATIONS: &[Migration] = &[
+    Migration { version: 1, sql: include_str!("../../migrations/0001.sql") },
+    Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
+    Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
+    Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
+];
 
 /// Nova's lists: the newest first, at most 1,000 a page.
 const PAGES: Manner =

@@ -23,8 +23,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::hosts::Fleet;
 use crate::model::server::Server;
-use crate::{Compute, Dependencies, Driver, HypervisorSettings, ImageManifests, Settings, store};
+use crate::{Compute, Dependencies, Driver, ImageManifests, Node, Settings, store};
 
 /// A token is a role, which is also the user, and a project.
 pub const ADMIN: &str = "admin@ad";
@@ -76,6 +77,7 @@ pub struct Cloud {
     pub image: String,
     /// Alice's.
     pub network: String,
+    pub fleet: Fleet,
     /// By the first segment of the service's paths.
     urls: BTreeMap<&'static str, String>,
     http: reqwest::Client,
@@ -151,24 +153,23 @@ impl Cloud {
         let network_url = serve("v2.0", networks.router(users())).await;
 
         let (console, console_url) = listen().await;
-        settings.hypervisor =
-            HypervisorSettings { driver: Driver::Test, folder: folder.path().join("servers") };
-        let (image, manifests) =
-            (peer("image", &image_url), Some(Arc::new(Manifests(images)) as Arc<dyn ImageManifests>));
-        let (volume, network) = (Some(peer("volume", &volume_url)), Some(peer("network", &network_url)));
-        let given = Dependencies {
-            db,
-            queue,
-            chunks,
+        (settings.hypervisor.driver, settings.hypervisor.folder) =
+            (Driver::Test, folder.path().join("servers"));
+        let dependencies = move |node: &str| Dependencies {
+            db: db.clone(),
+            queue: queue.clone(),
+            chunks: chunks.clone(),
             vault: vault(),
-            host,
-            image,
-            volume,
-            network,
-            manifests,
-            console_url,
+            host: host.clone(),
+            image: peer("image", &image_url),
+            volume: Some(peer("volume", &volume_url)),
+            network: Some(peer("network", &network_url)),
+            manifests: Some(Arc::new(Manifests(images.clone()))),
+            console_url: console_url.clone(),
+            node: Node { name: node.into(), is_member: true },
+            network_feed: None,
         };
-        let compute = crate::open(settings, given).await.unwrap();
+        let compute = crate::open(settings, dependencies("n1")).await.unwrap();
         serve("v2.1", compute.router(users())).await;
         tasks.spawn(compute.clone().serve_console(console, stopped.clone()));
         tasks.spawn(compute.queue.clone().background(stopped.clone()));
@@ -177,7 +178,10 @@ impl Cloud {
 
         let (http, image, network) =
             (kodiak_service::client::client(None).unwrap(), String::new(), String::new());
-        let mut cloud = Cloud { compute, stopped, image, network, urls, http, stop, tasks, _folder: folder };
+        let fleet = Fleet::new(folder.path(), Box::new(dependencies));
+        let mut cloud =
+            Cloud { compute, stopped, image, network, fleet, urls, http, stop, tasks, _folder: folder };
+        cloud.open_gateway().await;
         (cloud.image, cloud.network) =
             (cloud.new_image(json!({})).await, cloud.new_network(ALICE, "10.1.0.0/24").await);
         cloud
@@ -188,6 +192,7 @@ impl Cloud {
     }
 
     pub async fn end(self) {
+        self.fleet.end().await;
         self.stop.send_replace(true);
         drop(self.http);
         self.tasks.join_all().await;

@@ -290,7 +290,7 @@ impl Lab {
                 || matches!(server.vm_state, VmState::Resized | VmState::Error | VmState::Deleted),
             "{story}"
         );
-        let guests = cloud.compute.agent().hypervisor.power_states().await.unwrap();
+        let guests = cloud.guests_on("local").await;
         assert!(guests.is_empty() || server.host.is_some(), "{story}: {guests:?}");
         assert_ne!(
             (server.vm_state, guests.get(&server.id)),
@@ -332,7 +332,8 @@ async fn in_lab(test: impl AsyncFn(&Lab)) {
     let compute = cloud.compute.clone();
     spawn_worker::<Schedule>(&mut cloud, scheduler::TOPIC, (), &injector);
     spawn_worker::<Conduct>(&mut cloud, conductor::TOPIC, compute.conductor(), &injector);
-    spawn_worker::<RunCommand>(&mut cloud, &agent::topic(&compute.settings.host), compute.agent(), &injector);
+    let local = cloud.local_agent();
+    spawn_worker::<RunCommand>(&mut cloud, &agent::topic(&local.host), local, &injector);
     cloud.spawn(compute.send_heartbeats(cloud.stopped.clone()));
     let lab = Lab { port: cloud.new_port().await, volume: cloud.new_volume().await, cloud, injector };
     test(&lab).await;

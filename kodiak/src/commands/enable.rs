@@ -72,8 +72,9 @@ fn check_member(service: &Descriptor, settings: &Settings) -> Result<()> {
         return Ok(());
     }
     ensure!(
-        service.runs_on_every_member(),
-        "this node is in a cluster, but the compute and network services support only a single node"
+        service.runs_on_every_member() || settings.database.url.is_some(),
+        "this node is in a cluster, and without PostgreSQL the compute and network services support only a single \
+         node. Set database.url first; see docs/database.md"
     );
     ensure!(
         settings.database.url.is_some() || settings.has_services(),

@@ -1,14 +1,16 @@
 //! Wires the compute service and its console proxy.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
-use kodiak_compute::{Dependencies, Driver, ImageManifests};
+use kodiak_compute::{Compute, Dependencies, Driver, ImageManifests, NetworkFeed, Node, ProcessRole};
 use kodiak_image::Images;
 use kodiak_service::serve;
 use kodiak_service::vault::Vault;
+use tokio::net::TcpListener;
 
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService, port_or_free};
@@ -40,6 +42,13 @@ fn enable(settings: &mut Settings, new: NewService<'_>) -> Result<Option<String>
     }
     let mut own = kodiak_compute::Settings { listen: new.listen, ..Default::default() };
     own.console.listen = port_or_free(new.listen, own.console.listen.port());
+    if settings.cluster.folder.is_some() {
+        // Each member with a hypervisor would also start an OVN of its own.
+        own.roles.remove(&ProcessRole::Compute);
+        own.host.clone_from(&settings.cluster.node);
+        settings.compute = Some(own);
+        return Ok(Some("This node runs no guests. To let hosts join, set compute.hosts.listen.".into()));
+    }
     let (driver, note) = match operator::runtime()?.block_on(kodiak_host::probe_kvm()) {
         true => (Driver::Kvm, "Servers use KVM."),
         false => (Driver::Qemu, why_not_kvm()),
@@ -106,8 +115,23 @@ fn vault(wiring: &Wiring<'_>, folder: &Path) -> Result<Vault> {
     Vault::open(&file, true).with_context(|| format!("cannot use {}", file.display()))
 }
 
+/// What this node's libvirt and network daemons are for.
+pub fn host_role(settings: &Settings) -> kodiak_host::Role {
+    match &settings.compute {
+        None => kodiak_host::Role::Control(kodiak_host::CHASSIS.into()),
+        Some(own) if settings.runs_compute(ProcessRole::Compute) => {
+            kodiak_host::Role::Control(own.host.clone())
+        }
+        Some(_) => kodiak_host::Role::Network,
+    }
+}
+
+fn section(settings: &Settings) -> Result<kodiak_compute::Settings> {
+    settings.compute.clone().context("the configuration has no section [compute]")
+}
+
 async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
-    let own = wiring.settings.compute.clone().context("the configuration has no section [compute]")?;
+    let own = section(wiring.settings)?;
     let server = own.server.clone();
     let console = Bound::new(
         "compute.console",
@@ -116,7 +140,33 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     )
     .await?;
     wiring.endpoints.services.insert("console".into(), console.url.clone());
+    let compute = run(own, console.url, wiring).await?;
+    let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(compute.serve_console_on(console.listener, wiring.stopped.clone()));
+    Ok(())
+}
+
+/// Starts the roles of a process whose `compute.roles` lacks the API.
+pub async fn start_workers(wiring: &mut Wiring<'_>) -> Result<()> {
+    run(section(wiring.settings)?, String::new(), wiring).await?;
+    tracing::info!("compute workers started");
+    Ok(())
+}
+
+/// Starts only the gateway, through which hosts reach the volumes of a node without the api role.
+pub async fn start_gateway(wiring: &mut Wiring<'_>) -> Result<()> {
+    let own = kodiak_compute::Settings { roles: BTreeSet::new(), ..section(wiring.settings)? };
+    run(own, String::new(), wiring).await.map(drop)
+}
+
+/// Opens the service, and spawns its gateway and its roles other than the API.
+async fn run(own: kodiak_compute::Settings, console_url: String, wiring: &mut Wiring<'_>) -> Result<Compute> {
     let Control { database, queue, chunks, .. } = wiring.control;
+    let cluster = &wiring.settings.cluster;
+    let feed = |networks: kodiak_network::Networks| -> NetworkFeed {
+        Arc::new(move |host, stream| networks.serve_host(host, stream))
+    };
     let dependencies = Dependencies {
         db: database.clone(),
         queue: queue.clone(),
@@ -127,13 +177,22 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         volume: wiring.peer(&volume::SERVICE)?,
         network: wiring.peer(&network::SERVICE)?,
         manifests: wiring.images.clone().map(|images| Arc::new(Manifests(images)) as Arc<dyn ImageManifests>),
-        console_url: console.url,
+        console_url,
+        node: Node { name: cluster.node.clone(), is_member: cluster.folder.is_some() },
+        network_feed: wiring.networks.clone().map(feed),
     };
+    let gateway = own.hosts.clone();
     let compute = kodiak_compute::open(own, dependencies).await?;
-    let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(compute.clone().serve_console_on(console.listener, wiring.stopped.clone()));
+    if let Some(address) = gateway.listen {
+        let listener = TcpListener::bind(address).await;
+        let listener =
+            listener.with_context(|| format!("cannot listen on {address} (compute.hosts.listen)"))?;
+        let address = gateway.address(listener.local_addr()?);
+        wiring.tasks.spawn(compute.serve_hosts(listener, wiring.stopped.clone()).await?);
+        tracing::info!(address, "gateway for hosts started");
+        wiring.endpoints.services.insert("hosts".into(), address);
+    }
     wiring.tasks.spawn(compute.clone().background(wiring.stopped.clone()));
-    wiring.compute = Some(compute);
-    Ok(())
+    wiring.compute = Some(compute.clone());
+    Ok(compute)
 }

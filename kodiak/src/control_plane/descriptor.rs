@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
+use kodiak_compute::ProcessRole;
 
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, dashboard, image, network, volume};
@@ -76,7 +77,7 @@ pub struct NewService<'a> {
 }
 
 impl Descriptor {
-    /// Whether every member of a cluster can run it. The others run on one node only.
+    /// Whether every member of a cluster runs it. The operator enables the others node by node.
     pub fn runs_on_every_member(&self) -> bool {
         ![network::SERVICE.name, compute::SERVICE.name].contains(&self.name)
     }
@@ -114,6 +115,12 @@ pub fn member_address(proxy: SocketAddr, port: u16) -> SocketAddr {
 /// The services that a configuration enables.
 pub fn enabled(settings: &Settings) -> impl Iterator<Item = (&'static Descriptor, Address)> {
     SERVICES.iter().filter_map(|service| Some((*service, (service.address)(settings)?)))
+}
+
+/// Those of the enabled services whose API a node with the api role serves.
+pub fn served(settings: &Settings) -> impl Iterator<Item = (&'static Descriptor, Address)> {
+    let has_compute_api = settings.compute.as_ref().is_some_and(|own| own.runs(ProcessRole::Api));
+    enabled(settings).filter(move |(service, _)| service.name != compute::SERVICE.name || has_compute_api)
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ impl Urls {
         };
         let Settings { identity: own, proxy, .. } = settings;
         let local = |section| others.get(section).map_or("", String::as_str);
-        let services = descriptor::enabled(settings).map(|(service, address)| {
+        let services = descriptor::served(settings).map(|(service, address)| {
             let url = match address.public_url {
                 None if !service.runs_on_every_member() => {
                     on_this_node(settings, service.name, local(service.name))
@@ -173,7 +173,7 @@ impl Urls {
         let (proxy, scheme) = (&settings.proxy, settings.proxy_scheme());
         let own_scheme = if settings.tls.is_some() { "https" } else { "http" };
         let mut services = Vec::new();
-        for (service, address) in descriptor::enabled(settings) {
+        for (service, address) in descriptor::served(settings) {
             if !service.catalog.is_empty() {
                 services
                     .push((service, url(&address.public_url, address.listen, (own_scheme, service.name))?));

@@ -9,6 +9,7 @@ use axum::{Json, Router};
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::header::{CONNECTION, RETRY_AFTER};
+use kodiak_compute::ProcessRole;
 use kodiak_listener::{Listener, Transport};
 use kodiak_service::serve::{self, ServerSettings};
 use tokio::net::TcpListener;
@@ -46,7 +47,7 @@ fn addresses(settings: &Settings) -> Vec<(&'static str, Address)> {
     if settings.roles.has(Role::Api) {
         let identity =
             settings.identity.iter().map(|own| (IDENTITY, Address::new(own.listen, &own.public_url)));
-        let others = descriptor::enabled(settings).map(|(service, address)| (service.name, address));
+        let others = descriptor::served(settings).map(|(service, address)| (service.name, address));
         return identity.chain(others).collect();
     }
     let private = (image::SERVICE.name, Address::new((Ipv4Addr::LOCALHOST, 0).into(), &None));
@@ -57,7 +58,9 @@ fn addresses(settings: &Settings) -> Vec<(&'static str, Address)> {
 fn secondary_addresses(settings: &Settings) -> Vec<(&'static str, SocketAddr)> {
     let nbd = settings.image.iter().filter_map(|own| Some(("image.nbd", own.nbd?)));
     let console = settings.compute.iter().map(|own| ("compute.console.listen", own.console.listen));
-    nbd.chain(console).filter(|_| settings.roles.has(Role::Api)).collect()
+    let console = console.filter(|_| settings.runs_compute(ProcessRole::Api));
+    let gateway = settings.gateway_address().map(|address| ("compute.hosts.listen", address));
+    nbd.chain(console).filter(|_| settings.roles.has(Role::Api)).chain(gateway).collect()
 }
 
 async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener> {

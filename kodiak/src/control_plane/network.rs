@@ -36,6 +36,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     }
     let (router, stop) = (networks.router(wiring.verifier.clone())?, wiring.stopped.clone());
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(networks.background(wiring.stopped.clone()));
+    wiring.tasks.spawn(networks.clone().background(wiring.stopped.clone()));
+    wiring.networks = Some(networks);
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::control_plane::control::{self, Control};
 use crate::control_plane::insiders::Insiders;
 use crate::control_plane::listeners::{IDENTITY, Listeners};
 use crate::control_plane::wiring::Wiring;
-use crate::control_plane::{descriptor, identity, image, volume};
+use crate::control_plane::{compute, descriptor, identity, image, volume};
 use crate::endpoints::Endpoints;
 use crate::metrics::Sources;
 use crate::roles::Role;
@@ -126,8 +126,9 @@ impl Environment<'_> {
             keystone: self.keystone.clone(),
             local_urls,
             admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
-            host: kodiak_host::Host::new(settings.host.clone()),
+            host: kodiak_host::Host::with_role(settings.host.clone(), compute::host_role(settings)),
             images: None,
+            networks: None,
             compute: None,
             endpoints,
             tasks: JoinSet::new(),
@@ -159,6 +160,9 @@ async fn start_apis(listeners: &Listeners, wiring: &mut Wiring<'_>) -> Result<()
         started.with_context(|| format!("cannot open the {} service", service.name))?;
         tracing::info!(url, "{} service started", service.name);
     }
+    if settings.compute.is_some() && wiring.compute.is_none() {
+        compute::start_workers(wiring).await.context("cannot open the compute service")?;
+    }
     if settings.network.is_some() || settings.compute.is_some() {
         let (host, stop) = (wiring.host.clone(), wiring.stopped.clone());
         wiring.tasks.spawn(async move { host.supervise(stop).await });
@@ -172,5 +176,8 @@ async fn start_volume_worker(listeners: &Listeners, wiring: &mut Wiring<'_>) -> 
     }
     volume::start_worker(wiring).await.context("cannot start the volume worker")?;
     tracing::info!("volume worker started");
+    if wiring.settings.gateway_address().is_some() {
+        compute::start_gateway(wiring).await.context("cannot start the gateway for hosts")?;
+    }
     Ok(())
 }

@@ -68,6 +68,8 @@ pub struct Wiring<'a> {
     pub host: kodiak_host::Host,
     /// The image service, once it has started.
     pub images: Option<kodiak_image::Images>,
+    /// The network service, once it has started.
+    pub networks: Option<kodiak_network::Networks>,
     /// The compute service, once it has started.
     pub compute: Option<kodiak_compute::Compute>,
     /// The content of `endpoints.json`. A service adds its further listeners.

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
+use kodiak_compute::ProcessRole;
+
 use super::Findings;
 use crate::control_plane::descriptor;
 use crate::roles::Role;
@@ -33,15 +35,20 @@ fn addresses(settings: &Settings) -> Vec<(String, SocketAddr)> {
         ("proxy.listen".to_owned(), settings.roles.has(Role::Proxy).then_some(settings.proxy.listen)),
         ("metrics.listen".to_owned(), settings.metrics.listen),
         ("cluster.listen".to_owned(), settings.cluster.listen),
+        ("compute.hosts.listen".to_owned(), settings.gateway_address()),
     ];
     if settings.roles.has(Role::Api) {
         all.push(("identity.listen".to_owned(), settings.identity.as_ref().map(|own| own.listen)));
-        let services = descriptor::enabled(settings);
+        let services = descriptor::served(settings);
         all.extend(services.map(|(service, own)| (format!("{}.listen", service.name), Some(own.listen))));
         all.push(("image.nbd".to_owned(), settings.image.as_ref().and_then(|own| own.nbd)));
         all.push((
             "compute.console.listen".to_owned(),
-            settings.compute.as_ref().map(|own| own.console.listen),
+            settings
+                .compute
+                .as_ref()
+                .map(|own| own.console.listen)
+                .filter(|_| settings.runs_compute(ProcessRole::Api)),
         ));
     }
     all.into_iter().filter_map(|(key, address)| Some((key, address?))).collect()

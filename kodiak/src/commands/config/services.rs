@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use kodiak_compute::ProcessRole;
 use kodiak_service::keystone::Keystone;
 use kodiak_service::vault::Vault;
 
@@ -33,11 +34,32 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
         findings.record(kodiak_volume::policy(&volume.policy).context("[volume.policy]"));
     }
     if let Some(network) = &settings.network {
+        findings.record(network.check().map_err(explain).context("[network]"));
+        let (driver, backend) = (network.primary().name(), settings.host.backend.name());
+        if driver != backend {
+            findings.errors.push(format!(
+                "network.drivers begins with {driver:?}, but host.backend is {backend:?}: make them equal"
+            ));
+        }
         findings.record(kodiak_network::policy(&network.policy).context("[network.policy]"));
     }
     if let Some(compute) = &settings.compute {
         findings.record(compute.check().map_err(anyhow::Error::msg));
         findings.record(kodiak_compute::policy(&compute.policy).context("[compute.policy]"));
+        if settings.runs_compute(ProcessRole::Conductor)
+            && !compute.runs(ProcessRole::Compute)
+            && compute.hosts.listen.is_none()
+        {
+            findings.warnings.push("this conductor accepts no hosts: set compute.hosts.listen".into());
+        }
+        if settings.runs_compute(ProcessRole::Compute)
+            && settings.volume.is_some()
+            && !settings.runs_volume_worker()
+        {
+            findings.warnings.push(
+                "this node runs guests without the volume role: set compute.hosts.listen on the nodes that have it".into(),
+            );
+        }
         if !cfg!(feature = "libvirt") {
             findings.errors.push("this build has no libvirt support: remove the [compute] section".into());
         }

@@ -105,6 +105,12 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
             // The schema sees only defaults that are written to the file.
             key.default = Some(json!(crate::roles::Roles::default()));
         }
+        if path == "compute.roles" {
+            key.default = Some(json!(kodiak_compute::Settings::default().roles));
+        }
+        if path == "host.backend" {
+            key.default = Some(json!(kodiak_host::Settings::default().backend));
+        }
         let kind = classification::documented_type(&path).unwrap_or(key.kind);
         if row.kind != kind {
             wrong.push(format!("{path}: the type is {kind}, not {}", row.kind));

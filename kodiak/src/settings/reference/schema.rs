@@ -72,6 +72,7 @@ impl Shape {
             "a nonzero u32" => Shape::Scalar("integer", json!(1)),
             "a string" => Shape::Scalar("string", json!("")),
             "path string" => Shape::Scalar("path", json!("file")),
+            "IPv4 address" | "IP address" => Shape::Scalar("string", json!("192.0.2.1")),
             "socket address" => Shape::Scalar("address", json!("127.0.0.1:0")),
             "string or map" => Shape::Enum(alternatives(&probe(json!("?")))),
             "a sequence" => Shape::List(Box::new(Shape::discover(&|item| probe(json!([item]))))),

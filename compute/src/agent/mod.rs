@@ -1,37 +1,64 @@
-//! The compute role: runs commands on this host's hypervisor.
+//! The compute role: runs commands on a host's hypervisor.
 //!
-//! It has no database: a job carries all that it needs, so `ByAgent` can send it to another machine.
+//! The jobs of a host always run on a control node, which has the database and the vault. They reach the hypervisor
+//! through a [`Link`], and send it only an `order`:
+//!
+//! - the hypervisor of a control node is in the same process;
+//! - a joined host (`joined`) holds a `session` with a conductor;
+//! - a host that has been unreachable for too long is `lost`, and its jobs end without it.
+
+mod calls;
+mod joined;
+mod link;
+pub mod lost;
+pub mod order;
+pub mod session;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
 use kodiak_service::body::Attributes;
-use kodiak_service::db::Write;
-use kodiak_service::queue::{Event, Queue, Task};
+use kodiak_service::db::{Database, Record, Write};
+use kodiak_service::queue::{Event, Queue, Task, Worker};
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::hypervisor::Hypervisor;
 use crate::manager::workflow::{self, OneStep, Outcome};
 use crate::model::action::{Failure, Ticket};
-use crate::model::guest::{Command, Guest};
+use crate::model::guest::{Command, Guest, PowerState};
 use crate::model::plan::Change;
 use crate::model::server::Server;
+use crate::model::state::{TaskState, VmState};
+
+pub use joined::HostAgent;
+pub use link::{Guests, Link};
 
 /// The purpose under which the vault encrypts an `adminPass`.
 pub const ADMIN_PASSWORD: &str = "compute admin password";
 const META_DATA: &str = "openstack/latest/meta_data.json";
+const TOPIC_PREFIX: &str = "compute.host.";
+/// Jobs of one host that run at once. Most of them wait for a guest.
+const JOBS_AT_ONCE: usize = 256;
 
 pub fn topic(host: &str) -> String {
-    format!("compute.host.{host}")
+    format!("{TOPIC_PREFIX}{host}")
 }
 
+/// What the jobs of one host work with.
 pub struct Agent {
-    pub hypervisor: Hypervisor,
+    pub host: String,
+    pub link: Link,
+    pub db: Database,
     pub vault: Arc<Vault>,
+}
+
+/// Gives a worker of a host's topic its tasks.
+pub fn with_tasks(worker: Worker<Agent>) -> Worker<Agent> {
+    worker.does::<RunCommand>().does::<calls::Call>().at_once(JOBS_AT_ONCE)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,6 +80,22 @@ impl RunCommand {
             encrypted_admin_password: server.details.encrypted_admin_password.clone().filter(|_| can_start),
             outcome: None,
         }
+    }
+
+    /// The outcome on a lost host. A guest that its server no longer needs counts as destroyed, because the reconciler
+    /// removes it when the host returns.
+    async fn outcome_without_host(&self, agent: &Agent) -> Result<Outcome> {
+        let server = Server::get(&mut *agent.db.read().await?, &self.ticket.server).await?;
+        let is_unwanted = server.is_none_or(|server| {
+            server.task_state == Some(TaskState::Deleting)
+                || server.vm_state == VmState::Building
+                || !server.uses_host(&agent.host)
+        });
+        if self.command == Command::Destroy && is_unwanted {
+            return Ok(Ok(vec![Change::Power(PowerState::Unknown)]));
+        }
+        let message = format!("Host {} is down. Start it again, or evacuate the server.", agent.host);
+        Ok(Err(Failure { code: StatusCode::SERVICE_UNAVAILABLE.as_u16(), message }))
     }
 
     /// The guest with the password in its config drive. The password is never stored in plain text.
@@ -81,8 +124,12 @@ impl Task for RunCommand {
     type Service = Agent;
 
     async fn act(&mut self, _: OneStep, agent: &Agent) -> Result<()> {
+        if agent.is_lost().await? {
+            self.outcome = Some(self.outcome_without_host(agent).await?);
+            return Ok(());
+        }
         let guest = self.guest_with_password(&agent.vault)?;
-        self.outcome = Some(match agent.hypervisor.execute(&guest, &self.command).await {
+        self.outcome = Some(match agent.link.execute(guest, self.command.clone()).await {
             Ok(power) => Ok(vec![Change::Power(power)]),
             Err(error) => Err(Failure::unless_transient(error)?),
         });
