@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
+use crate::Host;
 use crate::error::{Context, Error, Result};
 use crate::firewall::{UPLINK_CIDR, UPLINK_DEVICE};
 use crate::folder::{Folder, MOUNT_POINT};
-use crate::namespace::Namespace;
 use crate::process::{self, POLL, Process, WRITE_RECORD};
+use crate::tunnel::{API_SOCKET, TUNNEL_DEVICE};
 
 pub(crate) const NORTHBOUND_SOCKET: &str = "live/nb.sock";
 pub(crate) const LIBVIRT_SOCKET: &str = "live/libvirt/libvirt-sock";
@@ -21,14 +22,22 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A longer log is renamed to `NAME.log.1` and started again.
 const MAX_LOG_BYTES: u64 = 8 << 20;
 
-/// Creates or upgrades the database `$1` with the schema `$2`, and serves it on the socket `$3`.
+/// Creates or upgrades the database `$1` with the schema `$2`, and serves it on the socket `$3` with any further
+/// arguments.
 const DATABASE: &str = r#"
     if [ ! -s "$1" ]; then rm -f "$1" "$1.new"; ovsdb-tool create "$1.new" "$2"; mv "$1.new" "$1"; fi
     if [ "$(ovsdb-tool needs-conversion "$1" "$2")" = yes ]; then ovsdb-tool convert "$1" "$2"; fi
-    exec ovsdb-server "$1" --remote="punix:$3" -vsyslog:off -vconsole:warn"#;
+    file=$1 socket=$3; shift 3
+    exec ovsdb-server "$file" --remote="punix:$socket" "$@" -vsyslog:off -vconsole:warn"#;
 /// As any user but root, libvirt runs in session mode and keeps to the XDG folders. The nested user namespace also
 /// leaves libvirt and QEMU without capabilities over the host's network.
 const UNPRIVILEGED: &str = r#"exec unshare --user --map-user=1 --map-group=1 "$@""#;
+/// The sandbox of slirp4netns unmounts everything in a copy of the mount namespace. For root, that would propagate to
+/// the machine's shared mounts. For other users the copy is in a user namespace, from which nothing propagates.
+const SLIRP: &str = r#"
+    if [ "$(id -u)" = 0 ]; then exec unshare --mount --propagation=private slirp4netns "$@"; fi
+    exec slirp4netns "$@""#;
+const HOLD: &str = "exec sleep infinity";
 const OPEN_VSWITCH: &str = r#"exec "$@" -vsyslog:off -vconsole:warn"#;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +52,14 @@ pub(crate) enum Daemon {
     Northd,
     Switch,
     Controller,
+    /// Carries tunnel packets to other hosts.
+    Tunnel,
     Uplink,
 }
 
 impl Daemon {
     /// In the order in which they start.
-    pub const ALL: [Daemon; 10] = [
+    pub const ALL: [Daemon; 11] = [
         Daemon::Holder,
         Daemon::SwitchDatabase,
         Daemon::Northbound,
@@ -58,6 +69,7 @@ impl Daemon {
         Daemon::Northd,
         Daemon::Switch,
         Daemon::Controller,
+        Daemon::Tunnel,
         Daemon::Uplink,
     ];
 
@@ -72,13 +84,17 @@ impl Daemon {
             Daemon::Northd => "ovn-northd",
             Daemon::Switch => "ovs-vswitchd",
             Daemon::Controller => "ovn-controller",
+            Daemon::Tunnel => "slirp4netns-tunnel",
             Daemon::Uplink => "slirp4netns",
         }
     }
 
     /// Whether the namespaces can be entered through this daemon.
     pub fn is_member(self) -> bool {
-        !matches!(self, Daemon::Virtlogd | Daemon::Libvirtd | Daemon::Uplink)
+        !matches!(
+            self,
+            Daemon::Virtlogd | Daemon::Libvirtd | Daemon::Controller | Daemon::Tunnel | Daemon::Uplink
+        )
     }
 
     pub fn process(self, folder: &Folder) -> Option<Process> {
@@ -93,16 +109,21 @@ impl Daemon {
             Daemon::Southbound => Some("live/sb.sock"),
             Daemon::Virtlogd => Some("live/libvirt/virtlogd-sock"),
             Daemon::Libvirtd => Some(LIBVIRT_SOCKET),
+            Daemon::Tunnel => Some(API_SOCKET),
             _ => None,
         }
     }
 
     /// A shell script that ends by executing the daemon, and its arguments.
-    fn script(self) -> (&'static str, &'static [&'static str]) {
+    fn script(self, host: &Host) -> (&'static str, &'static [&'static str]) {
         match self {
-            Daemon::Holder => ("exec sleep infinity", &[]),
+            Daemon::Holder => (HOLD, &[]),
             Daemon::SwitchDatabase => (DATABASE, &["/run/live/conf.db", OVS_SCHEMA, "/run/live/db.sock"]),
             Daemon::Northbound => (DATABASE, &["/run/state/nb.db", NORTHBOUND_SCHEMA, "/run/live/nb.sock"]),
+            // Other hosts keep their flows while this one is down, so the tunnel keys in them must keep their meaning.
+            Daemon::Southbound if host.serves_southbound() => {
+                (DATABASE, &["/run/state/sb.db", SOUTHBOUND_SCHEMA, "/run/live/sb.sock"])
+            }
             Daemon::Southbound => (DATABASE, &["/run/live/sb.db", SOUTHBOUND_SCHEMA, "/run/live/sb.sock"]),
             Daemon::Virtlogd => (UNPRIVILEGED, &["virtlogd"]),
             Daemon::Libvirtd => (UNPRIVILEGED, &["libvirtd"]),
@@ -112,25 +133,50 @@ impl Daemon {
             ),
             Daemon::Switch => (OPEN_VSWITCH, &["ovs-vswitchd", "--disable-system", "--pidfile"]),
             Daemon::Controller => (OPEN_VSWITCH, &["ovn-controller"]),
-            Daemon::Uplink => (r#"exec slirp4netns "$@""#, &[]),
+            Daemon::Tunnel | Daemon::Uplink => (SLIRP, &[]),
         }
     }
 
-    /// Starts the daemon in a running namespace, and waits until it is ready.
-    pub async fn start(self, folder: &Folder, namespace: Namespace) -> Result<()> {
-        let (script, arguments) = self.script();
-        let (mut command, records) = match self {
-            // The uplink's sockets belong to the machine's network.
-            Daemon::Uplink => (process::command("setsid"), folder.join("pids")),
-            _ => (namespace.command("setsid"), format!("{MOUNT_POINT}/pids").into()),
+    /// Starts the daemon for a running namespace, and waits until it is ready.
+    pub async fn start(self, host: &Host) -> Result<()> {
+        let (folder, namespace) = (host.folder(), host.namespace()?);
+        let (script, fixed) = self.script(host);
+        let arguments = host.arguments(self);
+        folder.write(&self.arguments_file(), &arguments.join("\n"))?;
+        // These daemons' sockets belong to the machine's network.
+        let is_outside = match self {
+            Daemon::Tunnel | Daemon::Uplink => true,
+            Daemon::Controller => host.is_system() || host.settings().ovn.is_some(),
+            _ => false,
+        };
+        let (mut command, records) = match is_outside {
+            true => (process::command("setsid"), folder.join("pids")),
+            false => (namespace.command("setsid"), format!("{MOUNT_POINT}/pids").into()),
         };
         command.args(["sh", "-ec", &format!("{WRITE_RECORD}\n{script}")]);
-        command.arg(records.join(self.name())).args(arguments);
-        if self == Daemon::Uplink {
-            command.args(["--configure", "--disable-host-loopback", "--enable-sandbox", "--enable-seccomp"]);
-            command.args(["--cidr", UPLINK_CIDR, &namespace.member.pid.to_string(), UPLINK_DEVICE]);
-        }
+        command.arg(records.join(self.name())).args(fixed).args(arguments);
+        let (live, pid) = (folder.join("live"), namespace.member.pid.to_string());
+        let confined = ["--disable-host-loopback", "--enable-sandbox", "--enable-seccomp"];
+        match self {
+            Daemon::Uplink => {
+                command.args(confined).args(["--configure", "--cidr", UPLINK_CIDR, &pid, UPLINK_DEVICE])
+            }
+            Daemon::Tunnel => command.args(confined).args([pid.as_str(), TUNNEL_DEVICE]).current_dir(live),
+            Daemon::Controller if is_outside => command
+                .env("OVS_RUNDIR", namespace.system_switch.as_ref().unwrap_or(&live))
+                .env("OVN_RUNDIR", &live),
+            _ => &mut command,
+        };
         self.spawn(folder, command).await
+    }
+
+    /// Whether the running daemon was started with other arguments than the settings now ask for.
+    pub fn is_outdated(self, host: &Host) -> Result<bool> {
+        Ok(host.folder().read(&self.arguments_file())?.unwrap_or_default() != host.arguments(self).join("\n"))
+    }
+
+    fn arguments_file(self) -> String {
+        format!("live/{}.arguments", self.name())
     }
 
     async fn spawn(self, folder: &Folder, mut command: Command) -> Result<()> {
@@ -177,8 +223,7 @@ impl Daemon {
 
 /// Creates new namespaces with a holder in them. The holder writes its record only once it is inside.
 pub(crate) async fn create_namespace(folder: &Folder) -> Result<()> {
-    let script =
-        format!("mount -n --bind \"$1\" {MOUNT_POINT}\n{WRITE_RECORD}\n{}", Daemon::Holder.script().0);
+    let script = format!("mount -n --bind \"$1\" {MOUNT_POINT}\n{WRITE_RECORD}\n{HOLD}");
     let mut command = process::command("setsid");
     command.args(["unshare", "--user", "--map-root-user", "--net", "--mount", "--propagation=slave"]);
     command.args(["sh", "-ec", &script, &format!("{MOUNT_POINT}/pids/{}", Daemon::Holder.name())]);

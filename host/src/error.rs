@@ -11,6 +11,9 @@ pub enum Error {
     /// The machine lacks something. Retrying does not help.
     #[error("this machine cannot run servers: {0}. Run `kodiak doctor` for details")]
     Prerequisite(String),
+    /// The `[host]` section does not fit the machine or the request. Retrying does not help.
+    #[error("{0}")]
+    Settings(String),
     /// The operation needs a namespace, and there is none.
     #[error("the host's network namespace is not running; it starts with the first server")]
     NotRunning,
@@ -35,7 +38,7 @@ pub enum Error {
 impl Error {
     /// Whether the same call may succeed later without the operator's help.
     pub fn is_transient(&self) -> bool {
-        !matches!(self, Error::Prerequisite(_))
+        !matches!(self, Error::Prerequisite(_) | Error::Settings(_))
     }
 
     pub(crate) fn program(program: &str, reason: impl Into<String>) -> Error {

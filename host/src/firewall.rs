@@ -1,19 +1,24 @@
-//! The provider bridge, and the rules that keep guests away from the namespace and the machine.
+//! The rules that keep guests away from the namespace, the machine and the cloud's other machines.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
-use crate::namespace::Namespace;
-use crate::{CHASSIS, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, PHYSICAL_NETWORK, process};
+use crate::tunnel::{GENEVE_PORT, VXLAN_PORT};
+use crate::{Backend, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, process};
 
 pub(crate) const UPLINK_DEVICE: &str = "uplink";
 /// The network between the namespace and slirp4netns: a documentation range, so it hides no real destination.
 pub(crate) const UPLINK_CIDR: &str = "192.0.2.0/24";
 const UPLINK_DNS: &str = "192.0.2.3";
+/// Linux's default port for VXLAN.
+const LINUX_VXLAN_PORT: u16 = 8472;
+/// Lists of the cloud's addresses, one in each line. They are files so that they apply from the start of a process.
+const CHASSIS_ADDRESSES: &str = "state/chassis-addresses";
+const PROTECTED_ADDRESSES: &str = "state/protected-addresses";
 
 const CONFIGURE_KERNEL: &str = r#"
     ip link set lo up
@@ -21,33 +26,120 @@ const CONFIGURE_KERNEL: &str = r#"
     if [ -d /proc/sys/net/ipv6 ]; then echo 1 > /proc/sys/net/ipv6/conf/default/disable_ipv6; fi
     printf %s "$1" | nft -f -"#;
 
-/// The provider bridge has a fixed MAC address because routers cache it.
-const CONFIGURE_SWITCH: &str = r#"
-    ovs-vsctl --timeout=60 init -- set open_vswitch . "external_ids:system-id=$1" "external_ids:hostname=$1" \
-        external_ids:ovn-remote=unix:/run/live/sb.sock external_ids:ovn-encap-type=geneve \
-        external_ids:ovn-encap-ip=127.0.0.1 external_ids:ovn-bridge-datapath-type=netdev \
-        "external_ids:ovn-bridge-mappings=$2:br-ex" \
-        -- --may-exist add-br br-int -- set bridge br-int datapath_type=netdev fail_mode=secure \
-        other_config:disable-in-band=true \
-        -- --may-exist add-br br-ex -- set bridge br-ex datapath_type=netdev other_config:hwaddr=fa:16:3f:00:71:01
-    ip address replace "$3" dev br-ex
-    ip link set br-ex up"#;
+const LIST_CHASSIS_ADDRESSES: &str =
+    "exec ovn-sbctl --timeout=60 --db=unix:/run/live/sb.sock --bare --columns=ip list encap";
 
-/// Creates the bridges and gives the provider bridge its address.
-pub(crate) async fn configure_switch(namespace: Namespace) -> Result<()> {
-    let gateway = format!("{EXTERNAL_GATEWAY}/{}", EXTERNAL_CIDR.prefix_len());
-    namespace.script("ovs-vsctl", CONFIGURE_SWITCH, &[CHASSIS, PHYSICAL_NETWORK, &gateway]).await.map(drop)
+/// Destinations that guests cannot reach through the uplink.
+#[derive(Default)]
+struct Denied {
+    /// The machine, the cloud's other machines and `uplink_deny`.
+    always: BTreeSet<Ipv4Net>,
+    /// Whether the machine is a tunnel endpoint.
+    has_tunnels: bool,
+    /// The subnets of a tunnel endpoint.
+    subnets: BTreeSet<Ipv4Net>,
+    /// The exceptions to `subnets`.
+    allowed: BTreeSet<Ipv4Net>,
 }
 
-/// Replaces the rules in one transaction. `machine` lists the addresses of the machine.
-pub(crate) async fn apply(namespace: Namespace, machine: &BTreeSet<Ipv4Net>) -> Result<()> {
-    namespace.script("nft", CONFIGURE_KERNEL, &[&ruleset(machine)]).await.map(drop)
+impl Host {
+    /// Replaces the list of gateways and hosts that guests cannot reach through the uplink. It takes effect within
+    /// five seconds, and starts nothing.
+    pub fn protect(&self, addresses: impl IntoIterator<Item = IpAddr>) -> Result<()> {
+        if !self.has_provider_bridge() {
+            return Ok(());
+        }
+        let addresses = addresses.into_iter().filter_map(|address| match address.to_canonical() {
+            IpAddr::V4(address) => Some(address),
+            // The uplink carries no IPv6.
+            IpAddr::V6(_) => None,
+        });
+        self.record_addresses(PROTECTED_ADDRESSES, &addresses.collect())
+    }
+
+    /// Notes the tunnel addresses of all hosts for the next [`Host::apply_firewall`].
+    pub(crate) async fn record_chassis_addresses(&self) -> Result<()> {
+        if !self.serves_southbound() {
+            return Ok(());
+        }
+        let listed = self.namespace()?.script("ovn-sbctl", LIST_CHASSIS_ADDRESSES, &[]).await?;
+        self.record_addresses(
+            CHASSIS_ADDRESSES,
+            &listed.lines().filter_map(|line| line.parse().ok()).collect(),
+        )
+    }
+
+    fn record_addresses(&self, file: &str, addresses: &BTreeSet<Ipv4Addr>) -> Result<()> {
+        let text: String = addresses.iter().map(|address| format!("{address}\n")).collect();
+        if self.folder().read(file)?.unwrap_or_default() == text {
+            return Ok(());
+        }
+        self.folder().create("state")?;
+        self.folder().replace(file, &text)
+    }
+
+    /// Replaces the namespace's rules in one transaction, unless they equal `applied`. Returns the rules.
+    pub(crate) async fn apply_firewall(&self, applied: Option<&str>) -> Result<String> {
+        match (self.settings().backend, self.is_system()) {
+            // This back end has rules of its own.
+            (Backend::Linuxbridge, true) => {}
+            (Backend::Linuxbridge, false) if applied.is_some() => {}
+            (Backend::Linuxbridge, false) => {
+                drop(self.namespace()?.script("ip", "ip link set lo up", &[]).await?)
+            }
+            // The machine's own firewall may have flushed all tables.
+            (_, true) => self.guard_system().await?,
+            (_, false) => {
+                let rules = ruleset(&self.denied().await?);
+                if applied != Some(rules.as_str()) {
+                    self.namespace()?.script("nft", CONFIGURE_KERNEL, &[&rules]).await?;
+                }
+                return Ok(rules);
+            }
+        }
+        Ok(String::new())
+    }
+
+    async fn denied(&self) -> Result<Denied> {
+        let settings = self.settings();
+        let has_tunnels = settings.tunnel_address.is_some();
+        let mut always = machine_routes(&["table", "all", "type", "local"]).await?;
+        always.extend(settings.uplink_deny.iter().filter_map(|text| text.parse::<Ipv4Net>().ok()));
+        for file in [CHASSIS_ADDRESSES, PROTECTED_ADDRESSES] {
+            let text = self.folder().read(file)?.unwrap_or_default();
+            always.extend(text.lines().filter_map(|line| line.parse::<Ipv4Addr>().ok()).map(Ipv4Net::from));
+        }
+        if !has_tunnels {
+            return Ok(Denied { always, ..Denied::default() });
+        }
+        let subnets = machine_routes(&["proto", "kernel", "scope", "link"]).await?;
+        let allowed = settings.uplink_allow.iter().filter_map(|text| text.parse().ok()).collect();
+        Ok(Denied { always, has_tunnels, subnets, allowed })
+    }
+}
+
+/// The elements of an nft set, each after a comma.
+fn elements(networks: &BTreeSet<Ipv4Net>) -> String {
+    Ipv4Net::aggregate(&networks.iter().copied().collect())
+        .iter()
+        .map(|network| format!(", {network}"))
+        .collect()
 }
 
 /// The userspace datapath only copies frames from a tap. The kernel receives them too, before any ACL, so it must
 /// ignore every device but those named here. `outside` is an optional link that the operator adds.
-fn ruleset(machine: &BTreeSet<Ipv4Net>) -> String {
-    let machine: String = machine.iter().map(|network| format!(", {network}")).collect();
+///
+/// The uplink gives a guest's packets the machine's address, which other hosts accept as a tunnel endpoint. A tunnel
+/// endpoint therefore forwards no tunnel packets, whatever their destination.
+fn ruleset(denied: &Denied) -> String {
+    let (machine, subnets, allowed) =
+        (elements(&denied.always), elements(&denied.subnets), elements(&denied.allowed));
+    let tunnels = match denied.has_tunnels {
+        true => format!(
+            r#"iifname "br-ex" udp dport {{ {VXLAN_PORT}, {GENEVE_PORT}, {LINUX_VXLAN_PORT} }} oifname "{UPLINK_DEVICE}" drop"#
+        ),
+        false => String::new(),
+    };
     let routed = format!(r#"{{ "lo", "br-ex", "{UPLINK_DEVICE}", "outside" }}"#);
     format!(
         r#"table inet kodiak; delete table inet kodiak
@@ -56,12 +148,21 @@ fn ruleset(machine: &BTreeSet<Ipv4Net>) -> String {
             chain input {{
                 type filter hook input priority 0; policy drop
                 iifname {routed} accept
+                iifname "br-tun" accept
             }}
         }}
         table inet kodiak {{
             set forbidden {{
                 type ipv4_addr; flags interval; auto-merge
                 elements = {{ 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16, 224.0.0.0/3, {UPLINK_CIDR}{machine} }}
+            }}
+            set subnets {{
+                type ipv4_addr; flags interval; auto-merge
+                elements = {{ 0.0.0.0{subnets} }}
+            }}
+            set allowed {{
+                type ipv4_addr; flags interval; auto-merge
+                elements = {{ 0.0.0.0{allowed} }}
             }}
             chain early {{
                 type filter hook prerouting priority -400; policy drop
@@ -79,9 +180,11 @@ fn ruleset(machine: &BTreeSet<Ipv4Net>) -> String {
             }}
             chain forward {{
                 type filter hook forward priority 0; policy drop
+                {tunnels}
                 ct state established,related accept
                 iifname "outside" oifname "br-ex" accept
                 iifname "br-ex" oifname "{UPLINK_DEVICE}" ct status dnat accept
+                ip daddr @subnets ip daddr != @allowed drop
                 iifname "br-ex" oifname "{UPLINK_DEVICE}" ip saddr {EXTERNAL_CIDR} ip daddr != @forbidden accept
             }}
             chain masquerading {{
@@ -93,10 +196,11 @@ fn ruleset(machine: &BTreeSet<Ipv4Net>) -> String {
     )
 }
 
-/// Every IPv4 destination that the machine delivers to itself.
-pub(crate) async fn machine_addresses() -> Result<BTreeSet<Ipv4Net>> {
-    let arguments = ["-json", "-4", "route", "show", "table", "all", "type", "local"];
-    parse_routes(&process::run("ip", process::command("ip").args(arguments)).await?)
+/// The destinations of the machine's IPv4 routes that match a selector of `ip route`.
+async fn machine_routes(selector: &[&str]) -> Result<BTreeSet<Ipv4Net>> {
+    let mut command = process::command("ip");
+    command.args(["-json", "-4", "route", "show"]).args(selector);
+    parse_routes(&process::run("ip", &mut command).await?)
 }
 
 fn parse_routes(json: &str) -> Result<BTreeSet<Ipv4Net>> {
@@ -122,7 +226,7 @@ mod tests {
     #[test]
     fn local_addresses_and_prefixes_are_forbidden() {
         let routes = r#"[{"dst":"10.1.2.3","dev":"eth0"},{"dst":"172.20.0.0/16"},{"dst":"default"}]"#;
-        let rules = ruleset(&parse_routes(routes).unwrap());
+        let rules = ruleset(&Denied { always: parse_routes(routes).unwrap(), ..Denied::default() });
         assert!(rules.contains(", 10.1.2.3/32, 172.20.0.0/16 }"), "{rules}");
         assert!(parse_routes(r#"[{"dst":"} accept"}]"#).is_err());
     }

@@ -4,9 +4,10 @@
 //! | --- | --- |
 //! | `pids` | One record for each daemon |
 //! | `log` | The daemons' output |
-//! | `state` | The northbound database, and libvirt's definitions, saved memory and cache |
+//! | `state` | OVN's durable databases, and libvirt's definitions, saved memory and cache |
 //! | `live` | Sockets and databases that end with the namespace |
 //! | `shared` | Sockets between Kodiak and QEMU |
+//! | `relay` | The socket on which a joined host reaches the southbound database |
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -21,7 +22,7 @@ use crate::error::{Context, Result};
 /// Where the folder is mounted for the daemons. It keeps their socket paths short, however deep the folder is.
 pub(crate) const MOUNT_POINT: &str = "/run";
 /// The longest path that fits in `sockaddr_un`.
-const MAX_SOCKET_PATH: usize = 107;
+pub(crate) const MAX_SOCKET_PATH: usize = 107;
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 /// The two paths of one Unix socket that both Kodiak and QEMU use.
@@ -62,6 +63,22 @@ impl Folder {
     pub fn write(&self, relative: &str, content: &str) -> Result<()> {
         let path = self.join(relative);
         fs::write(&path, content).context(format!("write {}", path.display()))
+    }
+
+    /// Writes a file so that a reader sees either the old or the new content.
+    pub fn replace(&self, relative: &str, content: &str) -> Result<()> {
+        let (path, temporary) = (self.join(relative), format!("{relative}.{}", std::process::id()));
+        self.write(&temporary, content)?;
+        fs::rename(self.join(temporary), &path).context(format!("write {}", path.display()))
+    }
+
+    /// Reads a file if it exists.
+    pub fn read(&self, relative: &str) -> Result<Option<String>> {
+        let path = self.join(relative);
+        match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).context(format!("read {}", path.display())),
+        }
     }
 
     /// Removes a subfolder if it exists.

@@ -1,6 +1,5 @@
 //! Starts, adopts, supervises and stops the daemons.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::net::SocketAddr;
@@ -9,17 +8,18 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::daemons::{self, Daemon, LIBVIRT_SOCKET, NORTHBOUND_SOCKET};
 use crate::error::{Context, Error, Result};
-use crate::folder::{Folder, MOUNT_POINT, SharedSocket};
+use crate::folder::{Folder, MAX_SOCKET_PATH, MOUNT_POINT, SharedSocket};
+use crate::layout::LAYOUT_FILE;
 use crate::namespace::Namespace;
+use crate::process::{self, Process};
 use crate::socket::{self, Network};
-use crate::{Settings, firewall, prerequisites, process};
+use crate::{Backend, CHASSIS, Role, Settings, bridge, openflow, southbound};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed restart, so that a broken daemon does not flood the log.
@@ -35,26 +35,38 @@ pub struct Host(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     folder: Folder,
-    uplink: bool,
+    settings: Settings,
+    role: Role,
     started: watch::Sender<bool>,
-    /// The machine's addresses in the firewall. `None` until this process has completed the configuration.
-    configured: Mutex<Option<BTreeSet<Ipv4Net>>>,
+    /// The rules in the firewall. `None` until this process has completed the configuration.
+    configured: Mutex<Option<String>>,
 }
 
 impl Host {
-    /// Starts nothing.
+    /// The host of a control node, to which ports are bound by the name [`CHASSIS`]. Starts nothing.
     pub fn new(settings: Settings) -> Host {
+        Host::with_role(settings, Role::Control(CHASSIS.into()))
+    }
+
+    /// Starts nothing.
+    pub fn with_role(settings: Settings, role: Role) -> Host {
         Host(Arc::new(Inner {
             folder: Folder::new(&settings.folder),
-            uplink: settings.uplink,
+            settings,
+            role,
             started: watch::Sender::new(false),
             configured: Mutex::new(None),
         }))
     }
 
+    /// The settings that the host was created with.
+    pub fn settings(&self) -> &Settings {
+        &self.0.settings
+    }
+
     /// Starts whatever is not running. It is cheap when everything runs, and continues if its future is dropped.
     pub async fn start(&self) -> Result<()> {
-        if self.is_complete() {
+        if self.is_idle() || self.is_complete() {
             return Ok(());
         }
         let host = self.clone();
@@ -71,7 +83,15 @@ impl Host {
     }
 
     /// Identifies the running namespace, or is `None` if there is none. Guests, taps and listeners do not outlive it.
+    ///
+    /// In system mode it identifies the boot of the machine, and guests continue while it is `None`.
     pub fn instance(&self) -> Option<String> {
+        if self.is_system() {
+            return self
+                .namespace()
+                .ok()
+                .and_then(|_| fs::read_to_string("/proc/sys/kernel/random/boot_id").ok());
+        }
         self.namespace().ok().and_then(|_| fs::read_to_string(self.0.folder.join(INSTANCE_FILE)).ok())
     }
 
@@ -80,19 +100,36 @@ impl Host {
         self.0.folder.socket(NORTHBOUND_SOCKET)
     }
 
-    /// The socket of libvirtd, which runs in session mode. The path is valid as long as the northbound one.
+    /// The socket of the built-in southbound database, with full access. The path is valid as long as the northbound one.
+    pub fn southbound_database_socket(&self) -> PathBuf {
+        self.0.folder.socket("live/sb.sock")
+    }
+
+    /// The socket of libvirtd, which runs in session mode unless it is the system's. The path is valid as long as the
+    /// northbound one.
     pub fn libvirt_socket(&self) -> PathBuf {
-        self.0.folder.socket(LIBVIRT_SOCKET)
+        match &self.0.settings.system {
+            Some(system) => system.libvirt_socket.clone(),
+            None => self.0.folder.socket(LIBVIRT_SOCKET),
+        }
     }
 
     /// A place for a socket between Kodiak and QEMU. `name` may have up to 70 bytes.
     pub fn shared_socket(&self, name: &str) -> Result<SharedSocket> {
         self.0.folder.create("shared")?;
         let relative = format!("shared/{name}");
-        Ok(SharedSocket {
-            outside: self.0.folder.socket(&relative),
-            inside: Path::new(MOUNT_POINT).join(relative),
-        })
+        let root = if self.is_system() { self.0.folder.root() } else { Path::new(MOUNT_POINT) };
+        let inside = root.join(&relative);
+        if inside.as_os_str().len() > MAX_SOCKET_PATH {
+            let path = inside.display();
+            return Err(Error::Settings(format!("the socket path {path} is too long; shorten host.folder")));
+        }
+        Ok(SharedSocket { outside: self.0.folder.socket(&relative), inside })
+    }
+
+    /// Where the private libvirt keeps a domain's UEFI variables by default. The file may not exist.
+    pub fn domain_nvram(&self, name: &str) -> PathBuf {
+        self.0.folder.join(format!("state/libvirt/qemu/nvram/{name}_VARS.fd"))
     }
 
     /// The logs that libvirt keeps about a domain, even after it is undefined. They may not exist.
@@ -103,6 +140,9 @@ impl Host {
 
     /// A command that runs in the host's network, where floating IPs are reachable. It sees the caller's files.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Result<Command> {
+        if self.is_system() {
+            return self.namespace().map(|_| Command::new(program));
+        }
         let mut command = Command::new("nsenter");
         command.args(self.namespace()?.nsenter_arguments()).arg("--").arg(program);
         Ok(command)
@@ -110,13 +150,20 @@ impl Host {
 
     /// Opens a TCP connection from the host's network, for example to a floating IP.
     pub async fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
-        let socket = socket::create(self.namespace()?, Network::Host, process::command("true")).await?;
+        let socket = socket::create(&self.namespace()?, Network::Host, process::command("true")).await?;
         socket.connect(address).await.context(format!("connect to {address}"))
     }
 
     /// Adopts a host that was started and not stopped, and restarts daemons that die. When `stop` becomes true it
     /// returns and leaves them running.
-    pub async fn supervise(&self, mut stop: watch::Receiver<bool>) {
+    pub async fn supervise(&self, stop: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.keep_running(stop) => {}
+            () = openflow::serve(self), if self.0.settings.backend == Backend::Openflow && !self.is_idle() => {}
+        }
+    }
+
+    async fn keep_running(&self, mut stop: watch::Receiver<bool>) {
         let mut refreshed = Instant::now();
         loop {
             let refresh = refreshed.elapsed() > REFRESH_INTERVAL;
@@ -137,6 +184,8 @@ impl Host {
     }
 
     /// Ends the guests, without a shutdown, and then the daemons. Any process can call it.
+    ///
+    /// In system mode it ends only Kodiak's own daemons. Guests and their traffic continue.
     pub async fn stop(&self) -> Result<()> {
         if !self.0.folder.root().exists() {
             return Ok(());
@@ -147,39 +196,65 @@ impl Host {
         self.0.folder.remove("pids")
     }
 
+    pub(crate) fn folder(&self) -> &Folder {
+        &self.0.folder
+    }
+
+    pub(crate) fn role(&self) -> &Role {
+        &self.0.role
+    }
+
+    /// Where the guests' devices are, once the host has started.
     pub(crate) fn namespace(&self) -> Result<Namespace> {
+        let system_switch = self.0.settings.system.as_ref().map(|system| system.ovs_folder.clone());
+        let member = match system_switch {
+            Some(_) => Process::find(std::process::id().cast_signed()).filter(|_| self.is_wanted()),
+            None => self.private_member(),
+        };
+        member.map(|member| Namespace { member, system_switch }).ok_or(Error::NotRunning)
+    }
+
+    pub(crate) fn private_member(&self) -> Option<Process> {
         let mut members = Daemon::ALL.into_iter().filter(|daemon| daemon.is_member());
-        let member = members.find_map(|daemon| daemon.process(&self.0.folder));
-        member.map(|member| Namespace { member }).ok_or(Error::NotRunning)
+        members.find_map(|daemon| daemon.process(&self.0.folder))
+    }
+
+    /// Whether the host was started and not stopped.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.0.folder.join("pids").exists()
+    }
+
+    /// Whether this process has neither guests nor OVN's central daemons to run.
+    fn is_idle(&self) -> bool {
+        !self.runs_guests() && !self.runs_central_daemons()
     }
 
     fn missing_daemons(&self) -> impl Iterator<Item = Daemon> {
-        let wanted = Daemon::ALL.into_iter().filter(|daemon| *daemon != Daemon::Uplink || self.0.uplink);
-        wanted.filter(|daemon| daemon.process(&self.0.folder).is_none())
+        Daemon::ALL
+            .into_iter()
+            .filter(|daemon| self.wants(*daemon) && daemon.process(&self.0.folder).is_none())
     }
 
     fn is_complete(&self) -> bool {
-        self.0.configured.lock().is_some() && self.missing_daemons().next().is_none()
+        self.0.configured.lock().is_some() && self.is_wanted() && self.missing_daemons().next().is_none()
     }
 
     async fn repair(&self, refresh: bool) -> Result<()> {
         let folder = &self.0.folder;
-        let is_wanted = || folder.join("pids").exists();
-        if !is_wanted() || (!refresh && self.is_complete()) {
+        if self.is_idle() || !self.is_wanted() || (!refresh && self.is_complete()) {
             return Ok(());
         }
         let _lock = folder.lock().await?;
         // Another process may have stopped the host while this one waited for the lock.
-        if !is_wanted() {
+        if !self.is_wanted() {
             return Ok(());
         }
         self.converge().await?;
         Daemon::ALL.into_iter().try_for_each(|daemon| daemon.rotate_log(folder))?;
-        let addresses = firewall::machine_addresses().await?;
-        if self.0.configured.lock().as_ref() != Some(&addresses) {
-            firewall::apply(self.namespace()?, &addresses).await?;
-            *self.0.configured.lock() = Some(addresses);
-        }
+        self.record_chassis_addresses().await?;
+        let applied = self.0.configured.lock().clone();
+        let rules = self.apply_firewall(applied.as_deref()).await?;
+        *self.0.configured.lock() = Some(rules);
         Ok(())
     }
 
@@ -190,46 +265,60 @@ impl Host {
         }
         let folder = &self.0.folder;
         *self.0.configured.lock() = None;
+        self.0.settings.check(&self.0.role).map_err(Error::Settings)?;
+        self.check_layout()?;
         if self.namespace().is_err() {
             self.create_namespace().await?;
         }
         // The firewall comes first: no device may exist without it.
-        let addresses = firewall::machine_addresses().await?;
-        firewall::apply(self.namespace()?, &addresses).await?;
+        let rules = self.apply_firewall(None).await?;
+        self.end_outdated_daemons().await?;
+        if self.serves_southbound() {
+            southbound::create_authority(folder)?;
+        }
+        if self.wants(Daemon::Tunnel) {
+            self.create_tunnel_device().await?;
+        }
         for daemon in
             self.missing_daemons().filter(|daemon| *daemon != Daemon::Controller).collect::<Vec<_>>()
         {
-            daemon.start(folder, self.namespace()?).await?;
+            daemon.start(self).await?;
         }
-        if !self.0.uplink {
-            process::terminate(Daemon::Uplink.process(folder).as_slice()).await?;
-        }
-        firewall::configure_switch(self.namespace()?).await?;
+        self.configure_network().await?;
         // ovn-controller can die if it starts before the switch has its system-id.
-        if Daemon::Controller.process(folder).is_none() {
-            Daemon::Controller.start(folder, self.namespace()?).await?;
+        if self.wants(Daemon::Controller) && Daemon::Controller.process(folder).is_none() {
+            if let Some(files) = self.0.settings.ovn.as_ref().and_then(|ovn| ovn.tls_files().ok()) {
+                // ovn-controller would only log a file that it cannot read.
+                files.read()?;
+            }
+            Daemon::Controller.start(self).await?;
         }
-        *self.0.configured.lock() = Some(addresses);
+        *self.0.configured.lock() = Some(rules);
         self.0.started.send_replace(true);
         Ok(())
     }
 
     async fn create_namespace(&self) -> Result<()> {
         let folder = &self.0.folder;
-        if folder.root().starts_with(MOUNT_POINT) {
+        if folder.root().starts_with(MOUNT_POINT) && !self.is_system() {
             let problem =
                 format!("{} is under {MOUNT_POINT}, which guests cannot use", folder.root().display());
             return Err(Error::Prerequisite(problem));
         }
-        let checks = tokio::task::spawn_blocking(prerequisites).await.context("check prerequisites")?;
-        let problems: Vec<String> =
-            checks.into_iter().filter(|check| !check.ok).map(|check| check.problem).collect();
+        let host = self.clone();
+        let checks = tokio::task::spawn_blocking(move || host.prerequisites()).await;
+        let failed = checks.context("check prerequisites")?.into_iter().filter(|check| !check.ok);
+        let problems: Vec<String> = failed.map(|check| check.problem).collect();
         if !problems.is_empty() {
             return Err(Error::Prerequisite(problems.join("; ")));
         }
         // Survivors of a namespace that can no longer be entered are cut off from the new one.
         self.end_processes().await?;
-        ["pids", "log", "live", "shared"].into_iter().try_for_each(|subfolder| folder.create(subfolder))?;
+        ["log", "live", "shared", "pids"].into_iter().try_for_each(|subfolder| folder.create(subfolder))?;
+        folder.replace(LAYOUT_FILE, &self.layout())?;
+        if self.is_system() {
+            return Ok(());
+        }
         daemons::configure_libvirt(folder)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         folder.write(INSTANCE_FILE, &now.as_nanos().to_string())?;
@@ -242,7 +331,8 @@ impl Host {
         // Without libvirtd, no guest can start after the list is made.
         process::terminate(Daemon::Libvirtd.process(folder).as_slice()).await?;
         process::terminate(&daemons::guests(folder)).await?;
-        let daemons: Vec<_> = Daemon::ALL.into_iter().filter_map(|daemon| daemon.process(folder)).collect();
+        let mut daemons = bridge::processes(folder);
+        daemons.extend(Daemon::ALL.into_iter().filter_map(|daemon| daemon.process(folder)));
         process::terminate(&daemons).await?;
         folder.remove("live")
     }
@@ -256,7 +346,7 @@ mod tests {
     use crate::{EXTERNAL_GATEWAY, METADATA_ADDRESS};
 
     fn host(folder: &Path, uplink: bool) -> Host {
-        Host::new(Settings { folder: folder.join("host"), uplink })
+        Host::new(Settings { folder: folder.join("host"), uplink, ..Settings::default() })
     }
 
     fn pids(host: &Host) -> Vec<i32> {
@@ -288,7 +378,7 @@ mod tests {
         let (first, rival) = (host(folder.path(), true), host(folder.path(), true));
         tokio::try_join!(first.start(), rival.start()).unwrap();
         let started = pids(&first);
-        assert_eq!(started.len(), Daemon::ALL.len());
+        assert_eq!(started.len(), Daemon::ALL.len() - 1, "all but the tunnel");
         assert_eq!(machine(), before);
 
         let second = host(folder.path(), false);

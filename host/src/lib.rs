@@ -4,34 +4,46 @@
 //! privileges and does not change the machine's interfaces, routes or firewall. The daemons outlive the process that
 //! started them, and the next process adopts them.
 //!
+//! [`Settings`] and the [`Role`] select the variations: tunnels to other hosts, a joined host without OVN's central
+//! daemons, an external OVN, the system's libvirtd and Open vSwitch, and other back ends.
+//!
 //! This crate knows nothing about servers, networks or SQL. The network service writes to
 //! [`Host::northbound_socket`]. The compute service uses [`Host::libvirt_socket`], [`Host::plug`] and
 //! [`Host::metadata_listener`].
 
+pub mod bridge;
 mod daemons;
 mod error;
+mod external;
 mod firewall;
 mod folder;
 mod host;
+mod layout;
 mod namespace;
+pub mod openflow;
 mod ports;
 mod prerequisites;
 mod process;
+mod settings;
 mod socket;
+mod southbound;
+mod switch;
+mod system;
+mod tunnel;
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
-use serde::{Deserialize, Serialize};
 
 pub use crate::error::{Error, Result};
+pub use crate::external::{DatabaseStream, OvnSettings, Stream};
 pub use crate::folder::SharedSocket;
 pub use crate::host::Host;
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
+pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 
-/// The name of the OVN chassis.
+/// The name of the OVN chassis of the control node that runs the built-in OVN.
 pub const CHASSIS: &str = "kodiak";
 /// The `network_name` of a localnet port on the provider bridge.
 pub const PHYSICAL_NETWORK: &str = "public";
@@ -51,18 +63,7 @@ pub fn metadata_port(network_id: &str) -> String {
     format!("metadata-{network_id}")
 }
 
-/// The `[host]` section of the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Settings {
-    /// Holds the daemons' databases, sockets and logs. Default `host`.
-    pub folder: PathBuf,
-    /// Whether guests can open connections to other machines. Default true.
-    pub uplink: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings { folder: "host".into(), uplink: true }
-    }
+/// The name by which OVN binds ports to a host. OVN reads a comma as the end of a name.
+pub fn chassis_hostname(host: &str) -> String {
+    host.replace(',', "_")
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::daemons::{NORTHBOUND_SCHEMA, OVS_SCHEMA};
+use crate::daemons::{Daemon, NORTHBOUND_SCHEMA, OVS_SCHEMA};
 use crate::process::{self, search_path};
+use crate::{Backend, Host, bridge};
 
 /// Programs and files, by the Debian package that has them.
 const PACKAGES: [(&str, &[&str]); 14] = [
@@ -43,7 +44,7 @@ pub struct Check {
 }
 
 impl Check {
-    fn new(name: &str, problem: Option<String>, fix: &str) -> Check {
+    pub(crate) fn new(name: &str, problem: Option<String>, fix: &str) -> Check {
         let fix = if problem.is_some() { fix.into() } else { String::new() };
         Check { name: name.into(), ok: problem.is_none(), problem: problem.unwrap_or_default(), fix }
     }
@@ -54,6 +55,35 @@ pub fn prerequisites() -> Vec<Check> {
     let mut checks: Vec<Check> = PACKAGES.iter().map(|(name, files)| package(name, files)).collect();
     checks.extend([tun_device(), user_namespaces()]);
     checks
+}
+
+impl Host {
+    /// Like [`prerequisites`], but checks only what this host's settings and role need.
+    pub fn prerequisites(&self) -> Vec<Check> {
+        let (backend, is_private) = (self.settings().backend, !self.is_system());
+        let is_needed = |name: &str| match name {
+            "slirp4netns" => self.wants(Daemon::Uplink) || self.wants(Daemon::Tunnel),
+            "openvswitch-switch" => backend != Backend::Linuxbridge,
+            "ovn-central" => self.wants(Daemon::Northd),
+            "ovn-host" => self.wants(Daemon::Controller),
+            "libvirt-daemon" | "qemu-system-x86" => self.wants(Daemon::Libvirtd),
+            "qemu-utils" | "genisoimage" | "e2fsprogs" => self.runs_guests(),
+            _ => true,
+        };
+        let packages = PACKAGES.iter().filter(|(name, _)| is_needed(name));
+        let mut checks: Vec<Check> = packages.map(|(name, files)| package(name, files)).collect();
+        checks.extend([tun_device(), if is_private { user_namespaces() } else { root() }]);
+        if backend == Backend::Linuxbridge {
+            checks.extend(bridge::PACKAGES.iter().map(|(name, files)| package(name, files)));
+            checks.push(bridge::netfilter_check());
+        }
+        checks
+    }
+}
+
+fn root() -> Check {
+    let problem = (!rustix::process::geteuid().is_root()).then(|| "[host.system] requires root".to_owned());
+    Check::new("root", problem, "run Kodiak as root, or remove [host.system]")
 }
 
 fn package(name: &str, files: &[&str]) -> Check {

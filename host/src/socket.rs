@@ -30,19 +30,23 @@ pub(crate) enum Network {
 
 /// Creates an IPv4 TCP socket in `network`, and runs `setup` there.
 #[expect(unsafe_code, reason = "setns must be called between fork and exec")]
-pub(crate) async fn create(namespace: Namespace, network: Network, mut setup: Command) -> Result<TcpSocket> {
+pub(crate) async fn create(namespace: &Namespace, network: Network, mut setup: Command) -> Result<TcpSocket> {
     let (user, net) = (namespace.open("user")?, namespace.open("net")?);
     if !namespace.member.is_alive() {
         return Err(Error::NotRunning);
     }
+    let is_private = namespace.system_switch.is_none();
     let (receiver, sender) = UnixDatagram::pair().context("create a socket pair")?;
     let checked = |status| if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
     // SAFETY: the closure only makes system calls on descriptors that it owns. It neither allocates nor locks.
     unsafe {
         setup.pre_exec(move || {
-            checked(libc::setns(user.as_raw_fd(), libc::CLONE_NEWUSER))?;
+            if is_private {
+                checked(libc::setns(user.as_raw_fd(), libc::CLONE_NEWUSER))?;
+            }
             checked(match network {
-                Network::Host => libc::setns(net.as_raw_fd(), libc::CLONE_NEWNET),
+                Network::Host if is_private => libc::setns(net.as_raw_fd(), libc::CLONE_NEWNET),
+                Network::Host => 0,
                 Network::New => libc::unshare(libc::CLONE_NEWNET),
             })?;
             send_new_socket(&sender)

@@ -1,0 +1,103 @@
+//! Configures Open vSwitch: the bridges, and what ovn-controller reads about its chassis.
+
+use crate::error::Result;
+use crate::ports::quoted;
+use crate::southbound::RELAY_SOCKET;
+use crate::{Backend, EXTERNAL_CIDR, EXTERNAL_GATEWAY, Host, PHYSICAL_NETWORK, chassis_hostname, process};
+
+/// `ovs-vsctl` waits for a restarted ovs-vswitchd only if something changes, so this always writes the time.
+const CREATE_INTEGRATION_BRIDGE: &str = r#"
+    exec ovs-vsctl --timeout=60 init -- --may-exist add-br br-int \
+        -- set bridge br-int datapath_type=netdev fail_mode=secure other_config:disable-in-band=true \
+        "external_ids:configured-at=$(date +%s%N)""#;
+/// The provider bridge has a fixed MAC address because routers cache it.
+///
+/// The userspace datapath decapsulates a packet for the tunnel address `$2` on any bridge that has an address. With
+/// tunnels the bridge therefore drops such packets, and forwards nothing after a restart until that flow is back.
+const CREATE_PROVIDER_BRIDGE: &str = r#"
+    if [ -n "$2" ]; then mode=secure; else mode='[]'; fi
+    ovs-vsctl --timeout=60 --may-exist add-br br-ex \
+        -- set bridge br-ex datapath_type=netdev other_config:hwaddr=fa:16:3f:00:71:01 "fail_mode=$mode"
+    if [ -n "$2" ]; then
+        printf '%s\n' "priority=1,ip,nw_dst=$2,actions=drop" priority=0,actions=NORMAL | ovs-ofctl replace-flows br-ex -
+    fi
+    ip address replace "$1" dev br-ex
+    ip link set br-ex up"#;
+
+impl Host {
+    /// Creates the bridges of the private Open vSwitch.
+    pub(crate) async fn configure_private_switch(&self) -> Result<()> {
+        let namespace = self.namespace()?;
+        namespace.script("ovs-vsctl", CREATE_INTEGRATION_BRIDGE, &[]).await?;
+        if self.has_provider_bridge() {
+            let gateway = format!("{EXTERNAL_GATEWAY}/{}", EXTERNAL_CIDR.prefix_len());
+            let tunnel =
+                self.settings().tunnel_address.map(|address| address.to_string()).unwrap_or_default();
+            namespace.script("ovs-vsctl", CREATE_PROVIDER_BRIDGE, &[&gateway, &tunnel]).await?;
+        }
+        if self.settings().backend == Backend::Ovn {
+            self.configure_chassis().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the settings of ovn-controller. On the system's switch each key ends in the chassis name, which leaves
+    /// the system's own keys as they are.
+    pub(crate) async fn configure_chassis(&self) -> Result<()> {
+        let suffix = if self.is_system() { format!("-{}", self.chassis()) } else { String::new() };
+        let mut command = self.namespace()?.command("ovs-vsctl");
+        command.args(["--timeout=60", "set", "open_vswitch", "."]);
+        for (key, value) in self.chassis_settings() {
+            command.arg(format!("external_ids:{key}{suffix}={}", quoted(&value)));
+        }
+        if self.runs_guests() {
+            command.arg(format!("external_ids:hostname{suffix}={}", quoted(&chassis_hostname(self.name()))));
+        } else {
+            // Another process may run guests in the same namespace. This keeps its name.
+            command.args(["--", "add", "open_vswitch", ".", "external_ids"]);
+            command.arg(format!("hostname{suffix}={}", self.chassis()));
+        }
+        process::run("ovs-vsctl", &mut command).await.map(drop)
+    }
+
+    fn chassis_settings(&self) -> Vec<(&'static str, String)> {
+        let settings = self.settings();
+        let remote = match &settings.ovn {
+            Some(ovn) => ovn.southbound.join(","),
+            None if self.is_system() => format!("unix:{}", self.folder().join(RELAY_SOCKET).display()),
+            None if self.is_joined() => format!("unix:/run/{RELAY_SOCKET}"),
+            None => "unix:/run/live/sb.sock".into(),
+        };
+        let (mappings, is_gateway) = match &settings.system {
+            Some(system) => {
+                let pairs =
+                    system.bridge_mappings.iter().map(|(network, bridge)| format!("{network}:{bridge}"));
+                (pairs.collect::<Vec<_>>().join(","), system.gateway)
+            }
+            None if self.has_provider_bridge() => (format!("{PHYSICAL_NETWORK}:br-ex"), true),
+            None => (String::new(), false),
+        };
+        let datapath = settings.system.as_ref().map_or("netdev", |system| system.datapath.name());
+        let mut keys = vec![
+            ("ovn-remote", remote),
+            ("ovn-encap-type", "geneve".into()),
+            (
+                "ovn-encap-ip",
+                settings.tunnel_address.map_or("127.0.0.1".into(), |address| address.to_string()),
+            ),
+            // Tunnels then accept only packets for the tunnel address.
+            ("ovn-set-local-ip", "true".into()),
+            ("ovn-bridge-datapath-type", datapath.into()),
+            ("ovn-bridge-mappings", mappings),
+            ("ovn-cms-options", if is_gateway { "enable-chassis-as-gw" } else { "" }.into()),
+        ];
+        if !self.runs_central_daemons() {
+            // A Unix socket has no probe by default, but this one may lead to another machine.
+            keys.push(("ovn-remote-probe-interval", "30000".into()));
+        }
+        if !self.is_system() {
+            keys.push(("system-id", self.chassis().into()));
+        }
+        keys
+    }
+}
