@@ -1,4 +1,4 @@
-//! Agents. Each is the OVN driver of a host, and is alive while it is connected to the northbound database.
+//! Agents. With OVN each is a chassis, and is alive while it follows the southbound database.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::views::Time;
 use super::wrap;
 use crate::model::{Agent, AgentId, not_found};
-use crate::{Networks, store};
+use crate::{Driver, Networks, store};
 
 pub fn routes() -> Routes<Networks> {
     Routes::new().get("/v2.0/agents", "list_agents", list).get("/v2.0/agents/{id}", "get_agent", show)
@@ -33,18 +33,34 @@ struct AgentView {
     heartbeat_timestamp: Time,
 }
 
-fn view(agent: Agent) -> AgentView {
+fn view(agent: Agent, driver: Driver) -> AgentView {
+    let details = agent.details.0;
+    let (agent_type, binary) = match driver {
+        _ if details.gateway => ("OVN Controller Gateway agent", "ovn-controller"),
+        _ if details.chassis.is_some() => ("OVN Controller agent", "ovn-controller"),
+        Driver::Ovn => ("OVN driver", "kodiak"),
+        Driver::Linuxbridge => ("Linux bridge agent", "kodiak"),
+        Driver::Openflow => ("OpenFlow driver", "kodiak"),
+        Driver::Netconf => ("NETCONF driver", "kodiak"),
+    };
+    let mut configurations = Map::new();
+    if let Some(chassis) = details.chassis {
+        let mappings = details.bridge_mappings.iter().map(|(network, bridge)| format!("{network}:{bridge}"));
+        configurations.insert("chassis_name".into(), chassis.into());
+        configurations.insert("bridge-mappings".into(), mappings.collect::<Vec<_>>().join(",").into());
+    }
+    configurations.extend(details.tunnel_address.map(|address| ("tunneling_ip".to_owned(), address.into())));
     AgentView {
         id: agent.id,
-        agent_type: "OVN driver",
-        binary: "kodiak",
+        agent_type,
+        binary,
         topic: "N/A",
         host: agent.host,
         admin_state_up: true,
         alive: heartbeat::is_up(agent.heartbeat_at),
         availability_zone: None,
         description: None,
-        configurations: Map::new(),
+        configurations,
         created_at: Time(agent.created_at),
         started_at: Time(agent.started_at),
         heartbeat_timestamp: Time(agent.heartbeat_at),
@@ -56,7 +72,9 @@ async fn list(State(service): State<Networks>, caller: Caller) -> Result<Json<Va
     let mut agents = Vec::new();
     if caller.context.passes("get_agent", &of(caller.project().unwrap_or_default())) {
         for agent in store::agents(&mut *service.db.read().await?).await? {
-            agents.push(serde_json::to_value(view(agent)).map_err(Error::internal)?);
+            agents.push(
+                serde_json::to_value(view(agent, service.settings.primary())).map_err(Error::internal)?,
+            );
         }
     }
     let matches = |agent: &Value, name: &str| {
@@ -78,8 +96,6 @@ async fn show(
 ) -> Result<Json<Value>> {
     caller.permit()?;
     let agent = store::agents(&mut *service.db.read().await?).await?.into_iter().find(|agent| agent.id == id);
-    wrap(
-        "agent",
-        view(agent.ok_or_else(|| not_found("AgentNotFound", format!("Agent {id} could not be found.")))?),
-    )
+    let agent = agent.ok_or_else(|| not_found("AgentNotFound", format!("Agent {id} could not be found.")))?;
+    wrap("agent", view(agent, service.settings.primary()))
 }

@@ -4,6 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::process::Output;
 
 use futures_util::FutureExt;
+use kodiak_host::Host;
 use kodiak_network::Settings;
 use kodiak_service::db::{Database, DatabaseSettings, rows};
 use kodiak_service::testing::{skip, until};
@@ -44,8 +45,12 @@ impl Cloud {
 
     /// A shell in the host's network, with OVN's and Open vSwitch's tools pointed at its daemons.
     pub fn shell(&self, script: &str) -> Command {
-        let live = self.folder.path().join("host/live");
-        let mut command = Command::from(self.host.command("sh").unwrap());
+        self.shell_on(&self.host, script)
+    }
+
+    pub fn shell_on(&self, host: &Host, script: &str) -> Command {
+        let live = host.settings().folder.join("live");
+        let mut command = Command::from(host.command("sh").unwrap());
         command.args(["-ec", script]).env("OVS_RUNDIR", &live).current_dir(self.folder.path());
         command.env("OVN_NB_DB", format!("unix:{}/nb.sock", live.display())).kill_on_drop(true);
         command

@@ -153,7 +153,7 @@ async fn a_port_never_appears_without_its_groups() {
             2,
             "in the drop group and the default group"
         );
-        assert_eq!(cloud.list(ADMIN, "agents?alive=true").await.len(), 1);
+        until(async || cloud.list(ADMIN, "agents?alive=true").await, |agents| agents.len() == 1).await;
         assert_eq!(cloud.list(ALICE, "agents").await.len(), 0);
     })
     .await;

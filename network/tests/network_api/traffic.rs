@@ -1,14 +1,17 @@
 //! Real packets through OVN. A guest is a network namespace with a web server.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
+use kodiak_host::{Host, Tap, tap_name};
 use kodiak_network::Settings;
 use kodiak_service::testing::{skip, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
+use tokio::task::JoinSet;
 
 use crate::cloud::*;
+use crate::machine;
 use crate::ovn::with_host;
 
 /// Prints the lease and applies it.
@@ -20,31 +23,47 @@ ip route add 169.254.169.254 dev eth0
 ip route add default via "$router"
 "#;
 
-struct Guest<'a> {
+pub struct Guest<'a> {
     cloud: &'a Cloud,
-    port: Value,
+    host: &'a Host,
+    pub port: Value,
     server: Child,
     lease: String,
 }
 
 impl<'a> Guest<'a> {
-    async fn boot(cloud: &'a Cloud, token: &str, network: &Value, attributes: Value) -> Guest<'a> {
-        let port = cloud.port(token, network, attributes).await.ok();
-        let mut server = cloud.shell("exec unshare -n sh -c 'echo; exec busybox httpd -f -p 80 -h www'");
-        let mut server = server.stdout(Stdio::piped()).spawn().unwrap();
-        server.stdout.as_mut().unwrap().read_u8().await.unwrap();
-        let (pid, name, mac) = (server.id().unwrap(), id(&port), port["mac_address"].as_str().unwrap());
-        let plug = format!(
-            "ip link add g{pid} up type veth peer name eth0 address {mac} netns {pid}
-            nsenter -t {pid} -n sh -ec 'ethtool -K eth0 tx off; ip link set eth0 up'
-            ovs-vsctl add-port br-int g{pid} -- set interface g{pid} external_ids:iface-id={name}"
-        );
-        cloud.run(&plug).await;
-        let mut guest = Guest { cloud, port, server, lease: String::new() };
+    pub async fn boot(cloud: &'a Cloud, token: &str, network: &Value, attributes: Value) -> Guest<'a> {
+        Guest::boot_on(cloud, &cloud.host, cloud.port(token, network, attributes).await.ok()).await
+    }
+
+    pub async fn boot_on(cloud: &'a Cloud, host: &'a Host, port: Value) -> Guest<'a> {
+        let mut guest = Guest::plug(cloud, host, port).await;
         guest.wait_for_status("ACTIVE").await;
         guest.lease =
             guest.eventually("busybox udhcpc -i eth0 -nq -t1 -T1 -O 121 -O 26 -O 67 -s ./dhcp").await;
         guest
+    }
+
+    /// A guest without an address.
+    pub async fn plug(cloud: &'a Cloud, host: &'a Host, port: Value) -> Guest<'a> {
+        let mut server =
+            cloud.shell_on(host, "exec unshare -n sh -c 'echo; exec busybox httpd -f -p 80 -h www'");
+        let mut server = server.stdout(Stdio::piped()).spawn().unwrap();
+        server.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        let (pid, device, mac) =
+            (server.id().unwrap(), tap_name(id(&port)), port["mac_address"].as_str().unwrap());
+        let create = format!(
+            "ip link add {device} type veth peer name eth0 address {mac} netns {pid}
+            nsenter -t {pid} -n sh -ec 'ethtool -K eth0 tx off; ip link set eth0 up'"
+        );
+        let output = cloud.shell_on(host, &create).output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        host.plug(&Tap { port: id(&port).into(), guest: pid.to_string() }, 1500).await.unwrap();
+        Guest { cloud, host, port, server, lease: String::new() }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.server.id().unwrap()
     }
 
     async fn wait_for_status(&self, status: &str) {
@@ -53,44 +72,72 @@ impl<'a> Guest<'a> {
     }
 
     fn inside(&self, command: &str) -> String {
-        format!("exec nsenter -t {} -n {command}", self.server.id().unwrap())
+        format!("exec nsenter -t {} -n {command}", self.pid())
+    }
+
+    async fn attempt(&self, command: &str) -> Output {
+        self.cloud.shell_on(self.host, &self.inside(command)).output().await.unwrap()
     }
 
     /// Repeats a command until it succeeds, and returns its output.
-    async fn eventually(&self, command: &str) -> String {
-        let output =
-            until(async || self.cloud.attempt(&self.inside(command)).await, |output| output.status.success());
+    pub async fn eventually(&self, command: &str) -> String {
+        let output = until(async || self.attempt(command).await, |output| output.status.success());
         String::from_utf8(output.await.stdout).unwrap()
     }
 
-    async fn cannot(&self, command: &str) {
-        let output = self.cloud.attempt(&self.inside(command)).await;
+    pub async fn cannot(&self, command: &str) {
+        let output = self.attempt(command).await;
         assert!(!output.status.success(), "{command}: {output:?}");
     }
 }
 
-fn ping(target: &str) -> String {
+pub fn ping(target: &str) -> String {
     format!("busybox ping -c1 -W1 {target}")
 }
 
-fn fetch(target: &str) -> String {
+pub fn fetch(target: &str) -> String {
     format!("timeout 1 busybox wget -Y off -qO- http://{target}/")
 }
 
+/// Skips the test if not.
+pub fn can_run_guests() -> bool {
+    let is_installed = std::process::Command::new("busybox").output().is_ok();
+    if !is_installed {
+        skip("busybox is not installed");
+    }
+    is_installed
+}
+
+/// Writes the guests' files.
+pub async fn prepare(cloud: &Cloud) {
+    std::fs::write(cloud.folder.path().join("dhcp"), DHCP_SCRIPT).unwrap();
+    machine::run(cloud.folder.path(), "chmod +x dhcp; mkdir www; echo hello > www/index.html").await;
+}
+
+/// Responds to each request with the guest's address, until the result is dropped.
+pub async fn serve_metadata(host: &Host, network: &Value) -> JoinSet<()> {
+    let listener = host.metadata_listener(id(network)).await.unwrap();
+    JoinSet::from_iter([async move {
+        while let Ok((mut stream, peer)) = listener.accept().await {
+            let _ = stream.read(&mut [0; 1024]).await;
+            let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{}", peer.ip()).as_bytes()).await;
+        }
+    }])
+}
+
 async fn with_guests(test: impl AsyncFnOnce(&Cloud)) {
-    if std::process::Command::new("busybox").output().is_err() {
-        return skip("busybox is not installed");
+    if !can_run_guests() {
+        return;
     }
     with_host(Settings::default(), async |cloud| {
         let _driver = cloud.driver();
-        std::fs::write(cloud.folder.path().join("dhcp"), DHCP_SCRIPT).unwrap();
-        cloud.run("chmod +x dhcp; mkdir www; echo hello > www/index.html").await;
+        prepare(cloud).await;
         test(cloud).await;
     })
     .await;
 }
 
-async fn allow(cloud: &Cloud, group: &Value, mut rule: Value) -> Value {
+pub async fn allow(cloud: &Cloud, group: &Value, mut rule: Value) -> Value {
     (rule["security_group_id"], rule["direction"]) = (id(group).into(), "ingress".into());
     let rule = cloud.post(ALICE, "security-group-rules", rule).await.ok();
     cloud.installed().await;
@@ -138,7 +185,7 @@ async fn security_groups_and_port_security_filter_traffic() {
 
         cloud.put(ALICE, "ports", &web.port, json!({"admin_state_up": false})).await.ok();
         web.wait_for_status("DOWN").await;
-        cloud.run(&format!("ovs-vsctl del-port g{}", client.server.id().unwrap())).await;
+        cloud.host.unplug(id(&client.port)).await.unwrap();
         client.wait_for_status("DOWN").await;
     })
     .await;
@@ -157,14 +204,7 @@ async fn guests_get_leases_metadata_snat_and_floating_ips() {
             format!("lease {}/24 mtu 1442 file a, b}} routes {routes}\n", address(&guest.port))
         );
 
-        let listener = cloud.host.metadata_listener(id(&network)).await.unwrap();
-        let mut server = tokio::task::JoinSet::new();
-        server.spawn(async move {
-            while let Ok((mut stream, peer)) = listener.accept().await {
-                let _ = stream.read(&mut [0; 1024]).await;
-                let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{}", peer.ip()).as_bytes()).await;
-            }
-        });
+        let _metadata = serve_metadata(&cloud.host, &network).await;
         assert_eq!(guest.eventually(&fetch("169.254.169.254")).await, address(&guest.port));
 
         let group = cloud.post(ALICE, "security-groups", json!({})).await.ok();

@@ -1,22 +1,39 @@
-//! An OVSDB client (RFC 7047) for the northbound database. It makes one call at a time.
+//! An OVSDB client (RFC 7047) for OVN's databases. It makes one call at a time.
 
 use std::collections::HashMap;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
+use kodiak_host::{DatabaseStream, Host};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use crate::model::PortId;
 
-const DATABASE: &str = "OVN_Northbound";
+/// How long one server of an external database has to accept a client.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_SIZE: usize = 64 * 1024;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Schema {
+    Northbound,
+    Southbound,
+}
+
+impl Schema {
+    fn name(self) -> &'static str {
+        match self {
+            Schema::Northbound => "OVN_Northbound",
+            Schema::Southbound => "OVN_Southbound",
+        }
+    }
+}
+
 pub struct Client {
-    stream: UnixStream,
+    stream: DatabaseStream,
+    schema: Schema,
     frames: Frames,
     /// Bytes not yet written. They are kept here so that a cancelled wait leaves no half message.
     outgoing: Vec<u8>,
@@ -25,20 +42,73 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects and monitors the link state of all logical ports.
-    pub async fn connect(socket: &Path) -> io::Result<Client> {
-        let stream = UnixStream::connect(socket).await?;
-        let mut client =
-            Client { stream, frames: Frames::default(), outgoing: Vec::new(), link_states: HashMap::new() };
-        let request = json!([DATABASE, null, { "Logical_Switch_Port": { "columns": ["up", "enabled"] } }]);
-        let initial = client.call("monitor", request).await?;
-        client.note_updates(&initial);
-        Ok(client)
+    /// Connects to the host's built-in database, or to the first usable server of the external one.
+    pub async fn connect(host: &Host, schema: Schema) -> io::Result<Client> {
+        let is_northbound = schema == Schema::Northbound;
+        let Some(external) = &host.settings().ovn else {
+            let socket =
+                if is_northbound { host.northbound_socket() } else { host.southbound_database_socket() };
+            return Ok(Client::new(Box::new(UnixStream::connect(socket).await?), schema));
+        };
+        let (addresses, mut failures) =
+            (if is_northbound { &external.northbound } else { &external.southbound }, Vec::new());
+        for address in addresses {
+            let attempt = async {
+                let mut client =
+                    Client::new(external.connect(address).await.map_err(io::Error::other)?, schema);
+                client.check_server().await.map(|()| client)
+            };
+            match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
+                Ok(Ok(client)) => return Ok(client),
+                Ok(Err(error)) => failures.push(format!("{address}: {error}")),
+                Err(_) => failures.push(format!("{address}: timed out")),
+            }
+        }
+        Err(io::Error::other(format!(
+            "no server of {} is usable ({}); check [host.ovn]",
+            schema.name(),
+            failures.join("; ")
+        )))
+    }
+
+    fn new(stream: DatabaseStream, schema: Schema) -> Client {
+        Client {
+            stream,
+            schema,
+            frames: Frames::default(),
+            outgoing: Vec::new(),
+            link_states: HashMap::new(),
+        }
+    }
+
+    /// Refuses a member of a cluster whose data may be old. The driver compares rows before it writes them, so it needs
+    /// the northbound leader. A server without a cluster calls itself the leader.
+    async fn check_server(&mut self) -> io::Result<()> {
+        let condition = json!([["name", "==", self.schema.name()]]);
+        let select = json!({"op": "select", "table": "Database", "where": condition, "columns": ["connected", "leader"]});
+        let result = self.call("transact", json!(["_Server", select])).await?;
+        let row = &result[0]["rows"][0];
+        if row["connected"] != true {
+            return Err(io::Error::other("the server lacks the database or has lost its cluster"));
+        }
+        if self.schema == Schema::Northbound && row["leader"] != true {
+            return Err(io::Error::other("the server is not the leader"));
+        }
+        Ok(())
+    }
+
+    /// Monitors the link state of all logical ports.
+    pub async fn monitor_ports(&mut self) -> io::Result<()> {
+        let request =
+            json!([self.schema.name(), null, { "Logical_Switch_Port": { "columns": ["up", "enabled"] } }]);
+        let initial = self.call("monitor", request).await?;
+        self.note_updates(&initial);
+        Ok(())
     }
 
     /// Runs the operations in one transaction and returns their results.
     pub async fn transact(&mut self, mut operations: Vec<Value>) -> io::Result<Vec<Value>> {
-        operations.insert(0, DATABASE.into());
+        operations.insert(0, self.schema.name().into());
         let Value::Array(results) = self.call("transact", operations.into()).await? else {
             return Err(io::Error::other("the result of an OVSDB transaction is not an array"));
         };
@@ -73,6 +143,8 @@ impl Client {
             let written = self.stream.write(&self.outgoing).await?;
             self.outgoing.drain(..written);
         }
+        // TLS buffers what it is given.
+        self.stream.flush().await?;
         self.outgoing.shrink_to(READ_SIZE);
         let message = loop {
             if let Some(message) = self.frames.next()? {

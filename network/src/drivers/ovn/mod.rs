@@ -4,6 +4,7 @@
 //! its own differences. Every transaction first asserts that the rows it builds on exist: if someone has deleted a port
 //! group, the transaction fails instead of creating an unprotected port.
 
+mod chassis;
 mod client;
 mod dhcp;
 mod firewall;
@@ -11,20 +12,59 @@ mod rows;
 mod translate;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::path::Path;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use kodiak_host::Host;
+use kodiak_service::db::Database;
 use kodiak_service::{Error, Result};
 use serde_json::{Value, json};
 use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 
-use self::client::Client;
+use self::chassis::{Chassis, Gateways};
+use self::client::{Client, Schema};
 use self::rows::{Row, RowId, State, Table, elements};
 use super::Mechanism;
+use crate::Networks;
 use crate::model::{Key, PortId, Unit};
+use crate::store::units;
 
-pub struct Ovn {
+/// How often the chassis are read.
+const CHASSIS_INTERVAL: Duration = Duration::from_secs(3);
+/// How often the chassis are asked for a sign of life. Each request makes ovn-northd recompute.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Connects to the external OVN, or to the built-in one once the host runs.
+pub async fn connect(service: &Networks) -> Result<Box<dyn Mechanism>> {
+    let host = service.host.clone();
+    let is_built_in = host.settings().ovn.is_none();
+    if is_built_in {
+        host.started().wait_for(|started| *started).await.map(drop).map_err(Error::internal)?;
+    }
+    // Without the chassis, the first comparison would take the gateways from all routers.
+    let gateways = Gateways::new(&chassis::read(&host).await.map_err(Error::internal)?, is_built_in);
+    let mut client = Client::connect(&host, Schema::Northbound).await.map_err(Error::internal)?;
+    client.monitor_ports().await.map_err(Error::internal)?;
+    let now = Instant::now();
+    let watch = Watch { next_read: now, next_probe: now, sequence: 0, is_failing: false };
+    Ok(Box::new(Ovn { host, client, gateways, watch, rows: HashMap::new(), units: HashMap::new() }))
+}
+
+/// The state of the periodic look at the chassis.
+struct Watch {
+    next_read: Instant,
+    next_probe: Instant,
+    /// The `nb_cfg` of the last probe, which each live chassis copies.
+    sequence: i64,
+    is_failing: bool,
+}
+
+struct Ovn {
+    host: Host,
     client: Client,
+    gateways: Gateways,
+    watch: Watch,
     /// The rows in OVN.
     rows: HashMap<RowId, State>,
     /// The rows of each unit.
@@ -32,9 +72,35 @@ pub struct Ovn {
 }
 
 impl Ovn {
-    pub async fn connect(socket: &Path) -> Result<Ovn> {
-        let client = Client::connect(socket).await.map_err(Error::internal)?;
-        Ok(Ovn { client, rows: HashMap::new(), units: HashMap::new() })
+    /// Asks the chassis for a sign of life, which also shows that the connection works.
+    async fn probe(&mut self) -> Result<()> {
+        let operations = vec![
+            json!({"op": "mutate", "table": "NB_Global", "where": [], "mutations": [["nb_cfg", "+=", 1]]}),
+            json!({"op": "select", "table": "NB_Global", "where": [], "columns": ["nb_cfg"]}),
+        ];
+        let results = Value::from(self.client.transact(operations).await.map_err(Error::internal)?);
+        self.watch.sequence = results[1]["rows"][0]["nb_cfg"].as_i64().unwrap_or_default();
+        self.watch.next_probe = Instant::now() + PROBE_INTERVAL;
+        Ok(())
+    }
+
+    /// Reads the chassis and records them as agents. A failure is only logged, because changes can do without both.
+    async fn observe(&mut self, db: &Database) -> Option<Vec<Chassis>> {
+        let found = chassis::read(&self.host).await.map_err(|error| error.to_string());
+        let failure = match &found {
+            Ok(found) => {
+                chassis::record(db, found, self.watch.sequence).await.err().map(|it| format!("{it:?}"))
+            }
+            Err(error) => Some(error.clone()),
+        };
+        if let Some(error) = &failure
+            && !self.watch.is_failing
+        {
+            tracing::warn!(error, "failed to update the agents from OVN's southbound database");
+        }
+        self.watch.is_failing = failure.is_some();
+        self.watch.next_read = Instant::now() + if found.is_ok() { CHASSIS_INTERVAL } else { PROBE_INTERVAL };
+        found.ok()
     }
 
     /// Reads all tables in one transaction.
@@ -100,7 +166,8 @@ impl Mechanism for Ovn {
         (self.rows, self.units) = Default::default();
         let mut plan = Plan::default();
         for unit in [None].into_iter().chain(units.iter().map(Some)) {
-            let (key, rows) = (unit.map(Unit::key), unit.map_or_else(firewall::baseline, translate::rows));
+            let key = unit.map(Unit::key);
+            let rows = unit.map_or_else(firewall::baseline, |unit| translate::rows(unit, &self.gateways));
             // A large cloud must not hold up the other tasks of this thread.
             consume_budget().await;
             self.units.extend(key.map(|key| (key, rows.iter().map(|row| row.id).collect())));
@@ -125,7 +192,7 @@ impl Mechanism for Ovn {
             self.replace_unit(&mut plan, key, Vec::new());
         }
         for unit in units {
-            let rows = translate::rows(unit);
+            let rows = translate::rows(unit, &self.gateways);
             match self.can_write(&rows) {
                 true => self.replace_unit(&mut plan, &unit.key(), rows),
                 false => deferred.push(unit.key()),
@@ -143,6 +210,25 @@ impl Mechanism for Ovn {
 
     fn take_link_states(&mut self) -> HashMap<PortId, bool> {
         std::mem::take(&mut self.client.link_states)
+    }
+
+    async fn maintain(&mut self, db: &Database) -> Result<()> {
+        let is_built_in = self.host.settings().ovn.is_none();
+        // A single machine supervises its only chassis itself.
+        if Instant::now() >= self.watch.next_probe && (!is_built_in || self.host.serves_southbound()) {
+            self.probe().await?;
+        }
+        if Instant::now() < self.watch.next_read {
+            return Ok(());
+        }
+        let Some(chassis) = self.observe(db).await else { return Ok(()) };
+        let gateways = Gateways::new(&chassis, is_built_in);
+        if gateways != self.gateways {
+            self.gateways = gateways;
+            let units = units::load(&mut *db.read().await?, None).await?;
+            self.replace_all(&units).await?;
+        }
+        Ok(())
     }
 }
 

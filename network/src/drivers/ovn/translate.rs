@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kodiak_host::{CHASSIS, METADATA_ADDRESS, METADATA_MAC, metadata_port};
+use kodiak_host::{METADATA_ADDRESS, METADATA_MAC, chassis_hostname, metadata_port};
 
+use super::chassis::Gateways;
 use super::rows::{Options, Row, Table};
 use super::{dhcp, firewall};
 use crate::model::{
@@ -11,14 +12,14 @@ use crate::model::{
     Unit,
 };
 
-pub fn rows(unit: &Unit) -> Vec<Row> {
+pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
     match unit {
         Unit::Network(segment) => network(segment),
         Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
         Unit::Router(resource, links) => router(resource, links),
         // This port only reserves the address.
         Unit::Port(port, _) if port.device_owner == FLOATING_IP => Vec::new(),
-        Unit::Port(port, segment) if port.is_on_router() => router_port(port, segment),
+        Unit::Port(port, segment) if port.is_on_router() => router_port(port, segment, gateways),
         Unit::Port(port, segment) => guest_port(port, segment),
         Unit::FloatingIp(floating) => floating_ip(floating).into_iter().collect(),
     }
@@ -53,7 +54,7 @@ fn switch_port(port: &Port, segment: &Segment) -> Row {
 }
 
 fn guest_port(port: &Port, segment: &Segment) -> Vec<Row> {
-    let mut row = switch_port(port, segment);
+    let mut row = switch_port(port, segment).map("options", binding(port));
     let own: String = port.addresses().map(|address| format!(" {address}")).collect();
     let mut addresses = vec![format!("{}{own}", port.mac_address)];
     if port.port_security_enabled {
@@ -84,11 +85,25 @@ fn guest_port(port: &Port, segment: &Segment) -> Vec<Row> {
     rows
 }
 
+/// Only the requested chassis may claim a bound port, so a guest that has moved gets no traffic on its old host. The
+/// target of a live migration stays blocked until QEMU announces the guest there with RARP.
+fn binding(port: &Port) -> Options {
+    let host = chassis_hostname(&port.host_id);
+    match &port.migrating_to {
+        _ if host.is_empty() => Options::new(),
+        None => [("requested-chassis", host)].into(),
+        Some(target) => {
+            let both = format!("{host},{}", chassis_hostname(target));
+            [("requested-chassis", both), ("activation-strategy", "rarp".to_owned())].into()
+        }
+    }
+}
+
 fn subnets<'a>(port: &'a Port, segment: &'a Segment) -> impl Iterator<Item = &'a Subnet> {
     port.fixed_ips.iter().filter_map(|fixed| segment.subnet(&fixed.subnet_id))
 }
 
-fn router_port(port: &Port, segment: &Segment) -> Vec<Row> {
+fn router_port(port: &Port, segment: &Segment, gateways: &Gateways) -> Vec<Row> {
     let with_length = |fixed: &FixedIp| {
         Some(format!("{}/{}", fixed.ip_address, segment.subnet(&fixed.subnet_id)?.cidr.length()))
     };
@@ -108,9 +123,12 @@ fn router_port(port: &Port, segment: &Segment) -> Vec<Row> {
     if port.device_owner == ROUTER_GATEWAY {
         // Announces floating IPs by gratuitous ARP.
         options.insert("nat-addresses", "router".into());
-        let chassis =
-            Row::new(Table::GatewayChassis.derived(&port.id, CHASSIS)).with("chassis_name", CHASSIS);
-        rows.push(chassis.with("name", format!("{name}-{CHASSIS}")).with("priority", 1).under(id));
+        let chosen = gateways.choose(&port.id, segment.network.physical_network.as_deref());
+        rows.extend((1_i64..).zip(chosen).map(|(priority, chassis)| {
+            let row =
+                Row::new(Table::GatewayChassis.derived(&port.id, chassis)).with("chassis_name", chassis);
+            row.with("name", format!("{name}-{chassis}")).with("priority", priority).under(id)
+        }));
     } else if let Some(advertised) = subnets(port, segment).find_map(|subnet| advertisements(subnet, segment))
     {
         inner = inner.map("ipv6_ra_configs", advertised);
