@@ -21,7 +21,7 @@ use crate::agent::order::Exchange;
 use crate::manager::workflow::OneStep;
 use crate::model::guest::{Command, PowerState};
 use crate::model::state::VmState;
-use crate::{Hosts, ProcessRole, Settings, agent};
+use crate::{HostStatus, Hosts, ProcessRole, Settings, agent};
 
 /// Settings with which no host is given up during a test.
 fn patient() -> Settings {
@@ -313,6 +313,23 @@ async fn a_command_that_an_old_session_holds_is_repeated_in_the_new_one() {
             assert_eq!(cloud.guests_on("h9").await[&id.as_str().into()], PowerState::Running);
         })
         .await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_revoked_host_joins_again_and_keeps_its_servers() {
+    on_hosts(&["h1"], async |cloud| {
+        let (id, hosts) = (cloud.boot_on("h1", json!({})).await, Hosts::new(cloud.compute.db.clone()));
+        assert!(matches!(hosts.remove("h1", false).await, Err(Error::Conflict(_))));
+        assert_eq!(hosts.list().await.unwrap()[0].state, HostStatus::Up);
+        assert_eq!(hosts.remove("h1", true).await.unwrap(), 1);
+        assert_eq!(hosts.list().await.unwrap()[0].state, HostStatus::Revoked);
+        cloud.stop_host("h1").await;
+        cloud.add_host("h1").await;
+        let listed = hosts.list().await.unwrap();
+        assert_eq!((listed[0].state, listed[0].servers), (HostStatus::Up, 1));
+        assert_eq!(cloud.settled(&id).await.host.as_deref(), Some("h1"));
     })
     .await;
 }
