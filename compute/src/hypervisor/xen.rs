@@ -28,10 +28,9 @@ const LOG_BYTES: u64 = 1 << 20;
 /// Xen creates a NIC itself and adds it to a Linux bridge, `$2`. A veth pair leads on to the host's switch: its end
 /// `$1` takes the place of the tap. The host's kernel receives nothing from the bridge.
 const CREATE_BRIDGE: &str = r#"
-    nft 'table bridge kodiak-xen { chain input { type filter hook input priority 0; }; }
-        flush chain bridge kodiak-xen input
-        add rule bridge kodiak-xen input meta ibrname "kxb*" drop'
     ip link show dev "$2" > /dev/null 2>&1 || ip link add "$2" type bridge ageing_time 0 mcast_snooping 0
+    nft "table netdev $2; delete table netdev $2
+        table netdev $2 { chain guest { type filter hook ingress device $2 priority 0; policy drop; }; }"
     ip link show dev "$1" > /dev/null 2>&1 || ip link add "$1" type veth peer name "$3"
     for device in "$1" "$2" "$3"; do
         setting=/proc/sys/net/ipv6/conf/$device/disable_ipv6
@@ -40,8 +39,9 @@ const CREATE_BRIDGE: &str = r#"
     ethtool --offload "$3" tx off > /dev/null
     ip link set dev "$3" master "$2" mtu "$4" up
     ip link set dev "$2" arp off mtu "$4" up"#;
-const REMOVE_BRIDGE: &str =
-    r#"ip link delete dev "$1" 2> /dev/null || ! ip link show dev "$1" > /dev/null 2>&1"#;
+const REMOVE_BRIDGE: &str = r#"
+    ip link delete dev "$1" 2> /dev/null || ! ip link show dev "$1" > /dev/null 2>&1
+    exec nft "table netdev $1; delete table netdev $1""#;
 
 /// The whole machine, of which Domain-0 sees only its share.
 pub struct Machine {

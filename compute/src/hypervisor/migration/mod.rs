@@ -163,7 +163,7 @@ impl Hypervisor {
             Endpoint::MigrationMemory(_) => Channel::Memory,
             Endpoint::MigrationDisks(_) => Channel::Disks,
             Endpoint::Libvirt(_) => {
-                let arrival = inner.transfers.arrival(&id)?;
+                let arrival = Arc::downgrade(&inner.transfers.arrival(&id)?);
                 let libvirtd = connect(&inner.host.libvirt_socket()).await?;
                 // The task ends when either side closes.
                 tokio::spawn(async move { log(&id, rpc::relay(far, libvirtd, &arrival).await) });

@@ -6,6 +6,8 @@
 //! libvirt's RPC is XDR. A message has its length, a header of six numbers (program, version, procedure, type,
 //! serial, status) and the arguments. See `src/remote/remote_protocol.x` in libvirt.
 
+use std::sync::Weak;
+
 use kodiak_service::{Error, Result};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::UnixStream;
@@ -80,8 +82,8 @@ impl Operation<'_> {
     }
 }
 
-/// Relays until either side closes or the source makes another call.
-pub async fn relay(source: DuplexStream, mut libvirtd: UnixStream, arrival: &Arrival) -> Result<()> {
+/// Relays until either side closes, the source makes another call, or the offer has ended.
+pub async fn relay(source: DuplexStream, mut libvirtd: UnixStream, arrival: &Weak<Arrival>) -> Result<()> {
     let (calls, mut to_source) = tokio::io::split(source);
     let (mut replies, to_libvirtd) = libvirtd.split();
     tokio::select! {
@@ -93,7 +95,7 @@ pub async fn relay(source: DuplexStream, mut libvirtd: UnixStream, arrival: &Arr
 async fn pass_calls(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    arrival: &Arrival,
+    arrival: &Weak<Arrival>,
 ) -> Result<()> {
     let cut =
         |error| Error::Unavailable(format!("The connection between the libvirt daemons failed: {error}."));
@@ -104,7 +106,8 @@ async fn pass_calls(
         }
         let mut message = vec![0; length as usize - 4];
         from.read_exact(&mut message).await.map_err(cut)?;
-        let message = rewrite(&message, arrival)?;
+        let Some(arrival) = arrival.upgrade() else { break };
+        let message = rewrite(&message, &arrival)?;
         to.write_all(&[&(message.len() as u32 + 4).to_be_bytes()[..], &message].concat())
             .await
             .map_err(cut)?;

@@ -205,10 +205,11 @@ impl Lab {
     pub async fn add_network(&self, id: &NetworkId) {
         if self.driver != Driver::Test {
             self.host.start().await.unwrap();
-            let port = metadata_port(id);
+            let (port, bridge) = (metadata_port(id), format!("bridge-{id}"));
             self.nbctl(&format!(
-                "ls-add|{id}|--|lsp-add|{id}|bridge|--|lsp-set-type|bridge|localnet|--|lsp-set-addresses|bridge|\
-                 unknown|--|lsp-set-options|bridge|network_name={PHYSICAL_NETWORK}|--|lsp-add|{id}|{port}|--|\
+                "ls-add|{id}|--|lsp-add|{id}|{bridge}|--|lsp-set-type|{bridge}|localnet|--|\
+                 lsp-set-addresses|{bridge}|unknown|--|lsp-set-options|{bridge}|network_name={PHYSICAL_NETWORK}|--|\
+                 lsp-add|{id}|{port}|--|\
                  lsp-set-type|{port}|localport|--|lsp-set-addresses|{port}|{METADATA_MAC} {METADATA_ADDRESS}"
             ))
             .await;

@@ -80,6 +80,8 @@ async fn cut_after_handshake(source: DuplexStream, target: ByteStream) {
         _ = copy(&mut handshake, &mut to_source) => {}
         _ = copy(&mut from_source, &mut to_target) => {}
     }
+    // The next byte begins the handover.
+    let _ = from_source.read_u8().await;
 }
 
 async fn cut_at_finish_reply(source: DuplexStream, target: ByteStream) {

@@ -182,9 +182,9 @@ async fn guests_run_on_the_libvirtd_of_the_system_beside_other_domains() {
     libvirt.act(&other, Action::Start).await.unwrap();
 
     let unreachable = guest();
-    fs::set_permissions(a.root(), Permissions::from_mode(0o700)).unwrap();
-    assert_fails(a.hypervisor.execute(&unreachable, &Command::Start).await, "cannot reach");
     fs::set_permissions(a.root(), Permissions::from_mode(0o711)).unwrap();
+    assert_fails(a.hypervisor.execute(&unreachable, &Command::Start).await, "cannot reach");
+    fs::set_permissions(&a.folder, Permissions::from_mode(0o711)).unwrap();
     a.expect(&unreachable, Command::Destroy, Unknown).await;
     contract::check(&mut a).await;
 

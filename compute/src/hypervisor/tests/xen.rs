@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use kodiak_service::Error;
 
 use super::super::disks::Files;
-use super::super::{Driver, console, devices, xen};
+use super::super::{Driver, console, devices, image_server, xen};
 use super::contract;
 use super::lab::{Lab, until};
 use super::migration::assert_fails;
@@ -47,6 +47,25 @@ fn a_long_serial_log_keeps_only_its_end() {
     xen::trim_console_log(&files).unwrap();
     assert!(files.console_log().metadata().unwrap().blocks() * 512 < 2 * MIB);
     assert!(console::export_log(&files).unwrap().ends_with("xend"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs qemu-img and the test guest"]
+async fn the_root_disk_is_a_full_copy_of_the_image() {
+    let (lab, mut guest) = (Lab::new(Driver::Qemu).await, guest());
+    let socket = lab.host.shared_socket(image_server::SOCKET).unwrap().outside;
+    until("the image server", async || socket.exists().then_some(())).await;
+    let files = Files(lab.folder.join("guest"));
+    for size in [128 * MIB, 256 * MIB] {
+        guest.root.as_mut().unwrap().size = size;
+        tokio::task::block_in_place(|| xen::prepare_disks(&files, &guest, &socket)).unwrap();
+        let disk = files.disk(1, "root.raw");
+        assert_eq!(disk.metadata().unwrap().len(), size);
+        let mut compare = tokio::process::Command::new("qemu-img");
+        compare.args(["compare", "-q", "-F", "raw", &std::env::var("KODIAK_GUEST_IMAGE").unwrap()]).arg(disk);
+        assert!(compare.status().await.unwrap().success());
+    }
+    lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
