@@ -50,8 +50,9 @@ impl HostAgent {
             volumes: VolumeSockets::on_host(host.clone(), dial.clone(), &settings.hypervisor.folder),
             dial: dial.clone(),
         };
-        let machine =
-            Arc::new(Machine::new(Hypervisor::open(settings.hypervisor.clone(), dependencies)?, dial));
+        let hypervisor = Hypervisor::open(settings.hypervisor.clone(), dependencies)?;
+        hypervisor.claim_name(client.name())?;
+        let machine = Arc::new(Machine::new(hypervisor, dial));
         Ok(HostAgent(Arc::new(Parts { settings, client, host, machine, started_at: Timestamp::now() })))
     }
 

@@ -11,12 +11,14 @@ use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::blocking;
 use super::error::{from_io, remove};
 use super::migration::Transit;
+use super::{Hypervisor, blocking};
 use crate::model::guest::{Nic, ServerId};
 
 const FILE: &str = "record.json";
+/// Holds the name under which the guests in the folder were placed.
+const NAME_FILE: &str = "host-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
@@ -140,6 +142,29 @@ impl Records {
         blocking(move || remove(&folder)).await?;
         self.cache.lock().remove(id);
         Ok(())
+    }
+}
+
+impl Hypervisor {
+    /// Records the host's name, and refuses a new one while there are guests.
+    ///
+    /// Under another name each guest would look like the leftover of a server that has moved, and be destroyed.
+    pub fn claim_name(&self, name: &str) -> Result<()> {
+        let Records { root, durable, cache, .. } = &self.0.records;
+        let (path, guests) = (root.join(NAME_FILE), cache.lock().len());
+        match fs::read_to_string(&path) {
+            Ok(known) if known == name => return Ok(()),
+            Ok(known) if guests > 0 => {
+                return Err(Error::Invalid(format!(
+                    "This host is now named {name:?}, but {} holds {guests} servers of the host {known:?}. Use the \
+                     name {known:?} again, and move or delete its servers before you rename it.",
+                    root.display()
+                )));
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(from_io("read", &path)(error)),
+            _ => {}
+        }
+        write(root, NAME_FILE, name.as_bytes(), *durable).map_err(from_io("write", &path))
     }
 }
 

@@ -39,7 +39,9 @@ impl Parts {
             dial: dial.clone(),
             host,
         };
-        Ok(Machine::new(Hypervisor::open(settings.clone(), dependencies)?, dial))
+        let hypervisor = Hypervisor::open(settings.clone(), dependencies)?;
+        hypervisor.claim_name(&self.settings.host)?;
+        Ok(Machine::new(hypervisor, dial))
     }
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::cloud::{ADMIN, ALICE, Cloud, on_cloud, run_on, sqlite};
 use super::hosts::on_hosts;
-use crate::{Hosts, ProcessRole, Settings, store};
+use crate::{HostAgent, Hosts, ProcessRole, Settings, store};
 
 /// Each entry of `os-services` as `binary@host`.
 async fn services(cloud: &Cloud) -> Vec<String> {
@@ -69,6 +69,28 @@ async fn a_name_belongs_to_one_node_or_host() {
         let token =
             Hosts::new(cloud.compute.db.clone()).token("local", std::time::Duration::from_secs(60)).await;
         assert!(token.map(drop).unwrap_err().to_string().contains("control node n1"));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_host_can_be_renamed_only_while_it_has_no_guests() {
+    on_hosts(&["h1"], async |cloud| {
+        cloud.boot_on("h1", json!({})).await;
+        cloud.stop_host("h1").await;
+        let renamed = HostAgent::open(cloud.host_settings("h1"), cloud.enrol("h2").await);
+        assert!(renamed.map(drop).unwrap_err().to_string().contains("servers of the host \"h1\""));
+
+        let named = |host: &str| Settings { host: host.into(), ..only(&[ProcessRole::Compute]) };
+        cloud.add_node("n2", named("empty")).await.unwrap();
+        cloud.stop_node("n2").await;
+        cloud.add_node("n2", named("old")).await.unwrap();
+        cloud.boot_on("old", json!({})).await;
+        cloud.stop_node("n2").await;
+        let error = cloud.add_node("n2", named("new")).await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("servers of the host \"old\""), "{error}");
+        assert!(cloud.host("new").await.is_none());
+        cloud.add_node("n2", named("old")).await.unwrap();
     })
     .await;
 }
