@@ -45,7 +45,7 @@ impl StorageNode for Node {
             Some(row) => !self.has_directory(row.device, row.directory, Quorum::Read).await,
             None => false,
         };
-        let lacking = !self.has_object(index, &device, write.key).await;
+        let lacking = !self.has_object(index, &device, write.key).await?;
         let written = device.ask(|done| Request::Object(Box::new(write), done)).await;
         match written {
             Ok(()) | Err(NodeError::NoDirectory | NodeError::Moved | NodeError::NoVote) if lacking => {
@@ -65,7 +65,7 @@ impl StorageNode for Node {
         origin: Timestamp,
     ) -> Result<Promise, NodeError> {
         let device = self.at(index)?;
-        let doubtful = !self.has_object(index, &device, key).await;
+        let doubtful = !self.has_object(index, &device, key).await?;
         let promise = device.ask(|done| Request::Prepare(key, (ballot, origin), done)).await?;
         Ok(Promise { doubtful, ..promise })
     }
@@ -78,7 +78,7 @@ impl StorageNode for Node {
     ) -> Result<Option<StoredVersion>, NodeError> {
         let device = self.at(index)?;
         device.courtesy.client();
-        if !self.has_object(index, &device, key).await {
+        if !self.has_object(index, &device, key).await? {
             return Err(Share::no_vote());
         }
         read::object(&device, key, data).await
@@ -274,7 +274,12 @@ impl StorageNode for Node {
     ) -> Result<Vec<Result<Option<ItemCopy>, NodeError>>, NodeError> {
         let device = self.at(device)?;
         let (holder, some) = (device.clone(), device.courtesy.at_once(2 * keys.len()).min(keys.len()));
+        // A client may be waiting for a single object, if its only replica is moving.
+        let is_urgent = matches!(keys[..], [ItemKey::Object(_)]);
         let read = move || trees::read_items(&holder, &keys[..some]).map(Some);
+        if is_urgent {
+            return read::blocking(read).await;
+        }
         device.courtesy.after_clients(read::blocking(read)).await
     }
 

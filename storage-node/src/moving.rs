@@ -28,14 +28,22 @@ pub(crate) enum Quorum {
 
 impl Node {
     /// Whether the device has every acknowledged version of the object, after fetching it if necessary.
-    pub(crate) async fn has_object(&self, index: DeviceIndex, device: &Arc<Device>, key: ObjectKey) -> bool {
+    ///
+    /// An only replica fails if it cannot fetch. It must not accept a write, which could be older than the version that
+    /// it lacks.
+    pub(crate) async fn has_object(
+        &self,
+        index: DeviceIndex,
+        device: &Arc<Device>,
+        key: ObjectKey,
+    ) -> Result<bool, NodeError> {
         if !device.held.is_missing(&[Tree::Objects(key.policy)], key.place()) {
-            return true;
+            return Ok(true);
         }
-        let Some(on_demand) = self.on_demand.read().clone() else { return false };
+        let Some(on_demand) = self.on_demand.read().clone() else { return Ok(false) };
         Box::pin(async {
-            let Ok(own) = read::object(device, key, false).await else { return false };
-            on_demand.fetch_object(index, key, own.map(|own| own.stamp.ballot)).await
+            let own = async { Ok(read::object(device, key, false).await?.map(|own| own.stamp.ballot)) };
+            on_demand.fetch_object(index, key, own).await
         })
         .await
     }

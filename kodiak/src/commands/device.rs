@@ -19,7 +19,7 @@ use crate::settings::Settings;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
 Run this on the node that has the device. Stop a standalone node first; restart a cluster member afterwards.
-Data moves after the next start. With one replica, a partition returns 503 until it has moved.";
+Data moves after the next start, and is served meanwhile.";
 const REMOVE: &str = "Example: kodiak device remove d5 --data /srv/kodiak
 Run this on the node that has the device. Once its data has been copied, restart the node to release it.
 Stop a standalone node first. Unless the disk is missing, also drain the device with `kodiak ring`.";

@@ -24,6 +24,8 @@ use super::{CurrentMap, Repairer, fill};
 use crate::node::Node;
 
 /// The longest that a call waits. A call from another node times out after five seconds.
+///
+/// Every wait needs this limit. A new map waits for running calls, and blocks the calls that they make in turn.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Partitions that are backfilled on demand at the same time.
 const CONCURRENT_BACKFILLS: usize = 8;
@@ -116,17 +118,24 @@ impl OnDemand {
         Some(Target { healer, local, slice: Slice { tree, partition } })
     }
 
-    /// Copies an object's newest version to the device, which has the version `own`. Returns whether the device may
-    /// now vote on this object.
-    pub async fn fetch_object(&self, device: DeviceIndex, key: ObjectKey, own: Option<Timestamp>) -> bool {
+    /// Copies an object's newest version to the device. `own` reads the ballot of the version that it has. Returns
+    /// `false` if other replicas serve the object instead.
+    pub async fn fetch_object(
+        &self,
+        device: DeviceIndex,
+        key: ObjectKey,
+        own: impl Future<Output = Result<Option<Timestamp>, NodeError>>,
+    ) -> Result<bool, NodeError> {
         let Some(target) = self.target(device, Tree::Objects(key.policy), key.place(), 1) else {
-            return false;
+            return Ok(false);
         };
-        let result = timeout(TIMEOUT, target.copy_object(key, own)).await;
-        if !matches!(result, Ok(Ok(()))) {
-            tracing::debug!(?key, ?result, "failed to fetch an object of a moving partition");
+        match timeout(TIMEOUT, target.copy_object(key, own.await?)).await {
+            Ok(Ok(())) => Ok(true),
+            result => {
+                tracing::debug!(?key, ?result, "failed to fetch an object of a moving partition");
+                Err(Share::no_vote())
+            }
         }
-        matches!(result, Ok(Ok(())))
     }
 
     /// Reads a block from any other device.
@@ -138,7 +147,7 @@ impl OnDemand {
         if reads.is_empty() {
             return None;
         }
-        select_ok(reads).await.ok().map(|(bytes, _)| bytes)
+        timeout(TIMEOUT, select_ok(reads)).await.ok()?.ok().map(|(bytes, _)| bytes)
     }
 
     /// Backfills the partition of an account or container if it has at most `max_replicas`, and waits for that. After

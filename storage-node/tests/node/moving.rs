@@ -89,6 +89,8 @@ async fn nothing_is_reported_absent_while_the_previous_device_is_unavailable() {
     cluster.unmount(0);
     let _stop = add_second_node(&mut cluster, 1.0);
     assert_eq!(cluster.read(1, "a/c/o").await, Err(Share::no_vote()));
+    let write = cluster.nodes[1].write_object(DEVICE, cluster.object("a/c/o", b"after")).await;
+    assert_eq!(write, Err(Share::no_vote()), "it might be older than the version on that device");
     assert_eq!(cluster.nodes[1].read_block(DEVICE, block, 0..5).await, Err(Share::no_vote()));
     let container = cluster.nodes[1].read_directory(DEVICE, cluster.map.container("a/c")).await;
     assert_eq!(container.err(), Some(Share::no_vote()));
