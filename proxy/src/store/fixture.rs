@@ -19,7 +19,7 @@ pub(super) const POLICY: PolicyIndex = PolicyIndex(0);
 /// A store with the account `a` and its container `c`.
 pub(super) struct Fixture {
     pub(super) store: SharedStore,
-    node: Arc<MemoryNode>,
+    pub(super) node: Arc<MemoryNode>,
 }
 
 impl Fixture {

@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, DataId, Entry, Extent, Layout, ListQuery, ObjectPath, PolicyIndex, Replica,
-    StoredVersion,
+    BlockInfo, BlockKey, DataId, Entry, Extent, Layout, ListQuery, ObjectPath, PolicyIndex, Replica, Share,
+    StoredVersion, Tree,
 };
 use tokio::time::Instant;
 
@@ -176,6 +176,23 @@ impl Store {
     /// Whom the blocks of an extent were uploaded for; none if there are no blocks.
     async fn owner_of(&self, policy: PolicyIndex, extent: &Extent) -> Result<Option<ObjectPath>, StoreError> {
         let key = self.map().block(policy, extent.data, 0)?;
+        if let Some(owner) = self.stored_owner(key).await? {
+            return Ok(Some(owner));
+        }
+        // The block may still be on the device that had its partition before.
+        let tree = Tree::Blocks(policy);
+        let partition = self.map().partition_of(tree, key.place)?;
+        for (replica, _) in self.copies(key)? {
+            if replica.node.missing(replica.device).await?.contains(&(tree, partition)) {
+                return Err(Share::no_vote().into());
+            }
+        }
+        // A backfill may have ended since the first look.
+        self.stored_owner(key).await
+    }
+
+    /// The owner that any replica of a block has recorded.
+    async fn stored_owner(&self, key: BlockKey) -> Result<Option<ObjectPath>, StoreError> {
         let mut failure = None;
         for (replica, key) in self.copies(key)? {
             match replica.node.block_infos(replica.device, vec![key]).await {
@@ -341,7 +358,21 @@ pub(super) fn still_in_time(begun: Instant, limit: Duration) -> Result<(), Store
 
 #[cfg(test)]
 mod tests {
+    use kodiak_storage_api::{Assignment, Begins, Partitions};
+
     use super::*;
+    use crate::store::fixture::{Fixture, POLICY};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replaced_part_is_not_freed_while_its_first_block_may_be_on_another_device() {
+        let Fixture { store, node } = Fixture::with(|_| {}).await;
+        let part = ObjectPath::new("\0parts\0a", "c", "id\x0000001");
+        let freed = || store.without_completed(&part, POLICY, vec![Extent { data: DataId([1; 16]), len: 1 }]);
+        assert_eq!(freed().await.unwrap().len(), 1);
+        let (tree, partitions) = (Tree::Blocks(POLICY), Partitions::all(0).collect());
+        node.adopt(&[Assignment { tree, power: 0, partitions, begins: Begins::Lacking, alone: true }]).await;
+        assert!(matches!(freed().await, Err(StoreError::Unavailable(_))));
+    }
 
     #[test]
     fn an_owner_names_the_part_and_the_object_it_is_for() {
