@@ -40,6 +40,8 @@ pub async fn read(host: &Host) -> io::Result<Vec<Chassis>> {
     ];
     let results = Value::from(Client::connect(host, Schema::Southbound).await?.transact(operations).await?);
     let (private, encaps) = (by_name(&results[1], "name"), by_name(&results[2], "chassis_name"));
+    // In the built-in OVN, only the name of a joined host's chassis is verified.
+    let trusts_hostname = |name: &str| host.settings().ovn.is_some() || name == CHASSIS;
     let parse = |(name, row): (&str, &Value)| {
         let option = |key: &str| {
             let pair = elements(&row["other_config"]).iter().find(|pair| pair[0] == key);
@@ -49,7 +51,7 @@ pub async fn read(host: &Host) -> io::Result<Vec<Chassis>> {
         let host = row["hostname"].as_str().filter(|host| (1..=MAX_HOST_NAME).contains(&host.len()));
         Chassis {
             name: name.to_owned(),
-            host: host.unwrap_or(name).to_owned(),
+            host: host.filter(|_| trusts_hostname(name)).unwrap_or(name).to_owned(),
             is_gateway: option("ovn-cms-options").any(|option| option == "enable-chassis-as-gw"),
             tunnel_address: encaps.get(name).and_then(|encap| encap["ip"].as_str()).map(str::to_owned),
             bridge_mappings: mappings
