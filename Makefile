@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	package operator-smoke operator \
+	package operator-smoke operator hosts xen bench-hosts \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -11,6 +11,8 @@ ARGS ?=
 BUILD_PACKAGES := git python3 build-essential pkg-config clang libclang-dev libvirt-dev
 TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-dev libffi-dev qemu-utils faketime iproute2
 TEST_PACKAGES += libarchive-tools
+# The tests of the network back ends.
+NETWORK_PACKAGES := busybox-static dnsmasq-base netconfd openssh-client openssh-server python3-os-ken
 # What servers need at run time. ovmf is only for images that boot with UEFI.
 SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
 	libvirt-daemon-driver-qemu qemu-system-x86 ovmf qemu-utils genisoimage e2fsprogs curl ca-certificates
@@ -71,7 +73,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud dashboard swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud hosts dashboard swift-functional tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -85,11 +87,11 @@ licenses: ## Check the licences and sources of all dependencies
 	@$(ENV) cargo deny --locked check licenses sources
 
 unit: dev ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
-	@scripts/packages $(SERVER_PACKAGES) busybox-static
+	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
 	@scripts/nextest default $(ARGS)
 
 unit-all: dev ## Run all Rust tests, with every simulation seed and crash round
-	@scripts/packages $(SERVER_PACKAGES) busybox-static
+	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
 	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
 
 compatibility: dev ## Check that released data, commands and routes still work
@@ -111,7 +113,8 @@ cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@tests/cloud/run tests/cloud/test_demo.py
 
 hypervisor: dev ## Test the host's daemons and every hypervisor command with real guests
-	@scripts/packages $(CLOUD_PACKAGES) ovmf
+	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system
+	@$(ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test network_api -- --ignored linuxbridge::
 	@scripts/isolated "$$(scripts/test-binary kodiak_host)" --ignored
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \
 		scripts/isolated "$$(scripts/test-binary kodiak_compute)" --ignored --test-threads 2 hypervisor::
@@ -119,6 +122,14 @@ hypervisor: dev ## Test the host's daemons and every hypervisor command with rea
 cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
 	@scripts/packages $(CLOUD_PACKAGES)
 	@tests/cloud/run --debian tests/cloud
+
+hosts: dev ## Test migration, evacuation and random kills on three hosts in network namespaces (needs root)
+	@scripts/packages $(CLOUD_PACKAGES)
+	@tests/hosts/run
+
+xen: dev ## Test the Xen driver in an emulated Xen host (needs root)
+	@scripts/packages $(CLOUD_PACKAGES) mmdebstrap
+	@$(ENV) tests/guest/xen "$$(scripts/test-binary kodiak_compute)"
 
 dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromium
 	@tests/dashboard/run tests/dashboard/test_smoke.py
@@ -196,6 +207,11 @@ bench-dashboard: build ## Measure the dashboard's page times, first load and upl
 bench-compute: build ## Measure boots, creates, pages and memory of compute and network
 	@scripts/packages $(CLOUD_PACKAGES)
 	@$(ENV) scripts/isolated bench/compute/run "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-hosts: build ## Measure a control node with 1,000 simulated hosts and 10,000 servers
+	@scripts/packages postgresql iproute2
+	@scripts/build -p kodiak-compute --bins --example simulated_hosts
+	@$(ENV) scripts/postgres scripts/isolated bench/compute/hosts "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2

@@ -162,14 +162,16 @@ class Guest:
     fixed_ip: str
     user: str
 
-    def run(self, command):
-        """Runs a shell command over ssh and returns the completed process."""
+    def ssh_command(self):
         cloud = self.tenant.cloud
         options = [f"ProxyCommand={KODIAK} connect --data {cloud.data} %h %p", "BatchMode=yes", "ConnectTimeout=30",
                    "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR"]
-        ssh = ["ssh", "-n", "-F", "/dev/null", "-i", cloud.key, *(f"-o{option}" for option in options)]
-        target = f"{self.user}@{self.floating_ip}"
-        return subprocess.run([*ssh, target, command], text=True, capture_output=True, timeout=TIMEOUT)
+        ssh = ["ssh", "-F", "/dev/null", "-i", cloud.key, *(f"-o{option}" for option in options)]
+        return [*ssh, f"{self.user}@{self.floating_ip}"]
+
+    def run(self, command):
+        """Runs a shell command over ssh and returns the completed process."""
+        return subprocess.run([*self.ssh_command(), command], input="", text=True, capture_output=True, timeout=TIMEOUT)
 
     def ssh(self, command):
         """Runs a command that must succeed and returns its output."""

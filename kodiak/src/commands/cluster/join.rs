@@ -1,9 +1,7 @@
 //! `kodiak cluster join`.
 
 use std::convert::Infallible;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -98,19 +96,10 @@ fn mark(folder: &Path) -> Result<Home> {
 
 /// Marks the data folder if the command line that clap has rejected is a join.
 pub fn mark_rejected_join() {
-    let words: Vec<OsString> = std::env::args_os().skip(1).collect();
-    // Without flags, the operator only wants to see the usage.
-    if words.len() <= 2 || words[..2] != ["cluster", "join"] {
-        return;
+    if let Some(folder) = data::folder_of_rejected(["cluster", "join"]) {
+        // The usage error is what gets reported.
+        let _ = mark(&folder);
     }
-    let flag =
-        words.iter().enumerate().find_map(|(index, word)| match word.as_bytes().strip_prefix(b"--data")? {
-            [] => words.get(index + 1).filter(|value| !value.as_bytes().starts_with(b"-")).map(PathBuf::from),
-            rest => rest.strip_prefix(b"=").map(|value| OsStr::from_bytes(value).into()),
-        });
-    let folder = flag.or_else(|| std::env::var_os("KODIAK_DATA").map(PathBuf::from));
-    // The usage error is what gets reported.
-    let _ = mark(&folder.unwrap_or_else(data::default_folder));
 }
 
 /// Makes this machine a member. The configuration is written last: until then the same command may be repeated.
