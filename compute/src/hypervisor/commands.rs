@@ -55,6 +55,7 @@ impl Operation<'_> {
                 self.on_files(disks::restore).await?;
             }
             Command::DropKeptDisks => self.on_files(disks::drop_kept).await?,
+            Command::CheckDisks { fetched } => self.check_disks(*fetched).await?,
             Command::Snapshot { image } => self.snapshot(image).await?,
             Command::Destroy => self.destroy().await?,
             Command::FetchDisks { from } => self.fetch_disks(from).await?,

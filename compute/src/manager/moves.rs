@@ -14,7 +14,7 @@ use crate::agent::{self, RunCommand};
 use crate::model::action::{Actor, Ticket};
 use crate::model::flavor::Flavor;
 use crate::model::guest::{Command, ServerId};
-use crate::model::migration::{Migration, MigrationKind, MigrationStatus, Move};
+use crate::model::migration::{Interrupted, Migration, MigrationKind, MigrationStatus, Move};
 use crate::model::plan::{self, Step};
 use crate::model::server::{Resize, Server};
 use crate::model::state::{Verb, VmState};
@@ -39,6 +39,17 @@ async fn is_up(db: &mut Connection, host: &str) -> Result<bool> {
 
 fn host_of(server: &Server) -> Result<String> {
     server.host.clone().ok_or_else(|| Error::Conflict(format!("Instance {} has no host.", server.id)))
+}
+
+/// Refuses an evacuation that could not keep the old guest from a volume.
+fn check_fence(server: &Server, host: &str) -> Result<()> {
+    let mut shared = server.details.volumes.iter().filter(|mapping| mapping.has_shared_socket());
+    let Some(volume) = shared.find_map(|mapping| mapping.volume.as_ref()) else { return Ok(()) };
+    Err(Error::Conflict(format!(
+        "Cannot evacuate instance {}: volume {volume} is attached through a shared socket, which cannot be fenced. \
+         Start {host} again. Then cold-migrate the instance, or detach the volume and attach it again.",
+        server.id
+    )))
 }
 
 /// Prepares a server's move. Each method changes the server, and returns the steps of the action that must be added
@@ -71,9 +82,13 @@ impl Mover<'_> {
 
     pub async fn evacuate(mut self, stay_stopped: bool) -> Result<Vec<Step>> {
         let flavor = self.server.details.flavor.clone();
-        // A move or resize that the host's failure interrupted ends here.
-        self.server.details.resize = None;
-        self.begin(Verb::Evacuate, MigrationKind::Evacuation, &flavor).await?;
+        // A move that the host's failure interrupted ends only if the evacuation succeeds.
+        let resize = self.server.details.resize.take();
+        let open = self.server.details.moving.clone();
+        let mut moving = self.begin(Verb::Evacuate, MigrationKind::Evacuation, &flavor).await?;
+        check_fence(self.server, &moving.source)?;
+        moving.interrupted = open.map(|moving| Box::new(Interrupted { moving, resize }));
+        self.server.details.moving = Some(moving);
         Ok(move_plan::evacuate(self.server, stay_stopped))
     }
 
@@ -124,16 +139,24 @@ impl Mover<'_> {
     /// Chooses a target on which the server can have `flavor`, and records the move.
     async fn begin(&mut self, verb: Verb, kind: MigrationKind, flavor: &Flavor) -> Result<Move> {
         let source = self.check_source(verb, kind).await?;
+        // An evacuation destroys its target's copy first, and that of an open move may be the only good one.
+        let spared = self.server.second_host().filter(|_| self.requested.is_none()).map(String::from);
         let wanted = scheduler::Move {
             requested: self.requested.clone(),
+            excluded: Vec::from_iter(spared.clone()),
             live: kind == MigrationKind::Live,
             copies_disks: matches!(kind, MigrationKind::Cold | MigrationKind::Resize),
             evacuation: kind == MigrationKind::Evacuation,
-            ..scheduler::Move::default()
         };
         let mut moved = self.server.clone();
         (moved.details.0.flavor, moved.details.0.resize) = (flavor.clone(), None);
-        let chosen = scheduler::find_host(self.db, &moved, &wanted).await?.map_err(Error::Invalid)?;
+        let chosen = scheduler::find_host(self.db, &moved, &wanted).await?;
+        let chosen = chosen.map_err(|reason| match &spared {
+            Some(host) => Error::Invalid(format!(
+                "{reason} Host {host} has disks from an interrupted migration. Name it as the target to discard them."
+            )),
+            None => Error::Invalid(reason),
+        })?;
         let id = self.record(kind, chosen.host.clone(), flavor).await?;
         self.server.details.epoch += 1;
         let moving = Move {
@@ -146,6 +169,8 @@ impl Mover<'_> {
             state_before: self.server.vm_state,
             has_arrived: false,
             retries: 0,
+            is_fenced: false,
+            interrupted: None,
         };
         self.server.details.moving = Some(moving.clone());
         Ok(moving)

@@ -119,7 +119,7 @@ pub async fn begin(
         && transition.task.is_some()
         && verb != Verb::Delete
     {
-        steps.extend(plan::confirm_resize());
+        steps.extend(plan::keep_current_disks());
     }
     steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
     let mut pending = store::actions::pending(db, &server.id).await?;

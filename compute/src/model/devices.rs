@@ -68,6 +68,13 @@ impl VolumeMapping {
         }
     }
 
+    /// Whether it is connected to the volume's own socket, which outlives the attachment. A private socket is named
+    /// after its attachment.
+    pub fn has_shared_socket(&self) -> bool {
+        let Some(connection) = &self.connection else { return false };
+        connection.socket.file_stem().and_then(|stem| stem.to_str()) != self.attachment.as_deref()
+    }
+
     /// The disk that the guest should have now.
     pub fn disk(&self) -> Option<VolumeDisk> {
         let VolumeConnection { socket, export, read_only, shareable, limits } =

@@ -142,6 +142,11 @@ pub enum Command {
     RestoreDisks,
     /// Delete those copies.
     DropKeptDisks,
+    /// Fail unless the host has the guest's local disks. It changes nothing.
+    CheckDisks {
+        /// They must have come from another host, and not have been created here since.
+        fetched: bool,
+    },
     /// Upload the root disk as the raw data of this image, whether the guest is on or off.
     Snapshot {
         image: ImageId,

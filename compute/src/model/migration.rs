@@ -5,7 +5,7 @@ use kodiak_service::{record, words};
 use serde::{Deserialize, Serialize};
 
 use super::guest::{Capability, ServerId};
-use super::server::Server;
+use super::server::{Resize, Server};
 use super::state::VmState;
 use super::{FlavorId, MigrationId};
 
@@ -114,6 +114,19 @@ pub struct Move {
     pub has_arrived: bool,
     /// How often the end of an interrupted live migration has been tried again.
     pub retries: u32,
+    /// A failed evacuation has cut the guest off from its volumes.
+    #[serde(default)]
+    pub is_fenced: bool,
+    /// In an evacuation: the move that was open when it began.
+    #[serde(default)]
+    pub interrupted: Option<Box<Interrupted>>,
+}
+
+/// A move that is set aside during an evacuation. Its hosts keep their files, but not their claims.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Interrupted {
+    pub moving: Move,
+    pub resize: Option<Resize>,
 }
 
 /// What ports and volumes need before they match the server's host. Each value includes those before it.
@@ -148,9 +161,15 @@ impl Server {
         self.details.moving.as_ref().filter(|moving| moving.kind == MigrationKind::Live)
     }
 
+    pub fn interrupted_move(&self) -> Option<&Move> {
+        Some(&self.details.moving.as_ref()?.interrupted.as_ref()?.moving)
+    }
+
     /// Whether the host must keep what it has of the server.
     pub fn uses_host(&self, host: &str) -> bool {
-        self.host.as_deref() == Some(host) || self.second_host() == Some(host)
+        self.host.as_deref() == Some(host)
+            || self.second_host() == Some(host)
+            || self.interrupted_move().is_some_and(|moving| moving.source == host || moving.target == host)
     }
 
     /// The lowest epoch with which the host may run the guest and use its volumes, if it may at all.
@@ -197,6 +216,19 @@ impl Server {
         if self.details.moving.take().is_some() {
             self.details.epoch += 1;
         }
+    }
+
+    /// Ends an evacuation that has returned to its source, and reopens the move that it interrupted.
+    pub(super) fn restore_move(&mut self) {
+        let interrupted = self.details.moving.as_mut().and_then(|moving| moving.interrupted.take());
+        self.end_move();
+        let Some(interrupted) = interrupted else { return };
+        let Interrupted { mut moving, resize } = *interrupted;
+        // The evacuated guest may have written to the volumes, so no earlier guest may use them again.
+        moving.epoch = self.epoch();
+        moving.is_fenced = self.details.volumes.iter().any(|mapping| mapping.connection.is_some());
+        self.details.moving = Some(moving);
+        self.details.resize = resize;
     }
 
     pub(super) fn require_handover(&mut self, handover: Handover) {

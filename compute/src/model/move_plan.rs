@@ -16,10 +16,9 @@ use super::state::VmState;
 const SECONDS_PER_GIB: u64 = 800;
 /// Below the deadline of a host's job.
 const LONGEST_SECONDS: u64 = 5 * 3600;
-/// The source's guest is already off, so this only shows that the source still responds.
-const CHECK_SOURCE: Step = OtherHost(Command::Stop { timeout_seconds: 0 });
+const CHECK_SOURCE: Step = OtherHost(Command::CheckDisks { fetched: false });
 
-/// What the hosts of a live migration have reported.
+/// A fact about a move that is known only when a step is reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
@@ -27,6 +26,7 @@ pub enum Condition {
     GuestHasNotArrived,
     /// The guest's process has ended without a shutdown.
     GuestIsLost,
+    HasOtherHost,
 }
 
 impl Condition {
@@ -34,6 +34,7 @@ impl Condition {
         match self {
             Condition::GuestHasNotArrived => !server.live_move().is_some_and(|moving| moving.has_arrived),
             Condition::GuestIsLost => server.power_state == PowerState::Unknown,
+            Condition::HasOtherHost => server.second_host().is_some(),
         }
     }
 }
@@ -159,29 +160,48 @@ fn finish(moving: &Move) -> Vec<Step> {
         When(Condition::GuestHasNotArrived, vec![OnFailure(go_back), Fail]),
         Guest(Command::FinishIncoming),
     ];
-    let arrive = vec![attempt(Guest(Command::FinishIncoming), examine), Conductor(Work::HandOver)];
+    let arrive = vec![attempt(Guest(Command::FinishIncoming), examine)];
     let end = vec![Apply(Change::State(moving.state_before)), Record(Status::Completed)];
-    [arrive, leave_other_host(), end].concat()
+    let restart = if moving.is_fenced { start_again(moving) } else { Vec::new() };
+    [arrive, hand_over(moving), leave_other_host(), end, restart].concat()
+}
+
+/// A guest that has lost its volumes gets them back only by a restart, so it is powered off and counts as lost.
+fn hand_over(moving: &Move) -> Vec<Step> {
+    match moving.is_fenced {
+        true => vec![POWER_OFF, Apply(Change::Power(PowerState::Unknown)), Conductor(Work::HandOver)],
+        false => vec![Conductor(Work::HandOver)],
+    }
+}
+
+fn start_again(moving: &Move) -> Vec<Step> {
+    let pause = (moving.state_before == VmState::Paused).then_some(Guest(Command::Pause));
+    [plan::start(), Vec::from_iter(pause)].concat()
 }
 
 /// The rollback of a live migration whose guest is known not to be on the target.
 fn stay(moving: &Move) -> Vec<Step> {
-    let pause = (moving.state_before == VmState::Paused).then_some(Guest(Command::Pause));
-    vec![
-        best_effort(OtherHost(Command::Destroy)),
-        Conductor(Work::HandOver),
+    let end = vec![
         Apply(Change::EndMove),
         Apply(Change::State(moving.state_before)),
-        When(Condition::GuestIsLost, [plan::start(), Vec::from_iter(pause)].concat()),
-    ]
+        When(Condition::GuestIsLost, start_again(moving)),
+    ];
+    [vec![best_effort(OtherHost(Command::Destroy))], hand_over(moving), end].concat()
 }
 
 /// Builds the server again on the target. The source gets no command: the reconciler removes its copy.
 ///
-/// After a failure the server is the source's again, so that its local disks survive the source's return.
+/// After a failure the server is the source's again, so that its local disks survive the source's return. A move
+/// that was open before the evacuation is open again.
 pub fn evacuate(server: &Server, stay_stopped: bool) -> Vec<Step> {
-    let give_up =
-        vec![best_effort(Guest(Command::Destroy)), Apply(Change::SwitchHosts), Apply(Change::EndMove), ERROR];
+    let mut give_up = vec![
+        best_effort(Guest(Command::Destroy)),
+        Apply(Change::SwitchHosts),
+        Apply(Change::RestoreMove),
+        ERROR,
+    ];
+    // The workflow records no failure while a live migration is open.
+    give_up.extend(server.interrupted_move().map(|_| Record(Status::Error)));
     let clear = vec![
         Apply(Change::SwitchHosts),
         OnFailure(give_up),

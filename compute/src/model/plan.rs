@@ -101,6 +101,8 @@ pub enum Change {
     /// Exchange the server's host and the other host of its move.
     SwitchHosts,
     EndMove,
+    /// End a failed evacuation, and reopen the move that it interrupted.
+    RestoreMove,
     /// Whether the guest of a live migration is the target's.
     Arrived(bool),
     SharingPorts,
@@ -139,6 +141,7 @@ impl Change {
             }
             Change::SwitchHosts => server.switch_hosts(),
             Change::EndMove => server.end_move(),
+            Change::RestoreMove => server.restore_move(),
             Change::Arrived(has_arrived) => set(details.moving.as_mut(), |it| it.has_arrived = has_arrived),
             Change::SharingPorts => server.require_handover(Handover::Ports),
             Change::HandedOver => details.handover = None,
@@ -364,10 +367,20 @@ pub fn resize(server: &Server) -> Vec<Step> {
     [steps, start_unless(stopped), vec![Record(MigrationStatus::Finished)]].concat()
 }
 
-/// The first step fails if the server's host is down, so the copy on the other host then stays.
+/// A target that has lost the copied disks may have restarted the guest on new ones, which must not be confirmed.
 pub fn confirm_resize() -> Vec<Step> {
-    [vec![Guest(Command::DropKeptDisks)], move_plan::leave_other_host(), vec![Apply(Change::EndResize)]]
-        .concat()
+    end_resize(Command::CheckDisks { fetched: true })
+}
+
+/// Ends a resize that an error interrupted, on either of its hosts.
+pub fn keep_current_disks() -> Vec<Step> {
+    end_resize(Command::CheckDisks { fetched: false })
+}
+
+/// The check fails if the server's host is down or lacks the disks, so the copy on the other host then stays.
+fn end_resize(check: Command) -> Vec<Step> {
+    let keep = vec![Step::When(Condition::HasOtherHost, vec![Guest(check)]), Guest(Command::DropKeptDisks)];
+    [keep, move_plan::leave_other_host(), vec![Apply(Change::EndResize)]].concat()
 }
 
 fn revert(stay_stopped: bool) -> Vec<Step> {

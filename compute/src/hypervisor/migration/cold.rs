@@ -66,6 +66,22 @@ impl Operation<'_> {
             .await
     }
 
+    /// Blank disks are not checked one by one, because the other host of a resize has those of the other flavor.
+    pub async fn check_disks(&self, fetched: bool) -> Result<()> {
+        let (records, id, files) = (&self.hypervisor.records, &self.guest.id, self.files());
+        let path = if self.guest.root.is_some() { files.root(self.guest) } else { files.disks() };
+        let has_files = !self.hypervisor.is_real()
+            || blocking(move || path.try_exists().map_err(from_io("find", &path))).await?;
+        let has_arrived = matches!(records.get(id).transit, Some(Transit::Arrived { .. }));
+        if records.has_domain(id) && has_files && (has_arrived || !fetched) {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "The host that would keep server {id} has lost its disks. Keep the copy on the other host: revert \
+             instead of confirming, or confirm instead of reverting."
+        )))
+    }
+
     async fn receive_disks(&self, from: &str) -> Result<()> {
         let (guest, files, is_real) = (self.guest, self.files(), self.hypervisor.is_real());
         let (wanted, generation) = (Wanted::of(guest), disks::generation(guest));

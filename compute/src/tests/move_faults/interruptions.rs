@@ -13,7 +13,7 @@ use crate::tests::moves::{
 use crate::{DrainOptions, drain_host};
 
 /// A live migration of a server with a port runs `destroy`, `share_ports` and `prepare_incoming` first.
-const MIGRATE: usize = 3;
+pub const MIGRATE: usize = 3;
 
 impl Lab {
     /// Starts a live migration to `h2`, holds this job of it, and returns the migration's path.

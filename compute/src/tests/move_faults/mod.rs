@@ -1,5 +1,6 @@
 //! Every job of every move is repeated, fails, is overtaken by a delete, or is the last before a host is cut off.
 
+mod copies;
 mod interruptions;
 mod lab;
 

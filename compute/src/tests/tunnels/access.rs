@@ -173,6 +173,8 @@ fn moving(server: &mut Server, kind: MigrationKind, host: &str) {
         state_before,
         has_arrived: false,
         retries: 0,
+        is_fenced: false,
+        interrupted: None,
     });
     details.epoch = epoch;
     if host == "b" {

@@ -1,0 +1,109 @@
+//! Requests that must not destroy the only good copy of a server's disks, or leave a volume with two writers.
+
+use serde_json::json;
+
+use super::interruptions::MIGRATE;
+use super::lab::{Fault, Lab, in_lab};
+use crate::model::guest::{Command, PowerState};
+use crate::model::server::Server;
+use crate::model::state::VmState;
+use crate::tests::moves::{admin, boot_with_devices, check_bindings, live_to, newest_migration, request};
+
+impl Lab {
+    async fn wipe(&self, host: &str, server: &Server) {
+        self.agent(host).link.execute(server.guest(false), Command::Destroy).await.unwrap();
+    }
+
+    /// A server whose live migration from `h1` has switched to `h2`, which is now down.
+    async fn strand(&self) -> String {
+        let id = boot_with_devices(&self.cloud, "h1").await;
+        self.inject(Fault::CutOff(MIGRATE, &["h2"]));
+        let server = admin(&self.cloud, &id, live_to("h2")).await;
+        assert_eq!((server.vm_state, server.second_host()), (VmState::Error, Some("h1")));
+        self.inject(Fault::None);
+        self.cloud.set_service("h2", json!({ "forced_down": true })).await;
+        id
+    }
+}
+
+#[tokio::test]
+async fn a_migration_cannot_end_on_a_host_that_has_lost_the_disks() {
+    in_lab(async |lab| {
+        for (wiped, refused, other, kept) in
+            [("h1", "revertResize", "confirmResize", "h2"), ("h2", "confirmResize", "revertResize", "h1")]
+        {
+            let (cloud, id) = (&lab.cloud, lab.cloud.boot_on("h1", json!({})).await);
+            lab.wipe(wiped, &admin(cloud, &id, json!({ "migrate": { "host": "h2" } })).await).await;
+            // The second time, the reconciler has restarted a lost guest on new disks.
+            for _ in 0..2 {
+                assert_eq!(admin(cloud, &id, json!({ refused: null })).await.vm_state, VmState::Resized);
+                lab.heal(&id).await;
+                assert!(lab.copies(&id).await.contains_key(kept), "{refused}");
+            }
+            assert_eq!(admin(cloud, &id, json!({ other: null })).await.vm_state, VmState::Active);
+            assert_eq!(Vec::from_iter(lab.copies(&id).await), [(kept, PowerState::Running)]);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_failed_evacuation_reopens_the_live_migration() {
+    in_lab(async |lab| {
+        for survivor in ["h2", "h1"] {
+            let (cloud, id) = (&lab.cloud, lab.strand().await);
+            lab.injector.script.lock().down.insert("h3");
+            let server = admin(cloud, &id, json!({ "evacuate": {} })).await;
+            assert_eq!((server.vm_state, server.second_host()), (VmState::Error, Some("h1")));
+            assert_eq!(newest_migration(cloud, &id).await["status"], "error");
+            if survivor == "h1" {
+                lab.wipe("h2", &server).await;
+            }
+            cloud.set_service("h2", json!({ "forced_down": false })).await;
+            lab.heal(&id).await;
+            let server = cloud.settled(&id).await;
+            assert_eq!((server.vm_state, server.second_host()), (VmState::Active, None));
+            assert_eq!(Vec::from_iter(lab.copies(&id).await), [(survivor, PowerState::Running)]);
+            assert!(lab.inject(Fault::None).contains(&"start".into()), "the guest needs its volume again");
+            check_bindings(cloud, &server, survivor).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_evacuation_replaces_the_copy_of_an_open_move_only_on_request() {
+    in_lab(async |lab| {
+        let (cloud, id) = (&lab.cloud, lab.strand().await);
+        cloud.set_service("h3", json!({ "status": "disabled" })).await;
+        let reply = request(cloud, &id, json!({ "evacuate": {} })).await;
+        assert!(reply.status == 400 && reply.body.to_string().contains("h1 has disks"), "{reply:?}");
+        let server = admin(cloud, &id, json!({ "evacuate": { "host": "h1" } })).await;
+        assert_eq!((server.vm_state, server.uses_host("h2")), (VmState::Stopped, false));
+        lab.heal(&id).await;
+        assert_eq!(Vec::from_iter(lab.copies(&id).await), [("h1", PowerState::Shutdown)]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_with_a_shared_volume_socket_is_evacuated_only_after_a_cold_migration() {
+    in_lab(async |lab| {
+        let (cloud, id) = (&lab.cloud, boot_with_devices(&lab.cloud, "h1").await);
+        let mut edit = cloud.compute.edit(&id.as_str().into()).await.unwrap();
+        let connection = edit.server.details.volumes[0].connection.as_mut().unwrap();
+        connection.socket.set_file_name(format!("{}.sock", connection.export));
+        edit.save().await.unwrap();
+        let evacuate = json!({ "evacuate": { "host": "h3" } });
+        cloud.set_service("h1", json!({ "forced_down": true })).await;
+        let reply = request(cloud, &id, evacuate.clone()).await;
+        assert!(reply.status == 409 && reply.body.to_string().contains("shared socket"), "{reply:?}");
+
+        cloud.set_service("h1", json!({ "forced_down": false })).await;
+        admin(cloud, &id, json!({ "migrate": { "host": "h2" } })).await;
+        admin(cloud, &id, json!({ "confirmResize": null })).await;
+        cloud.set_service("h2", json!({ "forced_down": true })).await;
+        assert_eq!(admin(cloud, &id, evacuate).await.host.as_deref(), Some("h3"));
+    })
+    .await;
+}
