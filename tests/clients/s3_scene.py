@@ -6,7 +6,7 @@ import urllib.parse
 
 import botocore.serialize
 import botocore.session
-from signing import UNSIGNED
+from signing import UNSIGNED, Signer
 
 MODEL = botocore.session.get_session().get_service_model("s3")
 SERIALIZER = botocore.serialize.create_serializer("rest-xml", include_validation=False)
@@ -33,8 +33,8 @@ def element(response, name):
 class Scene:
     """A versioned bucket with two versions of `k`, the multipart object `dir/other`, and an upload of `k`."""
 
-    def __init__(self, signer):
-        self.signer = signer
+    def __init__(self, endpoint):
+        self.endpoint = endpoint
         self.bucket = f"model-{next(NUMBERS):04}"
         self.empty_bucket, self.new_bucket = f"{self.bucket}-empty", f"{self.bucket}-new"
         self.create("PUT", "", b"<CreateBucketConfiguration><Tags><Tag><Key>bucket-tag</Key></Tag></Tags>"
@@ -86,6 +86,11 @@ class Scene:
 
     def normalize(self, text):
         return VOLATILE.sub("", text).replace(self.bucket, "BUCKET")
+
+    @property
+    def signer(self):
+        """A new one each time, because a scene can outlive the time that a signer signs with."""
+        return Signer(self.endpoint)
 
     def call(self, operation, arguments, presigned=False):
         """Sends an operation. A presigned request carries its x-amz-* headers in the query."""

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from s3_expected import FIXED, FUTURE, MEMBERS, OPERATIONS, TESTED_ELSEWHERE, Expected
 from s3_scene import MODEL, Scene, element, text_of
-from signing import Signer
 
 SCALARS = {"blob": b"value", "boolean": True, "integer": 1, "long": 1, "string": "value", "timestamp": FUTURE}
 
@@ -63,9 +62,9 @@ class Outcome:
 class Runner:
     """Runs requests, each against a scene in its initial state."""
 
-    def __init__(self, signer):
-        self.signer = signer
-        self.scene = Scene(signer)
+    def __init__(self, endpoint):
+        self.endpoint = endpoint
+        self.scene = Scene(endpoint)
 
     def run(self, operation, path=(), expected=None, presigned=False):
         """Sends an operation's basic request, changed by `expected.also` and with the member at `path` set."""
@@ -84,20 +83,20 @@ class Runner:
             return Outcome(response.status, response.code, text)
         state = scene.state()
         if state != scene.initial:
-            self.scene = Scene(self.signer)
+            self.scene = Scene(self.endpoint)
         return Outcome(response.status, response.code, text + state)
 
     def verify_unchanged(self):
         scene, state = self.scene, self.scene.state()
         if state != scene.initial:
             # Later tests should not fail for the same reason.
-            self.scene = Scene(self.signer)
+            self.scene = Scene(self.endpoint)
         assert state == scene.initial
 
 
 @pytest.fixture(scope="module")
 def runner(store):
-    return Runner(Signer(store.endpoints["s3"]))
+    return Runner(store.endpoints["s3"])
 
 
 def check(expected, outcome, without, label):

@@ -80,7 +80,9 @@ def test_a_volume_is_changed(openstack, become, volume):
     assert shown["properties"] == {"a": "b", "c": "d", "readonly": "True"}
     assert shown["volume_image_metadata"] == {"os_distro": "debian"}
     openstack("volume", "unset", "--property", "a", "--image-property", "os_distro", volume, prints=False)
-    openstack("volume", "set", "--read-write", "--non-bootable", "--size", "2", volume, prints=False)
+    openstack("volume", "set", "--read-write", "--non-bootable", volume, prints=False)
+    # In one command, the client would change the mode while the volume is extending.
+    openstack("volume", "set", "--size", "2", volume, prints=False)
     shown = become("volume", "show", volume)
     assert (shown["size"], shown["bootable"]) == (2, False)
     assert shown["properties"] == {"c": "d", "readonly": "False"}
