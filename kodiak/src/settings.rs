@@ -365,6 +365,10 @@ impl Settings {
             ensure!(!seen.contains(&name), "duplicate name {policy} in proxy.swift.policies");
             seen.push(name);
         }
+        self.check_users()
+    }
+
+    fn check_users(&self) -> Result<()> {
         for user in &self.users {
             let whole = |name: &str| !name.is_empty() && !name.contains([':', '/', ',']);
             if !whole(&user.account) || !whole(&user.name) {
