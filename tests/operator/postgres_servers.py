@@ -36,6 +36,7 @@ class Server:
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://kodiak@{self.address}/postgres"
         self._process: subprocess.Popen[bytes] | None = None
+        self._crash_signal = signal.SIGQUIT
 
     def start_primary(self) -> None:
         self._run("initdb", "-D", "data", "-U", "kodiak", "-A", "trust", "-E", "UTF8", "--locale=C.UTF-8", "--no-sync")
@@ -57,12 +58,14 @@ class Server:
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
             f"auth_type = trust\nauth_file = users.txt\n{settings}\n"
         )
+        # PgBouncer has no handler for SIGQUIT, which a shell's background job ignores.
+        self._crash_signal = signal.SIGKILL
         self._start(pgbouncer() or "pgbouncer", "pgbouncer.ini")
 
     def crash(self) -> None:
         """Stops the server without a checkpoint."""
         if self._process:
-            self._process.send_signal(signal.SIGQUIT)
+            self._process.send_signal(self._crash_signal)
             self._process.wait(TIMEOUT)
 
     def _start_postgres(self) -> None:

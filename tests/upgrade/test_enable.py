@@ -7,11 +7,7 @@ from harness.client import Api
 
 
 @pytest.mark.once
-def test_enable_adds_compute_and_network(deployment, runner, scenario):
-    if scenario.fixture.is_cluster:
-        with pytest.raises(RuntimeError, match="only a single node"):
-            deployment.first.cli("enable", "network")
-        return
+def test_enable_adds_compute_and_network(deployment, runner):
     assert not deployment.first.endpoints().keys() & {"compute", "network", "dashboard"}
     deployment.first.cli("enable", "network", "compute", "dashboard")
 
