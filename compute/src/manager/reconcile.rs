@@ -72,7 +72,9 @@ impl Compute {
     }
 
     async fn record_heartbeat(&self, db: &mut Write, report: Option<&Report>) -> Result<()> {
-        let (name, node) = (&self.settings.host, Some(self.node.name.as_str()));
+        // A standalone node records no name, because converting it to a cluster may rename it.
+        let node = Some(if self.node.is_member { self.node.name.as_str() } else { "" });
+        let name = &self.settings.host;
         for role in self.services() {
             match (role, report) {
                 (Role::Compute, Some(report)) => store::hosts::record_report(db, name, node, report).await?,
@@ -97,7 +99,8 @@ impl Compute {
             store::hosts::state(&mut db, name).await?.is_some_and(|state| state.host.servers > 0);
         for service in store::hosts::services_on(&mut db, name).await? {
             let is_in_use = has_servers || heartbeat::is_up(service.updated_at);
-            match service.node.filter(|node| self.node.is_member && *node != self.node.name) {
+            let is_other = |node: &String| self.node.is_member && !node.is_empty() && *node != self.node.name;
+            match service.node.filter(is_other) {
                 Some(_) if roles.is_empty() => {}
                 Some(node) if is_in_use => {
                     return Err(Error::Invalid(format!(

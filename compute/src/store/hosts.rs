@@ -205,9 +205,11 @@ pub async fn services_on(db: &mut Connection, host: &str) -> Result<Vec<Service>
 /// Refuses a name for a joined host if a control node uses it.
 pub async fn check_name_is_free(db: &mut Connection, name: &str) -> Result<()> {
     match services_on(db, name).await?.into_iter().find_map(|service| service.node) {
-        Some(node) => Err(Error::Conflict(format!(
-            "The name {name} is the compute.host of the control node {node}. Choose another name."
-        ))),
+        Some(node) => {
+            let owner = format!("the control node {node}");
+            let message = format!("The name {name} is the compute.host of {}.", owner.trim_end());
+            Err(Error::Conflict(format!("{message} Choose another name.")))
+        }
         None => Ok(()),
     }
 }
