@@ -175,6 +175,10 @@ impl From<sqlx::Error> for Error {
             sqlx::Error::Database(error) if matches!(error.code().as_deref(), Some("13" | "53100")) => {
                 Error::Full("for the database")
             }
+            // PostgreSQL rejects NUL as an invalid byte sequence. All other text is valid UTF-8.
+            sqlx::Error::Database(error) if error.code().as_deref() == Some("22021") => Error::invalid(
+                "The request contains a NUL character, which the database cannot store. Remove it.",
+            ),
             error => Error::internal(error),
         }
     }

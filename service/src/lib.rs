@@ -7,6 +7,7 @@
 //! - [`routes`] is the table of a service: method, path, rule, handler. [`context`] says who asks, by a token that a
 //!   [`context::Verifier`] has checked, which is identity in this process or a [`keystone`] elsewhere; [`delegation`] by whose leave, [`policy`] whether they may.
 //! - [`body`] and [`page`] read what was sent: JSON with precise complaints, filters, sort keys, limit and marker.
+//!   [`unsupported`] refuses documented input that a service does not implement.
 //! - [`call`] and [`fields`] parse what the project-based APIs have in common. [`peer`] calls other services, and
 //!   [`heartbeat`] runs periodic work.
 //! - [`db`] is SQLite or PostgreSQL behind queries that are written once.
@@ -50,6 +51,7 @@ pub mod routes;
 pub mod serve;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod unsupported;
 pub mod vault;
 pub mod version;
 

@@ -62,6 +62,29 @@ impl<R: Record> Select<R> {
         self
     }
 
+    /// Only rows that one of `parts` returns. Each part keeps its own order and limit, so each can use its own index.
+    pub fn among(self, parts: Vec<Select<R>>) -> Select<R> {
+        let (mut queries, mut values) = (Vec::new(), Vec::new());
+        for part in parts {
+            // `and` numbers the placeholders again.
+            let pieces = part.conditions.split('$').enumerate().map(|(at, piece)| match at {
+                0 => piece,
+                _ => piece.trim_start_matches(|letter: char| letter.is_ascii_digit()),
+            });
+            let conditions = pieces.collect::<Vec<_>>().join("?");
+            let limit = part.limit.map(|limit| format!(" LIMIT {limit}")).unwrap_or_default();
+            let (table, order) = (R::TABLE, part.order);
+            queries.push(format!(
+                "SELECT id FROM (SELECT id FROM {table} WHERE {conditions} ORDER BY {order}{limit}) AS part"
+            ));
+            values.extend(part.values);
+        }
+        if queries.is_empty() {
+            return self.and("1 = 0", values);
+        }
+        self.and(&format!("id IN ({})", queries.join(" UNION ALL ")), values)
+    }
+
     /// In this order, in SQL.
     pub fn order(mut self, order: String) -> Select<R> {
         self.order = order;
