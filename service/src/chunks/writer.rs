@@ -1,12 +1,14 @@
 //! Bytes on their way in.
 
 use std::ops::Range;
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::store::Name;
 use super::{Chunks, Key, LEASE, codec, store};
@@ -21,6 +23,8 @@ const AT_ONCE: usize = 16 << 20;
 const QUICK: usize = 256 << 10;
 /// Ranges that are shared at once: those that wait for the database together share a transaction.
 const RANGES: usize = 32;
+/// How often the lease is renewed.
+const RENEWAL: Duration = Duration::from_secs(LEASE.as_secs() / 6);
 /// Positions of such a range.
 pub(super) const LONGEST: u64 = 1000;
 
@@ -200,7 +204,13 @@ impl Writer {
         }
         self.drain((AT_ONCE / self.gathered.size).clamp(4, 16) - 1).await?;
         let (chunks, key, place) = (self.chunks.clone(), self.key.clone(), (self.id.clone(), position));
-        let permit = chunks.0.places.clone().acquire_owned().await.map_err(Error::internal)?;
+        let mut permit = pin!(chunks.0.places.clone().acquire_owned());
+        let permit = loop {
+            match timeout(RENEWAL, &mut permit).await {
+                Ok(permit) => break permit.map_err(Error::internal)?,
+                Err(_) => self.renew().await?,
+            }
+        };
         self.storing.spawn(async move {
             let _permit = permit;
             let digest = digest(&bytes, key.as_ref()).await?;
@@ -218,15 +228,17 @@ impl Writer {
     /// Waits until at most `left` chunks are under way. The first error ends the writer.
     async fn drain(&mut self, left: usize) -> Result<()> {
         while self.storing.len() > left {
-            if let Some(stored) = self.storing.join_next().await {
+            if let Ok(Some(stored)) = timeout(RENEWAL, self.storing.join_next()).await {
                 stored.map_err(Error::internal)??;
             }
+            // On a slow link, the wait can be longer than the lease.
+            self.renew().await?;
         }
         Ok(())
     }
 
     pub(super) async fn renew(&mut self) -> Result<()> {
-        if self.renewed.elapsed() < LEASE / 6 {
+        if self.renewed.elapsed() < RENEWAL {
             return Ok(());
         }
         let renewed = self.chunks.0.db.group(self.id.clone(), |id, db| {
@@ -304,4 +316,40 @@ async fn store_called(
     let plain = bytes.len() == length;
     chunks.objects(&chunk.store)?.put(&chunks.name(&chunk), bytes).await?;
     Ok((chunk.id, Some(plain)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::chunks::ChunkSettings;
+    use crate::db::row;
+    use crate::testing::{MemoryObjects, on_each_database, until};
+
+    #[tokio::test]
+    async fn a_writer_renews_its_lease_while_it_waits_for_the_store() {
+        on_each_database(async |database| {
+            let objects = Arc::new(MemoryObjects::default());
+            let chunks = Chunks::open(ChunkSettings::default(), database.clone(), objects).await.unwrap();
+            let mut writer = chunks.write().await.unwrap();
+            let lease = async || {
+                let mut db = database.read().await.unwrap();
+                let found = row(&mut db, "SELECT until FROM manifests", values![]).await.unwrap();
+                found.unwrap().get::<i64>("until").unwrap()
+            };
+            let first = lease().await;
+            let (release, released) = tokio::sync::oneshot::channel::<()>();
+            writer.storing.spawn(async move { released.await.map_err(Error::internal) });
+            let (written, ()) = tokio::join!(writer.finish(), async {
+                tokio::time::pause();
+                tokio::time::advance(RENEWAL).await;
+                tokio::time::resume();
+                until(lease, |renewed| *renewed > first).await;
+                release.send(()).unwrap();
+            });
+            written.unwrap();
+        })
+        .await;
+    }
 }

@@ -1,5 +1,9 @@
 //! Stores beside the cloud's own: a bucket of any S3, or a folder, such as a share that is mounted.
 
+#[cfg(test)]
+mod s3_tests;
+mod uplink;
+
 use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,11 +19,14 @@ use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use serde::{Deserialize, Serialize};
 
+use self::uplink::UPLINK;
 use crate::error::{Error, Result};
 use crate::objects::Objects;
 
 /// For so long a request that fails is tried again. Whoever asks does so later if that is worth it.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// How long an S3 server may send nothing, when no upload is keeping it waiting.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A store elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +86,8 @@ fn region() -> String {
 /// An open one.
 pub struct Elsewhere {
     store: Box<dyn ObjectStore>,
+    /// The S3 client for uploads. It has no idle timeout, because the server sends nothing during an upload.
+    uploads: Option<Box<dyn ObjectStore>>,
     /// Whether it lists names in the order of their bytes.
     is_ordered: bool,
 }
@@ -90,21 +99,26 @@ impl Elsewhere {
             |error: &dyn fmt::Display| Error::invalid(format!("cannot open external store: {error}"));
         Ok(match settings {
             StoreSettings::S3(settings) => {
-                let store = s3(settings).map_err(|error| invalid(&error))?;
-                Elsewhere { store, is_ordered: true }
+                let options = ClientOptions::new().with_timeout_disabled();
+                let open = |options| s3(settings, options).map_err(|error| invalid(&error));
+                let store = open(options.clone().with_read_timeout(IDLE_TIMEOUT))?;
+                Elsewhere { store, uploads: Some(open(options)?), is_ordered: true }
             }
             StoreSettings::Folder { path } => {
                 let store = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(&error))?;
-                Elsewhere { store: Box::new(store.with_fsync(true)), is_ordered: false }
+                Elsewhere { store: Box::new(store.with_fsync(true)), uploads: None, is_ordered: false }
             }
         })
     }
 }
 
-fn s3(settings: &S3Settings) -> std::result::Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>> {
+fn s3(
+    settings: &S3Settings,
+    options: ClientOptions,
+) -> std::result::Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>> {
     // Whoever was first has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut options = ClientOptions::new().with_allow_http(settings.endpoint.starts_with("http://"));
+    let mut options = options.with_allow_http(settings.endpoint.starts_with("http://"));
     if let Some(file) = &settings.ca_file {
         for certificate in Certificate::from_pem_bundle(&std::fs::read(file)?)? {
             options = options.with_root_certificate(certificate);
@@ -118,6 +132,8 @@ fn s3(settings: &S3Settings) -> std::result::Result<Box<dyn ObjectStore>, Box<dy
         .with_access_key_id(&settings.access_key)
         .with_secret_access_key(settings.secret_key.expose())
         .with_client_options(options)
+        // Some providers lack DeleteObjects.
+        .with_disable_bulk_delete(true)
         .with_retry(retry);
     Ok(Box::new(store.build()?))
 }
@@ -143,7 +159,12 @@ fn store_failed(error: object_store::Error) -> Error {
 #[async_trait]
 impl Objects for Elsewhere {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        self.store.put(&Path::from(name), bytes.into()).await.map_err(store_failed)?;
+        let (path, size) = (Path::from(name), bytes.len() as u64);
+        let stored = match &self.uploads {
+            Some(store) => UPLINK.upload(size, store.put(&path, bytes.into())).await?,
+            None => self.store.put(&path, bytes.into()).await,
+        };
+        stored.map_err(store_failed)?;
         Ok(())
     }
 
@@ -161,6 +182,8 @@ impl Objects for Elsewhere {
 
     async fn delete(&self, name: &str) -> Result<()> {
         match self.store.delete(&Path::from(name)).await {
+            // A wrong bucket is no evidence that the object is gone.
+            Err(error) if error.to_string().contains("NoSuchBucket") => Err(store_failed(error)),
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(failed(name, error)),
         }
