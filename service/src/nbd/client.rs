@@ -26,6 +26,10 @@ const LONGEST_CHUNK: u32 = wire::LONGEST + 64;
 const PARTS: u64 = 1 << 30;
 /// Requests that wait to be sent; who has one more waits.
 const WAITING: usize = 16;
+/// Most replies to one option. Servers send at most four.
+const MAX_OPTION_REPLIES: usize = 64;
+/// Largest export, as in QEMU. Adding a request's length to an offset then cannot overflow.
+const MAX_SIZE: u64 = u64::MAX / 2;
 
 /// An export that is open. Dropped, it is closed.
 pub struct Client {
@@ -47,6 +51,8 @@ struct Asked {
     offset: u64,
     /// What is read, as it comes.
     data: Vec<u8>,
+    /// Bytes of `data` that the server has not sent yet.
+    missing: usize,
     /// Lengths of parts, and what they are.
     parts: Vec<(u32, u32)>,
     failure: Option<u32>,
@@ -94,13 +100,14 @@ where
 {
     requests.write_all(&wire::option(chosen, data)).await.map_err(Error::internal)?;
     let mut all = Vec::new();
-    loop {
+    for _ in 0..MAX_OPTION_REPLIES {
         match answered(replies).await? {
             (answer::ACK, _) => return Ok(Ok(all)),
             (answer::INFO | answer::CONTEXT, data) => all.push(data),
             (_, words) => return Ok(Err(String::from_utf8_lossy(&words).into_owned())),
         }
     }
+    Err(nonsense())
 }
 
 impl Client {
@@ -138,6 +145,9 @@ impl Client {
         let export = about.iter().find(|info| info.starts_with(&[0, 0]) && info.len() == 12);
         let mut export = &export.ok_or_else(nonsense)?[2..];
         let (size, flags) = (export.get_u64(), export.get_u16());
+        if size > MAX_SIZE {
+            return Err(nonsense());
+        }
         let waiting = Arc::new(Waiting(Mutex::new(Some(HashMap::new()))));
         let (kept, (sender, sent)) = (waiting.clone(), mpsc::channel(WAITING));
         let talking = tokio::spawn(async move {
@@ -171,8 +181,14 @@ impl Client {
         let length = u32::try_from(range.end - range.start).map_err(Error::internal)?;
         let (done, told) = oneshot::channel();
         let room = if command == command::READ { length as usize } else { 0 };
-        let asked =
-            Asked { offset: range.start, data: vec![0; room], parts: Vec::new(), failure: None, done };
+        let asked = Asked {
+            offset: range.start,
+            data: vec![0; room],
+            missing: room,
+            parts: Vec::new(),
+            failure: None,
+            done,
+        };
         let cookie = self.last.fetch_add(1, Ordering::Relaxed);
         self.waiting.0.lock().as_mut().ok_or_else(closed)?.insert(cookie, asked);
         let head = Request { flags: 0, command, cookie, offset: range.start, length }.to_bytes();
@@ -211,6 +227,7 @@ impl Waiting {
                     let mut asked = self.take(cookie)?;
                     if error == 0 {
                         replies.read_exact(&mut asked.data).await.map_err(Error::internal)?;
+                        asked.missing = 0;
                     } else {
                         asked.failure = Some(error);
                     }
@@ -255,6 +272,7 @@ impl Waiting {
 
 impl Asked {
     fn part(&mut self, offset: u64, length: u32) -> Result<&mut [u8]> {
+        self.missing = self.missing.checked_sub(length as usize).ok_or_else(nonsense)?;
         let at = offset.checked_sub(self.offset).and_then(|at| usize::try_from(at).ok());
         let part = at.and_then(|at| self.data.get_mut(at..at.checked_add(length as usize)?));
         part.ok_or_else(nonsense)
@@ -266,20 +284,27 @@ impl Asked {
                 let (offset, length) = (said.get_u64(), said.get_u32());
                 self.part(offset, length)?.fill(0);
             }
-            chunk::STATUS if said.len() >= 4 => {
+            // One context was negotiated, so there is one such chunk.
+            chunk::STATUS if said.len() >= 4 && self.parts.is_empty() => {
                 said.advance(4);
                 while said.len() >= 8 {
                     self.parts.push((said.get_u32(), said.get_u32()));
                 }
+                if self.parts.iter().any(|(length, _)| *length == 0) {
+                    return Err(nonsense());
+                }
             }
             kind if kind & chunk::ERROR != 0 && said.len() >= 4 => self.failure = Some(said.get_u32()),
-            _ => {}
+            chunk::NONE => {}
+            _ => return Err(nonsense()),
         }
         Ok(())
     }
 
     fn tell(self) {
         let told = match self.failure {
+            // The gap would pass for zeros.
+            None if self.missing > 0 => Err(nonsense()),
             None => Ok(Told { data: self.data, parts: self.parts }),
             Some(error) => Err(Error::internal(format!("the NBD server returned error {error}"))),
         };
@@ -340,7 +365,7 @@ impl Device for Client {
             }
             for (length, about) in parts {
                 if about & ZEROS == 0 {
-                    return Ok(at);
+                    return Ok(at.min(self.size));
                 }
                 at += u64::from(length);
             }

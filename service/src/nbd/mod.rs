@@ -4,6 +4,10 @@
 //! such a device whose bytes somebody else serves.
 
 mod client;
+#[cfg(test)]
+mod client_tests;
+#[doc(hidden)]
+pub mod fuzzing;
 mod session;
 #[cfg(test)]
 mod session_tests;

@@ -53,6 +53,7 @@ pub mod command {
 
 /// Kinds of chunks; those of errors have the highest bit.
 pub mod chunk {
+    pub const NONE: u16 = 0;
     pub const DATA: u16 = 1;
     pub const HOLE: u16 = 2;
     pub const STATUS: u16 = 5;

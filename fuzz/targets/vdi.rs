@@ -1,0 +1,6 @@
+//! Inspection and conversion of a VDI image.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    kodiak_image::fuzzing::vdi(data);
+});
