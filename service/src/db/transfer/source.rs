@@ -99,6 +99,8 @@ async fn read_tables(connection: &mut SqliteConnection) -> Result<Vec<Table>> {
         match (kind.as_str(), known) {
             ("table", _) => tables.push(read_table(connection, name, definition).await?),
             ("index", Some(position)) => tables[position].definition.push(definition),
+            // Triggers are written in one dialect. The service installs its own when it opens the copy.
+            ("trigger", Some(_)) if name.starts_with("kodiak_") => {}
             _ => return Err(TransferError::UnsupportedSchema(format!("{kind} {name}"))),
         }
     }
