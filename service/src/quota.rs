@@ -2,8 +2,14 @@
 //!
 //! Nothing is reserved, so nothing can leak: [`Quotas::check`] counts the rows themselves, in the transaction that adds one,
 //! and no other writer runs beside it.
+//!
+//! The first of these that exists is the limit: the project's [`unified`] limit, the project's quota, the registered
+//! limit, the default quota, and [`Resource::limit`].
+
+pub mod unified;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use http::StatusCode;
 
@@ -117,9 +123,10 @@ impl Quotas {
     }
 
     async fn refuse_excess(&self, db: &mut Write, project: &str, asked: Vec<(Counted, i64)>) -> Result<()> {
+        let limits = self.limits(db, project).await?;
         let mut excess = Vec::new();
         for (counted, asked) in asked {
-            let limit = self.limit(db, project, &counted).await?;
+            let limit = limits.of(&counted);
             // Making smaller is always allowed.
             if limit == UNLIMITED || asked <= 0 {
                 continue;
@@ -134,11 +141,26 @@ impl Quotas {
 
     /// All resources of a project.
     pub async fn usage(&self, db: &mut Connection, project: &str) -> Result<Vec<Usage>> {
+        let limits = self.limits(db, project).await?;
         let mut usages = Vec::new();
         for counted in self.counted(db).await? {
-            let limit = self.limit(db, project, &counted).await?;
+            let limit = limits.of(&counted);
             let used = counted.used(db, project).await?;
             usages.push(Usage { name: counted.name, limit, used });
+        }
+        Ok(usages)
+    }
+
+    /// As [`Quotas::usage`], but only the resources that have a limit. The others are not counted.
+    pub async fn limited_usage(&self, db: &mut Connection, project: &str) -> Result<Vec<Usage>> {
+        let limits = self.limits(db, project).await?;
+        let mut usages = Vec::new();
+        for counted in self.counted(db).await? {
+            let limit = limits.of(&counted);
+            if limit != UNLIMITED {
+                let used = counted.used(db, project).await?;
+                usages.push(Usage { name: counted.name, limit, used });
+            }
         }
         Ok(usages)
     }
@@ -166,6 +188,17 @@ impl Quotas {
         set(db, self.service, (project, name), limit).await
     }
 
+    /// [`Quotas::set`] for a client's request. Refuses a value that a unified limit would override.
+    pub async fn update(&self, db: &mut Write, project: &str, name: &str, limit: i64) -> Result<()> {
+        let limits = self.limits(db, project).await?;
+        match limits.unified(name, project.is_empty()) {
+            // Forms and Terraform send back the values that they have read.
+            Some(unified) if unified.amount == limit => Ok(()),
+            Some(unified) => Err(unified.overrides()),
+            None => self.set(db, project, name, Some(limit)).await,
+        }
+    }
+
     /// Gives a project the defaults again.
     pub async fn forget(&self, db: &mut Write, project: &str) -> Result<()> {
         let sql = "DELETE FROM quotas WHERE service = $1 AND project_id = $2";
@@ -178,23 +211,50 @@ impl Quotas {
         found.ok_or_else(|| no_quota(name))
     }
 
-    async fn limit(&self, db: &mut Connection, project: &str, counted: &Counted) -> Result<i64> {
-        let sql =
-            "SELECT hard_limit FROM quotas WHERE service = $1 AND project_id IN ($2, '') AND resource = $3
-            ORDER BY project_id DESC";
-        let set = rows(db, sql, values![self.service, project, &*counted.name]).await?;
-        Ok(set.first().map_or(Ok(counted.resource.limit), |row| row.get("hard_limit"))?)
+    async fn limits(&self, db: &mut Connection, project: &str) -> Result<Limits> {
+        let sql = "SELECT project_id, resource, hard_limit FROM quotas WHERE service = $1 AND project_id IN ($2, '')";
+        let unified = unified::load(db, self.service, project).await?;
+        let mut limits = Limits { unified, own: BTreeMap::new(), defaults: BTreeMap::new() };
+        for row in rows(db, sql, values![self.service, project]).await? {
+            let owner: String = row.get("project_id")?;
+            let set = if owner.is_empty() { &mut limits.defaults } else { &mut limits.own };
+            set.insert(row.get("resource")?, row.get("hard_limit")?);
+        }
+        Ok(limits)
     }
 }
 
-/// Sets a project's limit that identity was told of (`openstack limit create`), for the service of this type in the catalog. Services
-/// heed it whose state is in the same database; what is set last, there or here, holds.
+/// Everything that sets a limit for one project in one service.
+struct Limits {
+    unified: Vec<unified::Limit>,
+    /// The project's quotas.
+    own: BTreeMap<String, i64>,
+    /// The default quotas that an operator has set.
+    defaults: BTreeMap<String, i64>,
+}
+
+impl Limits {
+    fn unified(&self, name: &str, is_default: bool) -> Option<&unified::Limit> {
+        self.unified.iter().find(|limit| limit.quota == name && limit.is_default == is_default)
+    }
+
+    /// The limit that is enforced.
+    fn of(&self, counted: &Counted) -> i64 {
+        let name = &*counted.name;
+        let unified = |is_default| self.unified(name, is_default).map(|limit| limit.amount);
+        unified(false)
+            .or_else(|| self.own.get(name).copied())
+            .or_else(|| unified(true))
+            .or_else(|| self.defaults.get(name).copied())
+            .unwrap_or(counted.resource.limit)
+    }
+}
+
+/// Replaces a project's quota with its unified limit, for the service of this type in the catalog. Nodes of older
+/// versions read only this copy.
 pub async fn set_for(db: &mut Connection, kind: &str, of: (&str, &str), limit: Option<i64>) -> Result<()> {
-    let service = match kind {
-        "block-storage" | "block-store" | "volumev3" => "volume",
-        kind => kind,
-    };
-    set(db, service, of, limit).await
+    let (project, resource) = of;
+    set(db, unified::service_of(kind), (project, unified::quota_name(kind, resource)), limit).await
 }
 
 async fn set(

@@ -3,11 +3,12 @@
 use kodiak_service::db::{Connection, Record, Select};
 use kodiak_service::page::Filter;
 use kodiak_service::policy::Target;
+use kodiak_service::quota::unified;
 use kodiak_service::{Error, Result, quota};
 
 use super::resource::{check_name, insert};
 use super::{Change, Identity, Resource};
-use crate::model::{Domain, Limit, Project, Region, RegisteredLimit, Service};
+use crate::model::{Domain, Endpoint, Limit, Project, Region, RegisteredLimit, Service};
 
 /// Name and description of the model, for services that ask how limits work together.
 pub const MODEL: (&str, &str) =
@@ -25,6 +26,7 @@ impl Resource for RegisteredLimit {
     async fn check(&mut self, before: Option<&RegisteredLimit>, db: &mut Change) -> Result<()> {
         check_amount("default_limit", self.default_limit)?;
         check_resource(db, self.of()).await?;
+        check_enforceable(db, self.of(), None).await?;
         match before {
             Some(before) if before.of() != self.of() => before.check_unused(db).await,
             _ => Ok(()),
@@ -77,6 +79,7 @@ impl Resource for Limit {
                 let refused = "Only a limit's resource_limit and description can be changed.";
                 return Err(Error::invalid(refused));
             }
+            check_enforceable(db, self.of(), self.domain_id.as_deref()).await?;
             return self.tell_service(db, Some(self.resource_limit)).await;
         }
         let exists = match (&self.project_id, &self.domain_id) {
@@ -88,6 +91,7 @@ impl Resource for Limit {
             return Err(Error::invalid("Could not find the project or domain of the limit."));
         }
         check_resource(db, self.of()).await?;
+        check_enforceable(db, self.of(), self.domain_id.as_deref()).await?;
         match find::<RegisteredLimit>(db, self.of()).await? {
             Some(_) => self.tell_service(db, Some(self.resource_limit)).await,
             None => {
@@ -106,6 +110,9 @@ impl Limit {
     async fn tell_service(&self, db: &mut Connection, limit: Option<i64>) -> Result<()> {
         let Some(project) = &self.project_id else { return Ok(()) };
         let Some(service) = Service::get(db, &self.service_id).await? else { return Ok(()) };
+        if !unified::is_local(db, self.region_id.as_deref()).await? {
+            return Ok(());
+        }
         quota::set_for(db, &service.kind, (project, &self.resource_name), limit).await
     }
 
@@ -132,6 +139,33 @@ async fn check_resource(db: &mut Connection, (service, region, resource): Resour
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a limit that would have no effect on a service of this cloud. Other services read their limits themselves.
+async fn check_enforceable(db: &mut Connection, of: Resourced<'_>, domain: Option<&str>) -> Result<()> {
+    let (service, region, resource) = of;
+    let Some(Service { kind, .. }) = Service::get(db, service).await? else { return Ok(()) };
+    if !unified::is_enforced(db, &kind).await? {
+        return Ok(());
+    }
+    if let Some(region) = region
+        && !unified::is_local(db, Some(region)).await?
+    {
+        let endpoints = Select::<Endpoint>::new().equal("service_id", service).equal("region_id", region);
+        return match endpoints.first(db).await? {
+            Some(_) => Ok(()),
+            None => Err(Error::invalid(format!(
+                "Invalid region_id '{region}': the {kind} service has no endpoint there. Use {} or no region.",
+                unified::REGION
+            ))),
+        };
+    }
+    if let Some(domain) = domain {
+        return Err(Error::invalid(format!(
+            "Invalid domain_id '{domain}': the {kind} service does not enforce limits of domains. Set a limit for each project."
+        )));
+    }
+    unified::check_resource(db, &kind, resource).await
 }
 
 async fn find<R: Record>(db: &mut Connection, of: Resourced<'_>) -> Result<Option<R>> {

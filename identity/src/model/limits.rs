@@ -1,4 +1,4 @@
-//! How much of something a project may have. Services count by themselves: ours have a project's limits as quotas, others ask for them.
+//! How much of something a project may have. Each service counts its own usage: see `kodiak_service::quota`.
 
 use kodiak_service::record;
 use serde::{Deserialize, Serialize};

@@ -10,6 +10,7 @@ use kodiak_auth::Secret;
 use kodiak_identity::{Bootstrap, CatalogEntry, Identity};
 use kodiak_service::context::Verifier;
 use kodiak_service::db::Database;
+use kodiak_service::quota::unified::REGION;
 use kodiak_service::serve;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -25,8 +26,6 @@ use crate::endpoints::shell_word;
 use crate::roles::Role;
 use crate::settings::Settings;
 
-/// Region of the catalog.
-const REGION: &str = "RegionOne";
 /// For people: `. openrc`.
 pub const OPENRC: &str = "openrc";
 /// For `openstack --os-cloud kodiak`.
