@@ -101,7 +101,11 @@ impl Networks {
         let routes = routes();
         let document = openapi::document("Network", "2.0", routes.table());
         let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
-        let router = routes.into_router(self.clone(), gate).layer(axum::middleware::from_fn(api::refuse_nul));
+        let unseen = api::Unseen { service: self.clone(), gate: gate.clone() };
+        let router = routes
+            .into_router(self.clone(), gate)
+            .layer(axum::middleware::from_fn_with_state(unseen, api::hide_unseen))
+            .layer(axum::middleware::from_fn(api::refuse_nul));
         Ok(framed(router, frame))
     }
 

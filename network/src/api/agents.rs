@@ -3,17 +3,34 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use kodiak_service::call::{Caller, of};
-use kodiak_service::{Error, Result, Routes, heartbeat};
+use kodiak_service::{Result, Routes, heartbeat};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::crud::only_fields;
+use super::in_memory::Collection;
 use super::views::Time;
 use super::wrap;
 use crate::model::{Agent, AgentId, not_found};
 use crate::{Driver, Networks, store};
 
+const AGENTS: Collection = Collection {
+    plural: "agents",
+    key: "id",
+    attributes: &[
+        "admin_state_up",
+        "agent_type",
+        "alive",
+        "availability_zone",
+        "binary",
+        "description",
+        "host",
+        "topic",
+    ],
+};
+
 pub fn routes() -> Routes<Networks> {
-    Routes::new().get("/v2.0/agents", "list_agents", list).get("/v2.0/agents/{id}", "get_agent", show)
+    Routes::new().get("/v2.0/agents", "list_agents", list).get("/v2.0/agents/{id}", "list_agents", show)
 }
 
 #[derive(Serialize)]
@@ -67,26 +84,17 @@ fn view(agent: Agent, driver: Driver) -> AgentView {
     }
 }
 
+fn sees_agents(caller: &Caller) -> bool {
+    caller.context.passes("get_agent", &of(caller.project().unwrap_or_default()))
+}
+
 async fn list(State(service): State<Networks>, caller: Caller) -> Result<Json<Value>> {
     caller.permit()?;
     let mut agents = Vec::new();
-    if caller.context.passes("get_agent", &of(caller.project().unwrap_or_default())) {
-        for agent in store::agents(&mut *service.db.read().await?).await? {
-            agents.push(
-                serde_json::to_value(view(agent, service.settings.primary())).map_err(Error::internal)?,
-            );
-        }
+    if sees_agents(&caller) {
+        agents = store::agents(&mut *service.db.read().await?).await?;
     }
-    let matches = |agent: &Value, name: &str| {
-        caller.query.all(name).any(|wanted| match &agent[name] {
-            Value::Bool(flag) => wanted.eq_ignore_ascii_case(&flag.to_string()),
-            other => other == wanted,
-        })
-    };
-    agents.retain(|agent| {
-        caller.query.pairs().all(|(name, _)| agent.get(name).is_none() || matches(agent, name))
-    });
-    wrap("agents", agents)
+    AGENTS.respond(&caller, agents.into_iter().map(|agent| view(agent, service.settings.primary())))
 }
 
 async fn show(
@@ -94,8 +102,11 @@ async fn show(
     caller: Caller,
     Path(id): Path<AgentId>,
 ) -> Result<Json<Value>> {
+    let missing = || not_found("AgentNotFound", format!("Agent {id} could not be found."));
     caller.permit()?;
+    if !sees_agents(&caller) {
+        return Err(missing());
+    }
     let agent = store::agents(&mut *service.db.read().await?).await?.into_iter().find(|agent| agent.id == id);
-    let agent = agent.ok_or_else(|| not_found("AgentNotFound", format!("Agent {id} could not be found.")))?;
-    wrap("agent", view(agent, service.settings.primary()))
+    wrap("agent", only_fields(view(agent.ok_or_else(missing)?, service.settings.primary()), &caller.query)?)
 }

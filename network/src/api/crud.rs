@@ -17,7 +17,7 @@ use super::views::Viewed;
 use super::{reader, without_nul, wrap};
 use crate::Networks;
 use crate::manager::input::{Text, clearable, set};
-use crate::manager::{self, Actor, Managed, parse, support};
+use crate::manager::{self, Actor, Managed, parse, support, unsupported};
 use crate::model::{Meta, Resource, invalid};
 use crate::store::listing::{self, Listed, Page};
 use crate::store::{self, Persistent};
@@ -37,6 +37,13 @@ pub async fn list<R: Listed + Viewed>(
 ) -> Result<Json<Value>> {
     caller.permit()?;
     let actor = Actor::of(&caller, &service.settings)?;
+    if let Some((prefix, rule)) = R::RESTRICTED {
+        let mut used =
+            caller.query.pairs().map(|(name, value)| if name == "sort_key" { value } else { name });
+        if used.any(|name| name.starts_with(prefix)) && !actor.may(rule, actor.scope().unwrap_or_default()) {
+            return Err(Error::Forbidden(rule.into()));
+        }
+    }
     let mut db = service.db.read().await?;
     let page = listing::page::<R>(&mut db, actor.scope(), &caller.query).await?;
     let links = page_links(&caller, &page);
@@ -66,7 +73,7 @@ fn page_links<R: Resource>(caller: &Caller, page: &Page<R>) -> Vec<Link> {
 }
 
 /// Applies `fields=`.
-fn only_fields(view: impl Serialize, query: &Query) -> Result<Value> {
+pub fn only_fields(view: impl Serialize, query: &Query) -> Result<Value> {
     let mut view = serde_json::to_value(view).map_err(Error::internal)?;
     if let Some(attributes) =
         view.as_object_mut().filter(|_| query.all("fields").any(|name| !name.is_empty()))
@@ -91,10 +98,16 @@ pub async fn readable<R: Persistent>(db: &mut Connection, caller: &Caller, id: &
     store::find(db, reader(caller)?, id).await
 }
 
-/// A resource that the route's rule lets the caller change.
-pub async fn writable<R: Persistent>(db: &mut Write, caller: &Caller, id: &str) -> Result<R> {
+/// A resource that the route's rule lets the caller change, at the revision that `If-Match` names.
+pub async fn writable<R: Persistent>(
+    db: &mut Write,
+    caller: &Caller,
+    id: &str,
+    headers: &HeaderMap,
+) -> Result<R> {
     let resource: R = store::find(db, Actor::scope_of(caller)?, id).await?;
     caller.context.permit(&of(resource.project()))?;
+    check_revision(headers, resource.meta())?;
     Ok(resource)
 }
 
@@ -178,6 +191,7 @@ pub async fn create<R: Managed + Viewed>(
         let mut meta = Meta::new(&take_project(&mut attributes, &caller)?, "");
         R::NEEDS.map_or(Ok(()), |feature| support::require(&service.settings, true, feature))?;
         take_labels(&mut attributes, R::HAS_NAME, &mut meta)?;
+        unsupported::take(R::NAMES.singular, &mut attributes)?;
         requests.push((meta, parse(attributes)?));
     }
     let creation = Creation::<R> { actor, requests, is_bulk };
@@ -210,7 +224,7 @@ async fn create_all<R: Managed + Viewed>(creation: &Creation<R>, db: &mut Write)
 }
 
 /// Honours `If-Match: revision_number=N`.
-pub fn check_revision(headers: &HeaderMap, meta: &Meta) -> Result<()> {
+fn check_revision(headers: &HeaderMap, meta: &Meta) -> Result<()> {
     for header in headers.get_all(IF_MATCH) {
         let expected =
             header.to_str().ok().and_then(|text| text.strip_prefix("revision_number=")?.parse::<i64>().ok());
@@ -239,10 +253,10 @@ pub async fn update<R: Managed + Viewed>(
     let actor = Actor::of(&caller, &service.settings)?;
     let mut attributes = unwrap(without_nul(body)?, R::NAMES.singular)?;
     let mut db = service.db.write().await?;
-    let before: R = writable(&mut db, &caller, &id).await?;
-    check_revision(&headers, before.meta())?;
+    let before: R = writable(&mut db, &caller, &id, &headers).await?;
     let mut resource = before.clone();
     take_labels(&mut attributes, R::HAS_NAME, resource.meta_mut())?;
+    unsupported::take(R::NAMES.singular, &mut attributes)?;
     resource.change(&mut db, &actor, &before, parse(attributes)?).await?;
     store::save(&mut db, &mut resource).await?;
     let response = respond(&mut db, &actor, resource, &caller.query).await?;
@@ -257,8 +271,7 @@ pub async fn delete<R: Managed>(
     headers: HeaderMap,
 ) -> Result<StatusCode> {
     let mut db = service.db.write().await?;
-    let resource: R = writable(&mut db, &caller, &id).await?;
-    check_revision(&headers, resource.meta())?;
+    let resource: R = writable(&mut db, &caller, &id, &headers).await?;
     resource.check_delete(&Actor::of(&caller, &service.settings)?)?;
     manager::delete(&mut db, &resource).await?;
     service.commit(db).await?;

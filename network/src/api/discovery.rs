@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::crud::Link;
+use super::in_memory::Collection;
 use super::wrap;
 use crate::model::{Feature, not_found};
 use crate::{Networks, Settings};
@@ -126,7 +127,8 @@ fn all_extensions(settings: &Settings) -> impl Iterator<Item = Extension> {
 
 async fn extensions(State(service): State<Networks>, caller: Caller) -> Result<Json<Value>> {
     caller.permit()?;
-    wrap("extensions", all_extensions(&service.settings).collect::<Vec<_>>())
+    Collection { plural: "extensions", key: "alias", attributes: &["name"] }
+        .respond(&caller, all_extensions(&service.settings))
 }
 
 async fn extension(
@@ -154,5 +156,7 @@ async fn providers(State(service): State<Networks>, caller: Caller) -> Result<Js
     caller.permit()?;
     let router =
         Provider { service_type: "L3_ROUTER_NAT", name: service.settings.primary().name(), default: true };
-    wrap("service_providers", service.settings.supports(Feature::Routers).then_some(router).as_slice())
+    let providers =
+        Collection { plural: "service_providers", key: "name", attributes: &["service_type", "default"] };
+    providers.respond(&caller, service.settings.supports(Feature::Routers).then_some(router))
 }

@@ -3,9 +3,11 @@
 mod agents;
 mod crud;
 mod discovery;
+mod in_memory;
 mod quotas;
 mod routers;
 mod tags;
+mod unseen;
 mod views;
 
 use axum::extract::{Request, State};
@@ -16,6 +18,8 @@ use kodiak_service::call::Caller;
 use kodiak_service::{Error, Result, Routes};
 use serde::Serialize;
 use serde_json::Value;
+
+pub use unseen::{Unseen, hide_unseen};
 
 use crate::Networks;
 use crate::manager::{Actor, security_groups};

@@ -15,6 +15,8 @@ use kodiak_service::{Result, Routes};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::crud::only_fields;
+use super::in_memory::Collection;
 use super::wrap;
 use crate::Networks;
 use crate::manager::parse;
@@ -54,7 +56,7 @@ async fn list(State(service): State<Networks>, caller: Caller) -> Result<Json<Va
         let limits = limits(&mut db, &project_id).await?;
         all.push(ProjectLimits { tenant_id: project_id.clone(), project_id, limits });
     }
-    wrap("quotas", all)
+    Collection { plural: "quotas", key: "project_id", attributes: &["tenant_id"] }.respond(&caller, all)
 }
 
 async fn show(
@@ -63,7 +65,7 @@ async fn show(
     Path(project): Path<String>,
 ) -> Result<Json<Value>> {
     caller.context.permit(&of(&project))?;
-    wrap("quota", limits(&mut *service.db.read().await?, &project).await?)
+    wrap("quota", only_fields(limits(&mut *service.db.read().await?, &project).await?, &caller.query)?)
 }
 
 async fn defaults(
@@ -72,7 +74,7 @@ async fn defaults(
     Path(project): Path<String>,
 ) -> Result<Json<Value>> {
     caller.context.permit(&of(&project))?;
-    wrap("quota", limits(&mut *service.db.read().await?, "").await?)
+    wrap("quota", only_fields(limits(&mut *service.db.read().await?, "").await?, &caller.query)?)
 }
 
 #[derive(Serialize)]
@@ -92,7 +94,7 @@ async fn details(
     let usages = QUOTAS.usage(&mut *service.db.read().await?, &project).await?.into_iter();
     let details =
         usages.map(|usage| (usage.name, Detail { limit: usage.limit, used: usage.used, reserved: 0 }));
-    wrap("quota", details.collect::<BTreeMap<_, _>>())
+    wrap("quota", only_fields(details.collect::<BTreeMap<_, _>>(), &caller.query)?)
 }
 
 #[derive(Deserialize)]
@@ -116,7 +118,7 @@ async fn update(
     let request: QuotaUpdate = parse(unwrap(body, "quota")?)?;
     let mut db = service.db.write().await?;
     for (name, limit) in &request.limits {
-        QUOTAS.set(&mut db, &project, name, Some(limit.0)).await?;
+        QUOTAS.update(&mut db, &project, name, limit.0).await?;
     }
     for usage in QUOTAS.usage(&mut db, &project).await? {
         let is_checked =

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use http::HeaderMap;
 use kodiak_service::body::{Attributes, Body, unwrap};
 use kodiak_service::call::Caller;
 use kodiak_service::{Result, Routes};
@@ -56,10 +57,11 @@ async fn change_interface<const ADD: bool>(
     State(service): State<Networks>,
     caller: Caller,
     Path(id): Path<String>,
+    headers: HeaderMap,
     Body(body): Body<Attributes>,
 ) -> Result<Json<InterfaceView>> {
     let mut db = service.db.write().await?;
-    let mut router: Router = writable(&mut db, &caller, &id).await?;
+    let mut router: Router = writable(&mut db, &caller, &id, &headers).await?;
     let request = parse(without_nul(body)?)?;
     let port = match ADD {
         true => {
@@ -83,10 +85,11 @@ async fn change_routes<const ADD: bool>(
     State(service): State<Networks>,
     caller: Caller,
     Path(id): Path<String>,
+    headers: HeaderMap,
     Body(body): Body<Attributes>,
 ) -> Result<Json<Value>> {
     let mut db = service.db.write().await?;
-    let mut router: Router = writable(&mut db, &caller, &id).await?;
+    let mut router: Router = writable(&mut db, &caller, &id, &headers).await?;
     let given = parse::<RouteList>(unwrap(body, "router")?)?.routes;
     let mut routes = router.routes.0.clone();
     routes.retain(|route| !given.contains(route));

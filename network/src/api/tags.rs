@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use kodiak_service::body::Body;
 use kodiak_service::call::Caller;
 use kodiak_service::{Error, Result};
@@ -62,10 +62,11 @@ async fn edit<R: Persistent>(
     service: &Networks,
     caller: &Caller,
     id: &str,
+    headers: &HeaderMap,
     edit: Edit,
 ) -> Result<Json<TagList>> {
     let mut db = service.db.write().await?;
-    let mut resource: R = writable(&mut db, caller, id).await?;
+    let mut resource: R = writable(&mut db, caller, id, headers).await?;
     edit.apply(&mut resource.meta_mut().tags.0)?;
     store::save(&mut db, &mut resource).await?;
     service.commit(db).await?;
@@ -94,31 +95,39 @@ pub async fn replace<R: Persistent>(
     service: State<Networks>,
     caller: Caller,
     Path(id): Path<String>,
+    headers: HeaderMap,
     Body(body): Body<TagList>,
 ) -> Result<Json<TagList>> {
-    edit::<R>(&service, &caller, &id, Edit::Replace(body.tags)).await
+    edit::<R>(&service, &caller, &id, &headers, Edit::Replace(body.tags)).await
 }
 
 pub async fn clear<R: Persistent>(
     service: State<Networks>,
     caller: Caller,
     Path(id): Path<String>,
+    headers: HeaderMap,
 ) -> Result<StatusCode> {
-    edit::<R>(&service, &caller, &id, Edit::Replace(BTreeSet::new())).await.map(|_| StatusCode::NO_CONTENT)
+    edit::<R>(&service, &caller, &id, &headers, Edit::Replace(BTreeSet::new()))
+        .await
+        .map(|_| StatusCode::NO_CONTENT)
 }
 
 pub async fn add<R: Persistent>(
     service: State<Networks>,
     caller: Caller,
     Path(path): Path<TagPath>,
+    headers: HeaderMap,
 ) -> Result<StatusCode> {
-    edit::<R>(&service, &caller, &path.id, Edit::Add(path.tag)).await.map(|_| StatusCode::CREATED)
+    edit::<R>(&service, &caller, &path.id, &headers, Edit::Add(path.tag)).await.map(|_| StatusCode::CREATED)
 }
 
 pub async fn remove<R: Persistent>(
     service: State<Networks>,
     caller: Caller,
     Path(path): Path<TagPath>,
+    headers: HeaderMap,
 ) -> Result<StatusCode> {
-    edit::<R>(&service, &caller, &path.id, Edit::Remove(path.tag)).await.map(|_| StatusCode::NO_CONTENT)
+    edit::<R>(&service, &caller, &path.id, &headers, Edit::Remove(path.tag))
+        .await
+        .map(|_| StatusCode::NO_CONTENT)
 }

@@ -4,6 +4,7 @@ use kodiak_service::Result;
 use kodiak_service::fields::{Flag, Whole};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use crate::model::invalid;
 
@@ -69,12 +70,18 @@ pub struct Unsupported;
 
 impl<'de> Deserialize<'de> for Unsupported {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Unsupported, D::Error> {
-        use serde_json::Value;
-        match Value::deserialize(from)? {
-            Value::Null | Value::Bool(false) => Ok(Unsupported),
-            Value::Array(list) if list.is_empty() => Ok(Unsupported),
-            Value::Object(map) if map.is_empty() => Ok(Unsupported),
-            _ => Err(D::Error::custom("this attribute is not supported")),
-        }
+        let is_unused = is_neutral(&Value::deserialize(from)?);
+        is_unused.then_some(Unsupported).ok_or_else(|| D::Error::custom("this attribute is not supported"))
+    }
+}
+
+/// Whether a value leaves a feature off.
+pub fn is_neutral(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(map) => map.is_empty(),
+        _ => false,
     }
 }

@@ -12,12 +12,14 @@ mod segments;
 mod subnet_pools;
 mod subnets;
 pub mod support;
+pub mod unsupported;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use kodiak_service::body::{Attributes, overlay};
 use kodiak_service::call::{Caller, of};
+use kodiak_service::context::Scope;
 use kodiak_service::db::{Connection, Write};
 use kodiak_service::{Context, Error, Result};
 use serde::de::DeserializeOwned;
@@ -61,6 +63,12 @@ impl Actor {
     /// The project that limits what the actor sees.
     pub fn scope(&self) -> Option<&str> {
         self.project.as_deref()
+    }
+
+    /// Whether the actor's token is for this project.
+    fn acts_in(&self, id: &str) -> bool {
+        let scope = self.context.as_ref().map(|context| &context.asker().scope);
+        matches!(scope, Some(Scope::Project { project, .. }) if project.id == id)
     }
 
     pub fn may(&self, rule: &str, project: &str) -> bool {

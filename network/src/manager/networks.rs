@@ -6,7 +6,7 @@ use kodiak_service::db::Write;
 use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
-use super::input::{Text, Unsupported, set_flag, set_number};
+use super::input::{Text, set_flag, set_number};
 use super::support::require;
 use super::{Actor, Managed, admit, delete, segments};
 use crate::Settings;
@@ -33,10 +33,43 @@ pub struct NewNetwork {
     pub physical_network: Option<Text>,
     #[serde(rename = "provider:segmentation_id")]
     pub segmentation_id: Option<Whole>,
-    #[serde(rename = "availability_zone_hints")]
-    pub _zones: Unsupported,
-    #[serde(rename = "is_default")]
-    pub _is_default: Unsupported,
+    /// Terraform names the provider attributes only in this form.
+    pub segments: Option<Vec<SegmentRequest>>,
+}
+
+/// Terraform sends an empty string or 0 for an attribute that is not set.
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SegmentRequest {
+    #[serde(rename = "provider:network_type")]
+    network_type: NetworkType,
+    #[serde(rename = "provider:physical_network")]
+    physical_network: Option<Text>,
+    #[serde(rename = "provider:segmentation_id")]
+    segmentation_id: Option<Whole>,
+}
+
+impl NewNetwork {
+    fn is_provider(&self) -> bool {
+        self.network_type.is_some() || self.physical_network.is_some() || self.segmentation_id.is_some()
+    }
+
+    /// Moves the only entry of `segments` to the provider attributes.
+    fn flattened(mut self) -> Result<NewNetwork> {
+        let mut segments = self.segments.take().unwrap_or_default();
+        let Some(segment) = segments.pop() else { return Ok(self) };
+        if !segments.is_empty() || self.is_provider() {
+            return Err(invalid(
+                "a network has one segment: send one entry in segments, or the provider attributes",
+            ));
+        }
+        Ok(NewNetwork {
+            network_type: Some(segment.network_type),
+            physical_network: segment.physical_network.filter(|name| !name.0.is_empty()),
+            segmentation_id: segment.segmentation_id.filter(|id| id.0 != 0),
+            ..self
+        })
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -48,8 +81,6 @@ pub struct NetworkUpdate {
     is_external: Option<Flag>,
     mtu: Option<Whole>,
     port_security_enabled: Option<Flag>,
-    #[serde(rename = "is_default")]
-    _is_default: Unsupported,
 }
 
 #[async_trait]
@@ -58,13 +89,10 @@ impl Managed for Network {
     type Update = NetworkUpdate;
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewNetwork) -> Result<Network> {
-        let project = &meta.project_id;
-        let is_provider = request.network_type.is_some()
-            || request.physical_network.is_some()
-            || request.segmentation_id.is_some();
+        let (project, request) = (&meta.project_id, request.flattened()?);
         actor.require_if(request.shared.0, "create_network:shared", project)?;
         actor.require_if(request.is_external.0, "create_network:router:external", project)?;
-        actor.require_if(is_provider, "create_network:provider", project)?;
+        actor.require_if(request.is_provider(), "create_network:provider", project)?;
         let settings = &*actor.settings;
         let network_type = segments::choose_type(settings, request.network_type)?;
         let is_secured = settings.supports(Feature::SecurityGroups);

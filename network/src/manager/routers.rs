@@ -25,8 +25,6 @@ pub struct RouterRequest {
     pub external_gateway_info: Option<GatewayRequest>,
     #[serde(deserialize_with = "clearable")]
     pub routes: Option<Vec<Route>>,
-    #[serde(rename = "availability_zone_hints")]
-    pub _zones: Unsupported,
 }
 
 /// An empty request removes the gateway.
@@ -36,6 +34,8 @@ pub struct GatewayRequest {
     pub network_id: Option<NetworkId>,
     pub enable_snat: Option<Flag>,
     pub external_fixed_ips: Option<Vec<IpRequest>>,
+    #[serde(rename = "qos_policy_id")]
+    pub _qos_policy: Unsupported,
 }
 
 #[derive(Default, Deserialize)]

@@ -7,7 +7,6 @@ use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::input::Unsupported;
 use super::{Actor, Managed, admit};
 use crate::model::{
     AddressOrCidr, Direction, Ethertype, Feature, Meta, Protocol, Resource, SecurityGroup, SecurityGroupId,
@@ -134,8 +133,6 @@ pub struct NewRule {
     port_range_max: Option<Whole>,
     remote_ip_prefix: Option<AddressOrCidr>,
     remote_group_id: Option<SecurityGroupId>,
-    #[serde(default, rename = "remote_address_group_id")]
-    _address_group: Unsupported,
 }
 
 #[async_trait]
@@ -147,6 +144,10 @@ impl Managed for SecurityRule {
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewRule) -> Result<SecurityRule> {
         let mut group: SecurityGroup = actor.find(db, &request.security_group_id).await?;
+        if meta.project_id != group.project() && !actor.acts_in(&meta.project_id) {
+            let (project, id) = (&meta.project_id, &group.id);
+            return Err(invalid(format!("project_id {project} is not the project of security group {id}")));
+        }
         let rule = SecurityRule {
             id: SecurityRuleId::random(),
             // The group's project must see every rule that applies to its ports.

@@ -77,6 +77,19 @@ pub async fn reserve(db: &mut Write, settings: &Settings, network: &mut Network)
     Ok(())
 }
 
+/// Tries a random id, which a disconnected host is unlikely to still have. Reads all ids only if that one is taken.
+async fn free_id(db: &mut Write, network: &Network, pool: IdRange) -> Result<i64> {
+    let start = rand::random_range(pool.first..=pool.last);
+    if !store::is_segment_in_use(db, network, start).await? {
+        return Ok(start);
+    }
+    let used = store::segmentation_ids(db, network.network_type, network.physical_network.as_deref()).await?;
+    pool.free_from(start, &used).ok_or_else(|| {
+        let message = format!("All segmentation ids of {pool} are in use. Configure a larger range.");
+        conflict("NoNetworkAvailable", message)
+    })
+}
+
 async fn choose_id(
     db: &mut Write,
     network: &mut Network,
@@ -84,18 +97,10 @@ async fn choose_id(
     pool: Option<IdRange>,
     taken: impl FnOnce(i64) -> Error,
 ) -> Result<()> {
-    let used = store::segmentation_ids(db, network.network_type, network.physical_network.as_deref()).await?;
     let id = match (network.segmentation_id, pool) {
-        (Some(id), _) if used.contains(&id) => return Err(taken(id)),
+        (Some(id), _) if store::is_segment_in_use(db, network, id).await? => return Err(taken(id)),
         (Some(id), _) if valid.contains(id) => id,
-        (None, Some(pool)) => {
-            // A random start makes it unlikely to reuse an id that a disconnected host still has.
-            let start = rand::random_range(pool.first..=pool.last);
-            pool.free_from(start, &used).ok_or_else(|| {
-                let message = format!("All segmentation ids of {pool} are in use. Configure a larger range.");
-                conflict("NoNetworkAvailable", message)
-            })?
-        }
+        (None, Some(pool)) => free_id(db, network, pool).await?,
         _ => {
             let IdRange { first, last } = valid;
             return Err(invalid(format!("provider:segmentation_id must be from {first} to {last}")));

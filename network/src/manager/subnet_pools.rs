@@ -6,7 +6,7 @@ use kodiak_service::db::{Stored, Write};
 use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
-use super::input::{Unsupported, nullable, set, set_flag, set_number};
+use super::input::{nullable, set, set_flag, set_number};
 use super::subnets::NewSubnet;
 use super::{Actor, Managed, admit};
 use crate::model::{
@@ -27,8 +27,6 @@ pub struct PoolRequest {
     default_quota: Option<Option<Whole>>,
     shared: Option<Flag>,
     is_default: Option<Flag>,
-    #[serde(rename = "address_scope_id")]
-    _address_scope: Unsupported,
 }
 
 #[async_trait]

@@ -7,7 +7,7 @@ use kodiak_service::db::{Stored, Write};
 use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
-use super::input::{Unsupported, check_list, clearable, nullable, set, set_flag};
+use super::input::{check_list, clearable, nullable, set, set_flag};
 use super::networks::MIN_IPV6_MTU;
 use super::support::require;
 use super::{Actor, Managed, addresses, admit, subnet_pools};
@@ -43,8 +43,6 @@ pub struct NewSubnet {
     pub enable_dhcp: Option<Flag>,
     pub ipv6_ra_mode: Option<Ipv6Mode>,
     pub ipv6_address_mode: Option<Ipv6Mode>,
-    #[serde(rename = "service_types")]
-    pub _service_types: Unsupported,
 }
 
 #[derive(Default, Deserialize)]
@@ -59,8 +57,6 @@ pub struct SubnetUpdate {
     #[serde(deserialize_with = "clearable")]
     host_routes: Option<Vec<Route>>,
     enable_dhcp: Option<Flag>,
-    #[serde(rename = "service_types")]
-    _service_types: Unsupported,
 }
 
 #[async_trait]

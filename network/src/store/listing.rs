@@ -8,7 +8,7 @@ use kodiak_service::fields::flag;
 use kodiak_service::page::{Filter, KEYSTONE, MAX_PAGE, Manner, Query};
 use kodiak_service::{Error, Result, values};
 
-use super::{OWN, Persistent, find, visible};
+use super::{Persistent, find, visible, visible_by};
 use crate::model::{
     AddressOrCidr, FloatingIp, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
 };
@@ -18,7 +18,7 @@ const MAX_VALUES: usize = 1000;
 const MAX_CONDITIONS: usize = 50;
 /// Filters that match few rows.
 const SELECTIVE: &[&str] =
-    &["id", "device_id", "port_id", "fixed_ips", "security_groups", "floating_ip_address"];
+    &["id", "device_id", "port_id", "fixed_ips", "security_groups", "floating_ip_address", "mac_address"];
 const NOT_FILTERS: &[&str] = &["fields", "limit", "marker", "page_reverse", "sort_key", "sort_dir"];
 
 #[derive(Clone, Copy)]
@@ -50,6 +50,8 @@ const COMMON: &[Field] = fields![
 
 pub trait Listed: Persistent {
     const FIELDS: &'static [Field];
+    /// A prefix of attributes, and the policy rule for reading them. Filtering or sorting by them needs it too.
+    const RESTRICTED: Option<(&'static str, &'static str)> = None;
 
     /// Applies a filter that is not a [`Field`].
     fn special(_select: Select<Self>, name: &str, _values: &[&str]) -> Result<Select<Self>> {
@@ -58,10 +60,12 @@ pub trait Listed: Persistent {
 }
 
 impl Listed for Network {
+    const RESTRICTED: Option<(&'static str, &'static str)> = Some(("provider:", "get_network:provider"));
     const FIELDS: &'static [Field] = fields![
         Flag "admin_state_up", Flag "shared", Flag "router:external" = "is_external", Integer "mtu",
         Flag "port_security_enabled", Text "status" = "'ACTIVE'", Text "provider:network_type" = "network_type",
         Text "provider:physical_network" = "physical_network", Integer "provider:segmentation_id" = "segmentation_id",
+        Flag "is_default" = "0", Flag "vlan_transparent" = "0",
     ];
 }
 
@@ -70,6 +74,8 @@ impl Listed for Subnet {
         Text "network_id", Text "subnetpool_id", Integer "ip_version", Address "cidr", Address "gateway_ip",
         Flag "enable_dhcp", Text "ipv6_ra_mode", Text "ipv6_address_mode",
         Flag "shared" = "(SELECT shared FROM networks WHERE networks.id = network_id)",
+        Flag "router:external" = "(SELECT is_external FROM networks WHERE networks.id = network_id)",
+        Flag "dns_publish_fixed_ip" = "0",
     ];
 }
 
@@ -81,6 +87,7 @@ impl Listed for SubnetPool {
 }
 
 impl Listed for Port {
+    const RESTRICTED: Option<(&'static str, &'static str)> = Some(("binding:host_id", "get_port:binding"));
     const FIELDS: &'static [Field] = fields![
         Text "network_id", Address "mac_address", Flag "admin_state_up", Text "status", Text "device_id",
         Text "device_owner", Text "binding:host_id" = "host_id", Flag "port_security_enabled",
@@ -100,7 +107,9 @@ impl Listed for Port {
 }
 
 impl Listed for Router {
-    const FIELDS: &'static [Field] = fields![Flag "admin_state_up", Text "status" = "'ACTIVE'"];
+    const FIELDS: &'static [Field] = fields![
+        Flag "admin_state_up", Text "status" = "'ACTIVE'", Flag "distributed" = "0", Flag "ha" = "0",
+    ];
 }
 
 impl Listed for FloatingIp {
@@ -155,7 +164,7 @@ fn canonical(text: &str) -> String {
     ip.or_else(mac).unwrap_or_else(|_| text.to_owned())
 }
 
-fn unknown_filter(name: &str) -> Error {
+pub fn unknown_filter(name: &str) -> Error {
     Error::invalid(format!("'{name}' is not a valid filter for this resource."))
 }
 
@@ -206,7 +215,14 @@ fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>
             (_, Some(field)) => {
                 let values = given.iter().map(|text| field.parse(text)).collect::<Result<Vec<_>>>()?;
                 let is_broad = is_lookup(query) && matches!(field.sql, "project_id" | "network_id");
-                let column = if is_broad { unindexed(field.sql) } else { field.sql.to_owned() };
+                let column = match field.syntax {
+                    _ if is_broad => unindexed(field.sql),
+                    // The index of a flag would lead through the unshared resources of all projects.
+                    Syntax::Flag if given.iter().any(|text| flag(&text.to_lowercase()) == Some(false)) => {
+                        format!("{} + 0", field.sql)
+                    }
+                    _ => field.sql.to_owned(),
+                };
                 select.and(&any_of(&format!("{column} = ?"), values.len()), values)
             }
             ("tags" | "tags-any" | "not-tags" | "not-tags-any", _) => by_tags(select, name, &given)?,
@@ -230,29 +246,29 @@ fn unindexed(column: &str) -> String {
     format!("{column} || ''")
 }
 
-fn visible_to<R: Listed>(project: Option<&str>, query: &Query) -> Select<R> {
-    match project.filter(|_| is_lookup(query) && R::VISIBLE == OWN) {
-        Some(project) => Select::new().and(&format!("{} = ?", unindexed("project_id")), values![project]),
-        None => visible(project),
+/// What a page is read from. One condition with `OR` would read and sort all that the project sees, so a list in
+/// the order of the id reads each condition through its own index.
+fn sources<R: Listed>(project: Option<&str>, query: &Query) -> Vec<Select<R>> {
+    match project {
+        Some(project) if is_lookup(query) && R::VISIBLE.len() == 1 => {
+            vec![visible_by(&format!("{} = ?", unindexed("project_id")), project)]
+        }
+        Some(project) if !is_lookup(query) && query.all("sort_key").next().is_none_or(|key| key == "id") => {
+            R::VISIBLE.iter().map(|condition| visible_by(condition, project)).collect()
+        }
+        _ => vec![visible(project)],
     }
 }
 
-fn is_reversed(query: &Query) -> bool {
-    query.flag("page_reverse")
+fn is_reversed(query: &Query) -> Result<bool> {
+    Ok(query.boolean("page_reverse")?.unwrap_or(false))
 }
 
-/// The query for a page, without its limit. A reversed page is read backwards from the marker.
-pub async fn select<R: Listed>(
-    db: &mut Connection,
-    project: Option<&str>,
-    query: &Query,
-) -> Result<Select<R>> {
-    let (keys, reversed) = (query.all("sort_key").count(), is_reversed(query));
+/// The query for a page of one source, without its limit. A reversed page is read backwards from the marker.
+async fn select<R: Listed>(db: &mut Connection, source: Select<R>, query: &Query) -> Result<Select<R>> {
+    let (keys, reversed) = (query.all("sort_key").count(), is_reversed(query)?);
     if ![0, keys].contains(&query.all("sort_dir").count()) {
         return Err(Error::invalid("The number of sort_key and sort_dir parameters must be the same."));
-    }
-    if let Some(marker) = query.get("marker") {
-        find::<R>(db, project, marker).await?;
     }
     let order = query.pairs().filter(|(name, _)| matches!(*name, "marker" | "sort_key" | "sort_dir"));
     let order = order.map(|(name, value)| match (name, value) {
@@ -264,14 +280,7 @@ pub async fn select<R: Listed>(
     let columns = COMMON.iter().chain(R::FIELDS).filter(|field| R::COLUMNS.contains(&field.sql));
     let times = [Filter::integer("created_at"), Filter::integer("updated_at")];
     let sort_keys: Vec<Filter> = columns.map(Field::sort_key).chain(times).collect();
-    order
-        .ordered(
-            Manner { down: reversed, ..KEYSTONE },
-            filtered(visible_to(project, query), query)?,
-            &sort_keys,
-            db,
-        )
-        .await
+    order.ordered(Manner { down: reversed, ..KEYSTONE }, filtered(source, query)?, &sort_keys, db).await
 }
 
 pub struct Page<R> {
@@ -281,16 +290,35 @@ pub struct Page<R> {
     pub has_previous: bool,
 }
 
+/// At least 1.
+pub fn page_size(query: &Query) -> Result<usize> {
+    match query.one("limit")?.map(str::parse::<usize>) {
+        None | Some(Ok(0)) => Ok(MAX_PAGE),
+        Some(Ok(limit)) => Ok(limit.min(MAX_PAGE)),
+        Some(Err(_)) => Err(Error::invalid("limit must be an integer of at least 0.")),
+    }
+}
+
 pub async fn page<R: Listed>(db: &mut Connection, project: Option<&str>, query: &Query) -> Result<Page<R>> {
-    let limit = match query.get("limit").map(str::parse::<usize>) {
-        None | Some(Ok(0)) => MAX_PAGE,
-        Some(Ok(limit)) => limit.min(MAX_PAGE),
-        Some(Err(_)) => return Err(Error::invalid("limit must be an integer of at least 0.")),
-    };
-    let mut items = select::<R>(db, project, query).await?.limit(limit as i64 + 1).all(db).await?;
-    let (has_more, has_marker) = (items.len() > limit, query.get("marker").is_some());
+    let (limit, marker, reversed) = (page_size(query)?, query.one("marker")?, is_reversed(query)?);
+    if let Some(marker) = marker {
+        find::<R>(db, project, marker).await?;
+    }
+    let sources = sources::<R>(project, query);
+    let (needs_merge, mut items) = (sources.len() > 1, Vec::new());
+    for source in sources {
+        items.extend(select(db, source, query).await?.limit(limit as i64 + 1).all(db).await?);
+    }
+    if needs_merge {
+        items.sort_by(|a, b| a.id().cmp(b.id()));
+        items.dedup_by(|a, b| a.id() == b.id());
+        if reversed != (query.all("sort_dir").next() == Some("desc")) {
+            items.reverse();
+        }
+    }
+    let (has_more, has_marker) = (items.len() > limit, marker.is_some());
     items.truncate(limit);
-    if is_reversed(query) {
+    if reversed {
         items.reverse();
         return Ok(Page { items, limit, has_next: has_marker, has_previous: has_more });
     }
@@ -299,6 +327,7 @@ pub async fn page<R: Listed>(db: &mut Connection, project: Option<&str>, query: 
 
 #[cfg(test)]
 mod tests {
+    use kodiak_service::db::Database;
     use kodiak_service::testing::on_each_database;
 
     use super::*;
@@ -309,6 +338,47 @@ mod tests {
         Query::new(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
+    /// The plan of each query that a page runs.
+    async fn plans<R: Listed>(database: &Database, project: Option<&str>, text: &str) -> Vec<String> {
+        let (query, mut plans) = (query(text), Vec::new());
+        for source in sources::<R>(project, &query) {
+            let select = select(&mut database.read().await.unwrap(), source, &query).await.unwrap();
+            plans.push(select.limit(100).plan(database).await.unwrap());
+        }
+        plans
+    }
+
+    #[tokio::test]
+    async fn pages_of_shared_kinds_do_not_sort_the_projects_resources() {
+        on_each_database(async |database| {
+            database.migrate("network", MIGRATIONS).await.unwrap();
+            for text in ["", "sort_key=id&sort_dir=desc"] {
+                let mut all = plans::<Network>(&database, Some("p"), text).await;
+                all.extend(plans::<SubnetPool>(&database, Some("p"), text).await);
+                // The third source sorts the subnets of shared networks.
+                all.extend(plans::<Subnet>(&database, Some("p"), text).await.into_iter().take(2));
+                assert_eq!(all.len(), 7);
+                for plan in all {
+                    assert!(
+                        ["SCAN", "TEMP B-TREE", "Sort"].iter().all(|step| !plan.contains(step)),
+                        "{plan}"
+                    );
+                }
+            }
+            if !plans::<Port>(&database, None, "").await[0].contains("cost=") {
+                let subnets = plans::<Subnet>(&database, Some("p"), "network_id=a").await;
+                assert!(subnets.iter().all(|plan| plan.contains("network_id=?")), "{subnets:?}");
+                let networks = plans::<Network>(&database, Some("p"), "name=a").await;
+                assert!(networks[0].contains("name=?"), "{networks:?}");
+                let own = plans::<Network>(&database, Some("p"), "shared=false&router:external=false").await;
+                assert!(own[0].contains("project_id=?"), "{own:?}");
+                let rules = plans::<SecurityRule>(&database, Some("p"), "security_group_id=a").await;
+                assert!(rules[0].contains("security_group_id=?"), "{rules:?}");
+            }
+        })
+        .await;
+    }
+
     #[tokio::test]
     async fn pages_and_lookups_use_their_indexes() {
         on_each_database(async |database| {
@@ -317,10 +387,7 @@ mod tests {
             crate::manager::bootstrap(&mut db, &Default::default(), "p").await.unwrap();
             let marker = page::<Port>(&mut db, Some("p"), &query("")).await.unwrap().items[0].id.clone();
             db.commit().await.unwrap();
-            let plan = async |project, text: &str| {
-                let select = select::<Port>(&mut database.read().await.unwrap(), project, &query(text)).await;
-                select.unwrap().limit(100).plan(&database).await.unwrap()
-            };
+            let plan = async |project, text: &str| plans::<Port>(&database, project, text).await.remove(0);
             for project in [None, Some("p")] {
                 for direction in ["", "&page_reverse=true"] {
                     let plan = plan(project, &format!("marker={marker}{direction}")).await;
@@ -338,14 +405,13 @@ mod tests {
                     ("network_id=a&fixed_ips=ip_address=10.0.0.1", "(id=?)"),
                     ("project_id=p&network_id=a&device_id=a&device_id=b", "network_ports_device"),
                     ("security_groups=a", "(id=?)"),
+                    ("name=a", "network_ports_name"),
+                    ("mac_address=a", "network_ports_mac"),
                 ] {
                     let plan = plan(project, text).await;
                     assert!(plan.contains(index) && !plan.contains("SCAN"), "{text} for {project:?}: {plan}");
                 }
-                let mut db = database.read().await.unwrap();
-                let select =
-                    select::<FloatingIp>(&mut db, project, &query("port_id=a&port_id=b")).await.unwrap();
-                let plan = select.plan(&database).await.unwrap();
+                let plan = plans::<FloatingIp>(&database, project, "port_id=a&port_id=b").await.remove(0);
                 assert!(plan.contains("network_floating_ips_port"), "{plan}");
             }
         })

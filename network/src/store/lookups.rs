@@ -45,6 +45,16 @@ pub async fn segmentation_ids(
     Ok(found.iter().map(|row| row.get("segmentation_id")).collect::<Result<_, _>>()?)
 }
 
+pub async fn is_segment_in_use(db: &mut Connection, network: &Network, id: i64) -> Result<bool> {
+    let select =
+        Select::<Network>::new().equal("network_type", network.network_type).equal("segmentation_id", id);
+    let select = match &network.physical_network {
+        Some(name) => select.equal("physical_network", name),
+        None => select.and("physical_network IS NULL", values![]),
+    };
+    Ok(select.count(db).await? > 0)
+}
+
 pub async fn subnets_from(db: &mut Connection, pool: &SubnetPoolId) -> Result<Vec<Subnet>> {
     having(db, "subnetpool_id", &[pool]).await
 }

@@ -24,6 +24,7 @@ use crate::model::{
 pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 1, sql: include_str!("../../migrations/0001.sql") },
     Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
+    Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
 ];
 
 const OWN: &str = "project_id = ?";
@@ -31,8 +32,8 @@ const OWN: &str = "project_id = ?";
 /// How a resource is stored.
 #[async_trait]
 pub trait Persistent: Resource {
-    /// The condition under which a project sees the resource. Each `?` is the project's id.
-    const VISIBLE: &'static str = OWN;
+    /// A project sees the resource if any of these conditions holds. Each `?` is the project's id.
+    const VISIBLE: &'static [&'static str] = &[OWN];
 
     /// The unit that the mechanism driver must apply again after a change.
     fn unit(&self) -> Option<Key>;
@@ -44,24 +45,34 @@ pub trait Persistent: Resource {
 }
 
 impl Persistent for Network {
-    const VISIBLE: &'static str = "project_id = ? OR shared = 1 OR is_external = 1";
+    const VISIBLE: &'static [&'static str] = &[OWN, "shared = 1", "is_external = 1"];
 
     fn unit(&self) -> Option<Key> {
         Some(Key::new(Kind::Network, &self.id))
     }
 }
 
+#[async_trait]
 impl Persistent for Subnet {
-    const VISIBLE: &'static str =
-        "project_id = ? OR network_id IN (SELECT id FROM networks WHERE project_id = ? OR shared = 1)";
+    const VISIBLE: &'static [&'static str] =
+        &[OWN, "network_project_id = ?", "network_id IN (SELECT id FROM networks WHERE shared = 1)"];
 
     fn unit(&self) -> Option<Key> {
         Some(Key::new(Kind::Network, &self.network_id))
     }
+
+    async fn index(&self, db: &mut Connection, is_new: bool) -> Result<()> {
+        if is_new {
+            let sql = "UPDATE network_subnets
+                SET network_project_id = (SELECT project_id FROM networks WHERE networks.id = network_id) WHERE id = $1";
+            execute(db, sql, values![self.id]).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Persistent for SubnetPool {
-    const VISIBLE: &'static str = "project_id = ? OR shared = 1";
+    const VISIBLE: &'static [&'static str] = &[OWN, "shared = 1"];
 
     fn unit(&self) -> Option<Key> {
         None
@@ -106,7 +117,11 @@ impl Persistent for SecurityRule {
 /// The resources that `project` sees, or all of them.
 fn visible<R: Persistent>(project: Option<&str>) -> Select<R> {
     let Some(project) = project else { return Select::new() };
-    Select::new().and(R::VISIBLE, R::VISIBLE.matches('?').flat_map(|_| values![project]).collect())
+    visible_by(&R::VISIBLE.join(" OR "), project)
+}
+
+fn visible_by<R: Persistent>(condition: &str, project: &str) -> Select<R> {
+    Select::new().and(condition, condition.matches('?').flat_map(|_| values![project]).collect())
 }
 
 /// The resource with this id, or a 404 if it does not exist or `project` does not see it.
@@ -122,6 +137,7 @@ pub async fn get<R: Persistent>(db: &mut Connection, id: &str) -> Result<R> {
 pub async fn insert<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
     resource.insert(db).await?;
     resource.index(db, true).await?;
+    quotas::count(db, resource.project(), R::NAMES.singular, 1).await?;
     changes::record(db, resource.unit()).await
 }
 
@@ -142,7 +158,9 @@ pub async fn touch<R: Persistent>(db: &mut Connection, id: &str) -> Result<()> {
 }
 
 pub async fn remove<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
-    R::delete(db, resource.id()).await?;
+    if R::delete(db, resource.id()).await? {
+        quotas::count(db, resource.project(), R::NAMES.singular, -1).await?;
+    }
     changes::record(db, resource.unit()).await
 }
 

@@ -1,15 +1,19 @@
 //! What quotas count, with Neutron's default limits.
 
-use kodiak_service::db::{Connection, rows};
+use kodiak_service::db::{Connection, execute, rows};
 use kodiak_service::quota::{self, Quotas, Resource, UNLIMITED};
 use kodiak_service::{Result, values};
 
-macro_rules! rows_of {
-    ($name:literal, $table:literal, $limit:expr) => {
+macro_rules! counted {
+    ($name:literal, $limit:expr) => {
         Resource {
             name: $name,
             limit: $limit,
-            used: concat!("SELECT COUNT(*) AS used FROM ", $table, " WHERE project_id = $1"),
+            used: concat!(
+                "SELECT used FROM network_usage WHERE project_id = $1 AND resource = '",
+                $name,
+                "'"
+            ),
         }
     };
 }
@@ -17,18 +21,26 @@ macro_rules! rows_of {
 pub const QUOTAS: Quotas = Quotas {
     service: "network",
     resources: &[
-        rows_of!("network", "networks", 100),
-        rows_of!("subnet", "network_subnets", 100),
-        rows_of!("subnetpool", "network_subnet_pools", UNLIMITED),
-        rows_of!("port", "network_ports", 500),
-        rows_of!("router", "network_routers", 10),
-        rows_of!("floatingip", "network_floating_ips", 50),
-        rows_of!("security_group", "network_security_groups", 10),
-        rows_of!("security_group_rule", "network_security_rules", 100),
+        counted!("network", 100),
+        counted!("subnet", 100),
+        counted!("subnetpool", UNLIMITED),
+        counted!("port", 500),
+        counted!("router", 10),
+        counted!("floatingip", 50),
+        counted!("security_group", 10),
+        counted!("security_group_rule", 100),
     ],
     kinds: None,
     refusal: quota::neutron,
 };
+
+/// Adds to a project's usage, in the transaction that inserts or deletes the resource.
+pub(super) async fn count(db: &mut Connection, project: &str, resource: &str, change: i64) -> Result<()> {
+    let sql = "INSERT INTO network_usage (project_id, resource, used) VALUES ($1, $2, $3)
+        ON CONFLICT (project_id, resource) DO UPDATE SET used = network_usage.used + excluded.used";
+    execute(db, sql, values![project, resource, change]).await?;
+    Ok(())
+}
 
 /// The projects that have limits of their own.
 pub async fn projects_with_quotas(db: &mut Connection) -> Result<Vec<String>> {

@@ -51,15 +51,16 @@ async fn every_route_refuses_callers_without_permission() {
             if collection == "extensions" {
                 continue;
             }
-            for token in ["observer@alice", "admin,member,reader@domain"] {
+            for token in ["observer@alice", "reader@domain", "admin,member,reader@domain"] {
                 assert_eq!(status(token).await, 403, "{route:?} for {token}");
             }
             if route.method != "GET" {
                 assert_eq!(status(READER).await, 403, "{route:?}");
             }
             if route.method != "GET" || route.path.contains('{') {
-                for token in [BOB, "admin,member,reader@bob", "member,reader,service@bob"] {
-                    assert!([403, 404].contains(&status(token).await), "{route:?} for {token}");
+                for token in [BOB, "reader@bob", "admin,member,reader@bob", "member,reader,service@bob"] {
+                    let expected = if route.path.contains("{id}") { 404 } else { 403 };
+                    assert_eq!(status(token).await, expected, "{route:?} for {token}");
                 }
             }
         }

@@ -66,6 +66,53 @@ async fn lists_are_filtered_sorted_and_paged_in_both_directions() {
 }
 
 #[tokio::test]
+async fn pages_have_own_shared_and_external_resources_once_and_in_order() {
+    on_each_cloud(async |cloud| {
+        let mut networks = vec![cloud.public().await];
+        let mut subnets = Vec::new();
+        for (owner, shared) in
+            [("alice", false), ("alice", false), ("alice", true), ("bob", true), ("bob", false)]
+        {
+            let network =
+                cloud.post(ADMIN, "networks", json!({"project_id": owner, "shared": shared})).await.ok();
+            // The subnet belongs to the administrators' project.
+            let subnet = json!({"network_id": id(&network), "cidr": "10.1.0.0/24"});
+            let subnet = cloud.post(ADMIN, "subnets", subnet).await.ok();
+            if owner == "alice" || shared {
+                networks.push(network);
+                subnets.push(subnet);
+            }
+        }
+        for (path, visible) in [("networks", networks), ("subnets", subnets)] {
+            for (order, rel, descends) in [
+                ("", "next", false),
+                ("&sort_key=id&sort_dir=desc", "next", true),
+                ("&page_reverse=true", "previous", true),
+                ("&sort_key=id&sort_dir=desc&page_reverse=true", "previous", false),
+            ] {
+                let (mut next, mut seen) = (Some(format!("{path}?limit=2{order}")), Vec::new());
+                while let Some(query) = next {
+                    let page = cloud.get(ALICE, &query).await.body;
+                    let mut ids: Vec<String> =
+                        page[path].as_array().unwrap().iter().map(|item| id(item).into()).collect();
+                    if rel == "previous" {
+                        ids.reverse();
+                    }
+                    seen.extend(ids);
+                    let mut links = page[format!("{path}_links")].as_array().into_iter().flatten();
+                    let href = links.find(|link| link["rel"] == rel).and_then(|link| link["href"].as_str());
+                    next = href.map(|href| href.split_once("/v2.0/").unwrap().1.to_owned());
+                }
+                let mut expected: Vec<&str> = visible.iter().map(id).collect();
+                expected.sort_by(|a, b| if descends { b.cmp(a) } else { a.cmp(b) });
+                assert_eq!(seen, expected, "{path}?{order}");
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_extension_list_and_its_entries_agree() {
     on_each_cloud(async |cloud| {
         for extension in cloud.list(READER, "extensions").await {
@@ -94,7 +141,7 @@ async fn costs_at_1000_and_10000_ports() {
     with_host(Settings::default(), async |cloud| {
         // This measures the service and the northbound database, without OVN's own recomputation.
         cloud.run("kill -9 $(head -n1 host/pids/ovn-northd | cut -d' ' -f1)").await;
-        cloud.put(ADMIN, "quotas", &json!({"id": "alice"}), json!({"port": -1})).await.ok();
+        cloud.put(ADMIN, "quotas", &json!({"id": "alice"}), json!({"port": 100_000})).await.ok();
         let network = cloud.tenant(ALICE, "10.1.0.0/16").await.network;
         let bulk = json!({"ports": vec![json!({"network_id": id(&network)}); 100]});
         for (total, requests) in [(1000, 10), (10_000, 90)] {

@@ -7,6 +7,7 @@ mod chassis;
 mod cloud;
 mod contract;
 mod external_ovn;
+mod inputs;
 mod linuxbridge;
 mod lists;
 mod machine;

@@ -240,3 +240,34 @@ async fn quotas_hold_under_concurrency_and_a_repeated_request_counts_once() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn quota_usage_follows_direct_and_cascading_changes() {
+    on_each_cloud(async |cloud| {
+        let check = async || {
+            for (name, detail) in cloud.get(ALICE, "quotas/alice/details").await.ok().as_object().unwrap() {
+                let path = format!("{}s?project_id=alice", name.replace('_', "-"));
+                assert_eq!(detail["used"], cloud.list(ALICE, &path).await.len(), "{name}");
+            }
+        };
+        let Tenant { network, subnet, router } = cloud.tenant(ALICE, "10.1.0.0/24").await;
+        let port = cloud.port(ALICE, &network, json!({})).await.ok();
+        let group = cloud.post(ALICE, "security-groups", json!({"name": "web"})).await.ok();
+        cloud
+            .post(ALICE, "floatingips", json!({"floating_network_id": id(&cloud.public().await)}))
+            .await
+            .ok();
+        cloud.post(ALICE, "subnetpools", json!({"prefixes": ["10.0.0.0/8"]})).await.ok();
+        let half_valid = json!({"networks": [{}, {"mtu": 1}]});
+        cloud.call(ALICE, "POST", "networks", half_valid).await.fails("400");
+        check().await;
+        cloud.interface(ALICE, "remove", &router, json!({"subnet_id": id(&subnet)})).await.ok();
+        for (path, resource) in
+            [("ports", port), ("routers", router), ("networks", network), ("security-groups", group)]
+        {
+            cloud.delete(ALICE, path, &resource).await.ok();
+        }
+        check().await;
+    })
+    .await;
+}
