@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kodiak_auth::Secret;
 use kodiak_service::{Error, Result};
@@ -13,7 +13,8 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::{DirectorySettings, ranges};
+use super::schema::Schema;
+use super::{DirectorySettings, Stored, ranges};
 
 /// How long the server has for one answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -21,11 +22,19 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const CONNECTIONS: usize = 32;
 /// The code of a bind with a wrong password, and of one as nobody that there is.
 const INVALID_CREDENTIALS: u32 = 49;
+/// The result code of a search whose base does not exist.
+const NO_SUCH_OBJECT: u32 = 32;
 
 /// A directory that is read.
 pub struct Directory {
     /// Where and what it is.
     pub settings: DirectorySettings,
+    /// How its entries are found and read.
+    pub schema: Schema,
+    /// The domain's stored options when this was built.
+    pub stored: Stored,
+    /// When the last sync ended, with or without success.
+    pub refreshed_at: parking_lot::Mutex<Option<Instant>>,
     /// Held by whoever compares its domain with it.
     pub refreshing: Mutex<()>,
     tls: Option<Arc<ClientConfig>>,
@@ -63,7 +72,7 @@ impl Entry {
 
 impl Directory {
     /// Checks the settings, and connects to nothing.
-    pub fn new(settings: DirectorySettings) -> Result<Directory, String> {
+    pub fn new(settings: DirectorySettings, schema: Schema, stored: Stored) -> Result<Directory, String> {
         if !["ldap://", "ldaps://"].iter().any(|scheme| settings.url.starts_with(scheme)) {
             return Err(format!("url {:?} must start with ldaps:// or ldap://", settings.url));
         }
@@ -91,13 +100,17 @@ impl Directory {
             }
         };
         let turns = Semaphore::new(CONNECTIONS);
-        Ok(Directory { settings, refreshing: Mutex::default(), tls, turns })
+        let refreshed_at = parking_lot::Mutex::default();
+        Ok(Directory { settings, schema, stored, refreshed_at, refreshing: Mutex::default(), tls, turns })
     }
 
     /// All users.
     pub async fn users(&self) -> Result<Vec<Entry>> {
         let settings = &self.settings;
-        self.search(&settings.user_tree_dn, &settings.user_filter, &self.of_users()).await
+        let users = self.search(&settings.user_tree_dn, &settings.user_filter, &self.of_users()).await?;
+        users.ok_or_else(|| {
+            Error::Unavailable("The LDAP server does not have the domain's user_tree_dn.".into())
+        })
     }
 
     /// All groups.
@@ -110,7 +123,12 @@ impl Directory {
             &settings.group_desc_attribute,
             &settings.group_member_attribute,
         ];
-        self.search(tree, &settings.group_filter, &wanted).await
+        let groups = self.search(tree, &settings.group_filter, &wanted).await?;
+        // The default tree below `suffix` need not exist.
+        Ok(groups.unwrap_or_else(|| {
+            tracing::warn!(tree, "the LDAP server does not have group_tree_dn");
+            Vec::new()
+        }))
     }
 
     /// The user of this name, if there is one, and whether that is their password.
@@ -125,7 +143,7 @@ impl Directory {
         let filter = format!("(&{filter}({attribute}={}))", ldap_escape(name));
         let mut ldap = self.bound().await?;
         let found = ldap.with_timeout(PATIENCE);
-        let found = found.search(&settings.user_tree_dn, Scope::Subtree, &filter, self.of_users()).await;
+        let found = found.search(&settings.user_tree_dn, self.schema.scope, &filter, self.of_users()).await;
         let (found, _) = found.and_then(ldap3::SearchResult::success).map_err(unavailable)?;
         let mut found = found.into_iter().filter(|entry| !entry.is_ref() && !entry.is_intermediate());
         let (entry, another) = (found.next(), found.next());
@@ -144,12 +162,17 @@ impl Directory {
         Ok((entry, bound.rc == 0))
     }
 
-    fn of_users(&self) -> [&String; 3] {
-        let settings = &self.settings;
-        [&settings.user_id_attribute, &settings.user_name_attribute, &settings.user_mail_attribute]
+    fn of_users(&self) -> Vec<&String> {
+        let (settings, schema) = (&self.settings, &self.schema);
+        let mut wanted =
+            vec![&settings.user_id_attribute, &settings.user_name_attribute, &settings.user_mail_attribute];
+        wanted.extend(&schema.description);
+        wanted.extend(schema.enabled.as_ref().map(|rule| &rule.attribute));
+        wanted
     }
 
-    async fn search(&self, base: &str, filter: &str, wanted: &[&String]) -> Result<Vec<Entry>> {
+    /// Returns `None` if `base` does not exist.
+    async fn search(&self, base: &str, filter: &str, wanted: &[&String]) -> Result<Option<Vec<Entry>>> {
         let _turn = self.turns.acquire().await.map_err(Error::internal)?;
         let mut ldap = self.bound().await?;
         let pages = PagedResults::new(i32::from(self.settings.page_size));
@@ -157,41 +180,62 @@ impl Directory {
             vec![Box::new(EntriesOnly::new()), Box::new(pages)];
         let wanted: Vec<String> = wanted.iter().map(|name| (*name).clone()).collect();
         let found = ldap.with_timeout(PATIENCE);
-        let found = found.streaming_search_with(adapters, base, Scope::Subtree, filter, wanted).await;
+        let found = found.streaming_search_with(adapters, base, self.schema.scope, filter, wanted).await;
         let mut found = found.map_err(unavailable)?;
         let mut entries = Vec::new();
         while let Some(entry) = found.next().await.map_err(unavailable)? {
             entries.push(Entry::new(SearchEntry::construct(entry)));
         }
         // A list that was cut off must not pass for all there is.
-        found.finish().await.success().map_err(unavailable)?;
+        let result = found.finish().await;
+        if result.rc == NO_SUCH_OBJECT {
+            return Ok(None);
+        }
+        result.success().map_err(unavailable)?;
         for entry in &mut entries {
             let dn = entry.dn.clone();
             ranges::complete(entry, &mut RangeReader { ldap: &mut ldap, dn: &dn }).await?;
         }
         ldap.unbind().await.map_err(unavailable)?;
-        Ok(entries)
+        Ok(Some(entries))
     }
 
-    /// A connection of the account that searches.
-    async fn bound(&self) -> Result<Ldap> {
+    /// A connection to the first server that accepts one.
+    async fn connect(&self) -> Result<Ldap> {
+        let mut connected = Err(Error::internal("the directory has no URL"));
+        for url in urls(&self.settings.url) {
+            connected = self.connect_to(url).await;
+            if connected.is_ok() {
+                break;
+            }
+        }
+        connected
+    }
+
+    async fn connect_to(&self, url: &str) -> Result<Ldap> {
         let settings = &self.settings;
-        let is_plain = settings.url.starts_with("ldap://");
+        let is_plain = url.starts_with("ldap://");
         let mut how = LdapConnSettings::new()
             .set_conn_timeout(PATIENCE)
             .set_starttls(is_plain && !settings.allow_plain_text);
         if let Some(tls) = &self.tls {
             how = how.set_config(tls.clone());
         }
-        let connected = tokio::time::timeout(PATIENCE, LdapConnAsync::with_settings(how, &settings.url));
+        let connected = tokio::time::timeout(PATIENCE, LdapConnAsync::with_settings(how, url));
         let connected = connected.await.map_err(|error| unavailable(LdapError::from(error)))?;
-        let (connection, mut ldap) = connected.map_err(unavailable)?;
+        let (connection, ldap) = connected.map_err(unavailable)?;
         // Ends with the last handle.
         tokio::spawn(async move {
             if let Err(error) = connection.drive().await {
                 tracing::debug!(%error, "LDAP connection closed");
             }
         });
+        Ok(ldap)
+    }
+
+    /// A connection of the account that searches.
+    async fn bound(&self) -> Result<Ldap> {
+        let (settings, mut ldap) = (&self.settings, self.connect().await?);
         if let (Some(user), Some(password)) = (&settings.user, &settings.password) {
             let bound = ldap.with_timeout(PATIENCE).simple_bind(user, password.expose()).await;
             bound.and_then(ldap3::LdapResult::success).map_err(unavailable)?;
@@ -215,6 +259,12 @@ impl RangeReader<'_> {
         let entry = found.into_iter().find(|entry| !entry.is_ref() && !entry.is_intermediate());
         Ok(entry.map(|entry| Entry::new(SearchEntry::construct(entry))))
     }
+}
+
+/// Splits a comma-separated list of servers. A comma in the DN of a single URL separates nothing.
+pub(super) fn urls(list: &str) -> Vec<&str> {
+    let urls: Vec<&str> = list.split(',').map(str::trim).collect();
+    if urls.iter().all(|url| url.contains("://")) { urls } else { vec![list] }
 }
 
 fn unavailable(error: LdapError) -> Error {

@@ -5,13 +5,20 @@
 //! (`client`), which alone knows passwords. Nothing is ever written to it, and nothing of it can be changed here.
 //!
 //! Ids are made as Keystone makes them: a domain that moves here from there keeps its users' roles.
+//!
+//! A directory is configured in `kodiak.toml` (`settings`) or through the API (`options`, `stored`). `registry` combines both.
 
 mod client;
+mod local;
+mod options;
 mod ranges;
 mod refresh;
+mod registry;
+mod schema;
 mod settings;
+mod stored;
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kodiak_auth::Secret;
 use kodiak_service::db::Record;
@@ -19,57 +26,21 @@ use kodiak_service::{Error, Result};
 use sha2::{Digest, Sha256};
 
 pub use client::{Directory, Entry};
+pub use options::{Setting, defaults};
+pub use registry::{Directories, refused};
 pub use settings::DirectorySettings;
+pub use stored::Stored;
 
 use crate::Identity;
 use crate::drivers::Reference;
-use crate::model::{DEFAULT_DOMAIN, User};
-
-/// The directories by the ids of their domains.
-#[derive(Default)]
-pub struct Directories(BTreeMap<String, Directory>);
-
-impl Directories {
-    /// Checks the settings.
-    pub fn new(settings: &BTreeMap<String, DirectorySettings>) -> Result<Directories> {
-        let mut directories = BTreeMap::new();
-        for (domain, settings) in settings {
-            let wrong = |why: String| Error::internal(format!("identity.directories.{domain}: {why}"));
-            if domain == DEFAULT_DOMAIN {
-                return Err(wrong(
-                    "the default domain contains the administrator and cannot use LDAP".into(),
-                ));
-            }
-            directories.insert(domain.clone(), Directory::new(settings.clone()).map_err(wrong)?);
-        }
-        Ok(Directories(directories))
-    }
-
-    /// That of a domain.
-    pub fn get(&self, domain: &str) -> Option<&Directory> {
-        self.0.get(domain)
-    }
-
-    /// The ids of the domains.
-    pub fn domains(&self) -> impl Iterator<Item = &String> {
-        self.0.keys()
-    }
-
-    /// Refuses to change users and groups of a domain that a directory keeps.
-    pub fn check_writable(&self, domain: &str) -> Result<()> {
-        match self.get(domain) {
-            Some(_) => Err(Error::Refused(format!(
-                "Users and groups in domain {domain} are read-only. Change them in the LDAP directory."
-            ))),
-            None => Ok(()),
-        }
-    }
-}
+use crate::model::User;
 
 impl Identity {
     /// The domain and name of somebody whose password a directory knows.
     pub async fn in_directory(&self, who: &Reference) -> Result<Option<(String, String)>> {
-        if self.directories.0.is_empty() {
+        let mut domains = self.stored_domains().await?;
+        domains.extend(self.directories.domains().cloned());
+        if domains.is_empty() {
             return Ok(None);
         }
         let named = match who {
@@ -83,7 +54,11 @@ impl Identity {
             },
             _ => None,
         };
-        Ok(named.filter(|(domain, _)| self.directories.get(domain).is_some()))
+        let Some((domain, name)) = named.filter(|(domain, _)| domains.contains(domain)) else {
+            return Ok(None);
+        };
+        let is_local = local::has_local_user(&mut *self.db.read().await?, &domain, &name).await?;
+        Ok((!is_local).then_some((domain, name)))
     }
 
     /// The id of a user who has shown the directory their password.
@@ -93,22 +68,38 @@ impl Identity {
         name: &str,
         password: &Secret,
     ) -> Result<Option<String>> {
-        let Some(directory) = self.directories.get(domain) else { return Ok(None) };
+        // The caller has not authenticated, and must not see the configuration.
+        let directory = self.directory(domain).await.map_err(|error| {
+            tracing::warn!(%error, domain, "failed to load the domain's LDAP configuration");
+            Error::Unavailable("The domain's LDAP configuration is invalid or unavailable.".into())
+        })?;
+        let Some(directory) = directory else { return Ok(None) };
         let (entry, is_right) = directory.login(name, password).await?;
-        let id = entry.and_then(|entry| id_of(domain, "user", &entry, &directory.settings.user_id_attribute));
+        let Some(entry) = entry else { return Ok(None) };
+        let id = directory.user_id(domain, &entry);
         // Counted by whom the directory found: it takes a name in any case, and with more spaces, for the same one.
         let Some(id) = id.filter(|id| self.policy.passes(id, is_right)) else { return Ok(None) };
         let known = User::get(&mut *self.db.read().await?, &id).await?;
-        if !known.is_some_and(|user| user.enabled) {
-            // New there, and not compared yet.
-            self.refresh(domain).await?;
+        let is_enabled = directory.schema.is_enabled(&entry);
+        if known.is_some_and(|user| user.enabled) != is_enabled {
+            // The user was added, enabled or disabled since the last sync.
+            self.refresh_if_older(domain, &directory, Duration::ZERO).await?;
         }
-        Ok(Some(id))
+        Ok(is_enabled.then_some(id))
+    }
+}
+
+impl Directory {
+    fn user_id(&self, domain: &str, entry: &Entry) -> Option<String> {
+        Some(id_of(domain, "user", self.schema.local_id(entry, &self.settings.user_id_attribute)?))
+    }
+
+    fn group_id(&self, domain: &str, entry: &Entry) -> Option<String> {
+        Some(id_of(domain, "group", self.schema.local_id(entry, &self.settings.group_id_attribute)?))
     }
 }
 
 /// The id of what an entry stands for, as Keystone's `sha256` generator makes it.
-fn id_of(domain: &str, kind: &str, entry: &Entry, attribute: &str) -> Option<String> {
-    let local = entry.all(attribute).first()?;
-    Some(hex::encode(Sha256::new().chain_update(domain).chain_update(kind).chain_update(local).finalize()))
+fn id_of(domain: &str, kind: &str, local: &[u8]) -> String {
+    hex::encode(Sha256::new().chain_update(domain).chain_update(kind).chain_update(local).finalize())
 }

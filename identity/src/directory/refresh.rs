@@ -7,17 +7,19 @@
 //! - A missing group loses its members. It is deleted only if it has no role assignments.
 //! - Application credentials stay. They are refused while their user lacks one of their roles.
 //! - A search that finds no users, or no groups, is ignored.
+//! - Local users and groups of the domain are never changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kodiak_service::body::Attributes;
-use kodiak_service::db::{Record, Select, execute, rows};
-use kodiak_service::{Result, values};
-use tokio::time::MissedTickBehavior;
+use kodiak_service::db::{Record, execute, rows};
+use kodiak_service::{Error, Result, values};
 
-use super::{Directory, Entry, id_of};
+use super::local::{self, Reserved};
+use super::{Directory, Entry, Stored};
 use crate::Identity;
+use crate::manager::Change;
 use crate::model::{Group, User};
 use crate::store::{access, logins};
 use crate::tokens::Event;
@@ -29,29 +31,53 @@ const BATCH: usize = 500;
 type Membership = (String, String);
 
 impl Identity {
-    /// Compares a domain with its directory from time to time.
-    pub(crate) async fn keep_refreshed(self, domain: String) {
-        let Some(directory) = self.directories.get(&domain) else { return };
-        let mut turns = tokio::time::interval(Duration::from_secs(directory.settings.refresh));
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            turns.tick().await;
-            if let Err(error) = self.refresh(&domain).await {
-                tracing::warn!(%error, domain, "failed to sync domain from LDAP; will retry");
-            }
-        }
-    }
-
     /// Compares a domain with its directory, and changes what differs.
     pub async fn refresh(&self, domain: &str) -> Result<()> {
-        let Some(directory) = self.directories.get(domain) else { return Ok(()) };
+        let Some(directory) = self.directory(domain).await? else { return Ok(()) };
+        self.refresh_if_older(domain, &directory, Duration::ZERO).await
+    }
+
+    /// Syncs unless this node has tried it within `max_age`.
+    pub(super) async fn refresh_if_older(
+        &self,
+        domain: &str,
+        directory: &Directory,
+        max_age: Duration,
+    ) -> Result<()> {
+        let is_due = || directory.refreshed_at.lock().is_none_or(|ended| ended.elapsed() >= max_age);
+        if !is_due() {
+            return Ok(());
+        }
         let _turn = directory.refreshing.lock().await;
+        if !is_due() {
+            return Ok(());
+        }
+        let synced = Refresh { identity: self, domain, directory }.run().await;
+        *directory.refreshed_at.lock() = Some(Instant::now());
+        synced
+    }
+}
+
+/// One sync of a domain. Other nodes may sync it at the same time.
+struct Refresh<'a> {
+    identity: &'a Identity,
+    domain: &'a str,
+    directory: &'a Directory,
+}
+
+impl Refresh<'_> {
+    async fn run(&self) -> Result<()> {
+        let Refresh { identity, domain, directory } = *self;
         let users = directory.users().await?;
         let groups = directory.groups().await?;
+        let local_users = Reserved::by_users(&mut *identity.db.read().await?, domain).await?;
+        let local_groups = Reserved::by_groups(&mut *identity.db.read().await?, domain).await?;
         let wanted_users = users.iter().filter_map(|entry| user(domain, directory, entry)).collect();
-        let wanted_users = unambiguous(wanted_users, |user: &User| &user.name);
+        let mut wanted_users = unambiguous(wanted_users, |user: &User| &user.name);
+        wanted_users.retain(|user| local_users.admits(&user.id, &user.name));
         let wanted_groups = groups.iter().filter_map(|entry| group(domain, directory, entry)).collect();
-        let wanted_groups = unambiguous(wanted_groups, |group: &Group| &group.name);
+        let mut wanted_groups = unambiguous(wanted_groups, |group: &Group| &group.name);
+        wanted_groups.retain(|group| local_groups.admits(&group.id, &group.name));
         let mut members = members(domain, directory, &users, &groups);
         let kept: HashSet<&String> = wanted_users
             .iter()
@@ -59,16 +85,26 @@ impl Identity {
             .chain(wanted_groups.iter().map(|group| &group.id))
             .collect();
         members.retain(|(user, group)| kept.contains(user) && kept.contains(group));
-        if self.take_users(domain, wanted_users).await? && self.take_groups(domain, wanted_groups).await? {
-            self.take_members(domain, members).await?;
+        if self.take_users(wanted_users).await? && self.take_groups(wanted_groups).await? {
+            self.take_members(members).await?;
         }
         Ok(())
     }
 
+    /// Starts a transaction, unless the configuration that this sync used was changed or removed.
+    async fn change(&self) -> Result<Change> {
+        let mut db = self.identity.change().await?;
+        if Stored::read(&mut db, self.domain).await? != self.directory.stored {
+            return Err(Error::Unavailable("The domain's configuration has just changed. Try again.".into()));
+        }
+        Ok(db)
+    }
+
     /// Returns false if the search result was ignored.
-    async fn take_users(&self, domain: &str, wanted: Vec<User>) -> Result<bool> {
-        let known = Select::<User>::new().equal("domain_id", domain);
-        let known = known.all(&mut *self.db.read().await?).await?;
+    async fn take_users(&self, wanted: Vec<User>) -> Result<bool> {
+        let domain = self.domain;
+        let known = local::copied_users(domain);
+        let known = known.all(&mut *self.identity.db.read().await?).await?;
         if wanted.is_empty() && !known.is_empty() {
             tracing::warn!(domain, "LDAP returned no users; keeping the existing users");
             return Ok(false);
@@ -78,10 +114,14 @@ impl Identity {
         let mut changed = Vec::new();
         for user in wanted {
             match known.remove(&user.id) {
-                Some(known) if known.enabled && known.name == user.name && known.extra == user.extra => {}
-                Some(known) => {
-                    changed.push((User { enabled: true, name: user.name, extra: user.extra, ..known }, false))
-                }
+                Some(known)
+                    if known.enabled == user.enabled
+                        && known.name == user.name
+                        && known.extra == user.extra => {}
+                Some(known) => changed.push((
+                    User { enabled: user.enabled, name: user.name, extra: user.extra, ..known },
+                    false,
+                )),
                 None => changed.push((user, true)),
             }
         }
@@ -91,10 +131,8 @@ impl Identity {
         for batch in changed.chunks(BATCH) {
             let mut db = self.change().await?;
             for (user, new) in batch {
-                // Somebody else had the name, who is gone or will be renamed in a moment.
-                let take_name = "UPDATE users SET name = id WHERE domain_id = $1 AND name = $2 AND id <> $3";
-                execute(&mut db, take_name, values![domain, user.name, user.id]).await?;
-                if *new {
+                execute(&mut db, local::FREE_USER_NAME, values![domain, user.name, user.id]).await?;
+                if *new && User::get(&mut db, &user.id).await?.is_none() {
                     user.insert(&mut db).await?;
                     logins::begin(&mut db, &user.id).await?;
                     continue;
@@ -112,9 +150,10 @@ impl Identity {
     }
 
     /// Whether the directory is believed.
-    async fn take_groups(&self, domain: &str, wanted: Vec<Group>) -> Result<bool> {
-        let known = Select::<Group>::new().equal("domain_id", domain);
-        let known = known.all(&mut *self.db.read().await?).await?;
+    async fn take_groups(&self, wanted: Vec<Group>) -> Result<bool> {
+        let domain = self.domain;
+        let known = local::copied_groups(domain);
+        let known = known.all(&mut *self.identity.db.read().await?).await?;
         if wanted.is_empty() && !known.is_empty() {
             tracing::warn!(domain, "LDAP returned no groups; keeping the existing groups");
             return Ok(false);
@@ -133,7 +172,7 @@ impl Identity {
             let mut db = self.change().await?;
             for group in batch {
                 // Without assignments it gives no roles, so no cached token changes.
-                if access::assignments(&mut db, (Some(group), None, None), false).await?.is_empty() {
+                if !access::has_assignments(&mut db, group).await? {
                     Group::delete(&mut db, group).await?;
                 }
             }
@@ -142,9 +181,8 @@ impl Identity {
         for batch in changed.chunks(BATCH) {
             let mut db = self.change().await?;
             for (group, new) in batch {
-                let take_name = "UPDATE groups SET name = id WHERE domain_id = $1 AND name = $2 AND id <> $3";
-                execute(&mut db, take_name, values![domain, group.name, group.id]).await?;
-                match new {
+                execute(&mut db, local::FREE_GROUP_NAME, values![domain, group.name, group.id]).await?;
+                match *new && Group::get(&mut db, &group.id).await?.is_none() {
                     true => group.insert(&mut db).await?,
                     false => group.update(&mut db).await.map(drop)?,
                 }
@@ -154,11 +192,10 @@ impl Identity {
         Ok(true)
     }
 
-    async fn take_members(&self, domain: &str, wanted: BTreeSet<Membership>) -> Result<()> {
-        let sql =
-            "SELECT user_id, group_id FROM memberships JOIN groups ON id = group_id WHERE domain_id = $1";
+    async fn take_members(&self, wanted: BTreeSet<Membership>) -> Result<()> {
+        let (sql, domain) = (local::COPIED_MEMBERSHIPS, self.domain);
         let mut known = BTreeSet::new();
-        for row in rows(&mut *self.db.read().await?, sql, values![domain]).await? {
+        for row in rows(&mut *self.identity.db.read().await?, sql, values![domain]).await? {
             known.insert((row.get("user_id")?, row.get("group_id")?));
         }
         let changed: Vec<&Membership> = known.symmetric_difference(&wanted).collect();
@@ -185,11 +222,14 @@ fn user(domain: &str, directory: &Directory, entry: &Entry) -> Option<User> {
     if let Some(mail) = entry.text(&settings.user_mail_attribute) {
         extra.insert("email".into(), mail.into());
     }
+    if let Some(description) = directory.schema.description.as_ref().and_then(|name| entry.text(name)) {
+        extra.insert("description".into(), description.into());
+    }
     Some(User {
-        id: id_of(domain, "user", entry, &settings.user_id_attribute)?,
+        id: directory.user_id(domain, entry)?,
         name: entry.text(&settings.user_name_attribute)?.to_owned(),
         domain_id: domain.to_owned(),
-        enabled: true,
+        enabled: directory.schema.is_enabled(entry),
         default_project_id: None,
         password_expires_at: None,
         options: Attributes::new(),
@@ -200,7 +240,7 @@ fn user(domain: &str, directory: &Directory, entry: &Entry) -> Option<User> {
 fn group(domain: &str, directory: &Directory, entry: &Entry) -> Option<Group> {
     let settings = &directory.settings;
     Some(Group {
-        id: id_of(domain, "group", entry, &settings.group_id_attribute)?,
+        id: directory.group_id(domain, entry)?,
         name: entry.text(&settings.group_name_attribute)?.to_owned(),
         domain_id: domain.to_owned(),
         description: entry.text(&settings.group_desc_attribute).unwrap_or_default().to_owned(),
@@ -228,13 +268,15 @@ fn members(domain: &str, directory: &Directory, users: &[Entry], groups: &[Entry
     let mut ids: BTreeMap<String, String> = BTreeMap::new();
     for entry in users {
         let attribute = &settings.user_id_attribute;
-        let Some(id) = id_of(domain, "user", entry, attribute) else { continue };
-        ids.extend(entry.text(attribute).map(|local| (local.to_owned(), id.clone())));
+        let Some(id) = directory.user_id(domain, entry) else { continue };
+        let local =
+            directory.schema.local_id(entry, attribute).and_then(|local| std::str::from_utf8(local).ok());
+        ids.extend(local.map(|local| (local.to_owned(), id.clone())));
         ids.insert(normal(&entry.dn), id);
     }
     let mut members = BTreeSet::new();
     for entry in groups {
-        let Some(group) = id_of(domain, "group", entry, &settings.group_id_attribute) else { continue };
+        let Some(group) = directory.group_id(domain, entry) else { continue };
         for member in entry.all(&settings.group_member_attribute) {
             let member = String::from_utf8_lossy(member);
             if let Some(user) = ids.get(&*member).or_else(|| ids.get(&normal(&member))) {

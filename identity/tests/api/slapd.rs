@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 use kodiak_auth::Secret;
 use kodiak_identity::DirectorySettings;
 use ldap3::{Ldap, LdapConnAsync};
+use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::cloud::Cloud;
 
 const ADMIN: &str = "cn=admin,dc=example,dc=org";
 const PASSWORD: &str = "of the directory";
@@ -75,6 +78,20 @@ impl Slapd {
             group_tree_dn: Some("ou=groups,dc=example,dc=org".into()),
             ..Default::default()
         }
+    }
+
+    /// A domain configuration for this server. Installs its certificate beside the cloud's master key.
+    pub fn config(&self, cloud: &Cloud) -> Value {
+        let folder = cloud.folder.path().join("ldap-ca");
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::copy(self.folder.path().join("certificate.pem"), folder.join("example.pem")).unwrap();
+        let settings = self.settings();
+        let ldap = json!({
+            "url": settings.url, "tls_cacertfile": "example.pem", "user": settings.user, "password": "reads",
+            "user_tree_dn": settings.user_tree_dn, "group_tree_dn": settings.group_tree_dn,
+            "group_name_attribute": "cn",
+        });
+        json!({ "identity": { "driver": "ldap" }, "ldap": ldap })
     }
 
     /// The address that begins without TLS.
