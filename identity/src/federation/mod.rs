@@ -15,7 +15,6 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::context::Token;
 use kodiak_service::db::{Connection, Record, Row, Select, execute, rows};
 use kodiak_service::{Error, Result, values};
-use sha2::{Digest, Sha256};
 
 pub use openid::{OpenId, OpenIdSettings};
 pub use rules::parse;
@@ -23,7 +22,7 @@ use rules::{LocalProject, Mapped};
 
 use crate::Identity;
 use crate::drivers::{self, Reference};
-use crate::manager::{Change, end_with_roles, insert, suffice, update};
+use crate::manager::{Change, end_with_roles, federated_user_id, insert, suffice, update};
 use crate::model::{
     Actor, Assignment, Group, IdentityProvider, Mapping, Place, Project, Protocol, Role, User, new_id,
 };
@@ -77,7 +76,7 @@ impl Identity {
         let given = &mapped.user;
         let known_as = given.id.as_ref().or(given.name.as_ref()).ok_or(Error::Unauthenticated)?;
         let name = given.name.as_ref().unwrap_or(known_as);
-        let id = hex::encode(Sha256::digest(format!("{}\0{protocol}\0{known_as}", provider.id)));
+        let id = federated_user_id(&provider.id, protocol, known_as);
         let mut said = Attributes::from_iter([("name".to_owned(), name.as_str().into())]);
         said.extend(given.email.iter().map(|email| ("email".to_owned(), email.as_str().into())));
         let mut db = self.change().await?;

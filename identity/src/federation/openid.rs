@@ -50,7 +50,16 @@ const ALGORITHMS: [Algorithm; 9] = [
 struct Provider {
     settings: OpenIdSettings,
     http: reqwest::Client,
-    keys: Mutex<Option<(Instant, JwkSet)>>,
+    cache: parking_lot::Mutex<KeyCache>,
+    /// Held during a fetch. A login with a cached key does not wait for it.
+    fetching: Mutex<()>,
+}
+
+#[derive(Default)]
+struct KeyCache {
+    /// The published keys, and when they were fetched.
+    keys: Option<(Instant, JwkSet)>,
+    failed_at: Option<Instant>,
 }
 
 /// The providers by their ids.
@@ -68,7 +77,12 @@ impl OpenId {
                 return Err(Error::internal(format!("identity.openid.{id}: issuer must be an https:// URL")));
             }
             let http = client(settings.ca_file.as_deref())?;
-            let provider = Provider { settings: settings.clone(), http, keys: Mutex::default() };
+            let provider = Provider {
+                settings: settings.clone(),
+                http,
+                cache: parking_lot::Mutex::default(),
+                fetching: Mutex::default(),
+            };
             providers.insert(id.clone(), provider);
         }
         Ok(OpenId(providers))
@@ -100,19 +114,31 @@ impl OpenId {
 impl Provider {
     /// The key that a token names, or the only one.
     async fn key(&self, id: Option<&str>) -> Result<Jwk> {
-        let mut keys = self.keys.lock().await;
-        let named = |keys: &JwkSet| match id {
-            Some(id) => keys.find(id).cloned(),
-            None => keys.keys.first().filter(|_| keys.keys.len() == 1).cloned(),
-        };
-        if let Some((since, known)) = &*keys {
-            let found = named(known).filter(|_| since.elapsed() < KEYS_LAST);
+        if let Some(known) = self.cached(id) {
+            return known;
+        }
+        let _turn = self.fetching.lock().await;
+        if let Some(known) = self.cached(id) {
+            return known;
+        }
+        let keys =
+            self.published().await.inspect_err(|_| self.cache.lock().failed_at = Some(Instant::now()))?;
+        let key = named(&keys, id);
+        *self.cache.lock() = KeyCache { keys: Some((Instant::now(), keys)), failed_at: None };
+        key.ok_or(Error::Unauthenticated)
+    }
+
+    /// The outcome of a lookup, unless it takes a fetch.
+    fn cached(&self, id: Option<&str>) -> Option<Result<Jwk>> {
+        let cache = self.cache.lock();
+        if let Some((since, keys)) = &cache.keys {
+            let found = named(keys, id).filter(|_| since.elapsed() < KEYS_LAST);
             if found.is_some() || since.elapsed() < LOOK_AGAIN {
-                return found.ok_or(Error::Unauthenticated);
+                return Some(found.ok_or(Error::Unauthenticated));
             }
         }
-        let (_, found) = keys.insert((Instant::now(), self.published().await?));
-        named(found).ok_or(Error::Unauthenticated)
+        let has_just_failed = cache.failed_at.is_some_and(|failed_at| failed_at.elapsed() < LOOK_AGAIN);
+        has_just_failed.then(|| Err(Error::Unavailable("The identity provider is unavailable.".into())))
     }
 
     async fn published(&self) -> Result<JwkSet> {
@@ -138,6 +164,13 @@ impl Provider {
     }
 }
 
+fn named(keys: &JwkSet, id: Option<&str>) -> Option<Jwk> {
+    match id {
+        Some(id) => keys.find(id).cloned(),
+        None => keys.keys.first().filter(|_| keys.keys.len() == 1).cloned(),
+    }
+}
+
 /// The claims, under the names that web servers give them.
 fn assertion(claims: &Attributes) -> Assertion {
     let text = |value: &Value| match value {
@@ -149,4 +182,34 @@ fn assertion(claims: &Attributes) -> Assertion {
         value => vec![text(value)],
     };
     claims.iter().map(|(name, value)| (attribute(&format!("OIDC-{name}")), values(value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use serde_json::json;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hanging_provider_delays_no_cached_key_and_its_failure_is_remembered() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let settings = OpenIdSettings { issuer, audience: "kodiak".into(), ca_file: None };
+        let providers = OpenId::new(&BTreeMap::from([("work".to_owned(), settings)])).unwrap();
+        let provider = &providers.0["work"];
+        let keys = json!({ "keys": [{ "kty": "RSA", "kid": "known", "n": "AQAB", "e": "AQAB" }] });
+        provider.cache.lock().keys =
+            Some((Instant::now() - LOOK_AGAIN, serde_json::from_value(keys).unwrap()));
+
+        let hang_up = async {
+            let _connection = listener.accept().await.unwrap();
+            assert!(matches!(provider.key(Some("known")).now_or_never(), Some(Ok(_))));
+        };
+        let (unknown, ()) = tokio::join!(provider.key(Some("unknown")), hang_up);
+        assert!(matches!(unknown, Err(Error::Unavailable(_))));
+        assert!(matches!(provider.key(Some("other")).now_or_never(), Some(Err(Error::Unavailable(_)))));
+        assert!(matches!(provider.key(Some("known")).now_or_never(), Some(Ok(_))));
+    }
 }

@@ -94,9 +94,9 @@ pub struct Mapped {
 pub fn parse(text: &str) -> Result<Vec<Rule>> {
     let rules: Vec<Rule> = serde_json::from_str(text)
         .map_err(|error| Error::invalid(format!("Invalid input for field 'rules': {error}.")))?;
-    if rules.is_empty() || rules.iter().any(|rule| rule.local.is_empty() || rule.remote.is_empty()) {
+    if rules.is_empty() || rules.iter().any(|rule| rule.remote.is_empty()) {
         return Err(Error::invalid(
-            "Invalid input for field 'rules': specify at least one rule, each with 'local' and 'remote'.",
+            "Invalid input for field 'rules': specify at least one rule, each with an entry in 'remote'.",
         ));
     }
     for pattern in rules.iter().flat_map(|rule| &rule.remote).flat_map(Remote::patterns) {
@@ -354,10 +354,16 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_with_an_empty_local_is_valid_and_admits_nobody() {
+        assert!(map(json!([{ "local": [], "remote": [{ "type": "sub" }] }]), &[("sub", &["u"])]).is_none());
+    }
+
+    #[test]
     fn rules_that_make_no_sense_are_refused() {
         for bad in [
             json!([]),
-            json!([{ "local": [], "remote": [{ "type": "x" }] }]),
+            json!([{ "remote": [{ "type": "x" }] }]),
+            json!([{ "local": [{ "user": {} }], "remote": [] }]),
             json!([{ "local": [{ "user": {} }], "remote": [{ "type": "x", "any_of": [] }] }]),
             json!([{ "local": [{ "user": {} }], "remote": [{ "type": "x", "whitelist": ["("], "regex": true }] }]),
         ] {
