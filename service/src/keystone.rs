@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -13,7 +14,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::StatusCode;
 use kodiak_auth::Secret;
 use quick_cache::sync::Cache;
-use reqwest::RequestBuilder;
+use reqwest::{RequestBuilder, Response};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -38,7 +39,7 @@ pub struct KeystoneSettings {
     /// PEM file of the authorities that its certificate may be of. Default: those that the system trusts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// A user of the domain `default` with the role `service`.
+    /// A user of the domain `default` with the roles `service` and `reader` on the system. Only S3 needs `reader`.
     pub user: String,
     /// Their password.
     pub password: Secret,
@@ -63,6 +64,20 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Says that we heed the access rules of application credentials.
 const HEEDS_RULES: (&str, &str) = ("openstack-identity-access-rules", "1.0");
 
+/// A Keystone policy rule that the service user must pass.
+struct Permission {
+    rule: &'static str,
+    /// What passes the rule under Keystone's default policy.
+    needs: &'static str,
+}
+
+const VALIDATE_TOKEN: Permission = Permission { rule: "identity:validate_token", needs: "the role service" };
+const VALIDATE_KEY: Permission = Permission { rule: "identity:s3tokens_validate", needs: "the role service" };
+const READ_KEY: Permission = Permission {
+    rule: "identity:get_credential",
+    needs: "the role reader on the system, and leave proxy.keystone.project unset",
+};
+
 #[derive(Clone)]
 struct Known<T> {
     until: Instant,
@@ -81,6 +96,8 @@ pub struct Keystone {
     turns: Semaphore,
     tokens: Cache<Id, Known<Token>>,
     keys: Cache<Id, Known<AccessKey>>,
+    /// Whether the log already says that Keystone has no admin project.
+    warned_of_admin_project: AtomicBool,
 }
 
 impl Keystone {
@@ -93,6 +110,7 @@ impl Keystone {
             turns: Semaphore::new(AT_ONCE),
             tokens: Cache::new(REMEMBERED),
             keys: Cache::new(REMEMBERED),
+            warned_of_admin_project: AtomicBool::new(false),
         })
     }
 
@@ -101,7 +119,7 @@ impl Keystone {
     }
 
     /// Asks as ourselves, with a new token if the old one has ended.
-    async fn ask<T: DeserializeOwned>(&self, request: impl Fn() -> RequestBuilder) -> Result<T> {
+    async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response> {
         let busy = || Error::Unavailable("Too many concurrent requests to Keystone.".into());
         let turn = timeout(PATIENCE, self.turns.acquire()).await.map_err(|_| busy())?;
         let _turn = turn.map_err(|_| busy())?;
@@ -111,19 +129,49 @@ impl Keystone {
             let answer = passed_on(request()).header(AUTH_TOKEN, &own).send().await.map_err(silent)?;
             match answer.status() {
                 StatusCode::UNAUTHORIZED if refused.is_none() => refused = Some(own),
-                StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => return Err(Error::Unauthenticated),
-                status if status.is_success() => return answer.json().await.map_err(silent),
-                status => {
-                    return Err(Error::Unavailable(format!("Keystone returned {status}.")));
-                }
+                _ => return Ok(answer),
             }
         }
     }
 
+    /// Sends a request that needs `permission`, and parses the response.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        permission: Permission,
+        request: impl Fn() -> RequestBuilder,
+    ) -> Result<T> {
+        let response = self.send(request).await?;
+        if response.status() != StatusCode::FORBIDDEN {
+            return parse(response).await;
+        }
+        let Permission { rule, needs } = permission;
+        Err(self
+            .misconfigured(format!("Keystone denies {rule} to the service user. Give that user {needs}.")))
+    }
+
+    /// Logs a fault that only the operator can fix. The client gets the same message, without the user's name.
+    fn misconfigured(&self, message: String) -> Error {
+        tracing::error!(user = self.settings.user, project = self.settings.project.as_deref(), "{message}");
+        Error::Unavailable(message)
+    }
+
+    /// A JSON object whose member `catalog` is the service user's catalog.
+    async fn catalog(&self) -> Result<Value> {
+        let url = self.url("auth/catalog");
+        let response = self.send(|| self.http.get(&url)).await?;
+        if response.status() != StatusCode::FORBIDDEN {
+            return parse(response).await;
+        }
+        // OpenStack's Keystone serves that path only to project-scoped tokens. A system-scoped token contains a catalog.
+        let (url, own) = (self.url("auth/tokens"), self.own_token(None).await?);
+        let request = || self.http.get(&url).header("x-subject-token", &own);
+        let mut body: Value = self.ask(VALIDATE_TOKEN, request).await?;
+        Ok(body.get_mut("token").map(Value::take).unwrap_or_default())
+    }
+
     /// The public URL of the first service of this type in the service user's catalog.
     pub(crate) async fn endpoint(&self, kind: &str) -> Result<String> {
-        let url = self.url("auth/catalog");
-        let body: Value = self.ask(|| self.http.get(&url)).await?;
+        let body = self.catalog().await?;
         let services = body["catalog"].as_array().into_iter().flatten();
         let mut endpoints = services
             .filter(|service| service["type"] == kind)
@@ -154,10 +202,23 @@ impl Keystone {
         let login = self.http.post(self.url("auth/tokens?nocatalog")).json(&body);
         let answer = passed_on(login).send().await.map_err(silent)?;
         let token = answer.headers().get("x-subject-token").and_then(|token| token.to_str().ok());
-        let token = token.ok_or_else(|| {
-            Error::Unavailable(format!("The service user failed to log in to Keystone: {}.", answer.status()))
-        })?;
+        let token = token.ok_or_else(|| self.login_failed(answer.status()))?;
         Ok(own.insert(token.to_owned()).clone())
+    }
+
+    /// Keystone returns 401 both for a wrong password and for a scope in which the user has no role.
+    fn login_failed(&self, status: StatusCode) -> Error {
+        let advice = match (status, &self.settings.project) {
+            (StatusCode::UNAUTHORIZED, None) => {
+                "Check proxy.keystone.user and password, and give that user the roles service and reader on the system."
+            }
+            (StatusCode::UNAUTHORIZED, Some(_)) => {
+                "Check proxy.keystone.user and password, and give that user the role service on proxy.keystone.project."
+            }
+            _ if status.is_server_error() => "See Keystone's log.",
+            _ => "Check that proxy.keystone.url is Keystone's URL and ends in /v3.",
+        };
+        self.misconfigured(format!("The service user failed to log in to Keystone: {status}. {advice}"))
     }
 
     /// The answer that is remembered, or one that is asked for once, however many want it.
@@ -183,13 +244,30 @@ impl Keystone {
         let (name, value) = HEEDS_RULES;
         let url = self.url("auth/tokens?nocatalog");
         let ask = || self.http.get(&url).header("x-subject-token", token).header(name, value);
-        Ok(self.ask::<Answer>(ask).await?.token.into())
+        let says = self.ask::<Answer>(VALIDATE_TOKEN, ask).await?.token;
+        self.warn_without_admin_project(&says);
+        Ok(says.into())
+    }
+
+    /// Keystone omits `is_admin_project` unless it has an admin project. Trusting such a token would make every
+    /// project administrator a cloud administrator.
+    fn warn_without_admin_project(&self, says: &Says) {
+        let is_project_admin = says.project.is_some() && says.roles.iter().any(|role| role.name == "admin");
+        if is_project_admin
+            && says.is_admin_project.is_none()
+            && !self.warned_of_admin_project.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "Keystone has no admin project, so only system-scoped tokens administer this cloud; \
+                 set admin_project_name and admin_project_domain_name under [resource] in keystone.conf"
+            );
+        }
     }
 
     /// Keystone keeps the secret, and tells whose it is whoever shows that they have it.
     async fn ask_key(&self, access: &str) -> Result<AccessKey> {
         let url = self.url(&format!("credentials/{}", hex::encode(Sha256::digest(access))));
-        let found: Value = self.ask(|| self.http.get(&url)).await?;
+        let found: Value = self.ask(READ_KEY, || self.http.get(&url)).await?;
         let pair: Value = serde_json::from_str(found["credential"]["blob"].as_str().unwrap_or_default())
             .map_err(|_| Error::Unauthenticated)?;
         let secret = pair["secret"].as_str().filter(|_| pair["access"] == access);
@@ -201,7 +279,7 @@ impl Keystone {
         let signed = json!({ "access": access, "signature": signature, "token": URL_SAFE.encode(&text) });
         let url = self.url("s3tokens");
         let ask = || self.http.post(&url).json(&json!({ "credentials": signed }));
-        let says: Token = self.ask::<Answer>(ask).await?.token.into();
+        let says: Token = self.ask::<Answer>(VALIDATE_KEY, ask).await?.token.into();
         Ok(AccessKey { secret, asker: says.asker })
     }
 }
@@ -217,6 +295,14 @@ impl Verifier for Keystone {
     async fn access_key(&self, access: &str) -> Result<AccessKey> {
         let id = *blake3::hash(access.as_bytes()).as_bytes();
         self.remembered(&self.keys, id, self.ask_key(access)).await
+    }
+}
+
+async fn parse<T: DeserializeOwned>(response: Response) -> Result<T> {
+    match response.status() {
+        StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => Err(Error::Unauthenticated),
+        status if status.is_success() => response.json().await.map_err(silent),
+        status => Err(Error::Unavailable(format!("Keystone returned {status}."))),
     }
 }
 
@@ -245,8 +331,7 @@ struct Says {
     project: Option<Owned>,
     domain: Option<Named>,
     system: Option<Value>,
-    #[serde(default)]
-    is_admin_project: bool,
+    is_admin_project: Option<bool>,
     application_credential: Option<Credential>,
     #[serde(rename = "OS-TRUST:trust")]
     trust: Option<Trust>,
@@ -279,7 +364,9 @@ struct OnlyId {
 impl From<Says> for Token {
     fn from(says: Says) -> Token {
         let scope = match (says.project, says.domain, says.system) {
-            (Some(project), ..) => Scope::Project { project, is_admin_project: says.is_admin_project },
+            (Some(project), ..) => {
+                Scope::Project { project, is_admin_project: says.is_admin_project == Some(true) }
+            }
             (_, Some(domain), _) => Scope::Domain(domain),
             (.., Some(_)) => Scope::System,
             _ => Scope::Unscoped,
