@@ -5,7 +5,6 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::once::{Answer, Idempotent};
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +12,7 @@ use serde_json::{Value, json};
 use super::call::{Call, of, time};
 use super::discovery::check_filters;
 use super::fields::action;
+use super::filters::ATTACHMENTS;
 use crate::Volumes;
 use crate::manager::{NewAttachment, get};
 use crate::model::{Attachment, Volume};
@@ -27,15 +27,6 @@ pub fn routes() -> Routes<Volumes> {
         .delete("/v3/attachments/{id}", "volume:attachment_delete", delete)
         .post("/v3/attachments/{id}/action", "volume:attachment_complete", complete)
 }
-
-const FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("volume_id"),
-    Filter::text("status"),
-    Filter::text("attach_status").column("status"),
-    Filter::text("instance_id"),
-    Filter::number("created_at"),
-];
 
 fn brief(_: &Call, attachment: &Attachment) -> Value {
     json!({
@@ -75,8 +66,8 @@ async fn listed(
     call.since(27)?;
     call.permit()?;
     check_filters(call, "attachment")?;
-    let page = call.page(volumes, call.theirs::<Attachment>()?, FILTERS).await?;
-    Ok(Json(json!({ "attachments": page.items.iter().map(|it| show(call, it)).collect::<Vec<_>>() })))
+    let page = call.page(volumes, call.theirs::<Attachment>()?, &ATTACHMENTS).await?;
+    Ok(Json(call.list("attachments", &page, |it| show(call, it)).into()))
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
@@ -176,7 +167,7 @@ async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Ca
     call.since(27)?;
     let attachment = changeable(&volumes, &call, &id).await?;
     let others = match attachment.has_private_socket() {
-        true => volumes.fence(&attachment, !call.query.flag("keep_connections")).await?,
+        true => volumes.fence(&attachment, !call.switch("keep_connections")?).await?,
         false => volumes.detach(&attachment).await?,
     };
     Ok(Json(json!({ "attachments": others.iter().map(|it| brief(&call, it)).collect::<Vec<_>>() })))

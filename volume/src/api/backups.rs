@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 use super::call::{Call, maybe_time, of, time};
 use super::discovery::check_filters;
 use super::fields::{Flag, Pairs, Text, action, arguments, called, given, text};
+use super::filters::BACKUPS;
 use crate::Volumes;
 use crate::manager::{BackupRecord, FORMAT, NewBackup};
 use crate::model::{Backup, BackupStatus, Snapshot, Volume, key_id};
@@ -37,17 +37,6 @@ pub fn routes() -> Routes<Volumes> {
 pub const ACTIONS: &[(&str, &str)] = &[
     ("os-reset_status", "volume_extension:backup_admin_actions:reset_status"),
     ("os-force_delete", "volume_extension:backup_admin_actions:force_delete"),
-];
-
-const FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("name"),
-    Filter::text("display_name").column("name"),
-    Filter::text("status"),
-    Filter::text("volume_id"),
-    Filter::integer("size"),
-    Filter::number("created_at"),
-    Filter::number("updated_at"),
 ];
 
 fn brief(call: &Call, backup: &Backup) -> Value {
@@ -96,16 +85,8 @@ async fn listed(volumes: &Volumes, call: &Call, show: fn(&Call, &Backup) -> Valu
     call.permit()?;
     check_filters(call, "backup")?;
     call.sorts_by_name_since(37)?;
-    let (select, query) = (call.theirs::<Backup>()?, &call.query);
-    let page = call.page(volumes, select.clone(), FILTERS).await?;
-    let mut body = call.list("backups", &page, |backup| show(call, backup));
-    if call.knows(45) && query.flag("with_count") {
-        body.insert(
-            "count".into(),
-            query.count(select, FILTERS, &mut *volumes.db.read().await?).await?.into(),
-        );
-    }
-    Ok(Json(body.into()))
+    let page = call.page(volumes, call.theirs::<Backup>()?, &BACKUPS).await?;
+    Ok(Json(call.list("backups", &page, |backup| show(call, backup)).into()))
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {

@@ -9,13 +9,14 @@ use http::request::Parts;
 pub use kodiak_service::call::of;
 use kodiak_service::call::{Caller, strip_project};
 use kodiak_service::clock::Timestamp;
+use kodiak_service::context::Context;
 use kodiak_service::db::{Record, Select};
 use kodiak_service::frame::LastSlash;
 use kodiak_service::microversion::{Microversion, Microversions};
-use kodiak_service::page::{CINDER, Filter, MAX_PAGE, Manner, Page, Query};
-use kodiak_service::{Error, Result, values};
-use serde_json::{Map, Value, json};
+use kodiak_service::{Error, Result};
+use serde_json::{Value, json};
 
+use super::service_token::ServiceToken;
 use crate::Volumes;
 use crate::manager::Who;
 use crate::model::Owned;
@@ -40,6 +41,7 @@ pub async fn without_project(mut request: Request, next: Next) -> Response {
 pub struct Call {
     caller: Caller,
     version: Microversion,
+    has_service_token: bool,
 }
 
 impl Deref for Call {
@@ -60,25 +62,11 @@ impl<S: Sync> FromRequestParts<S> for Call {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Call> {
-        let mut caller = Caller::from_request_parts(parts, &()).await?;
+        let caller = Caller::from_request_parts(parts, &()).await?;
         let version = Microversion::from_request_parts(parts, &()).await?;
-        if version >= LIKE {
-            caller.query = like(&caller.query);
-        }
-        Ok(Call { caller, version })
+        let has_service_token = parts.extensions.get::<ServiceToken>().is_some();
+        Ok(Call { caller, version, has_service_token })
     }
-}
-
-/// The version from which on `name~=part` finds names with that in them.
-const LIKE: Microversion = Microversion(3, 34);
-
-/// A query with such filters in the words of our lists.
-fn like(query: &Query) -> Query {
-    let named = |name: &str| match name.strip_suffix('~') {
-        Some(name) => format!("{name}__icontains"),
-        None => name.to_owned(),
-    };
-    Query::new(query.pairs().map(|(name, value)| (named(name), value.to_owned())).collect())
 }
 
 impl Call {
@@ -100,12 +88,9 @@ impl Call {
         Err(Error::invalid(format!("Additional properties are not allowed ('{name}' was unexpected)")))
     }
 
-    /// The request without its query, which lists of this kind do not heed before `3.MINOR`.
-    pub fn heeding_since(mut self, minor: u16) -> Call {
-        if !self.knows(minor) {
-            self.query = Query::default();
-        }
-        self
+    /// A boolean query parameter, false if it is absent. Any other word than a boolean is refused.
+    pub fn switch(&self, name: &str) -> Result<bool> {
+        Ok(self.query.boolean(name)?.unwrap_or(false))
     }
 
     /// Refuses to sort by names before `3.MINOR`.
@@ -120,7 +105,7 @@ impl Call {
 
     /// Whether the caller is another service, such as compute.
     pub fn is_service(&self) -> bool {
-        self.context.asker().roles.iter().any(|role| role.name == "service")
+        self.has_service_token || self.context.asker().roles.iter().any(|role| role.name == "service")
     }
 
     /// Who they are, for what they make.
@@ -144,63 +129,17 @@ impl Call {
 
     /// The thing, if they may see it.
     pub async fn see<T: Owned>(&self, volumes: &Volumes, id: &str) -> Result<T> {
-        let found = T::get(&mut *volumes.db.read().await?, id).await?;
-        let found = found.filter(|thing| self.context.passes("reader", &of(thing.project())));
-        found.ok_or_else(|| Error::not_found(T::KIND, id))
+        see(volumes, &self.context, id).await
     }
 
-    /// Those that they may see: of their project, of another that an administrator names, or all if one asks for that.
+    /// What a list draws from: the caller's project, or all projects for an administrator who sends `all_tenants` or
+    /// `project_id`. The list's own `project_id` filter then narrows it.
     pub fn theirs<T: Record>(&self) -> Result<Select<T>> {
-        let select = Select::new();
-        if !self.is_admin() {
-            return Ok(select.equal("project_id", self.project()?));
+        let beyond_own = self.switch("all_tenants")? || self.query.get("project_id").is_some();
+        if self.is_admin() && (beyond_own || self.project().is_err()) {
+            return Ok(Select::new());
         }
-        let all = self.query.flag("all_tenants");
-        match (self.query.get("project_id"), self.project()) {
-            (Some(project), _) if all => Ok(select.equal("project_id", project)),
-            (None, Ok(project)) if !all => Ok(select.equal("project_id", project)),
-            (Some(_), Ok(project)) => Ok(select.equal("project_id", project)),
-            _ => Ok(select),
-        }
-    }
-
-    /// A page of them. `offset` says how many come before it.
-    pub async fn page<T: Record + Clone>(
-        &self,
-        volumes: &Volumes,
-        select: Select<T>,
-        filters: &[Filter],
-    ) -> Result<Page<T>> {
-        let mut db = volumes.db.read().await?;
-        let before = match self.query.get("offset").map(str::parse::<usize>) {
-            None | Some(Ok(0)) => return self.query.page_as(CINDER, select, filters, &mut db).await,
-            Some(Ok(offset)) if offset <= MAX_PAGE => offset,
-            Some(_) => return Err(Error::invalid(format!("offset must be an integer from 0 to {MAX_PAGE}"))),
-        };
-        let without = |names: [&str; 2]| {
-            let kept = self.query.pairs().filter(|(name, _)| !names.contains(name));
-            kept.map(|(name, value)| (name.to_owned(), value.to_owned())).collect::<Vec<_>>()
-        };
-        let manner = Manner { most: before, ..CINDER };
-        let skipped = Query::new(without(["offset", "limit"]));
-        let skipped = skipped.page_as(manner, select.clone(), filters, &mut db).await?;
-        let Some(last) = skipped.items.get(before - 1) else {
-            return Ok(Page { items: Vec::new(), next: None });
-        };
-        let mut pairs = without(["offset", "marker"]);
-        pairs.push(("marker".into(), last.id().to_owned()));
-        Query::new(pairs).page_as(CINDER, select, filters, &mut db).await
-    }
-
-    /// `{"volumes": […], "volumes_links": […]}`
-    pub fn list<T>(&self, name: &str, page: &Page<T>, show: impl Fn(&T) -> Value) -> Map<String, Value> {
-        let mut body = Map::new();
-        body.insert(name.into(), page.items.iter().map(show).collect());
-        if let Some(next) = page.next.as_ref().filter(|_| !page.items.is_empty()) {
-            let href = format!("{}{}?{next}", self.base, self.path);
-            body.insert(format!("{name}_links"), json!([{ "rel": "next", "href": href }]));
-        }
-        body
+        Ok(Select::new().equal("project_id", self.project()?))
     }
 
     /// Links to a thing.
@@ -213,6 +152,13 @@ impl Call {
     }
 }
 
+/// The resource, if the caller may read in its project.
+pub async fn see<T: Owned>(volumes: &Volumes, context: &Context, id: &str) -> Result<T> {
+    let found = T::get(&mut *volumes.db.read().await?, id).await?;
+    let found = found.filter(|thing| context.passes("reader", &of(thing.project())));
+    found.ok_or_else(|| Error::not_found(T::KIND, id))
+}
+
 /// Cinder's points in time say no zone; they are UTC.
 pub fn time(time: Timestamp) -> Value {
     time.to_string().trim_end_matches('Z').into()
@@ -221,24 +167,6 @@ pub fn time(time: Timestamp) -> Value {
 /// The same of one that may not have come yet.
 pub fn maybe_time(point: Option<Timestamp>) -> Value {
     point.map_or(Value::Null, time)
-}
-
-/// What `metadata={'key': 'value'}` says.
-pub fn pairs(wanted: &str) -> Map<String, Value> {
-    // Python's way to write them is almost JSON.
-    let read = serde_json::from_str(wanted);
-    read.or_else(|_| serde_json::from_str(&wanted.replace('\'', "\""))).unwrap_or_default()
-}
-
-/// Only those whose attributes are as that says.
-pub fn with_pairs<T: Record>(mut select: Select<T>, column: &str, wanted: &str) -> Select<T> {
-    for (key, value) in pairs(wanted) {
-        // A quote within a text has a backslash before it, so nothing else looks like this.
-        let pair = format!(",{}:{value}", Value::from(key));
-        let condition = format!("REPLACE(',' || SUBSTR({column}, 2), ?, '') <> ',' || SUBSTR({column}, 2)");
-        select = select.and(&condition, values![pair]);
-    }
-    select
 }
 
 #[cfg(test)]

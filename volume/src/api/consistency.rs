@@ -5,14 +5,15 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, time};
 use super::fields::{Flag, Text, arguments, text};
-use super::groups::{Changes, change, renamed};
+use super::filters::{GROUP_SNAPSHOTS, GROUPS};
+use super::groups::{Changes, change};
+use super::listing::renamed;
 use crate::Volumes;
 use crate::model::{Group, GroupSnapshot};
 
@@ -33,16 +34,6 @@ pub fn routes() -> Routes<Volumes> {
         .delete("/v3/cgsnapshots/{id}", "group:delete_group_snapshot", delete_snapshot)
 }
 
-const FILTERS: &[Filter] =
-    &[Filter::text("id"), Filter::text("name"), Filter::text("status"), Filter::number("created_at")];
-const SNAPSHOT_FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("name"),
-    Filter::text("status"),
-    Filter::text("consistencygroup_id").column("group_id"),
-    Filter::number("created_at"),
-];
-
 fn brief(group: &Group) -> Value {
     json!({ "id": group.id, "name": group.name })
 }
@@ -61,7 +52,7 @@ fn full(group: &Group) -> Value {
 
 async fn listed(volumes: &Volumes, call: &Call, show: fn(&Group) -> Value) -> Result<Json<Value>> {
     call.permit()?;
-    let page = call.page(volumes, call.theirs::<Group>()?, FILTERS).await?;
+    let page = call.page(volumes, call.theirs::<Group>()?, &GROUPS).await?;
     Ok(Json(renamed(call.list("consistencygroups", &page, show), "consistencygroup")))
 }
 
@@ -193,7 +184,7 @@ async fn listed_snapshots(
     show: fn(&GroupSnapshot) -> Value,
 ) -> Result<Json<Value>> {
     call.permit()?;
-    let page = call.page(volumes, call.theirs::<GroupSnapshot>()?, SNAPSHOT_FILTERS).await?;
+    let page = call.page(volumes, call.theirs::<GroupSnapshot>()?, &GROUP_SNAPSHOTS).await?;
     Ok(Json(renamed(call.list("cgsnapshots", &page, show), "cgsnapshot")))
 }
 

@@ -9,6 +9,7 @@ use kodiak_service::{Error, Result, Routes};
 use serde_json::{Value, json};
 
 use super::call::{Call, VERSIONS};
+use super::listing::{is_filter, split_operator};
 use crate::Volumes;
 
 const V3: Version = Version {
@@ -43,25 +44,34 @@ async fn version(base: BaseUrl) -> Response {
 }
 
 /// What came to the API as extensions, before there were microversions.
-const EXTENSIONS: [(&str, &str, &str); 22] = [
+const EXTENSIONS: [(&str, &str, &str); 33] = [
     ("AdminActions", "os-admin-actions", "Enable admin actions."),
     ("AvailabilityZones", "os-availability-zone", "Describe Availability Zones."),
+    ("Backups", "backups", "Backups support."),
     ("Capabilities", "capabilities", "Capabilities support."),
+    ("Cgsnapshots", "cgsnapshots", "Consistency group snapshots support."),
+    ("Consistencygroups", "consistencygroups", "Consistency groups support."),
+    ("CreateVolumeExtension", "os-image-create", "Create a volume from an image."),
     ("ExtendedServices", "os-extended-services", "Extended services support."),
     ("ExtendedSnapshotAttributes", "os-extended-snapshot-attributes", "Extended SnapshotAttributes support."),
     ("Hosts", "os-hosts", "Admin-only host administration."),
     ("QuotaClasses", "os-quota-class-sets", "Quota classes management support."),
     ("Quotas", "os-quota-sets", "Quota management support."),
     ("Qos_specs_manage", "qos-specs", "QoS specs support."),
+    ("SchedulerHints", "OS-SCH-HNT", "Place a volume with or apart from other volumes."),
     ("Scheduler_stats", "scheduler-stats", "Scheduler stats support."),
     ("Services", "os-services", "Services support."),
     ("SnapshotActions", "os-snapshot-actions", "Enable snapshot manager actions."),
+    ("SnapshotManage", "os-snapshot-manage", "Adopt an existing snapshot."),
+    ("SnapshotUnmanage", "os-snapshot-unmanage", "Release a snapshot without deleting its data."),
     ("TypesExtraSpecs", "os-types-extra-specs", "Type extra specs support."),
     ("TypesManage", "os-types-manage", "Types manage support."),
     ("UsedLimits", "os-used-limits", "Provide data on limited resources that are being used."),
     ("VolumeActions", "os-volume-actions", "Enable volume actions."),
+    ("VolumeEncryptionMetadata", "os-volume-encryption-metadata", "Show how a volume is encrypted."),
     ("VolumeHostAttribute", "os-vol-host-attr", "Expose host as an attribute of a volume."),
     ("VolumeImageMetadata", "os-vol-image-meta", "Show image metadata associated with the volume."),
+    ("VolumeManage", "os-volume-manage", "Adopt an existing disk as a volume."),
     (
         "VolumeMigStatusAttribute",
         "os-vol-mig-status-attr",
@@ -74,6 +84,8 @@ const EXTENSIONS: [(&str, &str, &str); 22] = [
     ),
     ("VolumeTransfer", "os-volume-transfer", "Volume transfer management support."),
     ("VolumeTypeAccess", "os-volume-type-access", "Volume type access support."),
+    ("VolumeTypeEncryption", "encryption", "Encryption support for volume types."),
+    ("VolumeUnmanage", "os-volume-unmanage", "Release a volume without deleting its data."),
 ];
 
 async fn extensions(call: Call) -> Result<Json<Value>> {
@@ -84,7 +96,7 @@ async fn extensions(call: Call) -> Result<Json<Value>> {
             "updated": "2016-05-17T00:00:00+00:00",
         })
     });
-    Ok(Json(json!({ "extensions": extensions })))
+    Ok(Json(json!({ "extensions": extensions.as_slice() })))
 }
 
 /// By what everybody can filter lists, as Cinder's own configuration has it; with `~`, by a part too.
@@ -106,42 +118,30 @@ const FILTERS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("backup", &["name~", "status", "volume_id"]),
-    ("snapshot", &["name~", "status", "volume_id", "metadata", "consumes_quota"]),
+    ("snapshot", &["name~", "status", "volume_id", "metadata", "availability_zone", "consumes_quota"]),
     ("group", &["name~"]),
     ("group_snapshot", &["name~", "status", "group_id"]),
     ("attachment", &["volume_id", "status", "instance_id", "attach_status"]),
-    ("message", &["resource_uuid", "resource_type", "event_id", "request_id"]),
+    ("message", &["resource_uuid", "resource_type", "event_id", "request_id", "message_level"]),
     (POOL, &["name", "volume_type"]),
     ("volume_type", &["is_public", "extra_specs"]),
 ];
 /// A list that only administrators see: they are told as well what it is not filtered by.
 pub const POOL: &str = "pool";
-/// What is asked of lists beside that.
-const ASIDE: [&str; 10] = [
-    "limit",
-    "marker",
-    "offset",
-    "sort",
-    "sort_key",
-    "sort_dir",
-    "with_count",
-    "all_tenants",
-    "list_volume",
-    "detail",
-];
 
-/// Refuses filters that are not for everybody. Before 3.31 they are passed over.
+/// Refuses filters that are not for everybody. Before 3.31 the list applies them, if it can.
 pub fn check_filters(call: &Call, resource: &str) -> Result<()> {
-    if !call.knows(31) || (call.is_admin() && resource != POOL) {
+    let is_checked = if resource == POOL { call.knows(28) } else { call.knows(31) && !call.is_admin() };
+    if !is_checked {
         return Ok(());
     }
     let known = FILTERS.iter().find(|(name, _)| *name == resource).map_or(&[][..], |(_, filters)| *filters);
     let is_known = |name: &str| {
-        let (name, part) = name.split_once("__").map_or((name, false), |(name, _)| (name, true));
-        ASIDE.contains(&name)
+        let (base, operator) = split_operator(name);
+        !is_filter(name)
             || known.iter().any(|filter| match filter.strip_suffix('~') {
-                Some(filter) => filter == name,
-                None => *filter == name && !part,
+                Some(filter) => filter == base && (operator.is_none() || call.knows(34)),
+                None => *filter == name,
             })
     };
     match call.query.pairs().find(|(name, _)| !is_known(name)) {

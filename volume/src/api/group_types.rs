@@ -6,7 +6,6 @@ use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Record, Select};
-use kodiak_service::page::Filter;
 use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
@@ -14,6 +13,8 @@ use serde_json::{Value, json};
 
 use super::call::Call;
 use super::fields::{Flag, Text, text};
+use super::filters::GROUP_TYPES;
+use super::listing::renamed;
 use super::types::{Specs, wants_public};
 use crate::Volumes;
 use crate::manager::get;
@@ -34,7 +35,6 @@ pub fn routes() -> Routes<Volumes> {
 }
 
 const KIND: &str = "group type";
-const FILTERS: &[Filter] = &[Filter::text("id"), Filter::text("name"), Filter::number("created_at")];
 
 fn shown(call: &Call, kind: &GroupType) -> Value {
     let mut shown = json!({
@@ -50,11 +50,14 @@ async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>>
     call.since(11)?;
     call.permit()?;
     let mut select = Select::<GroupType>::new();
-    if let Some(public) = wants_public(&call) {
+    if !call.is_admin() || call.query.get("is_public").is_none() {
+        select = select.equal("is_public", true);
+    }
+    if let Some(public) = wants_public(&call)? {
         select = select.equal("is_public", public);
     }
-    let page = call.page(&volumes, select, FILTERS).await?;
-    Ok(Json(json!({ "group_types": page.items.iter().map(|kind| shown(&call, kind)).collect::<Vec<_>>() })))
+    let page = call.page(&volumes, select, &GROUP_TYPES).await?;
+    Ok(Json(renamed(call.list("group_types", &page, |kind| shown(&call, kind)), "group_type")))
 }
 
 /// The type, if they may see it.

@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,8 +11,10 @@ use serde_json::{Value, json};
 use super::call::{Call, of, time};
 use super::discovery::check_filters;
 use super::fields::{Flag, Text, action, arguments, called, given, text};
+use super::filters::{GROUP_SNAPSHOTS, GROUPS};
+use super::listing::renamed;
 use crate::Volumes;
-use crate::manager::Members;
+use crate::manager::{Members, group_type};
 use crate::model::{Group, GroupSnapshot, GroupStatus, Volume};
 
 pub fn routes() -> Routes<Volumes> {
@@ -32,16 +33,6 @@ pub fn routes() -> Routes<Volumes> {
         .delete("/v3/group_snapshots/{id}", "group:delete_group_snapshot", delete_snapshot)
         .post("/v3/group_snapshots/{id}/action", "group:get_group_snapshot", act_on_snapshot)
 }
-
-const FILTERS: &[Filter] =
-    &[Filter::text("id"), Filter::text("name"), Filter::text("status"), Filter::number("created_at")];
-const SNAPSHOT_FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("name"),
-    Filter::text("status"),
-    Filter::text("group_id"),
-    Filter::number("created_at"),
-];
 
 fn brief(group: &Group) -> Value {
     json!({ "id": group.id, "name": group.name })
@@ -88,7 +79,7 @@ async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>>
     call.since(13)?;
     call.permit()?;
     check_filters(&call, "group")?;
-    let page = call.page(&volumes, call.theirs::<Group>()?, FILTERS).await?;
+    let page = call.page(&volumes, call.theirs::<Group>()?, &GROUPS).await?;
     Ok(Json(renamed(call.list("groups", &page, brief), "group")))
 }
 
@@ -96,17 +87,9 @@ async fn detail(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value
     call.since(13)?;
     call.permit()?;
     check_filters(&call, "group")?;
-    let page = call.page(&volumes, call.theirs::<Group>()?, FILTERS).await?;
+    let page = call.page(&volumes, call.theirs::<Group>()?, &GROUPS).await?;
     let members = members(&volumes, &call, &page.items).await?;
     Ok(Json(renamed(call.list("groups", &page, |group| full(&call, group, &members)), "group")))
-}
-
-/// The links of these lists are called by one thing, not by several.
-pub(super) fn renamed(mut body: Attributes, name: &str) -> Value {
-    if let Some(links) = body.remove(&format!("{name}s_links")) {
-        body.insert(format!("{name}_links"), links);
-    }
-    body.into()
 }
 
 async fn show(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<Json<Value>> {
@@ -137,6 +120,9 @@ async fn create(
 ) -> Result<(StatusCode, Json<Value>)> {
     call.since(13)?;
     call.permit()?;
+    if !call.is_admin() && !group_type(&mut *volumes.db.read().await?, &new.group_type).await?.is_public {
+        return Err(Error::not_found("group type", new.group_type));
+    }
     let labels = (text(new.name), text(new.description));
     let kinds = (new.group_type.as_str(), new.volume_types.as_slice());
     let group = volumes.create_group((&call.who()?, labels), kinds, new.availability_zone.as_deref()).await?;
@@ -311,18 +297,18 @@ fn asked_of_snapshots(call: Call) -> Result<Call> {
     call.since(14)?;
     call.permit()?;
     check_filters(&call, "group_snapshot")?;
-    Ok(call.heeding_since(29))
+    Ok(call)
 }
 
 async fn snapshots(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     let call = asked_of_snapshots(call)?;
-    let page = call.page(&volumes, call.theirs::<GroupSnapshot>()?, SNAPSHOT_FILTERS).await?;
+    let page = call.page(&volumes, call.theirs::<GroupSnapshot>()?, &GROUP_SNAPSHOTS).await?;
     Ok(Json(renamed(call.list("group_snapshots", &page, snapshot_brief), "group_snapshot")))
 }
 
 async fn snapshots_detail(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     let call = asked_of_snapshots(call)?;
-    let page = call.page(&volumes, call.theirs::<GroupSnapshot>()?, SNAPSHOT_FILTERS).await?;
+    let page = call.page(&volumes, call.theirs::<GroupSnapshot>()?, &GROUP_SNAPSHOTS).await?;
     let body = call.list("group_snapshots", &page, |snapshot| snapshot_full(&call, snapshot));
     Ok(Json(renamed(body, "group_snapshot")))
 }

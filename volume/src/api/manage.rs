@@ -1,18 +1,22 @@
 //! `/v3/os-volume-manage`, `/v3/manageable_volumes`, and the same for snapshots: disks that a back end had before.
 
+use std::cmp::Reverse;
+
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
+use kodiak_service::db::Select;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
+use super::dictionary;
 use super::fields::{Flag, Pairs, Text, located, text};
 use crate::Volumes;
 use crate::manager::{Adopted, known_as};
-use crate::model::{GIB, Volume};
+use crate::model::{GIB, Service, Volume};
 
 pub fn routes() -> Routes<Volumes> {
     Routes::new()
@@ -54,8 +58,7 @@ struct Existing {
     volume_type: Option<String>,
     metadata: Option<Pairs>,
     bootable: Option<Flag>,
-    #[serde(rename = "availability_zone")]
-    _zone: Option<String>,
+    availability_zone: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -80,8 +83,12 @@ async fn manage(
 ) -> Result<(StatusCode, Json<Value>)> {
     permit(&call)?;
     call.takes(16, ("cluster", &new.cluster))?;
+    let host = located(new.host, new.cluster)?;
+    if let Some(zone) = new.availability_zone.filter(|zone| !zone.is_empty()) {
+        check_zone(&volumes, &host, &zone).await?;
+    }
     let wanted = Adopted {
-        host: located(new.host, new.cluster)?,
+        host,
         source: new.reference.name()?,
         name: text(new.name),
         description: text(new.description),
@@ -96,14 +103,68 @@ async fn manage(
     ))
 }
 
+/// A disk stays where it is, so the zone can only be that of its backend.
+async fn check_zone(volumes: &Volumes, host: &str, zone: &str) -> Result<()> {
+    let services = Select::<Service>::new().all(&mut *volumes.db.read().await?).await?;
+    match services.iter().find(|service| service.host == host || service.pool() == host) {
+        Some(service) if service.zone != zone => Err(Error::invalid(format!(
+            "Invalid availability_zone '{zone}': backend {host} is in '{}'.",
+            service.zone
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// A disk's name and bytes.
+type Disk = (String, u64);
+
+/// Sorts by `reference`, which is the default, or by `size`.
+fn sort(disks: &mut [Disk], call: &Call) -> Result<()> {
+    let direction = call.query.one("sort_dir")?.unwrap_or("desc");
+    let keys = call.query.one("sort")?.or(call.query.one("sort_key")?).unwrap_or("reference");
+    disks.sort_by(|a, b| b.0.cmp(&a.0));
+    // The sort is stable, so the first key is applied last.
+    for key in keys.rsplit(',') {
+        match key.split_once(':').unwrap_or((key, direction)) {
+            ("reference", "asc") => disks.sort_by(|a, b| a.0.cmp(&b.0)),
+            ("reference", "desc") => disks.sort_by(|a, b| b.0.cmp(&a.0)),
+            ("size", "asc") => disks.sort_by_key(|disk| disk.1.div_ceil(GIB)),
+            ("size", "desc") => disks.sort_by_key(|disk| Reverse(disk.1.div_ceil(GIB))),
+            (key, direction) => {
+                let text =
+                    format!("Invalid sort {key}:{direction}. Use reference or size, with asc or desc.");
+                return Err(Error::invalid(text));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The requested page. A marker is a disk's name or its `reference`. Without a limit, the list is complete.
+fn page(mut disks: Vec<Disk>, call: &Call) -> Result<Vec<Disk>> {
+    let number = |name: &str| {
+        let invalid = |_| Error::invalid(format!("{name} must be an integer of at least 0."));
+        call.query.one(name)?.map(|value| value.parse::<usize>().map_err(invalid)).transpose()
+    };
+    sort(&mut disks, call)?;
+    if let Some(marker) = call.query.one("marker")? {
+        let reference = dictionary::parse("marker", marker).unwrap_or_default();
+        let name = reference.get("source-name").and_then(Value::as_str).unwrap_or(marker);
+        let found = disks.iter().position(|disk| disk.0 == name);
+        let at = found.ok_or_else(|| Error::invalid(format!("The marker {marker} could not be found.")))?;
+        disks.drain(..=at);
+    }
+    let (offset, limit) = (number("offset")?.unwrap_or(0), number("limit")?.unwrap_or(usize::MAX));
+    Ok(disks.into_iter().skip(offset).take(limit).collect())
+}
+
 /// What is in a back end: those that are no volumes may become some.
 async fn found(volumes: &Volumes, call: &Call) -> Result<Vec<Value>> {
     permit(call)?;
     let named = |name: &str| call.query.get(name).map(ToOwned::to_owned);
     let host = located(named("host"), named("cluster").filter(|_| call.knows(17)))?;
     let mut shown = Vec::new();
-    let mut disks = volumes.disks(&host).await?;
-    disks.sort_by(|(a, _), (b, _)| b.cmp(a));
+    let disks = page(volumes.disks(&host).await?, call)?;
     let mut db = volumes.db.read().await?;
     for (name, bytes) in disks {
         let known = known_as(&mut db, &name).await?;

@@ -4,12 +4,12 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::db::Record;
-use kodiak_service::page::Filter;
 use kodiak_service::{Result, Routes};
 use serde_json::{Value, json};
 
 use super::call::{Call, time};
 use super::discovery::check_filters;
+use super::filters::MESSAGES;
 use crate::Volumes;
 use crate::model::Message;
 
@@ -19,16 +19,6 @@ pub fn routes() -> Routes<Volumes> {
         .get("/v3/messages/{id}", "message:get", show)
         .delete("/v3/messages/{id}", "message:delete", delete)
 }
-
-const FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("resource_uuid").column("resource_id"),
-    Filter::text("resource_type"),
-    Filter::text("event_id"),
-    Filter::text("request_id"),
-    Filter::number("created_at"),
-    Filter::number("guaranteed_until").column("expires_at"),
-];
 
 fn shown(call: &Call, message: &Message) -> Value {
     json!({
@@ -49,8 +39,7 @@ async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>>
     call.since(3)?;
     call.permit()?;
     check_filters(&call, "message")?;
-    let call = call.heeding_since(5);
-    let page = call.page(&volumes, call.theirs::<Message>()?, FILTERS).await?;
+    let page = call.page(&volumes, call.theirs::<Message>()?, &MESSAGES).await?;
     Ok(Json(call.list("messages", &page, |message| shown(&call, message)).into()))
 }
 

@@ -67,7 +67,10 @@ async fn services(State(volumes): State<Volumes>, call: Call) -> Result<Json<Val
         let same = |name, value: &str| call.query.get(name).is_none_or(|wanted| wanted == value);
         // A back end is found by its machine's name too.
         let machine = service.host.split_once('@').map_or(service.host.as_str(), |(machine, _)| machine);
-        same("binary", service.kind.word()) && (same("host", &service.host) || same("host", machine))
+        let kind = service.kind.word();
+        same("binary", kind)
+            && same("service", kind)
+            && (same("host", &service.host) || same("host", machine))
     };
     let services = all(&volumes).await?;
     let services: Vec<Value> = services.iter().filter(wanted).map(|service| shown(&call, service)).collect();
@@ -152,10 +155,10 @@ async fn pools(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>
     check_filters(&call, POOL)?;
     let mut services = all(&volumes).await?;
     services.retain(|service| service.kind == ServiceKind::Volume && service.is_up());
-    if let Some(name) = call.query.get("name").filter(|_| call.knows(28)) {
+    if let Some(name) = call.query.get("name") {
         services.retain(|service| service.pool() == name);
     }
-    if let Some(kind) = call.query.get("volume_type").filter(|_| call.knows(35)) {
+    if let Some(kind) = call.query.get("volume_type") {
         let known = Select::<VolumeType>::new().and("id = ? OR name = ?", values![kind, kind]);
         let known = known.first(&mut *volumes.db.read().await?).await?;
         let kind = known.ok_or_else(|| Error::not_found("volume type", kind))?;
@@ -163,8 +166,9 @@ async fn pools(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>
         services.retain(|service| choose(std::slice::from_ref(service), &BTreeMap::new(), demand).is_some());
     }
     let promised = crate::store::promised(&mut *volumes.db.read().await?).await?;
+    let detail = call.switch("detail")?;
     let shown = services.iter().map(|service| {
-        if !call.query.flag("detail") {
+        if !detail {
             return json!({ "name": service.pool() });
         }
         let mut capabilities = service.capabilities.clone();
@@ -209,7 +213,8 @@ async fn capabilities(
 
 async fn hosts(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     call.permit()?;
-    let services = all(&volumes).await?;
+    let mut services = all(&volumes).await?;
+    services.retain(|service| call.query.all("zone").all(|zone| zone == service.zone));
     let hosts = services.iter().map(|service| {
         json!({
             "host_name": service.host,

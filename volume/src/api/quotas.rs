@@ -52,7 +52,7 @@ async fn show(
 ) -> Result<Json<Value>> {
     call.context.permit(&of(&project))?;
     let usages = usages(&volumes, &project).await?;
-    let set = if call.query.flag("usage") {
+    let set = if call.switch("usage")? {
         let full = |usage: &Usage| json!({ "limit": usage.limit, "in_use": usage.used, "reserved": 0 });
         usages.iter().map(|usage| (usage.name.to_string(), full(usage))).collect()
     } else {
@@ -101,7 +101,7 @@ async fn set(
                  requested limit is {limit}."
             )));
         }
-        QUOTAS.set(&mut db, project, &name, Some(limit)).await?;
+        QUOTAS.update(&mut db, project, &name, limit).await?;
     }
     db.commit().await?;
     Ok(only_limits(&usages(volumes, project).await?))
@@ -151,8 +151,14 @@ async fn update_class(
 async fn limits(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     call.permit()?;
     let named = call.query.get("project_id").or(call.query.get("tenant_id"));
-    let project = match named.filter(|_| call.knows(39) && call.is_admin()) {
-        Some(project) => project,
+    let project = match named {
+        Some(project) if call.is_admin() || call.project().is_ok_and(|own| own == project) => project,
+        Some(project) => {
+            let text = format!(
+                "Only administrators can show the limits of another project. Remove project_id={project}."
+            );
+            return Err(Error::invalid(text));
+        }
         None => call.project()?,
     };
     let mut absolute = Map::new();

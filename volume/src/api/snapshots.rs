@@ -6,14 +6,14 @@ use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::once::{Answer, Idempotent};
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, maybe_time, of, time, with_pairs};
+use super::call::{Call, maybe_time, of, time};
 use super::discovery::check_filters;
-use super::fields::{Flag, Pairs, Text, action, arguments, called, flag, text};
+use super::fields::{Flag, Pairs, Text, action, arguments, called, text};
+use super::filters::SNAPSHOTS;
 use crate::Volumes;
 use crate::model::{Snapshot, SnapshotStatus, Volume};
 
@@ -34,17 +34,6 @@ pub const ACTIONS: &[(&str, &str)] = &[
     ("os-force_delete", "volume_extension:snapshot_admin_actions:force_delete"),
     ("os-unmanage", "snapshot_extension:snapshot_unmanage"),
     ("os-update_snapshot_status", "snapshot_extension:snapshot_actions:update_snapshot_status"),
-];
-
-const FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("name"),
-    Filter::text("display_name").column("name"),
-    Filter::text("status"),
-    Filter::text("volume_id"),
-    Filter::integer("size"),
-    Filter::number("created_at"),
-    Filter::number("updated_at"),
 ];
 
 /// As lists and answers to changes have it.
@@ -85,23 +74,8 @@ async fn listed(volumes: &Volumes, call: &Call, show: fn(&Call, &Snapshot) -> Va
     call.permit()?;
     check_filters(call, "snapshot")?;
     call.sorts_by_name_since(30)?;
-    let (mut select, query) = (call.theirs::<Snapshot>()?, &call.query);
-    if let Some(wanted) = query.get("metadata").filter(|_| call.knows(22)) {
-        select = with_pairs(select, "metadata", wanted);
-    }
-    if query.get("consumes_quota").is_some_and(|it| call.knows(65) && flag(&it.to_lowercase()) == Some(false))
-    {
-        select = select.and("1 = 0", Vec::new());
-    }
-    let page = call.page(volumes, select.clone(), FILTERS).await?;
-    let mut body = call.list("snapshots", &page, |snapshot| show(call, snapshot));
-    if call.knows(45) && query.flag("with_count") {
-        body.insert(
-            "count".into(),
-            query.count(select, FILTERS, &mut *volumes.db.read().await?).await?.into(),
-        );
-    }
-    Ok(Json(body.into()))
+    let page = call.page(volumes, call.theirs::<Snapshot>()?, &SNAPSHOTS).await?;
+    Ok(Json(call.list("snapshots", &page, |snapshot| show(call, snapshot)).into()))
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {

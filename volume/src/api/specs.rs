@@ -6,12 +6,12 @@ use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Record, Select, execute};
-use kodiak_service::page::Filter;
 use kodiak_service::{Error, Result, Routes, values};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
+use super::filters::QOS_SPECS;
 use super::types::{self, Specs};
 use crate::Volumes;
 use crate::manager::get;
@@ -131,16 +131,13 @@ async fn unset_extra(
     Ok(StatusCode::ACCEPTED)
 }
 
-const FILTERS: &[Filter] =
-    &[Filter::text("id"), Filter::text("name"), Filter::text("consumer"), Filter::number("created_at")];
-
 fn shown(specs: &QosSpecs) -> Value {
     json!({ "id": specs.id, "name": specs.name, "consumer": specs.consumer, "specs": specs.specs })
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     call.permit()?;
-    let page = call.page(&volumes, Select::<QosSpecs>::new(), FILTERS).await?;
+    let page = call.page(&volumes, Select::<QosSpecs>::new(), &QOS_SPECS).await?;
     Ok(Json(call.list("qos_specs", &page, shown).into()))
 }
 
@@ -215,7 +212,7 @@ async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Ca
     let mut db = volumes.db.write().await?;
     let specs: QosSpecs = get(&mut db, "qos specs", &id).await?;
     let used = Select::<VolumeType>::new().equal("qos_specs_id", &specs.id).first(&mut db).await?;
-    if used.is_some() && !call.query.flag("force") {
+    if used.is_some() && !call.switch("force")? {
         return Err(Error::invalid("Qos specs still in use."));
     }
     execute(&mut db, "UPDATE volume_types SET qos_specs_id = NULL WHERE qos_specs_id = $1", values![id])

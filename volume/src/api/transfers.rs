@@ -4,13 +4,14 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::Body;
-use kodiak_service::page::{Filter, Query};
+use kodiak_service::page::Query;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, time};
 use super::fields::{Flag, Text, text};
+use super::filters::TRANSFERS;
 use crate::Volumes;
 use crate::model::{Transfer, Volume};
 
@@ -29,9 +30,6 @@ pub fn routes() -> Routes<Volumes> {
         .delete("/v3/volume-transfers/{id}", "volume:delete_transfer", delete)
         .post("/v3/volume-transfers/{id}/accept", "volume:accept_transfer", accept)
 }
-
-const FILTERS: &[Filter] =
-    &[Filter::text("id"), Filter::text("name"), Filter::text("volume_id"), Filter::number("created_at")];
 
 fn brief(call: &Call, transfer: &Transfer) -> Value {
     json!({
@@ -56,11 +54,11 @@ fn full(call: &Call, transfer: &Transfer) -> Value {
     shown
 }
 
-/// Before 3.59 the oldest transfer always comes first, and nobody goes on after a marker.
+/// Before 3.59 the oldest transfer comes first by default.
 fn in_order(mut call: Call) -> Call {
-    if !call.knows(59) {
-        let kept = call.query.pairs().filter(|(name, _)| *name != "marker" && !name.starts_with("sort"));
-        let mut pairs: Vec<_> = kept.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    if !call.knows(59) && !call.query.pairs().any(|(name, _)| name.starts_with("sort")) {
+        let mut pairs: Vec<_> =
+            call.query.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         pairs.push(("sort".into(), "created_at:asc".into()));
         call.query = Query::new(pairs);
     }
@@ -71,7 +69,7 @@ async fn listed(volumes: &Volumes, call: &Call, show: fn(&Call, &Transfer) -> Va
     call.permit()?;
     let call = &in_order(call.clone());
     let select = call.theirs::<Transfer>()?.equal("accepted", false);
-    let page = call.page(volumes, select, FILTERS).await?;
+    let page = call.page(volumes, select, &TRANSFERS).await?;
     Ok(Json(call.list("transfers", &page, |transfer| show(call, transfer)).into()))
 }
 
@@ -132,7 +130,10 @@ async fn create_with_snapshots(
     call: Call,
     Body(Create { transfer }): Body<Create>,
 ) -> Result<(StatusCode, Json<Value>)> {
-    offer(&volumes, &call, (New { no_snapshots: None, ..transfer }, false)).await
+    if transfer.no_snapshots == Some(Flag(true)) {
+        return Err(Error::invalid("no_snapshots requires /v3/volume-transfers and microversion 3.55."));
+    }
+    offer(&volumes, &call, (transfer, false)).await
 }
 
 async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<StatusCode> {

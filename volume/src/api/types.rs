@@ -6,15 +6,17 @@ use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Record, Select, execute, rows};
-use kodiak_service::page::Filter;
 use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result, Routes, values};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, pairs, with_pairs};
+use super::call::Call;
+use super::dictionary;
 use super::discovery::check_filters;
-use super::fields::{Flag, Text, action, arguments, flag, text};
+use super::fields::{Flag, Text, action, arguments, text};
+use super::filters::VOLUME_TYPES;
+use super::listing::renamed;
 use crate::Volumes;
 use crate::manager::{VISIBLE, get};
 use crate::model::{VolumeType, check_schedule, new_id};
@@ -38,7 +40,6 @@ pub fn routes() -> Routes<Volumes> {
         .delete("/v3/default-types/{project}", "volume_extension:default_unset", unset_default)
 }
 
-const FILTERS: &[Filter] = &[Filter::text("id"), Filter::text("name"), Filter::number("created_at")];
 /// Extra specs that everybody may see.
 const VISIBLE_SPECS: [&str; 3] = ["RESKEY:availability_zones", "multiattach", "replication_enabled"];
 
@@ -70,41 +71,35 @@ fn shown(call: &Call, kind: &VolumeType) -> Value {
     shown
 }
 
-/// Whether a list is of types that are public, or of others; none: of all, for which only an administrator asks.
-pub fn wants_public(call: &Call) -> Option<bool> {
-    match call.query.get("is_public").filter(|_| call.is_admin()).map(str::to_lowercase).as_deref() {
-        Some("none") => None,
-        Some(wanted) => Some(flag(wanted).unwrap_or(true)),
-        None => Some(true),
+/// The filter `is_public`. `None` if it is absent or `is_public=None`, which asks for both kinds.
+pub fn wants_public(call: &Call) -> Result<Option<bool>> {
+    match call.query.one("is_public")? {
+        Some(wanted) if wanted.eq_ignore_ascii_case("none") => Ok(None),
+        _ => call.query.boolean("is_public"),
     }
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     call.permit()?;
-    let (mut select, query) = (Select::<VolumeType>::new(), &call.query);
-    // An administrator sees those that are public, unless they ask for others, or for all.
-    let public = query.get("is_public").map(str::to_lowercase);
-    select = match public.as_deref() {
-        _ if !call.is_admin() => select.and(VISIBLE, values![call.project().unwrap_or_default()]),
-        Some("none") => select,
-        Some(wanted) => select.equal("is_public", flag(wanted).unwrap_or(true)),
-        None => select.and(VISIBLE, values![call.project().unwrap_or_default()]),
-    };
     if call.knows(52) {
         check_filters(&call, "volume_type")?;
-        if let Some(wanted) = query.get("extra_specs") {
-            // Whoever does not see a spec would learn of it by asking for its values.
-            let sees = pairs(wanted).keys().all(|name| may_see(&call, name));
-            select =
-                if sees { with_pairs(select, "extra_specs", wanted) } else { select.and("1 = 0", vec![]) };
+    }
+    let mut select = Select::<VolumeType>::new();
+    // An administrator sees the private types of other projects only on request.
+    if !call.is_admin() || call.query.get("is_public").is_none() {
+        select = select.and(VISIBLE, values![call.project().unwrap_or_default()]);
+    }
+    if let Some(public) = wants_public(&call)? {
+        select = select.equal("is_public", public);
+    }
+    for wanted in call.query.all("extra_specs") {
+        // A filter on a hidden spec would reveal its value.
+        if !dictionary::parse("extra_specs", wanted)?.keys().all(|name| may_see(&call, name)) {
+            select = select.and("1 = 0", values![]);
         }
     }
-    let page = call.page(&volumes, select, FILTERS).await?;
-    let mut body = call.list("volume_types", &page, |kind| shown(&call, kind));
-    if let Some(links) = body.remove("volume_types_links") {
-        body.insert("volume_type_links".into(), links);
-    }
-    Ok(Json(body.into()))
+    let page = call.page(&volumes, select, &VOLUME_TYPES).await?;
+    Ok(Json(renamed(call.list("volume_types", &page, |kind| shown(&call, kind)), "volume_type")))
 }
 
 /// The type, if they may see it. `default` is that of their project.
@@ -136,6 +131,9 @@ struct New {
     extra_specs: Option<Specs>,
     #[serde(rename = "os-volume-type-access:is_public")]
     is_public: Option<Flag>,
+    /// The name that an update has for the same.
+    #[serde(rename = "is_public")]
+    is_public_as_in_update: Option<Flag>,
 }
 
 /// Extra specs: names of letters, digits and `-_.:`, and any text, which may be sent as null.
@@ -175,7 +173,7 @@ async fn create(
         id: new_id(),
         name: named(new.name)?,
         description: text(new.description),
-        is_public: new.is_public.is_none_or(|flag| flag.0),
+        is_public: new.is_public.or(new.is_public_as_in_update).is_none_or(|flag| flag.0),
         extra_specs: new.extra_specs.map(Specs::checked).transpose()?.unwrap_or_default(),
         qos_specs_id: None,
         encryption: Attributes::new(),

@@ -7,23 +7,25 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, Select};
+use kodiak_service::db::Record;
 use kodiak_service::once::{Answer, Idempotent};
-use kodiak_service::page::Filter;
-use kodiak_service::{Error, Result, Routes, values};
+use kodiak_service::unsupported::{Unsupported, refuse};
+use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
-use uuid::Uuid;
+use serde_json::{Value, json};
 
-use super::call::{Call, maybe_time, of, time, with_pairs};
+use super::call::{Call, maybe_time, of, time};
 use super::discovery::check_filters;
-use super::fields::{Flag, Pairs, Text, Whole, flag, text};
+use super::fields::{Flag, Pairs, Text, Whole, text};
+use super::filters::VOLUMES;
+use super::hints::SchedulerHints;
+use super::listing::Listed;
 use crate::Volumes;
 use crate::manager::{Delete, Hints, Source, Wanted};
 use crate::model::{
     AttachStatus, Attachment, Backup, Group, Snapshot, Volume, VolumeType, check_schedule, key_id,
 };
-use crate::store;
+use crate::store::{self, Summary};
 
 pub fn routes() -> Routes<Volumes> {
     Routes::new()
@@ -35,19 +37,6 @@ pub fn routes() -> Routes<Volumes> {
         .put("/v3/volumes/{id}", "volume:update", update)
         .delete("/v3/volumes/{id}", "volume:delete", delete)
 }
-
-const FILTERS: &[Filter] = &[
-    Filter::text("id"),
-    Filter::text("name"),
-    Filter::text("display_name").column("name"),
-    Filter::text("status"),
-    Filter::integer("size"),
-    Filter::text("availability_zone"),
-    Filter::text("migration_status"),
-    Filter::text("volume_type_id"),
-    Filter::number("created_at"),
-    Filter::number("updated_at"),
-];
 
 /// What volumes are shown with.
 pub struct Shown<'c> {
@@ -174,103 +163,34 @@ fn attachment(attachment: &Attachment, admin: bool) -> Value {
     })
 }
 
-/// `gt:2026-12-17T00:00:00,lt:…`
-fn compare(mut select: Select<Volume>, column: &str, wanted: &str) -> Result<Select<Volume>> {
-    for condition in wanted.split(',') {
-        let (operator, time) = condition.split_once(':').unwrap_or(("eq", condition));
-        let operator = match operator {
-            "gt" => ">",
-            "gte" => ">=",
-            "lt" => "<",
-            "lte" => "<=",
-            "eq" => "=",
-            "neq" => "<>",
-            _ => return Err(Error::invalid(format!("Invalid {column} operator"))),
-        };
-        let time: Timestamp = time.parse().map_err(|_| Error::invalid(format!("Invalid {time} value")))?;
-        select = select.and(&format!("{column} {operator} ?"), values![time]);
-    }
-    Ok(select)
-}
-
-/// Those that the query lets through which are not simply compared.
-fn filtered(call: &Call) -> Result<Select<Volume>> {
-    let mut select = call.theirs::<Volume>()?;
-    let query = &call.query;
-    if let Some(wanted) = query.get("metadata") {
-        select = with_pairs(select, "metadata", wanted);
-    }
-    if let Some(wanted) = query.get("glance_metadata").filter(|_| call.knows(4)) {
-        select = with_pairs(select, "image_metadata", wanted);
-    }
-    if let Some(group) = query.get("group_id").filter(|_| call.knows(10)) {
-        select = select.equal("group_id", group);
-    }
-    if let Some(wanted) = query.get("bootable") {
-        let strict = flag(&wanted.to_lowercase());
-        let wrong = || Error::invalid(format!("Invalid input received: 'bootable = {wanted}'"));
-        // Before 3.2 whatever is not false is true.
-        let wanted =
-            if call.knows(2) { strict.ok_or_else(wrong)? } else { !wanted.eq_ignore_ascii_case("false") };
-        select = select.equal("bootable", wanted);
-    }
-    for name in ["created_at", "updated_at"] {
-        if let Some(wanted) = query.get(name).filter(|_| call.knows(60)) {
-            select = compare(select, name, wanted)?;
-        }
-    }
-    match query.get("consumes_quota").filter(|_| call.knows(65)) {
-        Some(wanted) if flag(&wanted.to_lowercase()) == Some(false) => Ok(select.and("1 = 0", Vec::new())),
-        _ => Ok(select),
-    }
-}
-
-/// A page of them, and what the answer says besides.
-async fn listed(call: &Call, volumes: &Volumes) -> Result<(Vec<Volume>, Map<String, Value>)> {
+async fn listed(call: &Call, volumes: &Volumes) -> Result<Listed<Volume>> {
     call.permit()?;
     check_filters(call, "volume")?;
-    let select = filtered(call)?;
-    let page = call.page(volumes, select.clone(), FILTERS).await?;
-    let mut body = call.list("volumes", &page, |_| Value::Null);
-    if call.knows(45) && call.query.flag("with_count") {
-        let all = call.query.count(select, FILTERS, &mut *volumes.db.read().await?).await?;
-        body.insert("count".into(), all.into());
-    }
-    Ok((page.items, body))
+    call.page(volumes, call.theirs()?, &VOLUMES).await
 }
 
 async fn list(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
-    let (items, mut body) = listed(&call, &volumes).await?;
+    let page = listed(&call, &volumes).await?;
     let one = |it: &Volume| json!({ "id": it.id, "name": it.name, "links": call.links("volumes", &it.id) });
-    body.insert("volumes".into(), items.iter().map(one).collect());
-    Ok(Json(body.into()))
+    Ok(Json(call.list("volumes", &page, one).into()))
 }
 
 async fn detail(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
-    let (items, mut body) = listed(&call, &volumes).await?;
-    let shown = Shown::new(&call, &volumes, &items).await?;
-    body.insert("volumes".into(), items.iter().map(|volume| shown.detail(volume)).collect());
-    Ok(Json(body.into()))
+    let page = listed(&call, &volumes).await?;
+    let shown = Shown::new(&call, &volumes, &page.items).await?;
+    Ok(Json(call.list("volumes", &page, |volume| shown.detail(volume)).into()))
 }
 
 /// How many there are, how large they are together, and what is kept with them.
 async fn summary(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>> {
     call.since(12)?;
     call.permit()?;
-    let all = filtered(&call)?.all(&mut *volumes.db.read().await?).await?;
-    let size: i64 = all.iter().map(|volume| volume.size).sum();
-    let mut summary = json!({ "total_count": all.len(), "total_size": size });
+    let mut db = volumes.db.read().await?;
+    let select = call.filtered(&mut db, call.theirs()?, &VOLUMES).await?;
+    let Summary { count, size, metadata } = Summary::of(&mut db, select).await?;
+    let mut summary = json!({ "total_count": count, "total_size": size });
     if call.knows(36) {
-        let mut metadata: Map<String, Value> = Map::new();
-        for (key, value) in all.into_iter().flat_map(|volume| volume.metadata) {
-            let values = metadata.entry(key).or_insert_with(|| json!([]));
-            if let Value::Array(values) = values
-                && !values.contains(&value)
-            {
-                values.push(value);
-            }
-        }
-        summary["metadata"] = metadata.into();
+        summary["metadata"] = json!(metadata);
     }
     Ok(Json(json!({ "volume-summary": summary })))
 }
@@ -286,51 +206,7 @@ async fn show(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call
 struct Create {
     volume: NewVolume,
     #[serde(rename = "OS-SCH-HNT:scheduler_hints", default)]
-    hints: Option<Neighbours>,
-}
-
-/// Volumes in whose back ends a new one is to be, or not to be.
-#[derive(Clone, Default, Deserialize)]
-struct Neighbours {
-    same_host: Option<Ids>,
-    different_host: Option<Ids>,
-}
-
-#[derive(Clone, Deserialize)]
-#[serde(untagged)]
-enum Ids {
-    One(String),
-    Several(Vec<String>),
-}
-
-impl Ids {
-    fn list(self) -> Vec<String> {
-        match self {
-            Ids::One(id) => vec![id],
-            Ids::Several(ids) => ids,
-        }
-    }
-}
-
-/// The pools that volumes are in, as far as the client may see them.
-async fn pools(volumes: &Volumes, call: &Call, ids: &[String]) -> Result<Vec<String>> {
-    if let Some(wrong) = ids.iter().find(|id| Uuid::try_parse(id).is_err()) {
-        return Err(Error::invalid(format!("Invalid input for scheduler hints: '{wrong}' is not a 'uuid'.")));
-    }
-    let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
-    let found: Vec<Volume> = store::among(&mut *volumes.db.read().await?, "id", &ids).await?;
-    let seen = found.into_iter().filter(|it| call.context.passes("reader", &of(&it.project_id)));
-    Ok(seen.filter_map(|volume| volume.host).collect())
-}
-
-async fn hints(volumes: &Volumes, call: &Call, near: Neighbours) -> Result<Hints> {
-    let ids = |ids: Option<Ids>| ids.map(Ids::list).unwrap_or_default();
-    let (same, different) = (ids(near.same_host), ids(near.different_host));
-    let pools_of_same = pools(volumes, call, &same).await?;
-    Ok(Hints {
-        same: (!same.is_empty()).then_some(pools_of_same),
-        different: pools(volumes, call, &different).await?,
-    })
+    hints: Option<SchedulerHints>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -358,7 +234,8 @@ struct NewVolume {
 async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Create>) -> Result<Answer> {
     call.who()?;
     call.permit()?;
-    let hints = hints(&volumes, &call, sent.body.hints.unwrap_or_default()).await?;
+    let hints = SchedulerHints::of(sent.body.hints, &sent.body.volume.other)?;
+    let hints = hints.resolve(&volumes, &call).await?;
     let wanted = Wanted { hints, ..wanted(&volumes, &call, sent.body.volume).await? };
     let make = sent.once.run(&volumes.db, (volumes.clone(), call, wanted), |(volumes, call, wanted), db| {
         Box::pin(async move {
@@ -372,12 +249,16 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
     make.await
 }
 
+const UNSUPPORTED: &[Unsupported] =
+    &[Unsupported::new("source_replica").hint("Use source_volid to clone a volume.")];
+
 /// Looks up what the body names.
 async fn wanted(volumes: &Volumes, call: &Call, new: NewVolume) -> Result<Wanted> {
     if let Some((name, _)) = new.other.iter().next().filter(|_| call.knows(53)) {
         let text = format!("Additional properties are not allowed ('{name}' was unexpected)");
         return Err(Error::invalid(text));
     }
+    refuse(&new.other, UNSUPPORTED)?;
     if new.multiattach.is_some_and(|flag| flag.0) {
         return Err(Error::invalid(
             "multiattach parameter has been removed. Create a volume of a type whose extra spec multiattach is \
@@ -385,13 +266,14 @@ async fn wanted(volumes: &Volumes, call: &Call, new: NewVolume) -> Result<Wanted
         ));
     }
     let given = |id: Option<String>| id.filter(|id| !id.is_empty());
-    let backup = given(new.backup_id).filter(|_| call.knows(47));
+    let backup = given(new.backup_id);
+    call.takes(47, ("backup_id", &backup))?;
     let source = match (given(new.snapshot_id), given(new.source_volid), backup, given(new.image)) {
         (Some(id), None, None, None) => Source::Snapshot(call.see::<Snapshot>(volumes, &id).await?),
         (None, Some(id), None, None) => Source::Volume(call.see::<Volume>(volumes, &id).await?),
         (None, None, Some(id), None) => Source::Backup(call.see::<Backup>(volumes, &id).await?),
         (None, None, None, Some(id)) => {
-            let image = volumes.image(&call.token, &id).await?;
+            let image = volumes.image_by_id_or_name(&call.token, &id).await?;
             match image.snapshot().filter(|_| call.knows(46)) {
                 Some(id) => Source::Snapshot(call.see::<Snapshot>(volumes, &id).await?),
                 None => Source::Image(image),
@@ -403,7 +285,7 @@ async fn wanted(volumes: &Volumes, call: &Call, new: NewVolume) -> Result<Wanted
             return Err(Error::invalid(text));
         }
     };
-    let group = given(new.group_id).filter(|_| call.knows(13)).or(given(new.consistencygroup_id));
+    let group = given(new.group_id).or(given(new.consistencygroup_id));
     let group = match group {
         Some(id) => Some(call.see::<Group>(volumes, &id).await?),
         None => None,
@@ -474,10 +356,10 @@ pub async fn shown(call: &Call, volumes: &Volumes, volume: &Volume) -> Result<Va
 
 async fn delete(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<StatusCode> {
     let volume: Volume = call.find(&volumes, &id).await?;
-    let force = call.knows(23) && call.query.flag("force");
+    let force = call.knows(23) && call.switch("force")?;
     if force {
         call.context.permit_as("volume:force_delete", &of(&volume.project_id))?;
     }
-    volumes.delete(&volume, Delete { cascade: call.query.flag("cascade"), force }).await?;
+    volumes.delete(&volume, Delete { cascade: call.switch("cascade")?, force }).await?;
     Ok(StatusCode::ACCEPTED)
 }

@@ -5,12 +5,13 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, Write, execute};
 use kodiak_service::{Error, Result, values};
 
+use super::keys::same;
 use super::place::{Demand, choose, choose_near};
 use super::snapshots::new_snapshot;
 use super::{QUOTAS, Volumes, Who, again, get, quotas};
 use crate::drivers::Disk;
 use crate::model::{
-    AttachStatus, Attachment, Group, GroupSnapshot, GroupStatus, GroupType, Service, Snapshot,
+    AttachStatus, Attachment, Group, GroupSnapshot, GroupStatus, GroupType, Original, Service, Snapshot,
     SnapshotStatus, Volume, VolumeStatus, new_id, topic,
 };
 use crate::store;
@@ -163,6 +164,7 @@ impl Volumes {
             size: volume.size,
             from: Some(Origin::Disk(from.clone())),
             key: volume.sealed_key.clone(),
+            backup: None,
         };
         let task = MakeVolumes {
             volumes: copies.iter().map(new).collect(),
@@ -273,10 +275,11 @@ impl Volumes {
             return Err(Error::invalid(format!("Invalid group: Group {} {text}.", group.id)));
         }
         let all: Vec<&Volume> = members.iter().collect();
-        quotas::check_each(&mut db, &group.project_id, "snapshots", &all).await?;
+        let project = who.project_or(&group.project_id);
+        quotas::check_each(&mut db, project, "snapshots", &all).await?;
         let whole = GroupSnapshot {
             id: new_id(),
-            project_id: group.project_id.clone(),
+            project_id: project.to_owned(),
             user_id: who.user.clone(),
             group_id: group.id.clone(),
             group_type_id: group.group_type_id.clone(),
@@ -343,14 +346,19 @@ async fn from_snapshots(
     whole: &str,
 ) -> Result<Vec<(Volume, Disk)>> {
     let parts = Select::<Snapshot>::new().equal("group_snapshot_id", whole).all(db).await?;
-    let with = |(volume, disk): (Volume, Disk)| {
-        let part = parts.iter().find(|part| disk == Disk::Volume(part.volume_id.clone()))?;
-        let (snapshot_id, size) = (Some(part.id.clone()), part.size);
-        let sealed_key = part.sealed_key.clone();
-        let volume = Volume { snapshot_id, source_volid: None, size, sealed_key, ..volume };
-        Some((volume, Disk::Snapshot(part.id.clone())))
-    };
-    Ok(copies.into_iter().filter_map(with).collect())
+    let mut restored = Vec::new();
+    for (volume, disk) in copies {
+        let Some(part) = parts.iter().find(|part| disk == Disk::Volume(part.volume_id.clone())) else {
+            continue;
+        };
+        same(part.sealed_key.is_some(), volume.sealed_key.is_some())?;
+        let Original { bootable, image_metadata, .. } = Original::of_snapshot(part, &volume);
+        let (snapshot_id, size, sealed_key) = (Some(part.id.clone()), part.size, part.sealed_key.clone());
+        let volume =
+            Volume { snapshot_id, source_volid: None, size, sealed_key, bootable, image_metadata, ..volume };
+        restored.push((volume, Disk::Snapshot(part.id.clone())));
+    }
+    Ok(restored)
 }
 
 /// The group type with this id or name.

@@ -3,10 +3,12 @@
 mod attachments;
 mod backups;
 mod failover;
+mod folders;
 mod found;
 mod groups;
 mod host_claim;
 mod images;
+mod inherit;
 mod keys;
 mod logs;
 mod marks;
@@ -30,7 +32,7 @@ use std::sync::{Arc, OnceLock};
 
 use kodiak_service::chunks::Chunks;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Database, Record};
+use kodiak_service::db::{Connection, Database, Record, without_timeouts};
 use kodiak_service::log::Log;
 use kodiak_service::objects::Containers;
 use kodiak_service::peer::Peer;
@@ -42,7 +44,7 @@ use tokio::sync::watch;
 pub use attachments::NewAttachment;
 pub use backups::{BackupRecord, NewBackup};
 pub use found::{Adopted, known_as};
-pub use groups::Members;
+pub use groups::{Members, group_type};
 pub use images::NewImage;
 pub use place::{Demand, Hints, choose};
 pub use quotas::QUOTAS;
@@ -52,12 +54,10 @@ pub use volumes::{Delete, Source, Wanted};
 
 use crate::clients::Glance;
 use crate::deployment::{Deployment, Role};
-use crate::drivers::{
-    CinderlibDriver, Driver, Exports, FileDriver, Late, LvmDriver, ObjectDriver, RbdDriver, nfs,
-};
+use crate::drivers::{CinderlibDriver, Driver, Exports, Late, LvmDriver, ObjectDriver, RbdDriver, nfs};
 use crate::model::{GIB, Owned};
 use crate::settings::{BackendSettings, Settings};
-use crate::store::MIGRATIONS;
+use crate::store::{MIGRATIONS, install_totals};
 use crate::tasks::Backend;
 use host_claim::Process;
 
@@ -125,6 +125,13 @@ pub struct Who {
     pub request: String,
 }
 
+impl Who {
+    /// The project that owns what the caller creates from a resource of `other`: the caller's, if the token has one.
+    fn project_or<'a>(&'a self, other: &'a str) -> &'a str {
+        if self.project.is_empty() { other } else { &self.project }
+    }
+}
+
 impl Volumes {
     /// Opens it over the database of the control plane. [`Volumes::background`] has to run as well.
     pub async fn open(settings: Settings, given: Dependencies) -> Result<Volumes> {
@@ -139,6 +146,7 @@ impl Volumes {
         let Dependencies { db, queue, chunks, containers, images, vault, log } = given;
         let (images, vault) = (images.map(Arc::new), vault.map(Arc::new));
         db.migrate("volume", MIGRATIONS).await?;
+        without_timeouts(install_totals(&db)).await?;
         let open = || Exports::open(&settings.exports, settings.iscsi.clone()).map(Arc::new);
         let exports = (deployment.role != Role::Api).then(open).transpose().map_err(Error::internal)?;
         let mut backends = Vec::new();
@@ -202,7 +210,9 @@ async fn driver(
 ) -> Result<Box<dyn Driver>> {
     let logs = &settings.exports;
     Ok(match backend {
-        BackendSettings::File { folder } => Box::new(FileDriver::open(folder).map_err(Error::internal)?),
+        BackendSettings::File { folder } => {
+            folders::open(db, format!("{}@{name}#{name}", settings.host), folder).await?
+        }
         BackendSettings::Object { capacity } => {
             let capacity = capacity.saturating_mul(GIB);
             chunks.discard_logs_of_the_gone(logs, Timestamp::now()).await?;

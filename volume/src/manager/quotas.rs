@@ -9,30 +9,40 @@ use kodiak_service::quota::{Kinds, Quotas, Resource, UNLIMITED, cinder};
 use super::get;
 use crate::model::{Volume, VolumeType};
 
-const VOLUMES: &str = "SELECT COUNT(*) AS used FROM volumes WHERE project_id = $1";
-const SNAPSHOTS: &str = "SELECT COUNT(*) AS used FROM volume_snapshots WHERE project_id = $1";
-const GIGABYTES: &str = "SELECT CAST(COALESCE(SUM(size), 0) AS BIGINT) AS used FROM (
-    SELECT size FROM volumes WHERE project_id = $1
-    UNION ALL SELECT size FROM volume_snapshots WHERE project_id = $1) AS sizes";
-const BACKUPS: &str = "SELECT COUNT(*) AS used FROM volume_backups WHERE project_id = $1";
-const BACKUP_GIGABYTES: &str =
-    "SELECT CAST(COALESCE(SUM(size), 0) AS BIGINT) AS used FROM volume_backups WHERE project_id = $1";
+/// A query for a project's total in `volume_totals`: of everything, or of the type named `$2`.
+macro_rules! total {
+    ($column:literal, $kinds:literal) => {
+        total!($column, $kinds, "''")
+    };
+    ($column:literal, $kinds:literal, of_type) => {
+        total!($column, $kinds, "(SELECT id FROM volume_types WHERE name = $2)")
+    };
+    ($column:literal, $kinds:literal, $item:literal) => {
+        concat!(
+            "SELECT CAST(COALESCE(SUM(",
+            $column,
+            "), 0) AS BIGINT) AS used FROM volume_totals ",
+            "WHERE project_id = $1 AND kind IN (",
+            $kinds,
+            ") AND item = ",
+            $item
+        )
+    };
+}
+
+const VOLUMES: &str = total!("things", "'volume'");
+const SNAPSHOTS: &str = total!("things", "'snapshot'");
+const GIGABYTES: &str = total!("size", "'volume', 'snapshot'");
+const BACKUPS: &str = total!("things", "'backup'");
+const BACKUP_GIGABYTES: &str = total!("size", "'backup'");
 const GROUPS: &str = "SELECT COUNT(*) AS used FROM volume_groups WHERE project_id = $1";
 /// Of what is a limit for each thing by itself.
 const NOTHING: &str = "SELECT CAST(0 AS BIGINT) AS used WHERE $1 <> ''";
 
 /// The same of one type.
-const VOLUMES_OF_TYPE: &str =
-    "SELECT COUNT(*) AS used FROM volumes JOIN volume_types ON volume_types.id = volume_type_id
-    WHERE project_id = $1 AND volume_types.name = $2";
-const SNAPSHOTS_OF_TYPE: &str = "SELECT COUNT(*) AS used FROM volume_snapshots
-    JOIN volumes ON volumes.id = volume_id JOIN volume_types ON volume_types.id = volume_type_id
-    WHERE volume_snapshots.project_id = $1 AND volume_types.name = $2";
-const GIGABYTES_OF_TYPE: &str = "SELECT CAST(COALESCE(SUM(size), 0) AS BIGINT) AS used FROM (
-    SELECT size, volume_type_id FROM volumes WHERE project_id = $1
-    UNION ALL SELECT volume_snapshots.size, volume_type_id FROM volume_snapshots
-        JOIN volumes ON volumes.id = volume_id WHERE volume_snapshots.project_id = $1) AS sizes
-    JOIN volume_types ON volume_types.id = volume_type_id WHERE volume_types.name = $2";
+const VOLUMES_OF_TYPE: &str = total!("things", "'volume'", of_type);
+const SNAPSHOTS_OF_TYPE: &str = total!("things", "'snapshot'", of_type);
+const GIGABYTES_OF_TYPE: &str = total!("size", "'volume', 'snapshot'", of_type);
 
 const fn resource(name: &'static str, limit: i64, used: &'static str) -> Resource {
     Resource { name, limit, used }

@@ -7,7 +7,7 @@ use kodiak_service::{Error, Result};
 
 use super::volumes::not_frozen;
 use super::{Volumes, Who, again, quotas};
-use crate::model::{Snapshot, SnapshotStatus, Volume, VolumeStatus, new_id, topic};
+use crate::model::{Original, Snapshot, SnapshotStatus, Volume, VolumeStatus, new_id, topic};
 use crate::tasks::{DeleteSnapshots, MakeSnapshots, NewSnapshot};
 
 impl Volumes {
@@ -30,7 +30,7 @@ impl Volumes {
             )));
         };
         not_frozen(db, Some(&host)).await?;
-        quotas::check_each(db, &volume.project_id, "snapshots", &[&volume]).await?;
+        quotas::check_each(db, who.project_or(&volume.project_id), "snapshots", &[&volume]).await?;
         let mut snapshot = new_snapshot(&volume, (who, &host), (name, description, metadata));
         let new = NewSnapshot { id: snapshot.id.clone(), volume: volume.id, size: volume.size };
         let task = MakeSnapshots { snapshots: vec![new], group_snapshot: None, request: who.request.clone() };
@@ -80,7 +80,7 @@ pub(super) fn new_snapshot(
 ) -> Snapshot {
     Snapshot {
         id: new_id(),
-        project_id: volume.project_id.clone(),
+        project_id: who.project_or(&volume.project_id).to_owned(),
         user_id: who.user.clone(),
         volume_id: volume.id.clone(),
         name,
@@ -92,6 +92,7 @@ pub(super) fn new_snapshot(
         group_snapshot_id: None,
         metadata,
         sealed_key: volume.sealed_key.clone(),
+        source: Original::of(volume),
         job: None,
         created_at: Timestamp::now(),
         updated_at: None,

@@ -20,6 +20,11 @@ fn hash(transfer: &str, key: &str) -> String {
     hasher.finalize().to_string()
 }
 
+/// The snapshots that go with a volume. Those of other projects, such as an operator's, stay with them.
+fn own_snapshots(volume: &Volume) -> Select<Snapshot> {
+    Select::new().equal("volume_id", &volume.id).equal("project_id", &volume.project_id)
+}
+
 impl Volumes {
     /// Offers a volume; the offer and its key, which nobody can find out later.
     pub async fn offer(
@@ -34,7 +39,7 @@ impl Volumes {
                 "Invalid volume: status must be available, and it must be in no group.",
             ));
         }
-        let snapshots = Select::<Snapshot>::new().equal("volume_id", &volume.id).all(&mut db).await?;
+        let snapshots = own_snapshots(&volume).all(&mut db).await?;
         let busy = snapshots.iter().find(|snapshot| snapshot.status != SnapshotStatus::Available);
         if let Some(busy) = busy.filter(|_| !no_snapshots) {
             return Err(Error::invalid(format!(
@@ -83,7 +88,7 @@ impl Volumes {
             )));
         }
         let mut volume: Volume = get(&mut db, "volume", &transfer.volume_id).await?;
-        let snapshots = Select::<Snapshot>::new().equal("volume_id", &volume.id).all(&mut db).await?;
+        let snapshots = own_snapshots(&volume).all(&mut db).await?;
         let moved = if transfer.no_snapshots { &[][..] } else { &snapshots[..] };
         let size = volume.size + moved.iter().map(|snapshot| snapshot.size).sum::<i64>();
         let count = i64::try_from(moved.len()).unwrap_or(i64::MAX);
@@ -95,8 +100,8 @@ impl Volumes {
         ];
         quotas::check(&mut db, &who.project, &volume.volume_type_id, &asked).await?;
         if !transfer.no_snapshots {
-            let sql = "UPDATE volume_snapshots SET project_id = $1, user_id = $2 WHERE volume_id = $3";
-            execute(&mut db, sql, values![who.project, who.user, volume.id]).await?;
+            let sql = "UPDATE volume_snapshots SET project_id = $1, user_id = $2 WHERE volume_id = $3 AND project_id = $4";
+            execute(&mut db, sql, values![who.project, who.user, volume.id, volume.project_id]).await?;
         }
         volume.project_id.clone_from(&who.project);
         volume.user_id.clone_from(&who.user);

@@ -6,19 +6,18 @@ use kodiak_service::db::{Connection, Record, Select, Write, execute};
 use kodiak_service::queue::Task;
 use kodiak_service::{Error, Result, values};
 
-use super::images::picture;
+use super::inherit::{inherit, type_of_snapshot};
 use super::keys::same;
 use super::place::{Demand, Hints, choose, choose_near, may_be_in, room};
 use super::relocate::current_pool;
 use super::{Volumes, Who, again, get, quotas};
 use crate::clients::Image;
-use crate::drivers::Disk;
 use crate::model::{
-    AttachStatus, Attachment, Backup, BackupStatus, Group, GroupStatus, Reason, Service, Snapshot,
-    SnapshotStatus, Volume, VolumeStatus, VolumeType, check_schedule, new_id, topic,
+    AttachStatus, Attachment, Backup, Group, GroupStatus, Reason, Service, Snapshot, SnapshotStatus, Volume,
+    VolumeStatus, VolumeType, check_schedule, new_id, topic,
 };
 use crate::store;
-use crate::tasks::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, Origin, RevertVolume};
+use crate::tasks::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, RevertVolume};
 
 /// What the first bytes of a volume are.
 #[derive(Clone, Debug)]
@@ -33,6 +32,15 @@ pub enum Source {
     Backup(Backup),
     /// Those of an image.
     Image(Image),
+}
+
+impl Source {
+    fn backup_id(&self) -> Option<String> {
+        match self {
+            Source::Backup(backup) => Some(backup.id.clone()),
+            _ => None,
+        }
+    }
 }
 
 /// What somebody wants a volume to be.
@@ -108,7 +116,8 @@ impl Volumes {
         let from = inherit(db, &mut volume, &wanted.source).await?;
         match volume.topic() {
             Some(topic) => {
-                let new = NewVolume { id: volume.id.clone(), size, from, key: volume.sealed_key.clone() };
+                let (key, backup) = (volume.sealed_key.clone(), wanted.source.backup_id());
+                let new = NewVolume { id: volume.id.clone(), size, from, key, backup };
                 let task = MakeVolumes { volumes: vec![new], group: None, request: who.request.clone() };
                 volume.job = Some(self.queue.cast(db, &topic, &task)?);
             }
@@ -130,11 +139,13 @@ impl Volumes {
             Source::Backup(backup) => {
                 VolumeType::get(db, &backup.original().volume_type_id).await?.map(|kind| kind.id)
             }
-            Source::Snapshot(snapshot) => {
-                Volume::get(db, &snapshot.volume_id).await?.map(|it| it.volume_type_id)
-            }
+            Source::Snapshot(snapshot) => type_of_snapshot(db, snapshot).await?,
         };
-        let kind = match (&wanted.kind, source) {
+        let of_image = match &wanted.source {
+            Source::Image(image) => image.volume_type(),
+            _ => None,
+        };
+        let kind = match (wanted.kind.as_deref().or(of_image), source) {
             (Some(kind), _) => self.visible_type(db, &who.project, kind).await?,
             (None, Some(kind)) => get(db, "volume type", &kind).await?,
             (None, None) => self.default_type(db, &who.project).await?,
@@ -172,6 +183,14 @@ impl Volumes {
                 current_pool(db, snapshot, |it| Some(it.host.clone())).await?
             }
         };
+        let bound_zone = services.iter().find(|one| Some(one.pool()) == bound).map(|one| one.zone.as_str());
+        if let (Some(asked), Some(zone)) = (demand.zone, bound_zone)
+            && asked != zone
+        {
+            return Err(Error::invalid(format!(
+                "Invalid availability_zone '{asked}': the volume must be in '{zone}', as its source or group is."
+            )));
+        }
         let promised = store::promised(db).await?;
         let chosen = match &bound {
             Some(pool) => {
@@ -342,57 +361,6 @@ fn size_of(wanted: &Wanted) -> Result<i64> {
         None if what.is_empty() => Err(Error::invalid("Invalid input received: Volume size is required.")),
         None => Ok(least),
     }
-}
-
-/// Gives a volume what it has from its source; where its bytes come from.
-async fn inherit(db: &mut Connection, volume: &mut Volume, source: &Source) -> Result<Option<Origin>> {
-    let (disk, original) = match source {
-        Source::Nothing => return Ok(None),
-        Source::Image(image) => {
-            volume.bootable = true;
-            volume.image_metadata = image.about.clone();
-            return Ok(Some(Origin::Image(picture(image)?)));
-        }
-        Source::Snapshot(snapshot) => {
-            if snapshot.status != SnapshotStatus::Available {
-                return Err(Error::invalid(format!(
-                    "Invalid snapshot: Originating snapshot status must be one of 'available' values. It is {}.",
-                    snapshot.status
-                )));
-            }
-            volume.snapshot_id = Some(snapshot.id.clone());
-            (Disk::Snapshot(snapshot.id.clone()), Volume::get(db, &snapshot.volume_id).await?)
-        }
-        Source::Volume(source) => {
-            if !matches!(source.status, VolumeStatus::Available | VolumeStatus::InUse) {
-                return Err(Error::invalid(format!(
-                    "Invalid volume: Source volume must be available or in-use. It is {}.",
-                    source.status
-                )));
-            }
-            volume.source_volid = Some(source.id.clone());
-            (Disk::Volume(source.id.clone()), Some(source.clone()))
-        }
-        Source::Backup(backup) => {
-            let manifest = backup.manifest.clone().filter(|_| backup.status == BackupStatus::Available);
-            let original = backup.original();
-            volume.bootable = original.bootable;
-            volume.image_metadata = original.image_metadata;
-            let own = std::mem::replace(&mut volume.metadata, original.metadata);
-            volume.metadata.extend(own);
-            let wrong = || Error::invalid("Invalid backup: Backup status must be available.");
-            let manifest = manifest.ok_or_else(wrong)?;
-            return Ok(Some(match &backup.seal {
-                Some(seal) => Origin::Sealed(manifest, seal.clone()),
-                None => Origin::Backup(manifest),
-            }));
-        }
-    };
-    if let Some(original) = original {
-        volume.bootable = original.bootable;
-        volume.image_metadata = original.image_metadata;
-    }
-    Ok(Some(Origin::Disk(disk)))
 }
 
 /// Refuses to give a volume other bytes while something is being made of those that it has.

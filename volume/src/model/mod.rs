@@ -3,8 +3,10 @@
 mod attachments;
 mod backups;
 mod groups;
+mod image_properties;
 mod logs;
 mod messages;
+mod original;
 mod schedules;
 mod services;
 mod snapshots;
@@ -14,10 +16,12 @@ mod volumes;
 use kodiak_service::db::Record;
 
 pub use attachments::{AttachStatus, Attachment, Transfer, wants_private_socket};
-pub use backups::{Backup, BackupStatus, Original};
+pub use backups::{Backup, BackupStatus};
 pub use groups::{Group, GroupSnapshot, GroupStatus, GroupType};
+pub use image_properties::{inherited_min_ram, inherited_properties};
 pub use logs::LogLevel;
 pub use messages::{Message, Reason};
+pub use original::{Original, RESTORED_PREFIX};
 pub use schedules::{
     CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED, Schedule, check_schedule,
 };

@@ -58,6 +58,8 @@ record! {
         pub metadata: Attributes,
         /// What opens its bytes, sealed; none: they lie there as they are.
         pub sealed_key: Option<String>,
+        /// The volume's attributes at that time, as an [`Original`](super::Original). Empty in older snapshots.
+        pub source: Attributes,
         /// The job that will end its state of transition.
         pub job: Option<String>,
         /// Since when it is there.

@@ -1,11 +1,15 @@
 //! The SQL that records do not write by themselves.
 
-use std::collections::BTreeMap;
+mod summary;
+mod totals;
 
 use kodiak_service::Result;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Migration, Record, Select, Value, execute, rows};
+use kodiak_service::db::{Connection, Migration, Record, Select, Value, execute};
 use kodiak_service::values;
+
+pub use summary::Summary;
+pub use totals::{install as install_totals, promised};
 
 use crate::model::{AttachStatus, Attachment, VolumeStatus};
 
@@ -17,6 +21,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
     Migration { version: 5, sql: include_str!("../../migrations/0005.sql") },
     Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
+    Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
 ];
 
 /// So many ids at most are asked for in one query.
@@ -31,16 +36,6 @@ pub async fn among<R: Record>(db: &mut Connection, column: &str, wanted: &[&str]
         found.extend(Select::<R>::new().and(&format!("{column} IN ({places})"), ids).all(db).await?);
     }
     Ok(found)
-}
-
-/// GiB that the volumes and snapshots of each pool have been promised.
-pub async fn promised(db: &mut Connection) -> Result<BTreeMap<String, i64>> {
-    let sql = "SELECT host, CAST(SUM(size) AS BIGINT) AS size FROM (
-        SELECT host, size FROM volumes WHERE host IS NOT NULL
-        UNION ALL SELECT host, size FROM volume_snapshots) AS promised GROUP BY host";
-    let sums = rows(db, sql, values![]).await?;
-    let sums = sums.iter().map(|row| Ok((row.get("host")?, row.get("size")?)));
-    sums.collect()
 }
 
 /// Gives a volume the status that follows from who uses it, if its status is about that at all.
@@ -90,11 +85,16 @@ mod tests {
     use super::*;
     use crate::model::{Backup, Snapshot, Volume};
 
-    async fn assert_indexed<R: Record>(database: &kodiak_service::db::Database) {
-        let scopes = [(Select::<R>::new(), "created"), (Select::new().equal("project_id", "p"), "project")];
-        for (select, index) in scopes {
+    /// `filters` are columns with the ends of their indexes' names.
+    async fn assert_indexed<R: Record>(
+        database: &kodiak_service::db::Database,
+        filters: &[(&'static str, &str)],
+    ) {
+        let own = || Select::<R>::new().equal("project_id", "p");
+        let filtered = filters.iter().map(|(column, index)| (own().equal(column, "x"), *index));
+        for (select, index) in [(Select::new(), "created"), (own(), "project")].into_iter().chain(filtered) {
             let (query, mut db) = (Query::default(), database.read().await.unwrap());
-            let page = query.ordered(CINDER, select, &[Filter::number("created_at")], &mut db).await.unwrap();
+            let page = query.ordered(CINDER, select, &[Filter::time("created_at")], &mut db).await.unwrap();
             drop(db);
             let plan = page.limit(10).plan(database).await.unwrap();
             assert!(plan.contains(&format!("{}_{index}", R::TABLE)), "{plan}");
@@ -106,9 +106,9 @@ mod tests {
     async fn pages_are_read_in_the_order_of_an_index() {
         on_each_database(async |database| {
             database.migrate("volume", MIGRATIONS).await.unwrap();
-            assert_indexed::<Volume>(&database).await;
-            assert_indexed::<Snapshot>(&database).await;
-            assert_indexed::<Backup>(&database).await;
+            assert_indexed::<Volume>(&database, &[("name", "name"), ("status", "status")]).await;
+            assert_indexed::<Snapshot>(&database, &[("name", "name"), ("volume_id", "volume")]).await;
+            assert_indexed::<Backup>(&database, &[("name", "name"), ("volume_id", "volume")]).await;
         })
         .await;
     }

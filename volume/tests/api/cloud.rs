@@ -35,6 +35,8 @@ pub const BOB: &str = "member@b0b";
 /// The compute service acting for Alice.
 pub const COMPUTE: &str = "service@a11ce";
 pub const READER: &str = "reader@a11ce";
+/// A reader of the domain that all projects are in.
+pub const DOMAIN_READER: &str = "reader@domain";
 
 /// A token is a role and a project.
 struct Believing;
@@ -55,6 +57,7 @@ impl Verifier for Believing {
             user: owned(role),
             scope: match token {
                 SYSTEM_ADMIN => Scope::System,
+                DOMAIN_READER => Scope::Domain(named("default")),
                 _ => Scope::Project { project: owned(project), is_admin_project: token == ADMIN },
             },
             roles: roles.iter().map(|role| named(role)).collect(),

@@ -38,7 +38,7 @@ async fn volumes_are_listed_as_cinder_does() {
             ("name=b", "b"),
             ("name~=B", "b"),
             ("3.33 name~=B", "400"),
-            ("3.30 name~=B", "cba"),
+            ("3.30 name~=B", "b"),
             ("status=error", ""),
             ("metadata=%7B'k':'v'%7D", "b"),
             ("bootable=false", "cba"),

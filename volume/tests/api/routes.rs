@@ -65,9 +65,14 @@ async fn things(cloud: &Cloud) -> Vec<(&'static str, String)> {
     let member = json!({ "size": 1, "group_id": group, "volume_type": types });
     cloud.make(ALICE, "volumes", member).await;
     let group_snapshot = cloud.make(ALICE, "group_snapshots", json!({ "group_id": group })).await;
+    let nowhere =
+        json!({ "volume": { "size": 1 }, "OS-SCH-HNT:scheduler_hints": { "different_host": volume } });
+    cloud.post("/v3/volumes", ALICE, nowhere).await;
+    let message = cloud.get("/v3/messages", ALICE).await.body["messages"][0]["id"].clone();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     vec![
         ("backups", backup),
+        ("messages", text(&message)),
         ("cgsnapshots", group_snapshot.clone()),
         ("group_snapshots", group_snapshot),
         ("volumes", volume),
