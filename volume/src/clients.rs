@@ -10,7 +10,7 @@ use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
 use reqwest::Body;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::drivers::luks::HEADER;
@@ -69,6 +69,11 @@ pub struct Image {
 }
 
 impl Image {
+    /// The name or id of the type that the image requests for its volumes.
+    pub fn volume_type(&self) -> Option<&str> {
+        self.about.get("cinder_img_volume_type")?.as_str().filter(|name| !name.is_empty())
+    }
+
     /// The snapshot that is meant by an image without bytes: Nova makes such ones of servers that start from volumes.
     pub fn snapshot(&self) -> Option<String> {
         let disks = self.about.get("block_device_mapping")?.as_str()?;
@@ -99,6 +104,11 @@ struct Made {
     id: String,
 }
 
+#[derive(Deserialize)]
+struct Listed {
+    images: Vec<Shown>,
+}
+
 impl Glance {
     /// That at a URL without `/v2`, which knows our token.
     pub fn new(url: &str, own: Secret) -> Result<Glance> {
@@ -111,15 +121,31 @@ impl Glance {
 
     /// An image that can be written to a volume, as whoever has the token sees it.
     pub async fn find(&self, token: &str, id: &str) -> Result<Image> {
-        let unknown = || Error::invalid("Invalid image identifier or unable to access requested image.");
+        self.show(token, id).await?.ok_or_else(unknown)?.image()
+    }
+
+    /// Like [`Glance::find`], and then among the images that the user's list has with this name.
+    pub async fn find_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
+        if let Some(shown) = self.show(token, reference).await? {
+            return shown.image();
+        }
+        let request = self.0.request(Method::GET, "/v2/images").query("name", reference).query("limit", "2");
+        let mut images = request.as_user(token).receive::<Listed>().await?.images;
+        // A name that begins with `in:` is a filter for other names.
+        images.retain(|image| image.name.as_deref() == Some(reference));
+        if images.len() > 1 {
+            let text = format!("Multiple images are named '{reference}'. Use the id of one.");
+            return Err(Error::Conflict(text));
+        }
+        images.pop().ok_or_else(unknown)?.image()
+    }
+
+    async fn show(&self, token: &str, id: &str) -> Result<Option<Shown>> {
         // Older clients send the image's URL.
-        let id = id.rsplit('/').next().and_then(|id| Uuid::try_parse(id).ok()).ok_or_else(unknown)?;
-        match self.request(Method::GET, &id.to_string(), "").as_user(token).receive::<Shown>().await {
-            Ok(shown) => shown.image(),
-            Err(error) if matches!(error.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => {
-                Err(unknown())
-            }
-            Err(error) => Err(error),
+        let Some(id) = id.rsplit('/').next().and_then(|id| Uuid::try_parse(id).ok()) else { return Ok(None) };
+        match self.request(Method::GET, &id.to_string(), "").as_user(token).receive().await {
+            Err(error) if matches!(error.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Ok(None),
+            shown => shown.map(Some),
         }
     }
 
@@ -132,10 +158,41 @@ impl Glance {
         Ok(answer.bytes_stream().map(|piece| piece.map_err(|error| silent(&error))))
     }
 
-    /// Makes an image without bytes for whoever has the token; its id.
-    pub async fn create(&self, token: &str, about: &Value) -> Result<String> {
-        let request = self.0.request(Method::POST, "/v2/images").as_user(token).json(about.clone());
+    /// Creates an empty image as the user, and returns its id. Properties that the user may not set are left out.
+    pub async fn create(&self, token: &str, attributes: &Value, properties: &Attributes) -> Result<String> {
+        let mut all = properties.clone();
+        all.extend(attributes.as_object().cloned().unwrap_or_default());
+        match self.post(token, all.into()).await {
+            // The response does not say in a standard way which property is protected.
+            Err(Error::Refused(_)) if !properties.is_empty() => {}
+            created => return created,
+        }
+        let id = self.post(token, attributes.clone()).await?;
+        for (name, value) in properties {
+            match self.patch(&id, "add", name, value).as_user(token).send().await {
+                Ok(()) => {}
+                Err(Error::Refused(_)) => {
+                    tracing::info!(image = id, name, "left out a protected image property")
+                }
+                Err(error) => {
+                    self.delete(&id).await?;
+                    return Err(translated(error));
+                }
+            }
+        }
+        Ok(id)
+    }
+
+    async fn post(&self, token: &str, image: Value) -> Result<String> {
+        let request = self.0.request(Method::POST, "/v2/images").as_user(token).json(image);
         Ok(request.receive::<Made>().await.map_err(translated)?.id)
+    }
+
+    fn patch(&self, id: &str, operation: &str, name: &str, value: &Value) -> PeerRequest<'_> {
+        let path = format!("/{}", name.replace('~', "~0").replace('/', "~1"));
+        let request = self.request(Method::PATCH, id, "");
+        let request = request.header("content-type", "application/openstack-images-v2.1-json-patch");
+        request.json(json!([{ "op": operation, "path": path, "value": value }]))
     }
 
     /// Gives an image its bytes, unless it has them.
@@ -154,9 +211,14 @@ impl Glance {
         request.upload(Body::wrap_stream(bytes), LONGEST).await.map_err(translated)
     }
 
-    /// Takes an image away, if it is there.
+    /// Deletes the image of a failed upload, if it exists, even if it was requested as `protected`.
     pub async fn delete(&self, id: &str) -> Result<()> {
-        found(self.request(Method::DELETE, id, "").send().await).map(drop).map_err(translated)
+        let mut deleted = self.request(Method::DELETE, id, "").send().await;
+        if matches!(deleted, Err(Error::Refused(_))) {
+            found(self.patch(id, "replace", "protected", &false.into()).send().await).map_err(translated)?;
+            deleted = self.request(Method::DELETE, id, "").send().await;
+        }
+        found(deleted).map(drop).map_err(translated)
     }
 }
 
@@ -187,6 +249,10 @@ impl Shown {
     }
 }
 
+fn unknown() -> Error {
+    Error::invalid("Invalid image identifier or unable to access requested image.")
+}
+
 fn silent(error: &reqwest::Error) -> Error {
     tracing::warn!(%error, "request to the image service failed");
     Error::Unavailable("The image service is unavailable.".into())
@@ -206,8 +272,6 @@ fn translated(error: Error) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -69,7 +69,7 @@ impl Volumes {
     pub fn router(&self, verifier: Arc<dyn Verifier>) -> Result<Router> {
         let settings = &self.settings;
         let policy = policy(&settings.policy).map_err(Error::internal)?;
-        let gate = Gate { service: "volume", verifier, policy: Arc::new(policy) };
+        let gate = Gate { service: "volume", verifier: verifier.clone(), policy: Arc::new(policy) };
         let frame = Frame {
             api: "volume",
             errors: error::cinder,
@@ -80,10 +80,14 @@ impl Volumes {
         let routes = routes();
         let document = openapi::document("Volume", &api::call::VERSIONS.most.to_string(), routes.table());
         let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let unseen = api::unseen::Unseen { volumes: self.clone(), gate: gate.clone() };
+        let routes = routes.into_router(self.clone(), gate);
+        let routes = routes.layer(middleware::from_fn_with_state(unseen, api::unseen::hide));
         // The path is put right before the routes look at it.
         let router = Router::new()
-            .fallback_service(routes.into_router(self.clone(), gate))
+            .fallback_service(routes)
             .layer(middleware::from_fn(api::call::without_project))
+            .layer(middleware::from_fn_with_state(verifier, api::service_token::verify))
             .layer(middleware::from_fn_with_state(api::call::VERSIONS, negotiate));
         Ok(framed(router, frame))
     }

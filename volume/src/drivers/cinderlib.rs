@@ -152,7 +152,7 @@ fn opened(connection: &Value, options: &DriverOptions) -> Result<Opened> {
             }
             Ok(opened)
         }
-        "local" | "file" => Ok(Opened::by("file").with("filename", &text("device_path")?)),
+        "local" | "file" => Ok(Opened::file(Path::new(&text("device_path")?))),
         other => {
             let text = format!("The connection type {other} is not supported. Use iSCSI or RBD.");
             Err(Error::NotImplemented(text))
@@ -250,6 +250,21 @@ mod tests {
         let expected = expected.with("target", "iqn.2010-10.org:v").with("lun", "1").with("user", "u");
         assert!(opened(with).unwrap() == expected.with_secret("password-secret", "secret"));
         assert!(opened(json!({ "type": "fibre_channel", "data": {} })).is_err());
+    }
+
+    #[test]
+    fn a_local_block_device_is_opened_as_a_device() {
+        use rustix::fs::{CWD, FileType, Mode, mknodat};
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("device");
+        // No device has the number 0, and the node is never opened.
+        if mknodat(CWD, &path, FileType::BlockDevice, Mode::RUSR, 0).is_err() {
+            eprintln!("skipped: creating a device node needs CAP_MKNOD");
+            return;
+        }
+        let connection = json!({ "type": "local", "data": { "device_path": path } });
+        let expected = Opened::by("host_device").with("filename", path.to_str().unwrap());
+        assert!(opened(&connection, &DriverOptions(Map::new())).unwrap() == expected);
     }
 
     #[tokio::test]

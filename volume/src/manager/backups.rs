@@ -13,10 +13,10 @@ use super::volumes::{Source, Wanted, not_copied};
 use super::{Hints, QUOTAS, Volumes, Who, again, get};
 use crate::drivers::Disk;
 use crate::model::{
-    Backup, BackupStatus, Original, Service, ServiceKind, Snapshot, SnapshotStatus, Volume, VolumeStatus,
-    new_id, topic,
+    Backup, BackupStatus, Original, RESTORED_PREFIX, Service, ServiceKind, Snapshot, SnapshotStatus, Volume,
+    VolumeStatus, new_id, topic,
 };
-use crate::tasks::{CopyBackup, MakeBackup, Place, RestoreBackup};
+use crate::tasks::{CopyBackup, MakeBackup, Place, RestoreBackup, begin_restore};
 
 /// What the container of a backup is called if nobody says so. Its name is all that there is of it.
 const CONTAINER: &str = "volumebackups";
@@ -78,6 +78,15 @@ pub struct BackupRecord {
     pub metadata: Attributes,
     /// When its volume was as it is.
     pub data_timestamp: Timestamp,
+    /// The snapshot that it was made of.
+    #[serde(default)]
+    pub snapshot_id: Option<String>,
+    /// Whether it was requested as an incremental backup.
+    #[serde(default)]
+    pub incremental: bool,
+    /// The container that was named for it.
+    #[serde(default)]
+    pub container: Option<String>,
 }
 
 impl Volumes {
@@ -128,7 +137,9 @@ impl Volumes {
             manifest: None,
             sealed_key: snapshot.map_or(&volume.sealed_key, |snapshot| &snapshot.sealed_key).clone(),
             seal: place.seal.clone(),
-            source: Original::of(&volume),
+            source: snapshot
+                .map_or_else(|| (&volume).into(), |it| Original::of_snapshot(it, &volume))
+                .stored(),
             fail_reason: None,
             metadata: new.metadata,
             job: None,
@@ -181,13 +192,11 @@ impl Volumes {
     ) -> Result<Volume> {
         let mut db = self.db.write().await?;
         let mut backup = again(&mut db, seen).await?;
-        let manifest = backup.manifest.clone().filter(|_| backup.status == BackupStatus::Available);
-        let manifest =
-            manifest.ok_or_else(|| Error::invalid("Invalid backup: Backup status must be available."))?;
+        let manifest = backup.restorable_manifest()?;
         let Some(volume) = volume else {
             let wanted = Wanted {
-                name: Some(name.unwrap_or_else(|| format!("restore_backup_{}", backup.id))),
-                description: backup.description.clone(),
+                name: Some(name.unwrap_or_else(|| format!("{RESTORED_PREFIX}{}", backup.id))),
+                description: backup.original().description.or_else(|| backup.description.clone()),
                 size: None,
                 kind: None,
                 source: Source::Backup(backup),
@@ -228,8 +237,9 @@ impl Volumes {
         let job = self.queue.cast(&mut db, &topic, &task)?;
         (volume.status, volume.job) = (VolumeStatus::RestoringBackup, Some(job.clone()));
         volume.update(&mut db).await?;
-        (backup.status, backup.job) = (BackupStatus::Restoring, Some(job));
+        backup.job = Some(job);
         backup.update(&mut db).await?;
+        begin_restore(&mut db, &backup.id).await?;
         db.commit().await?;
         Ok(volume)
     }
@@ -262,7 +272,9 @@ impl Volumes {
         let backends = backends.into_iter().filter(Service::is_up);
         let backend = backends.max_by_key(|it| (it.machine() == self.settings.host, it.updated_at));
         let backend = backend.ok_or_else(|| Error::Unavailable("No volume backend is available.".into()))?;
-        let (backup, container) = (record.id.clone(), record.place.store.clone());
+        // In this cloud the recorded name may be that of an external store, which does not have the data.
+        let named = record.container.filter(|name| self.elsewhere(name).is_none());
+        let (backup, container) = (record.id.clone(), record.place.store.clone().or(named));
         let (manifest, place) = (record.manifest, record.place.clone());
         let inventory = record.inventory;
         let task = CopyBackup { backup, manifest, place, inventory, written: None };
@@ -271,8 +283,8 @@ impl Volumes {
             project_id: record.project_id,
             user_id: record.user_id,
             volume_id: record.volume_id,
-            snapshot_id: None,
-            incremental: false,
+            snapshot_id: record.snapshot_id,
+            incremental: record.incremental,
             name: record.name,
             description: record.description,
             size: record.size,
@@ -299,9 +311,7 @@ impl Volumes {
     /// What an operator keeps of a backup.
     pub async fn export_backup(&self, seen: &Backup) -> Result<BackupRecord> {
         let backup: Backup = get(&mut *self.db.read().await?, "backup", &seen.id).await?;
-        if backup.status != BackupStatus::Available {
-            return Err(Error::invalid("Invalid backup: Backup status must be available."));
-        }
+        backup.restorable_manifest()?;
         self.record_of(backup).await
     }
 
@@ -324,6 +334,9 @@ impl Volumes {
             source: backup.source,
             metadata: backup.metadata,
             data_timestamp: backup.data_timestamp,
+            snapshot_id: backup.snapshot_id,
+            incremental: backup.incremental,
+            container: Some(backup.container),
         })
     }
 }
@@ -384,7 +397,8 @@ async fn last_of(db: &mut Connection, new: &Backup) -> Result<Option<String>> {
 /// Refuses changes since a backup that there is not.
 async fn has_one_before(db: &mut Connection, volume: &str, project: &str) -> Result<()> {
     let before = Select::<Backup>::new().equal("volume_id", volume).equal("project_id", project);
-    match before.equal("status", BackupStatus::Available).first(db).await? {
+    let complete = values![BackupStatus::Available, BackupStatus::Restoring];
+    match before.and("status IN (?, ?)", complete).first(db).await? {
         Some(_) => Ok(()),
         None => Err(Error::invalid("Invalid backup: No backups available to do an incremental backup.")),
     }

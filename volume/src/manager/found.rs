@@ -105,7 +105,7 @@ impl Volumes {
         if let Some(id) = known_as(&mut db, &source).await? {
             return Err(Error::invalid(format!("{source} is already managed as {id}.")));
         }
-        quotas::check_each(&mut db, &volume.project_id, "snapshots", &[&volume]).await?;
+        quotas::check_each(&mut db, who.project_or(&volume.project_id), "snapshots", &[&volume]).await?;
         let mut snapshot = new_snapshot(&volume, (who, &host), about);
         let (id, request) = (snapshot.id.clone(), who.request.clone());
         let task = AdoptSnapshot { snapshot: id, source, request, size: 0 };

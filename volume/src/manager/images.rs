@@ -8,7 +8,7 @@ use serde_json::json;
 use super::volumes::{Source, not_copied};
 use super::{Volumes, Who, again, get};
 use crate::clients::{Glance, Image, KEY, KEY_POLICY};
-use crate::model::{Attachment, Volume, VolumeStatus, VolumeType};
+use crate::model::{Attachment, Volume, VolumeStatus, VolumeType, inherited_min_ram, inherited_properties};
 use crate::tasks::{Picture, ReimageVolume, UploadImage, converted};
 
 /// What somebody wants an image of a volume to be.
@@ -36,6 +36,11 @@ impl Volumes {
         self.glance()?.find(token, id).await
     }
 
+    /// Like [`Volumes::image`], but `reference` may also be the name of exactly one image.
+    pub async fn image_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
+        self.glance()?.find_by_id_or_name(token, reference).await
+    }
+
     /// Begins to make an image of a volume, which belongs to whoever has the token; its id.
     pub async fn upload(&self, seen: &Volume, (who, token): (&Who, &str), new: &NewImage) -> Result<String> {
         may_upload(seen, new)?;
@@ -43,12 +48,13 @@ impl Volumes {
         let mut about = json!({
             "name": new.name, "visibility": new.visibility, "protected": new.protected,
             "disk_format": new.format, "container_format": "bare", "min_disk": seen.size,
+            "min_ram": inherited_min_ram(&seen.image_metadata),
         });
         if let Some(key) = &seen.sealed_key {
             // Its bytes are as encrypted in the image as they are in the volume.
             (about[KEY], about[KEY_POLICY]) = (key.clone().into(), "on_image_deletion".into());
         }
-        let image = glance.create(token, &about).await?;
+        let image = glance.create(token, &about, &inherited_properties(&seen.image_metadata)).await?;
         let begun = self.begin_upload(seen, (who, &image), new).await;
         if begun.is_err()
             && let Err(error) = glance.delete(&image).await

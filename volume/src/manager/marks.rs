@@ -26,6 +26,11 @@ impl Volumes {
         let mut db = self.db.write().await?;
         let mut volume = again(&mut db, seen).await?;
         let attachments = Select::<Attachment>::new().equal("volume_id", &volume.id).first(&mut db).await?;
+        if attached.as_deref() == Some("attached") && attachments.is_none() {
+            return Err(Error::invalid(
+                "Cannot reset attach_status to attached: the volume has no attachments.",
+            ));
+        }
         if let Some(status) = status {
             if matches!(
                 status,

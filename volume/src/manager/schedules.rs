@@ -62,7 +62,9 @@ impl Volumes {
         });
         let made: Vec<Made> = backups.iter().map(made).collect();
         for spare in schedule.spare(&made) {
-            if let Some(backup) = backups.iter().find(|backup| backup.id == spare) {
+            // One that is being restored expires at a later check.
+            let expires = |backup: &&Backup| backup.id == spare && backup.status != BackupStatus::Restoring;
+            if let Some(backup) = backups.iter().find(expires) {
                 self.delete_backup(backup, false).await?;
             }
         }

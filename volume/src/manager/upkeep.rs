@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::Volumes;
 use crate::drivers::Exports;
-use crate::tasks::{AnnounceExtension, Backend, EVENTS};
+use crate::tasks::{AnnounceExtension, AnnounceReimage, Backend, EVENTS, end_uncounted_restores};
 
 /// From one look to the next. A volume's server that died is back so soon.
 const TURN: Duration = Duration::from_secs(5);
@@ -45,8 +45,10 @@ impl Volumes {
         let watch_peers = move |stop| volumes.clone().watch_peers(stop);
         workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), watch_peers));
         let (queue, compute) = (self.queue.clone(), self.compute.clone());
-        let events =
-            move |stop| Worker::new(&queue, EVENTS, compute.clone(), stop).does::<AnnounceExtension>().run();
+        let events = move |stop| {
+            let worker = Worker::new(&queue, EVENTS, compute.clone(), stop);
+            worker.does::<AnnounceExtension>().does::<AnnounceReimage>().run()
+        };
         workers.spawn(run_while(self.takes_events.subscribe(), stop.clone(), events));
         workers.spawn(self.clone().keep_records(stop.clone()));
         let mut turns = tokio::time::interval(TURN);
@@ -70,6 +72,11 @@ impl Volumes {
                 && let Err(error) = self.back_up_by_schedule(Timestamp::now()).await
             {
                 tracing::warn!(%error, "failed to check backup schedules");
+            }
+            if turn % SCHEDULES == 0
+                && let Err(error) = end_uncounted_restores(&self.db).await
+            {
+                tracing::warn!(%error, "failed to check for finished restores");
             }
             let Some(exports) = self.active_exports() else { continue };
             if let Err(error) = self.tidy_up().await {

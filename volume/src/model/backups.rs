@@ -2,10 +2,7 @@
 
 use kodiak_service::body::Attributes;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::{record, words};
-use serde::{Deserialize, Serialize};
-
-use super::Volume;
+use kodiak_service::{Error, Result, record, words};
 
 words! {
     /// What a backup is doing.
@@ -61,7 +58,7 @@ record! {
         pub sealed_key: Option<String>,
         /// What its chunks are sealed with beside that: a key of its project, sealed itself.
         pub seal: Option<String>,
-        /// What the volume was like: [`Original`].
+        /// What the volume was like: [`Original`](super::Original).
         pub source: Attributes,
         /// Why it could not be made.
         pub fail_reason: Option<String>,
@@ -78,36 +75,11 @@ record! {
     }
 }
 
-/// What a restored volume has of the one that the backup was made of.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Original {
-    /// Its type.
-    pub volume_type_id: String,
-    /// Whether a machine can start from it.
-    pub bootable: bool,
-    /// What its owner kept with it.
-    pub metadata: Attributes,
-    /// What its image said of itself.
-    pub image_metadata: Attributes,
-}
-
-impl Original {
-    /// That of a volume, as a backup keeps it.
-    pub fn of(volume: &Volume) -> Attributes {
-        let original = Original {
-            volume_type_id: volume.volume_type_id.clone(),
-            bootable: volume.bootable,
-            metadata: volume.metadata.clone(),
-            image_metadata: volume.image_metadata.clone(),
-        };
-        serde_json::to_value(original).ok().and_then(|it| it.as_object().cloned()).unwrap_or_default()
-    }
-}
-
 impl Backup {
-    /// What the volume was like.
-    pub fn original(&self) -> Original {
-        serde_json::from_value(self.source.clone().into()).unwrap_or_default()
+    /// Its manifest, if it can be restored now. Several restores may read it at once.
+    pub fn restorable_manifest(&self) -> Result<String> {
+        let is_complete = matches!(self.status, BackupStatus::Available | BackupStatus::Restoring);
+        let refusal = || format!("Invalid backup: Backup status must be available. It is {}.", self.status);
+        self.manifest.clone().filter(|_| is_complete).ok_or_else(|| Error::invalid(refusal()))
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use kodiak_service::chunks::{self, Writer, Written};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Database, Record, Write, execute, rows};
+use kodiak_service::db::{Database, Write, execute, rows};
 use kodiak_service::nbd::Device;
 use kodiak_service::queue::{Event, Task};
 use kodiak_service::{Error, Result, values};
@@ -19,7 +19,7 @@ use super::parts::{READ_AHEAD, between, widened, write};
 use super::write_out::write_out;
 use super::{Backend, Step, settle, tell, whole};
 use crate::drivers::{Disk, Kept};
-use crate::model::{Backup, BackupStatus, Reason, SnapshotStatus, Volume, VolumeStatus};
+use crate::model::{Backup, BackupStatus, Reason, SnapshotStatus, VolumeStatus};
 
 /// Bytes that are read at once of what is not cut into chunks.
 const PIECE: u64 = 1 << 20;
@@ -401,77 +401,6 @@ pub async fn fill(
         backend.create_zeroed(disk, size).await?;
     }
     written
-}
-
-/// Writes a backup to a volume that is there.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RestoreBackup {
-    /// Which.
-    pub backup: String,
-    /// Its bytes.
-    pub manifest: String,
-    /// The volume.
-    pub volume: String,
-    /// Of the volume, GiB.
-    pub size: i64,
-    /// What the backup's bytes are encrypted with, sealed.
-    #[serde(default)]
-    pub key: Option<String>,
-    /// What its chunks are sealed with beside that.
-    #[serde(default)]
-    pub seal: Option<String>,
-    /// The request that asked for it.
-    pub request: String,
-}
-
-impl Task for RestoreBackup {
-    const NAME: &'static str = "backup.restore";
-    const STEPS: &'static [Step] = &[Step::Work];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
-
-    type Step = Step;
-    type Service = Backend;
-
-    async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
-        // The volume keeps its contents unless the backup can replace them.
-        backend.chunks.check_complete(&self.manifest).await?;
-        // A server that was late to start would go on with the old bytes.
-        backend.exports.stop(&self.volume).await?;
-        let size = whole(self.size, self.key.is_some());
-        let bytes = (size, &*self.manifest, self.seal.as_deref());
-        fill(backend, &Disk::Volume(self.volume.clone()), bytes).await
-    }
-
-    /// It may not have begun: then the volume still holds what it held.
-    async fn undo(&mut self, _: Step, _: &Backend) -> Result<()> {
-        Ok(())
-    }
-
-    async fn record(&self, event: Event<'_, Step>, db: &mut Write) -> Result<()> {
-        let status = match event {
-            Event::Acted(_) | Event::Undone(_) => return Ok(()),
-            Event::Done => VolumeStatus::Available,
-            Event::Failed(_) => VolumeStatus::ErrorRestoring,
-        };
-        settle(db, &self.volume, (VolumeStatus::RestoringBackup, status)).await?;
-        let sql = "UPDATE volume_backups SET status = $1, job = NULL WHERE id = $2 AND status = $3";
-        execute(db, sql, values![BackupStatus::Available, self.backup, BackupStatus::Restoring]).await?;
-        if status == VolumeStatus::Available {
-            let sql = "UPDATE volumes SET sealed_key = $1 WHERE id = $2";
-            execute(db, sql, values![self.key, self.volume]).await?;
-        }
-        if status == VolumeStatus::ErrorRestoring {
-            return tell::<Backup>(db, Reason::Restore, (&self.backup, &self.request, event.lacked_room()))
-                .await;
-        }
-        if let (Some(backup), Some(mut volume)) =
-            (Backup::get(db, &self.backup).await?, Volume::get(db, &self.volume).await?)
-        {
-            volume.bootable = backup.original().bootable;
-            volume.update(db).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Makes a backup of the bytes of another one, as an imported record says. They are read, and stored no second time.

@@ -74,7 +74,8 @@ impl Task for Connect {
         connection["qos_specs"] = self.qos.clone();
         // What is served is not, whatever lies behind it.
         connection["encrypted"] = false.into();
-        connection["discard"] = true.into();
+        // tgt would promise that unmapped blocks read as zeros, which not every back end's discard ensures.
+        connection["discard"] = (connection["driver_volume_type"] == "nbd").into();
         self.connection = Some(connection);
         Ok(())
     }

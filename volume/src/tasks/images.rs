@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kodiak_service::body::Attributes;
 use kodiak_service::db::{Write, execute};
 use kodiak_service::nbd::Device;
-use kodiak_service::queue::{Event, Task};
+use kodiak_service::queue::{Event, Queue, Task};
 use kodiak_service::{Error, Result, values};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,7 +17,7 @@ use tokio::process::Command;
 
 use super::backups::pieces;
 use super::write_out::write_out;
-use super::{Backend, Step, bytes, settle, tell, whole};
+use super::{AnnounceReimage, Backend, Step, bytes, settle, tell, whole};
 use crate::clients::Glance;
 use crate::drivers::{Disk, FileDevice, Scratch};
 use crate::model::{Reason, Volume, VolumeStatus};
@@ -127,14 +127,22 @@ fn has_its_bytes(image: &Path) -> Result<()> {
 
 /// What a program prints. It ends with whoever waits for it.
 async fn run(command: &mut Command) -> Result<Vec<u8>> {
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let output = command.env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true).output().await;
     let output = output.map_err(|error| Error::internal(format!("cannot run qemu-img: {error}")))?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        tracing::warn!(said = said.trim(), "qemu-img cannot read an image");
-        return Err(Error::invalid("Invalid image: qemu-img cannot read it."));
+    if output.status.success() {
+        return Ok(output.stdout);
     }
-    Ok(output.stdout)
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.trim();
+    tracing::warn!(stderr, status = %output.status, "qemu-img failed");
+    // The exit code is 1 whatever the cause.
+    if stderr.contains("No space left on device") || stderr.contains("Disk quota exceeded") {
+        Err(Error::Full("on the disk"))
+    } else if stderr.contains("error while writing") || output.status.code().is_none() {
+        Err(Error::internal(format!("qemu-img failed ({}): {stderr}", output.status)))
+    } else {
+        Err(Error::invalid("Invalid image: qemu-img cannot read it."))
+    }
 }
 
 /// Makes an image of a volume.
@@ -275,15 +283,20 @@ impl Task for ReimageVolume {
             return tell::<Volume>(db, Reason::Reimage, (&self.volume, &self.request, event.lacked_room()))
                 .await;
         }
-        let sql = "UPDATE volumes SET image_metadata = $1, sealed_key = $2 WHERE id = $3";
-        execute(db, sql, values![self.about, self.key, self.volume]).await?;
+        let sql = "UPDATE volumes SET image_metadata = $1, sealed_key = $2, bootable = $3 WHERE id = $4";
+        execute(db, sql, values![self.about, self.key, true, self.volume]).await?;
         Ok(())
+    }
+
+    async fn follow_up(&self, event: Event<'_, Step>, db: &mut Write, queue: &Queue) -> Result<()> {
+        AnnounceReimage::enqueue(db, queue, &self.volume, event == Event::Done).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use kodiak_service::testing::skip_without_qemu;
+    use rustix::io::Errno;
 
     use super::*;
 
@@ -295,6 +308,31 @@ mod tests {
         convert.args(["convert", "-f", "raw", "-O", "vmdk", "-o"]).arg(format!("subformat={kind}"));
         run(convert.arg(disk).arg(&image)).await.unwrap();
         image
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_is_not_blamed_on_the_image() {
+        if skip_without_qemu() {
+            return;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let (image, target) = (folder.path().join("image"), folder.path().join("target"));
+        std::fs::write(&image, [7; 4096]).unwrap();
+        std::fs::write(&target, [0; 4096]).unwrap();
+        let convert = async |format: &str, errno: Errno| {
+            let failing = serde_json::json!({ "driver": "raw", "file": {
+                "driver": "blkdebug",
+                "inject-error": [{ "event": "write_aio", "errno": errno.raw_os_error() }],
+                "image": { "driver": "file", "filename": target },
+            }});
+            let mut command = Command::new("qemu-img");
+            command.args(["convert", "-n", "-O", "raw", "-f", format]).arg(&image);
+            run(command.arg(format!("json:{failing}"))).await.unwrap_err()
+        };
+        assert!(matches!(convert("raw", Errno::NOSPC).await, Error::Full(_)));
+        assert!(matches!(convert("raw", Errno::DQUOT).await, Error::Full(_)));
+        assert!(matches!(convert("raw", Errno::IO).await, Error::Internal(_)), "it is retried");
+        assert!(matches!(convert("qcow2", Errno::IO).await, Error::Invalid(_)));
     }
 
     #[tokio::test]

@@ -14,6 +14,7 @@ mod moves;
 mod new_space;
 mod parts;
 mod rekey;
+mod restores;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -41,15 +42,16 @@ use crate::model::{GIB, GroupSnapshot, GroupStatus, Owned, Reason, VolumeStatus}
 use moves::{CarryVolume, carriers};
 use rekey::leftover;
 
-pub use backups::{CopyBackup, MakeBackup, Place, RestoreBackup};
+pub use backups::{CopyBackup, MakeBackup, Place};
 pub use connections::{Connect, Disconnect};
-pub use events::{AnnounceExtension, EVENTS};
+pub use events::{AnnounceExtension, AnnounceReimage, EVENTS};
 pub use fence::Fence;
 pub use found::{AdoptDisk, AdoptSnapshot, FindDisks};
 pub use images::{Picture, ReimageVolume, UploadImage, converted};
 pub use logs::SetLog;
 pub use moves::MoveVolume;
 pub use rekey::RekeyVolume;
+pub use restores::{RestoreBackup, begin_restore, end_uncounted_restores};
 pub use snapshots::{DeleteSnapshots, MakeSnapshots, NewSnapshot};
 pub use volumes::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, Origin, RevertVolume};
 

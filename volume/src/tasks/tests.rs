@@ -3,6 +3,9 @@
 mod changes;
 mod marks;
 mod old_data;
+mod other_tasks;
+mod restores;
+mod uploads;
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -155,6 +158,7 @@ fn snapshot_of(id: &str, status: SnapshotStatus) -> Snapshot {
         host: "h@file#file".into(),
         group_snapshot_id: None,
         metadata: Default::default(),
+        source: Default::default(),
         sealed_key: None,
         job: None,
         created_at: Timestamp::now(),
@@ -199,7 +203,7 @@ async fn volumes_are_made_or_not_there_whatever_dies() {
         let scene = Scene::new(db).await;
         let begin = async || {
             let backend = scene.begin(READY).await;
-            let new = |id: &str, from| NewVolume { id: id.into(), size: 1, from, key: None };
+            let new = |id: &str, from| NewVolume { id: id.into(), size: 1, from, key: None, backup: None };
             let mut volumes = vec![new("empty", None)];
             volumes.push(new("copy", Some(Origin::Disk(Disk::Volume("v".into())))));
             volumes.push(new("back", Some(Origin::Disk(Disk::Snapshot("s".into())))));

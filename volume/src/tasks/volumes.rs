@@ -7,9 +7,10 @@ use kodiak_service::values;
 use serde::{Deserialize, Serialize};
 
 use super::backups::fill;
+use super::restores::end_restore;
 use super::{Backend, Picture, Step, bytes, images, moves, settle, settle_group, tell, whole};
 use crate::drivers::Disk;
-use crate::model::{Group, GroupStatus, Reason, SnapshotStatus, Volume, VolumeStatus};
+use crate::model::{Group, GroupStatus, Original, Reason, Snapshot, SnapshotStatus, Volume, VolumeStatus};
 
 /// A volume that is to be made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,6 +24,9 @@ pub struct NewVolume {
     /// What its bytes are encrypted with, sealed.
     #[serde(default)]
     pub key: Option<String>,
+    /// The backup that is `restoring` until the task ends.
+    #[serde(default)]
+    pub backup: Option<String>,
 }
 
 /// Bytes that a volume is made of.
@@ -58,7 +62,7 @@ impl Task for MakeVolumes {
     type Service = Backend;
 
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
-        for NewVolume { id, size, from, key } in &self.volumes {
+        for NewVolume { id, size, from, key, .. } in &self.volumes {
             let (disk, key) = (Disk::Volume(id.clone()), key.as_deref());
             match from {
                 // Copies and backups of what is encrypted are so too, with the same key.
@@ -96,6 +100,11 @@ impl Task for MakeVolumes {
             Event::Failed(_) => (VolumeStatus::Error, GroupStatus::Error),
         };
         for volume in &self.volumes {
+            let has_source = match &volume.backup {
+                Some(backup) => end_restore(db, backup).await?,
+                None => true,
+            };
+            let status = if has_source { status } else { VolumeStatus::Error };
             let changed = settle(db, &volume.id, (VolumeStatus::Creating, status)).await?;
             if changed && status == VolumeStatus::Error {
                 tell::<Volume>(db, Reason::Create, (&volume.id, &self.request, event.lacked_room())).await?;
@@ -294,9 +303,14 @@ impl Task for RevertVolume {
             Event::Failed(_) => VolumeStatus::Error,
         };
         settle(db, &self.volume, (VolumeStatus::Reverting, status)).await?;
-        if status == VolumeStatus::Available {
-            let sql = "UPDATE volumes SET sealed_key = $1 WHERE id = $2";
-            execute(db, sql, values![self.key, self.volume]).await?;
+        if status == VolumeStatus::Available
+            && let Some(mut volume) = Volume::get(db, &self.volume).await?
+        {
+            volume.sealed_key.clone_from(&self.key);
+            if let Some(snapshot) = Snapshot::get(db, &self.snapshot).await? {
+                Original::of_snapshot(&snapshot, &volume).apply_boot_attributes(&mut volume);
+            }
+            volume.update(db).await?;
         }
         let sql = "UPDATE volume_snapshots SET status = $1, job = NULL WHERE id = $2 AND status = $3";
         let values = values![SnapshotStatus::Available, self.snapshot, SnapshotStatus::Restoring];

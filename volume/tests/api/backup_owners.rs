@@ -75,3 +75,17 @@ async fn a_schedule_expires_only_its_own_projects_scheduled_backups() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_operators_snapshot_belongs_to_the_operators_project() {
+    on_each_cloud(async |cloud| {
+        let volume = cloud.volume(ALICE).await;
+        let none = json!({ "quota_set": { "snapshots": 0 } });
+        assert_eq!(cloud.ask(Method::PUT, "/v3/os-quota-sets/a11ce", ADMIN, none).await.status, 200);
+        let snapshot = cloud.make(ADMIN, "snapshots", json!({ "volume_id": volume })).await;
+        assert_eq!(cloud.get("/v3/snapshots", ADMIN).await.body["snapshots"][0]["id"], snapshot);
+        let path = format!("/v3/snapshots/{snapshot}");
+        assert_eq!(cloud.ask(Method::DELETE, &path, ALICE, Value::Null).await.status, 404);
+    })
+    .await;
+}

@@ -83,10 +83,15 @@ async fn write(State(images): State<Images>, Path(id): Path<String>, body: Body)
 /// An image service with these.
 pub async fn glance(images: Images) -> Glance {
     let router = Router::new()
-        .route("/v2/images", post(create))
+        .route("/v2/images", post(create).get(async || Json(json!({ "images": [] }))))
         .route("/v2/images/{id}", get(show))
         .route("/v2/images/{id}/file", get(read).put(write))
         .with_state(images);
+    serve_glance(router).await
+}
+
+/// Serves these routes as the image service until the test ends.
+pub async fn serve_glance(router: Router) -> Glance {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (running, stop) = watch::channel(false);

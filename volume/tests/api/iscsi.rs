@@ -87,6 +87,7 @@ async fn a_volume_is_reached_by_iscsi_whatever_is_started_again() {
         let attached = cloud.post("/v3/attachments", ALICE, attach).await.body["attachment"].clone();
         let info = &attached["connection_info"];
         assert_eq!(info["driver_volume_type"], "iscsi", "{attached}");
+        assert_eq!(info["discard"], false);
         assert_identified(&iscsi, &id);
         let path = format!("/v3/attachments/{}", attached["id"].as_str().unwrap());
         let complete = json!({ "os-complete": null });

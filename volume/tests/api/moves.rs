@@ -79,17 +79,16 @@ async fn a_volume_is_where_others_are_or_where_they_are_not() {
             let shown = cloud.get(&format!("/v3/volumes/{id}"), ADMIN).await.body;
             shown["volume"]["os-vol-host-attr:host"].clone()
         };
-        let one = make(json!({ "query": "anything" })).await;
+        let one = make(json!({})).await;
         let other = make(json!({ "different_host": one })).await;
         let near = make(json!({ "same_host": [other], "different_host": [one] })).await;
         assert!(host(&one).await != host(&other).await && host(&near).await == host(&other).await);
         // There is no such place; what others have nobody learns of.
         let strange = cloud.volume(BOB).await;
-        for hints in [json!({ "different_host": [one, other] }), json!({ "same_host": strange })] {
-            let nowhere = make(hints).await;
-            cloud.wait(ALICE, &format!("volumes/{nowhere}"), "error").await;
-            assert_eq!(host(&nowhere).await, Value::Null);
-        }
+        let nowhere = make(json!({ "different_host": [one, other] })).await;
+        cloud.wait(ALICE, &format!("volumes/{nowhere}"), "error").await;
+        assert_eq!(host(&nowhere).await, Value::Null);
+        assert_eq!(make(json!({ "same_host": strange })).await, "404 Not Found");
         assert_eq!(make(json!({ "same_host": "x" })).await, "400 Bad Request");
         cloud.end().await;
     })

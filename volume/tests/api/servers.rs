@@ -1,5 +1,7 @@
 //! Attachments that the compute service creates.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::{Json, Router, routing};
 use http::{HeaderMap, Method, Request};
@@ -12,6 +14,7 @@ use tokio::sync::mpsc;
 use tower::ServiceExt;
 
 use crate::cloud::{ADMIN, ALICE, COMPUTE, Cloud, on_each_cloud};
+use crate::images::{Images, RAW, glance};
 
 fn request(volume: &str) -> Value {
     json!({ "attachment": { "volume_uuid": volume, "instance_uuid": "server", "connector": { "host": "h" } } })
@@ -25,6 +28,31 @@ async fn connect(cloud: &Cloud, volume: &str) -> String {
 
 async fn complete(cloud: &Cloud, path: &str, token: &str) -> u16 {
     cloud.post(&format!("{path}/action"), token, json!({ "os-complete": null })).await.status.as_u16()
+}
+
+/// Starts a compute service that passes on the events that it receives.
+async fn receive_events(cloud: &Cloud) -> mpsc::UnboundedReceiver<(HeaderMap, Value)> {
+    let (sender, received) = mpsc::unbounded_channel();
+    let record =
+        async move |headers: HeaderMap, Json(body): Json<Value>| sender.send((headers, body)).unwrap();
+    let router = Router::new().route("/v2.1/os-server-external-events", routing::post(record));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (running, stopped) = tokio::sync::watch::channel(false);
+    tokio::spawn(async move {
+        kodiak_service::serve::run(listener, router, &Default::default(), stopped).await;
+        drop(running);
+    });
+    cloud.volumes.send_events_to(Peer::at("compute", &url, Secret::new("t")).unwrap());
+    received
+}
+
+/// Sends Alice's request with a service token, as OpenStack Nova does. Returns the status.
+async fn as_nova(cloud: &Cloud, service_token: &str, (method, path): (Method, &str), body: Value) -> u16 {
+    let request = Request::builder().method(method).uri(path).header("host", "cloud");
+    let request = request.header("x-auth-token", ALICE).header("x-service-token", service_token);
+    let request = request.header("openstack-api-version", "volume 3.68").body(Body::from(body.to_string()));
+    cloud.router.clone().oneshot(request.unwrap()).await.unwrap().status().as_u16()
 }
 
 async fn assert_protected(cloud: &Cloud, volume: &str, path: &str) {
@@ -87,6 +115,8 @@ async fn an_operator_frees_the_volume_of_a_lost_server() {
         assert_eq!(cloud.act(&volume, ALICE, reset.clone()).await, 403);
         assert_eq!(cloud.act(&volume, ADMIN, reset).await, 202);
         assert_eq!(cloud.get(&path, ALICE).await.status, 404);
+        let attached = json!({ "os-reset_status": { "attach_status": "attached" } });
+        assert_eq!(cloud.act(&volume, ADMIN, attached).await, 400);
         assert_eq!(cloud.ask(Method::DELETE, &own, ALICE, Value::Null).await.status, 202);
     })
     .await;
@@ -124,18 +154,8 @@ async fn compute_is_told_when_an_attached_volume_is_extended() {
         return;
     }
     on_each_database(async |db| {
-        let (sender, mut received) = mpsc::unbounded_channel();
-        let record =
-            async move |headers: HeaderMap, Json(body): Json<Value>| sender.send((headers, body)).unwrap();
-        let router = Router::new().route("/v2.1/os-server-external-events", routing::post(record));
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let (_stop, stopped) = tokio::sync::watch::channel(false);
-        tokio::spawn(async move {
-            kodiak_service::serve::run(listener, router, &Default::default(), stopped).await
-        });
         let cloud = Cloud::new(db).await;
-        cloud.volumes.send_events_to(Peer::at("compute", &url, Secret::new("t")).unwrap());
+        let mut received = receive_events(&cloud).await;
         let volume = cloud.volume(ALICE).await;
         assert_eq!(complete(&cloud, &connect(&cloud, &volume).await, COMPUTE).await, 204);
         assert_eq!(cloud.act(&volume, ALICE, json!({ "os-extend": { "new_size": 2 } })).await, 202);
@@ -147,6 +167,39 @@ async fn compute_is_told_when_an_attached_volume_is_extended() {
             json!({ "events": [{ "name": "volume-extended", "server_uuid": "server", "tag": volume }] })
         );
         assert_eq!(cloud.get(&format!("/v3/volumes/{volume}"), ALICE).await.body["volume"]["size"], 2);
+        cloud.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nova_rebuilds_a_server_with_its_service_token() {
+    on_each_database(async |db| {
+        let images = Images::default();
+        images.lock().insert(RAW.into(), ("raw".into(), "plain".into()));
+        let cloud = Cloud::over(db, Arc::new(tempfile::tempdir().unwrap()), Some(glance(images).await)).await;
+        let mut received = receive_events(&cloud).await;
+        let (volume, nova) = (cloud.volume(ALICE).await, "service@5e41ce");
+        let reserve = json!({ "attachment": { "volume_uuid": volume, "instance_uuid": "server" } });
+        assert_eq!(as_nova(&cloud, nova, (Method::POST, "/v3/attachments"), reserve).await, 200);
+
+        let reimage = json!({ "os-reimage": { "image_id": RAW, "reimage_reserved": true } });
+        let action = format!("/v3/volumes/{volume}/action");
+        assert_eq!(as_nova(&cloud, nova, (Method::POST, &action), reimage).await, 202);
+        let next = tokio::time::timeout(std::time::Duration::from_secs(60), received.recv());
+        let (headers, body) = next.await.unwrap().unwrap();
+        assert_eq!(headers["openstack-api-version"], "compute 2.93");
+        let event = json!({ "name": "volume-reimaged", "server_uuid": "server", "tag": volume, "status": "completed" });
+        assert_eq!(body, json!({ "events": [event] }));
+        assert_eq!(cloud.text(&volume), "plain");
+
+        let listed = cloud.get("/v3/attachments", ALICE).await.body;
+        let path = format!("/v3/attachments/{}", listed["attachments"][0]["id"].as_str().unwrap());
+        assert_eq!(cloud.ask(Method::DELETE, &path, ALICE, Value::Null).await.status, 409);
+        for (service_token, status) in [("invalid", 401), (ALICE, 409), (ADMIN, 409), (nova, 200)] {
+            let deleted = as_nova(&cloud, service_token, (Method::DELETE, &path), Value::Null).await;
+            assert_eq!(deleted, status, "{service_token}");
+        }
         cloud.end().await;
     })
     .await;

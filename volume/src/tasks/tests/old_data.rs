@@ -69,7 +69,7 @@ impl Driver for Recycling {
 }
 
 /// The manifest of a backup that begins with `backup`.
-async fn stored_backup(scene: &Scene, chunks: &Chunks) -> String {
+pub(super) async fn stored_backup(scene: &Scene, chunks: &Chunks) -> String {
     let mut writer = chunks.write().await.unwrap();
     writer.push(Bytes::from_static(b"backup")).await.unwrap();
     let written = writer.finish().await.unwrap();
@@ -119,8 +119,9 @@ async fn no_task_leaves_a_back_ends_old_data_in_a_volume() {
             ("image", Some(Origin::Image(image))),
             ("restored", Some(Origin::Backup(stored_backup(&scene, &backend.chunks).await))),
         ];
-        let volumes =
-            sources.map(|(id, from)| NewVolume { id: id.into(), size: 1, from, key: None }).to_vec();
+        let volumes = sources
+            .map(|(id, from)| NewVolume { id: id.into(), size: 1, from, key: None, backup: None })
+            .to_vec();
         let mut make = MakeVolumes { volumes, group: None, request: "r".into() };
         make.act(Step::Work, &backend).await.unwrap();
         extend("image", (1, 2), &backend).await;
