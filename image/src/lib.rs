@@ -10,6 +10,8 @@ mod api;
 mod convert;
 mod digests;
 mod drivers;
+#[doc(hidden)]
+pub mod fuzzing;
 mod inspect;
 mod manager;
 mod model;
@@ -77,7 +79,11 @@ impl Images {
         let routes = routes();
         let document = openapi::document("Image", "2.17", routes.table());
         let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
-        let router = routes.into_router(self.clone(), gate).layer(middleware::from_fn(named));
+        let unseen = api::Unseen { images: self.clone(), gate: gate.clone() };
+        let router = routes
+            .into_router(self.clone(), gate)
+            .layer(middleware::from_fn_with_state(unseen, api::hide))
+            .layer(middleware::from_fn(named));
         Ok(framed(router, frame))
     }
 

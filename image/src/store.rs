@@ -5,7 +5,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, DbError, Migration, Record, Select, Value, execute};
 use kodiak_service::values;
 
-use crate::model::{Consent, Image};
+use crate::model::{Consent, Image, Visibility};
 
 /// The service's tables.
 pub const MIGRATIONS: &[Migration] = &[
@@ -15,6 +15,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 4, sql: include_str!("../migrations/0004.sql") },
     Migration { version: 5, sql: include_str!("../migrations/0005.sql") },
     Migration { version: 6, sql: include_str!("../migrations/0006.sql") },
+    Migration { version: 7, sql: include_str!("../migrations/0007.sql") },
 ];
 
 /// Whose view of images it is.
@@ -43,6 +44,58 @@ pub fn visible(select: Select<Image>, viewer: &Viewer, said: Option<Consent>) ->
          (SELECT 1 FROM image_members m WHERE m.image_id = images.id AND m.member_id = ? {consent}))"
     );
     select.and(&sql, [values![project, project], said].concat())
+}
+
+/// The hidden images, or the others.
+///
+/// Only a list of all projects' images may use the indexes on `created_at` alone. PostgreSQL would choose them for a
+/// project too, and skip the images of all others. A subquery keeps it from matching those partial indexes.
+pub fn hidden(is_hidden: bool, is_global: bool) -> Select<Image> {
+    let value = i64::from(is_hidden);
+    let value = if is_global { value.to_string() } else { format!("(SELECT {value})") };
+    Select::new().and(&format!("os_hidden = {value}"), values![])
+}
+
+/// The images that a project may see, as queries that each read one index range. `visible` is a single condition, but
+/// the database tests it on the images of all projects until a page is full.
+///
+/// The first query is for the project's own images. Images of other projects must have one of the `wanted`
+/// visibilities. If that is a single one, so must the project's.
+pub fn sources(
+    select: &Select<Image>,
+    project: &str,
+    wanted: &[Visibility],
+    said: Option<Consent>,
+) -> Vec<Select<Image>> {
+    // A literal lets PostgreSQL's cached plan use the statistics of that value.
+    let having = |visibility: Visibility| format!("visibility = '{}'", visibility.word());
+    let mut own = select.clone().equal("owner", project);
+    if let [only] = wanted {
+        own = own.and(&having(*only), values![]);
+    }
+    let mut sources = vec![own];
+    for visibility in [Visibility::Public, Visibility::Community] {
+        if wanted.contains(&visibility) {
+            sources.push(select.clone().and(&having(visibility), values![]));
+        }
+    }
+    if wanted.contains(&Visibility::Shared) {
+        let (consent, said) = said.map_or(("", values![]), |said| ("AND m.status = ?", values![said]));
+        // The concatenation keeps the planner off the visibility index: most images of a cloud are `shared`.
+        let sql = format!(
+            "visibility || '' = 'shared'
+             AND id IN (SELECT m.image_id FROM image_members m WHERE m.member_id = ? {consent})"
+        );
+        sources.push(select.clone().and(&sql, [values![project], said].concat()));
+    }
+    sources
+}
+
+/// Leaves out the images that are shared with a project whose membership has another status.
+pub fn without_other_status(select: Select<Image>, project: &str, said: Consent) -> Select<Image> {
+    let sql = "visibility <> 'shared' OR owner = ? OR NOT EXISTS
+               (SELECT 1 FROM image_members m WHERE m.image_id = images.id AND m.member_id = ? AND m.status <> ?)";
+    select.and(sql, values![project, project, said])
 }
 
 /// Only images with a tag, or with a property of this value.

@@ -65,6 +65,8 @@ def upload(cloud, file, disk_format):
     ("vpc", "vhd", ["-o", "force_size=on"]),
     ("vpc", "vhd", ["-o", "force_size=on,subformat=fixed"]),
     ("vhdx", "vhdx", []),
+    ("parallels", "ploop", []),
+    ("raw", "raw", []),
 ])
 def test_each_format_is_known_by_its_bytes(cloud, disk, tmp_path, made, called, options):
     file = tmp_path / "disk"
@@ -94,12 +96,34 @@ def test_qemu_reads_a_disk_that_is_in_the_store(cloud, store, disk, tmp_path):
     assert "identical" in qemu_img("compare", "-f", "raw", "-F", "qcow2", disk, export)
 
 
-@pytest.mark.parametrize("compression", ["zlib", "zstd"])
-def test_what_is_imported_becomes_raw(cloud, disk, tmp_path, compression):
-    file = tmp_path / "disk.qcow2"
-    qemu_img("convert", "-c", "-O", "qcow2", "-o", f"compression_type={compression}", disk, file)
-    image = cloud.image.create_image(f"imported {compression}", filename=str(file), disk_format="qcow2", container_format="bare",
-                                     use_import=True, wait=True)
+@pytest.mark.parametrize("made, called, options", [
+    ("qcow2", "qcow2", ["-c", "-o", "compression_type=zlib"]),
+    ("qcow2", "qcow2", ["-c", "-o", "compression_type=zstd"]),
+    ("qcow2", "qcow2", ["-o", "extended_l2=on,cluster_size=128k"]),
+    ("qcow2", "qcow2", ["-c", "-o", "extended_l2=on,cluster_size=16k"]),
+    ("vmdk", "vmdk", []),
+    ("vmdk", "vmdk", ["-o", "subformat=streamOptimized"]),
+    ("vdi", "vdi", []),
+    ("vpc", "vhd", ["-o", "force_size=on"]),
+    ("vhdx", "vhdx", []),
+])
+def test_what_is_imported_becomes_raw(cloud, disk, tmp_path, made, called, options):
+    file = tmp_path / "disk"
+    qemu_img("convert", "-O", made, *options, disk, file)
+    assert_imported_as(cloud, file, called, disk)
+
+
+def test_zeroed_subclusters_hide_the_data_that_they_held(cloud, disk, tmp_path):
+    file, raw = tmp_path / "disk", tmp_path / "raw"
+    qemu_img("convert", "-O", "qcow2", "-o", "extended_l2=on", disk, file)
+    subprocess.run(["qemu-io", "-f", "qcow2", "-c", "write -z 6k 10k", file], check=True, capture_output=True)
+    qemu_img("convert", "-O", "raw", file, raw)
+    assert_imported_as(cloud, file, "qcow2", raw)
+
+
+def assert_imported_as(cloud, file, disk_format, disk):
+    image = cloud.image.create_image(f"imported {uuid.uuid4()}", filename=str(file), disk_format=disk_format,
+                                     container_format="bare", use_import=True, wait=True)
     image = sdk.resource.wait_for_status(cloud.image, image, "active", ["error"], interval=0.1, wait=PATIENCE)
-    assert (image.disk_format, image.size) == ("raw", disk.stat().st_size)
+    assert (image.disk_format, image.size, image.virtual_size) == ("raw", disk.stat().st_size, image.size)
     assert image.hash_value == hashlib.new(image.hash_algo, disk.read_bytes()).hexdigest()

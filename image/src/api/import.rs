@@ -5,14 +5,22 @@ use axum::extract::{Path, State};
 use http::{HeaderMap, StatusCode};
 use kodiak_service::body::{Attributes, Body};
 use kodiak_service::context::token;
+use kodiak_service::db::Select;
+use kodiak_service::page::Query;
 use kodiak_service::policy::Target;
-use kodiak_service::{Context, Error, Result, Routes};
+use kodiak_service::{Context, Error, Result, Routes, values};
 use serde_json::{Value, json};
 
-use super::{DONE, asked, permitted, shown, target, viewer};
+use super::{DONE, asked, paging, permitted, shown, target, viewer};
 use crate::Images;
 use crate::manager::{METHODS, Method, Remote, Stores};
 use crate::model::{IMPORT, Image, STORE, WEB};
+
+/// The header that names one store, as `glance image-import --store` sends it.
+const STORE_HEADER: &str = "x-image-meta-store";
+/// The fields of `method`, and the import method that each belongs to.
+const METHOD_FIELDS: [(&str, &str); 3] =
+    [("uri", "web-download"), ("glance_region", "glance-download"), ("glance_image_id", "glance-download")];
 
 pub fn routes() -> Routes<Images> {
     Routes::new()
@@ -32,7 +40,7 @@ async fn import(
     let name = method["name"].as_str();
     let name = name.ok_or_else(|| Error::invalid("Import request requires a 'name' field."))?;
     let image = permitted(&images, &context, &id).await?;
-    let mut stores = wanted_stores(&images, &body)?;
+    let mut stores = wanted_stores(&images, &body, &headers)?;
     let wanted = match name {
         "glance-direct" => Method::Direct,
         "web-download" => {
@@ -56,9 +64,21 @@ async fn import(
             )));
         }
     };
+    check_method_fields(name, method)?;
     let asked = asked(&context, &headers, body);
     images.import(&id, (wanted, stores), asked).await?;
     Ok(StatusCode::ACCEPTED)
+}
+
+/// Refuses a source that the method would not read. Clients send unused fields as null or empty.
+fn check_method_fields(name: &str, method: &Value) -> Result<()> {
+    for (field, owner) in METHOD_FIELDS {
+        if name != owner && !method[field].is_null() && method[field] != "" {
+            let message = format!("The field '{field}' applies only to {owner}, not to {name}. Remove it.");
+            return Err(Error::invalid(message));
+        }
+    }
+    Ok(())
 }
 
 /// An import of an image that another region has, which is asked for with the same token.
@@ -77,8 +97,22 @@ fn from_region(
     images.from_region(id, remote, (context.asker(), token(headers).ok_or(Error::Unauthenticated)?))
 }
 
+/// The stores that `stores` or the header names. openstacksdk sends both, with the same store.
+fn named_stores(body: &Attributes, headers: &HeaderMap) -> Result<Option<Vec<Value>>> {
+    let header = headers.get(STORE_HEADER).map(|store| String::from_utf8_lossy(store.as_bytes()));
+    let header = header.map(|store| vec![Value::from(store.into_owned())]);
+    match (body.get("stores").filter(|stores| !stores.is_null()), header) {
+        (None, header) => Ok(header),
+        (Some(Value::Array(stores)), Some(header)) if *stores != header => Err(Error::invalid(format!(
+            "'stores' and the {STORE_HEADER} header differ. Send only one of them."
+        ))),
+        (Some(Value::Array(stores)), _) => Ok(Some(stores.clone())),
+        (Some(_), _) => Err(Error::invalid("'stores' must be a list of store names.")),
+    }
+}
+
 /// Where an image is to be.
-fn wanted_stores(images: &Images, body: &Attributes) -> Result<Stores> {
+fn wanted_stores(images: &Images, body: &Attributes, headers: &HeaderMap) -> Result<Stores> {
     let is = |name: &str, usual: bool| match body.get(name) {
         None | Some(Value::Null) => Ok(usual),
         Some(Value::Bool(value)) => Ok(*value),
@@ -86,7 +120,7 @@ fn wanted_stores(images: &Images, body: &Attributes) -> Result<Stores> {
     };
     let (all, lenient) = (is("all_stores", false)?, !is("all_stores_must_succeed", true)?);
     let known: Vec<&str> = images.stores().into_iter().map(|(store, _)| store).collect();
-    let named = body.get("stores").and_then(Value::as_array);
+    let named = named_stores(body, headers)?;
     let names = match named {
         _ if all && named.is_some() => {
             return Err(Error::invalid(
@@ -100,7 +134,8 @@ fn wanted_stores(images: &Images, body: &Attributes) -> Result<Stores> {
                 let unknown = || format!("Unknown store {store}. Available stores: {}.", known.join(", "));
                 name.ok_or_else(|| Error::Conflict(unknown()))
             };
-            named.iter().map(name).collect::<Result<_>>()?
+            let distinct = named.iter().enumerate().filter(|(at, store)| !named[..*at].contains(store));
+            distinct.map(|(_, store)| name(store)).collect::<Result<_>>()?
         }
         None => Vec::new(),
     };
@@ -122,13 +157,16 @@ fn may_copy(context: &Context, image: &Image, (stores, body): (&Stores, &Attribu
 async fn tasks(
     State(images): State<Images>,
     Path(id): Path<String>,
-    context: Context,
+    (context, query): (Context, Query),
 ) -> Result<Json<Value>> {
     permitted(&images, &context, &id).await?;
-    let tasks = images.tasks(Some(&id)).await?;
     // Those that have made an image are their administrators', as are the properties that they name.
-    let tasks = tasks.iter().filter(|task| task.kind != IMPORT).map(|task| shown::task(task, true));
-    Ok(Json(json!({ "tasks": tasks.collect::<Vec<_>>() })))
+    let select = Select::new().equal("image_id", &id).and("kind <> ?", values![IMPORT]);
+    let page = super::tasks::page(&images, select, &query).await?;
+    let tasks: Vec<Value> = page.items.iter().map(|task| shown::task(task, true)).collect();
+    let (mut body, last) = (json!({ "tasks": tasks }), page.next.and(page.items.last()));
+    paging::link(&mut body, &format!("/v2/images/{id}/tasks"), &query, last.map(|last| last.id.as_str()));
+    Ok(Json(body))
 }
 
 async fn delete_from_store(

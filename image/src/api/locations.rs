@@ -12,17 +12,23 @@ use super::{shown, target, viewer};
 use crate::Images;
 use crate::manager::Change;
 use crate::model::{Image, Location, Relocation, Status};
+use crate::store::Viewer;
 
 pub fn routes() -> Routes<Images> {
     const ALL: &str = "/v2/images/{image}/locations";
     Routes::new().get(ALL, "fetch_image_location", list).post(ALL, "add_image_location", add)
 }
 
-/// An image that whoever asks may see, if the route's rule permits this. Services see all.
-async fn found(images: &Images, context: &Context, id: &str) -> Result<Image> {
+/// The caller's view on these routes, where services see every image.
+pub fn service_viewer(context: &Context) -> Viewer {
     let mut viewer = viewer(context);
     viewer.is_admin |= context.passes("service_api", &Target::new());
-    let image = images.find(&viewer, id).await?;
+    viewer
+}
+
+/// An image that whoever asks may see, if the route's rule permits this. Services see all.
+async fn found(images: &Images, context: &Context, id: &str) -> Result<Image> {
+    let image = images.find(&service_viewer(context), id).await?;
     context.permit(&target(&image))?;
     Ok(image)
 }

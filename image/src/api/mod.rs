@@ -10,12 +10,14 @@ mod info;
 mod locations;
 mod members;
 mod metadefs;
+mod paging;
 mod patch;
 mod query;
 mod schemas;
 mod shown;
 mod tags;
 mod tasks;
+mod unseen;
 
 use http::{HeaderMap, StatusCode};
 use kodiak_service::body::Attributes;
@@ -25,6 +27,7 @@ use kodiak_service::request::REQUEST_ID;
 use kodiak_service::{Context, Result, Routes};
 
 pub use data::downloadable;
+pub use unseen::{Unseen, hide};
 
 use crate::Images;
 use crate::manager::Asked;

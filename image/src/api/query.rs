@@ -1,11 +1,12 @@
 //! Lists of images: Glance's filters, sort keys and pages.
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::Select;
-use kodiak_service::page::{Filter, Page, Query};
+use kodiak_service::db::{Connection, Select};
+use kodiak_service::page::{Filter, KEYSTONE, Page, Query};
 use kodiak_service::{Error, Result, values};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use super::paging;
 use crate::Images;
 use crate::manager::{Deed, Rights};
 use crate::model::{Consent, Image, Visibility};
@@ -13,8 +14,6 @@ use crate::store::{self, Viewer};
 
 /// Images of a page, unless more are asked for.
 const PAGE: usize = 25;
-/// However many are asked for.
-const MAX_PAGE: usize = 1000;
 
 const SORT: &[Filter] = &[
     Filter::text("name"),
@@ -33,24 +32,94 @@ pub async fn page(
     (viewer, rights): (&Viewer, &Rights),
     query: &Query,
 ) -> Result<Page<Image>> {
-    let limit = match query.get("limit").map(str::parse::<usize>) {
-        None => PAGE,
-        Some(Ok(limit)) => limit.min(MAX_PAGE),
-        Some(Err(_)) => return Err(Error::invalid("limit param must be a positive integer")),
-    };
-    let select = select(viewer, query, |name| rights.may(Deed::Read, name))?;
+    let limit = paging::limit(query, PAGE)?;
+    let listing = Listing::new(viewer, query, |name| rights.may(Deed::Read, name))?;
     if limit == 0 {
         return Ok(Page { items: Vec::new(), next: None });
     }
-    let mut asked = order(query)?;
-    asked.push(("limit".into(), limit.to_string()));
-    if let Some(marker) = query.get("marker") {
+    if let Some(marker) = query.one("marker")? {
         // Others' images are no places to begin at.
         images.find(viewer, marker).await.map_err(|error| Error::invalid(error.to_string()))?;
-        asked.push(("marker".into(), marker.into()));
     }
     let mut db = images.db.read().await?;
+    let select = listing.select(limit, &mut db).await?;
+    let mut asked = order(query)?;
+    asked.push(("limit".into(), limit.to_string()));
     Query::new(asked).page(select, SORT, &mut db).await
+}
+
+/// The filters of a request, checked.
+struct Listing<'a> {
+    viewer: &'a Viewer,
+    query: &'a Query,
+    /// Every filter except the two below.
+    filtered: Select<Image>,
+    /// The visibilities that the images of other projects may have.
+    visibilities: Vec<Visibility>,
+    /// `member_status`, unless it is `all`.
+    said: Option<Consent>,
+}
+
+impl<'a> Listing<'a> {
+    fn new(viewer: &'a Viewer, query: &'a Query, is_seen: impl Fn(&str) -> bool) -> Result<Listing<'a>> {
+        let unknown = |name: &str, value: &str| Error::invalid(format!("Invalid {name} value: {value}"));
+        let said = match query.one("member_status")? {
+            Some("all") => None,
+            Some(said) => Some(Consent::called(said).ok_or_else(|| unknown("member_status", said))?),
+            None => Some(Consent::Accepted).filter(|_| !viewer.is_admin),
+        };
+        let visibilities = match query.one("visibility")? {
+            Some("all") => Visibility::ALL.to_vec(),
+            Some(only) => vec![Visibility::called(only).ok_or_else(|| unknown("visibility", only))?],
+            None => vec![Visibility::Public, Visibility::Shared, Visibility::Private],
+        };
+        let is_hidden = flag("os_hidden", query.one("os_hidden")?.unwrap_or("false"))?;
+        let is_narrowed = ["id", "name", "owner"].iter().any(|name| query.get(name).is_some());
+        let mut filtered = store::hidden(is_hidden, viewer.is_admin && !is_narrowed);
+        for (name, value) in query.pairs() {
+            filtered = filter(filtered, (name, value), &is_seen)?;
+        }
+        Ok(Listing { viewer, query, filtered, visibilities, said })
+    }
+
+    /// A query that includes the first `limit + 1` images after the marker, and none before it.
+    async fn select(&self, limit: usize, db: &mut Connection) -> Result<Select<Image>> {
+        let mut asked = order(self.query)?;
+        asked.extend(self.query.get("marker").map(|marker| ("marker".into(), marker.into())));
+        let select = Query::new(asked).ordered(KEYSTONE, self.filtered.clone(), SORT, db).await?;
+        // These two have indexes of their own, and few matches.
+        let is_lookup = ["id", "name"].iter().any(|name| self.query.get(name).is_some());
+        match &self.viewer.project {
+            Some(project) if !self.viewer.is_admin && !is_lookup => {
+                let select = select.limit(i64::try_from(limit + 1).map_err(Error::internal)?);
+                let mut sources = store::sources(&select, project, &self.visibilities, self.said);
+                match self.query.get("owner") {
+                    Some(owner) if owner == project => sources.truncate(1),
+                    Some(_) => drop(sources.remove(0)),
+                    None => {}
+                }
+                Ok(Select::new().among(sources))
+            }
+            _ => Ok(self.visible(select)),
+        }
+    }
+
+    /// Applies the caller's view as one condition.
+    fn visible(&self, select: Select<Image>) -> Select<Image> {
+        let Listing { viewer, said, .. } = self;
+        let select = match (&viewer.project, *said) {
+            (Some(project), Some(said)) if viewer.is_admin => {
+                store::without_other_status(select, project, said)
+            }
+            _ => store::visible(select, viewer, *said),
+        };
+        match (self.visibilities.as_slice(), &viewer.project) {
+            ([only], _) => select.equal("visibility", *only),
+            (all, _) if all.contains(&Visibility::Community) => select,
+            (_, Some(project)) => select.and("owner = ? OR visibility <> 'community'", values![project]),
+            (_, None) => select.and("visibility <> 'community'", values![]),
+        }
+    }
 }
 
 /// The list's address with the same filters.
@@ -71,14 +140,15 @@ fn order(query: &Query) -> Result<Vec<(String, String)>> {
         query.pairs().filter(move |(name, _)| *name == wanted).map(|(_, value)| value.trim().to_owned())
     };
     let (keys, directions): (Vec<_>, Vec<_>) = (all("sort_key").collect(), all("sort_dir").collect());
-    let mut pairs: Vec<(String, String)> = match query.get("sort") {
+    let mut pairs: Vec<(String, String)> = match query.one("sort")? {
         Some(_) if keys.len() + directions.len() > 0 => {
             return Err(Error::invalid("Old and new sorting syntax cannot be combined"));
         }
         Some(sort) => {
-            let pair = |key: &str| match key.trim().split_once(':') {
-                Some((key, direction)) => (key.to_owned(), direction.to_owned()),
-                None => (key.trim().to_owned(), "desc".to_owned()),
+            let pair = |key: &str| {
+                let (key, direction) = key.split_once(':').unwrap_or((key, ""));
+                let direction = Some(direction.trim()).filter(|direction| !direction.is_empty());
+                (key.trim().to_owned(), direction.unwrap_or("desc").to_owned())
             };
             sort.split(',').map(pair).collect()
         }
@@ -99,29 +169,6 @@ fn order(query: &Query) -> Result<Vec<(String, String)>> {
     }
     let named = |(key, direction)| [("sort_key".to_owned(), key), ("sort_dir".to_owned(), direction)];
     Ok(pairs.into_iter().flat_map(named).collect())
-}
-
-fn select(viewer: &Viewer, query: &Query, is_seen: impl Fn(&str) -> bool) -> Result<Select<Image>> {
-    let said = match query.get("member_status").unwrap_or("accepted") {
-        "all" => None,
-        said => Some(Consent::called(said).ok_or_else(|| Error::invalid(format!("Invalid status: {said}")))?),
-    };
-    let mut select = store::visible(Select::new(), viewer, said);
-    select = match (query.get("visibility"), &viewer.project) {
-        (Some("all"), _) => select,
-        (Some(wanted), _) => {
-            let known = Visibility::called(wanted);
-            let known = known.ok_or_else(|| Error::invalid(format!("Invalid visibility value: {wanted}")))?;
-            select.equal("visibility", known)
-        }
-        (None, Some(project)) => select.and("owner = ? OR visibility <> 'community'", values![project]),
-        (None, None) => select.and("visibility <> 'community'", values![]),
-    };
-    select = select.equal("os_hidden", flag("os_hidden", query.get("os_hidden").unwrap_or("false"))?);
-    for (name, value) in query.pairs() {
-        select = filter(select, (name, value), &is_seen)?;
-    }
-    Ok(select)
 }
 
 fn filter(
@@ -236,10 +283,22 @@ fn since(select: Select<Image>, column: &'static str, value: &str) -> Result<Sel
 
 #[cfg(test)]
 mod tests {
-    use kodiak_service::page::KEYSTONE;
+    use kodiak_service::db::Database;
     use kodiak_service::testing::on_each_database;
 
     use super::*;
+
+    async fn plan(database: &Database, is_admin: bool, query: &str) -> String {
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        let query = Query::new(pairs.map(|(name, value)| (name.into(), value.into())).collect());
+        let viewer = Viewer { project: Some("p".into()), is_admin };
+        let mut db = database.read().await.unwrap();
+        let select = Listing::new(&viewer, &query, |_| true).unwrap().select(10, &mut db).await.unwrap();
+        let order = Query::new(order(&query).unwrap());
+        let page = order.ordered(KEYSTONE, select, SORT, &mut db).await.unwrap();
+        drop(db);
+        page.limit(10).plan(database).await.unwrap()
+    }
 
     #[tokio::test]
     async fn pages_are_read_in_the_order_of_an_index() {
@@ -248,17 +307,32 @@ mod tests {
             let (marker, mut db) = (Image::new(None, Timestamp::now()), database.write().await.unwrap());
             store::insert(&mut db, &marker).await.unwrap();
             db.commit().await.unwrap();
-            for (is_admin, marker) in [(false, None), (true, None), (false, Some(marker.id))] {
-                let viewer = Viewer { project: Some("p".into()), is_admin };
-                let visible = select(&viewer, &Query::default(), |_| true).unwrap();
-                let mut asked = order(&Query::default()).unwrap();
-                asked.extend(marker.map(|id| ("marker".into(), id)));
-                let mut db = database.read().await.unwrap();
-                let page = Query::new(asked).ordered(KEYSTONE, visible, SORT, &mut db).await.unwrap();
-                drop(db);
-                let plan = page.limit(10).plan(&database).await.unwrap();
+            let after = format!("marker={}", marker.id);
+            for query in ["", after.as_str()] {
+                let plan = plan(&database, true, query).await;
                 assert!(plan.contains("images_created"), "{plan}");
                 assert!(!plan.contains("TEMP B-TREE") && !plan.contains("Sort"), "{plan}");
+            }
+            // PostgreSQL chooses among the other indexes by statistics, which an empty table lacks.
+            let is_postgres = plan(&database, true, "").await.contains("cost=");
+            for (is_admin, query, indexes) in [
+                (false, "", "images_owner_created images_visibility image_members_member"),
+                (false, after.as_str(), "images_owner_created images_visibility image_members_member"),
+                (false, "tag=a&os_distro=b", "images_owner_created image_marks_name"),
+                (false, "status=queued", "images_owner_status images_visibility"),
+                (false, "visibility=shared", "images_owner_visibility image_members_member"),
+                (false, "visibility=public", "images_owner_visibility images_visibility"),
+                (false, "sort=name:asc", "images_owner_name"),
+                (false, "name=a", "images_name"),
+                (true, "name=a", "images_name"),
+                (true, "owner=a", "images_owner_created"),
+            ] {
+                let plan = plan(&database, is_admin, query).await;
+                assert!(
+                    is_postgres || indexes.split(' ').all(|index| plan.contains(index)),
+                    "{query}: {plan}"
+                );
+                assert!(!plan.contains("SCAN images") && !plan.contains("images_created"), "{query}: {plan}");
             }
         })
         .await;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::metadefs;
 use crate::Images;
 use crate::model::{
-    CONTAINER_FORMATS, Consent, DISK_FORMATS, IMPORT, LONGEST_NAME, Progress, Status, Visibility,
+    CONTAINER_FORMATS, Consent, DISK_FORMATS, LONGEST_NAME, Progress, Status, TASK_TYPES, Visibility,
 };
 
 pub fn routes() -> Routes<Images> {
@@ -132,9 +132,9 @@ fn member() -> Value {
 fn task(is_whole: bool) -> Value {
     let mut properties = json!({
         "id": { "type": "string", "pattern": UUID, "description": "Task ID" },
-        "type": one_of("string".into(), vec![IMPORT.into(), "api_image_import".into()], "Task type"),
+        "type": one_of("string".into(), words(TASK_TYPES.into_iter()), "Task type"),
         "status": one_of("string".into(), words(Progress::ALL.iter().map(|how| how.word())), "Task status"),
-        "owner": text("ID of the project that owns the task"),
+        "owner": { "type": ["null", "string"], "description": "ID of the project that owns the task" },
         "user_id": text("ID of the user who created the task"),
         "request_id": text("ID of the request that created the task"),
         "image_id": text("ID of the image that the task operates on"),

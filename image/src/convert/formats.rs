@@ -1,6 +1,6 @@
 //! Where the clusters of VDI, VHD, VHDX and VMDK are. Pure: whoever calls it has read the headers.
 
-use super::{Cluster, Disk, Packing, SECTOR};
+use super::{Cluster, Disk, LARGEST_DIRECTORY, Packing, SECTOR};
 use crate::inspect::{Refusal, big, little, part, vhd, vhdx, vmdk as sparse};
 
 /// An entry of a table: a number whose least byte is the first.
@@ -61,12 +61,15 @@ pub fn vhdx(head: &[u8], metadata: &[u8]) -> Result<Disk, Refusal> {
     // After so many entries comes one for disks that rest on others.
     let entries = (item(vhdx::SECTOR_SIZE, 4)? << 23) / cluster;
     let first = region(head, vhdx::BLOCKS)?;
-    let tables = 0..size.div_ceil(cluster).div_ceil(entries);
+    let (count, stride) = (size.div_ceil(cluster).div_ceil(entries), (entries + 1) * 8);
+    if count * 8 > LARGEST_DIRECTORY || first == 0 || first.checked_add(count * stride).is_none() {
+        return Err(format!("invalid VHDX block table at offset {first} for a {size}-byte disk"));
+    }
     let says = |entry: &[u8]| match number(entry) {
         entry if entry & 7 < THERE => Cluster::Zero,
         entry => Cluster::At(entry >> 20 << 20),
     };
-    let tables = tables.map(|table| first + table * (entries + 1) * 8).collect();
+    let tables = (0..count).map(|table| first + table * stride).collect();
     Ok(Disk { size, cluster, tables, entries, width: 8, says: Box::new(says) })
 }
 
@@ -80,7 +83,11 @@ pub fn directory(header: &[u8]) -> Result<(u64, u64), Refusal> {
     let [size, grain, entries] = sparse::sizes(header)?;
     let at =
         little(header, 56, 8)?.checked_mul(SECTOR).ok_or("the grain directory offset is out of range")?;
-    Ok((at, size.div_ceil(grain * entries) * 4))
+    let length = size.div_ceil(grain * entries) * 4;
+    if length > LARGEST_DIRECTORY {
+        return Err(format!("the grain directory of a {size}-byte disk is too large"));
+    }
+    Ok((at, length))
 }
 
 /// VMware's, whose header and directory these are.
@@ -151,6 +158,17 @@ mod tests {
         let mut logged = head;
         (logged[(64 << 10) + 8], logged[(64 << 10) + 50]) = (9, 1);
         assert!(vhdx(&logged, &metadata).is_err());
+    }
+
+    #[test]
+    fn directories_are_bounded_whatever_the_header_declares() {
+        let (table, metadata) = vhdx::tests::example(1 << 62);
+        assert!(vhdx(&[vec![0; 192 << 10], table].concat(), &metadata).is_err());
+        let (mut table, metadata) = vhdx::tests::example(2 << 40);
+        table[32..40].fill(255);
+        assert!(vhdx(&[vec![0; 192 << 10], table].concat(), &metadata).is_err());
+        let capacity = (1_u64 << 54).to_le_bytes();
+        assert!(directory(&with(512, &[(12, &capacity), (20, &[8]), (45, &[2]), (56, &[21])])).is_err());
     }
 
     #[test]

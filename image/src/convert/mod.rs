@@ -6,12 +6,12 @@ mod qcow2;
 
 use bytes::Bytes;
 use flate2::{Decompress, FlushDecompress, Status};
-use kodiak_service::chunks::Random;
+use kodiak_service::nbd::Device;
 use kodiak_service::{Error, Result};
 use tokio::sync::mpsc;
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
-use crate::inspect::{Format, Refusal, vhdx};
+use crate::inspect::{self, Format, Refusal, vhdx};
 
 /// What can be converted.
 pub const FORMATS: [Format; 5] = [Format::Qcow2, Format::Vmdk, Format::Vdi, Format::Vhd, Format::Vhdx];
@@ -24,6 +24,12 @@ const AHEAD: usize = 16;
 const PIECE: u64 = 1 << 20;
 /// Memory that a compressed cluster may ask for, as a power of two: none has more than 2 MiB.
 const WINDOW: u32 = 23;
+/// Bytes of the largest table that lists other tables. QEMU has the same limit for qcow2.
+const LARGEST_DIRECTORY: u64 = 32 << 20;
+/// Bytes of an allocation table that are in memory at once. A VHD header can declare a table of gigabytes.
+const TABLE_PART: u64 = 2 << 20;
+/// Subclusters of a qcow2 cluster.
+const SUBCLUSTERS: u64 = 32;
 
 /// How a disk lies in a file: in clusters, whose places are in tables.
 pub struct Disk {
@@ -50,6 +56,8 @@ enum Cluster {
     Zero,
     /// At this place of the file.
     At(u64),
+    /// As `At`, but only the subclusters whose bit is set. The others are zeros.
+    Partial { at: u64, present: u32 },
     /// There, compressed, in at most so many bytes.
     Packed { at: u64, length: u64, packing: Packing },
 }
@@ -65,7 +73,7 @@ enum Packing {
 
 impl Disk {
     /// The disk in an image of one of the [`FORMATS`].
-    pub async fn open(image: &Random, format: Format) -> Result<Disk> {
+    pub async fn open(image: &dyn Device, format: Format) -> Result<Disk> {
         let head = read(image, 0, HEAD).await?;
         let disk = match format {
             Format::Qcow2 => {
@@ -90,56 +98,83 @@ impl Disk {
     }
 
     /// Its bytes, in their order.
-    pub fn read(self, image: Random) -> mpsc::Receiver<Result<Bytes>> {
+    pub fn read(self, image: impl Device) -> mpsc::Receiver<Result<Bytes>> {
         let (pieces, coming) = mpsc::channel(AHEAD);
-        let zeros = Bytes::from(vec![0; usize::try_from(PIECE).unwrap_or_default()]);
-        tokio::spawn(async move {
-            let output = Output { image, pieces, zeros };
-            if let Err(error) = output.write(&self).await {
-                // Whoever has gone away does not want to know.
-                let _ = output.pieces.send(Err(error)).await;
-            }
-        });
+        tokio::spawn(async move { self.write(&image, pieces).await });
         coming
+    }
+
+    /// Sends the disk's bytes in order. An error is the last item.
+    pub async fn write(&self, image: &dyn Device, pieces: mpsc::Sender<Result<Bytes>>) {
+        let zeros = Bytes::from(vec![0; usize::try_from(PIECE).unwrap_or_default()]);
+        let output = Output { image, pieces, zeros };
+        if let Err(error) = output.write(self).await {
+            // Whoever has gone away does not want to know.
+            let _ = output.pieces.send(Err(error)).await;
+        }
     }
 }
 
 /// A disk's bytes on their way to whoever stores them.
-struct Output {
-    image: Random,
+struct Output<'a> {
+    image: &'a dyn Device,
     pieces: mpsc::Sender<Result<Bytes>>,
     /// The same ones again and again.
     zeros: Bytes,
 }
 
-impl Output {
+impl Output<'_> {
     async fn write(&self, disk: &Disk) -> Result<()> {
         let mut left = disk.size;
         for at in &disk.tables {
-            if *at == 0 {
-                let length = left.min(disk.entries * disk.cluster);
-                self.zero(length).await?;
-                left -= length;
-                continue;
+            if left == 0 {
+                break;
             }
-            let table = read(&self.image, *at, disk.entries * disk.width as u64).await?;
-            for entry in table.chunks_exact(disk.width) {
-                if left == 0 {
-                    return Ok(());
-                }
+            let length = left.min(disk.entries.saturating_mul(disk.cluster));
+            match *at {
+                0 => self.zero(length).await?,
+                at => self.table(disk, at, length).await?,
+            }
+            left -= length;
+        }
+        if left == 0 { Ok(()) } else { Err(broken("the allocation tables do not cover the whole disk")) }
+    }
+
+    /// The first `left` bytes of what the table at `at` describes.
+    async fn table(&self, disk: &Disk, mut at: u64, mut left: u64) -> Result<()> {
+        while left > 0 {
+            let bytes = left.div_ceil(disk.cluster).saturating_mul(disk.width as u64).min(TABLE_PART);
+            for entry in read(self.image, at, bytes).await?.chunks_exact(disk.width) {
                 let length = left.min(disk.cluster);
                 match (disk.says)(entry) {
                     Cluster::Zero => self.zero(length).await?,
                     Cluster::At(at) => self.copy(at, length).await?,
+                    Cluster::Partial { at, present } => {
+                        self.subclusters(at, present, disk.cluster / SUBCLUSTERS, length).await?;
+                    }
                     Cluster::Packed { at, length: most, packing } => {
-                        let packed = self.image.read(at..at.saturating_add(most)).await?.concat();
+                        let packed = inspect::read(self.image, at, most).await?;
                         self.send(unpack(&packed, length, packing)?.into()).await?;
                     }
                 }
                 left -= length;
             }
+            at += bytes;
         }
-        if left == 0 { Ok(()) } else { Err(broken("the allocation tables do not cover the whole disk")) }
+        Ok(())
+    }
+
+    /// The first `length` bytes of a cluster whose subclusters have `size` bytes each.
+    async fn subclusters(&self, at: u64, present: u32, size: u64, length: u64) -> Result<()> {
+        for number in 0..length.div_ceil(size) {
+            let start = number * size;
+            let length = size.min(length - start);
+            match present >> number & 1 {
+                0 => self.zero(length).await?,
+                _ => self.copy(at + start, length).await?,
+            }
+        }
+        Ok(())
     }
 
     async fn send(&self, bytes: Bytes) -> Result<()> {
@@ -178,13 +213,13 @@ fn broken(why: impl Into<Refusal>) -> Error {
 }
 
 /// The sector that begins so many bytes before the end.
-async fn end(image: &Random, before: u64) -> Result<Vec<u8>> {
+async fn end(image: &dyn Device, before: u64) -> Result<Vec<u8>> {
     read(image, image.size().saturating_sub(before), SECTOR).await
 }
 
 /// So many bytes; zeros where the file has ended.
-async fn read(image: &Random, at: u64, length: u64) -> Result<Vec<u8>> {
-    let mut bytes = image.read(at..at.saturating_add(length)).await?.concat();
+async fn read(image: &dyn Device, at: u64, length: u64) -> Result<Vec<u8>> {
+    let mut bytes = inspect::read(image, at, length).await?;
     if bytes.is_empty() && length > 0 {
         return Err(broken("an offset points past the end of the file"));
     }

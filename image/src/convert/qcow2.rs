@@ -2,15 +2,15 @@
 
 use kodiak_service::Result;
 
-use super::{Cluster, Disk, Packing, broken};
+use super::{Cluster, Disk, LARGEST_DIRECTORY, Packing, broken};
 
 /// Where offsets are in entries of tables.
 const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const PACKED: u64 = 1 << 62;
 const ZERO: u64 = 1;
 const EXTENDED: u64 = 1 << 4;
-/// Bytes of the largest first table: QEMU takes no larger one.
-const LARGEST_TABLE: u64 = 32 << 20;
+/// Subclusters require clusters of at least 16 KiB.
+const EXTENDED_BITS: u64 = 14;
 
 /// What is needed to find clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub struct Header {
     /// Whether clusters are compressed by zstd, not by deflate.
     pub is_zstd: bool,
     bits: u32,
+    /// Whether each L2 entry is followed by the bitmaps of its subclusters (`extended_l2=on`).
+    is_extended: bool,
 }
 
 fn number(bytes: &[u8], at: usize, length: usize) -> u64 {
@@ -34,11 +36,13 @@ impl Header {
     pub fn parse(bytes: &[u8]) -> Result<Header> {
         let (version, bits) = (number(bytes, 4, 4), number(bytes, 20, 4));
         let features = if version > 2 { number(bytes, 72, 8) } else { 0 };
-        if !bytes.starts_with(b"QFI\xfb") || !(9..=21).contains(&bits) {
+        let is_extended = features & EXTENDED != 0;
+        let least = if is_extended { EXTENDED_BITS } else { 9 };
+        if !bytes.starts_with(b"QFI\xfb") || !(least..=21).contains(&bits) {
             return Err(broken("the qcow2 header is missing or invalid"));
         }
-        if number(bytes, 32, 4) != 0 || features & EXTENDED != 0 {
-            return Err(broken("qcow2 encryption and subclusters are not supported"));
+        if number(bytes, 32, 4) != 0 {
+            return Err(broken("qcow2 encryption is not supported"));
         }
         let header = Header {
             size: number(bytes, 24, 8),
@@ -46,8 +50,9 @@ impl Header {
             l1_offset: number(bytes, 40, 8),
             is_zstd: version > 2 && number(bytes, 100, 4) > 104 && number(bytes, 104, 1) == 1,
             bits: u32::try_from(bits).unwrap_or_default(),
+            is_extended,
         };
-        if header.l1_entries * 8 > LARGEST_TABLE {
+        if header.l1_entries * 8 > LARGEST_DIRECTORY {
             return Err(broken("the L1 table is too large"));
         }
         Ok(header)
@@ -58,12 +63,13 @@ impl Header {
         let cluster = 1 << self.bits;
         let tables = first.chunks_exact(8).map(|entry| number(entry, 0, 8) & OFFSET).collect();
         let says = Box::new(move |entry: &[u8]| self.says(entry));
-        Disk { size: self.size, cluster, tables, entries: cluster / 8, width: 8, says }
+        let width = if self.is_extended { 16 } else { 8 };
+        Disk { size: self.size, cluster, tables, entries: cluster / width as u64, width, says }
     }
 
     /// What an entry of a second table says.
-    fn says(self, entry: &[u8]) -> Cluster {
-        let entry = number(entry, 0, 8);
+    fn says(self, bytes: &[u8]) -> Cluster {
+        let entry = number(bytes, 0, 8);
         if entry & PACKED != 0 {
             let place = 62 - (self.bits - 8);
             let at = entry & ((1 << place) - 1);
@@ -73,6 +79,11 @@ impl Header {
         }
         match entry & OFFSET {
             0 => Cluster::Zero,
+            // Without a backing file, an unallocated subcluster reads as zeros, whatever its zero bit says.
+            at if self.is_extended => match u32::try_from(number(bytes, 12, 4)).unwrap_or_default() {
+                u32::MAX => Cluster::At(at),
+                present => Cluster::Partial { at, present },
+            },
             _ if entry & ZERO != 0 => Cluster::Zero,
             at => Cluster::At(at),
         }
@@ -106,8 +117,23 @@ mod tests {
     }
 
     #[test]
+    fn extended_entries_have_a_bitmap_of_subclusters() {
+        let mut bytes = header();
+        bytes[79] = 16;
+        let disk = Header::parse(&bytes).unwrap().disk(&[]);
+        assert_eq!((disk.entries, disk.width), (4096, 16));
+        let says =
+            |entry: u64, bitmap: u64| (disk.says)(&[entry.to_be_bytes(), bitmap.to_be_bytes()].concat());
+        assert_eq!(says(0x5_0000, 0xffff_ffff), Cluster::At(0x5_0000));
+        assert_eq!(says(0x5_0000, 0b10 << 32 | 0b101), Cluster::Partial { at: 0x5_0000, present: 0b101 });
+        assert_eq!(says(0, 0xffff_ffff << 32), Cluster::Zero);
+        bytes[23] = 13;
+        assert!(Header::parse(&bytes).is_err());
+    }
+
+    #[test]
     fn what_cannot_be_converted_is_refused() {
-        for (at, value) in [(0, 0), (23, 30), (35, 1), (79, 16), (36, 255)] {
+        for (at, value) in [(0, 0), (23, 30), (35, 1), (36, 255)] {
             let mut bytes = header();
             bytes[at] = value;
             assert!(Header::parse(&bytes).is_err(), "{value} at {at}");

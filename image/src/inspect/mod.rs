@@ -8,10 +8,14 @@ pub mod vhd;
 pub mod vhdx;
 pub mod vmdk;
 
-use kodiak_service::chunks::Reader;
-use kodiak_service::{Error, Result, words};
+use std::ops::Range;
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::TryStreamExt;
+use kodiak_service::chunks::Reader;
+use kodiak_service::nbd::Device;
+use kodiak_service::{Error, Result, words};
 
 /// Bytes from the beginning that tell the format.
 pub const HEAD: usize = 64 << 10;
@@ -89,8 +93,22 @@ pub fn check_head(head: &[u8], claimed: &str) -> Result<(), Refusal> {
     }
 }
 
-/// The size of the disk that an image holds, if its format says; refused if a host must not open it.
-pub async fn inspect(image: &Reader, claimed: &str) -> Result<Option<u64>> {
+/// Stored data that is read without the chunk cache, since an inspection reads each header once.
+pub struct Uncached(pub Reader);
+
+#[async_trait]
+impl Device for Uncached {
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+        self.0.read(range).try_collect().await
+    }
+}
+
+/// The size of the disk that an image holds; refused if a host must not open it.
+pub async fn inspect(image: &dyn Device, claimed: &str) -> Result<u64> {
     let head = read(image, 0, HEAD as u64).await?;
     check_head(&head, claimed).map_err(Error::Unsupported)?;
     let tail = read(image, image.size().saturating_sub(TAIL), TAIL).await?;
@@ -105,19 +123,25 @@ pub async fn inspect(image: &Reader, claimed: &str) -> Result<Option<u64>> {
         Format::Raw if claimed == Format::Vhd.word() => {
             vhd::check(&[], &tail[tail.len().saturating_sub(512)..])
         }
+        // A hybrid ISO has partitions after its file system, and they belong to the disk.
+        Format::Iso if claimed != Format::Iso.word() => Ok(None),
         format => check(format, &head, &tail),
     };
-    checked.map_err(|refusal| Error::Unsupported(format!("Image failed safety checks: {refusal}.")))
+    let refused = |refusal| Error::Unsupported(format!("Image failed safety checks: {refusal}."));
+    Ok(checked.map_err(refused)?.unwrap_or(image.size()))
 }
 
-async fn read(image: &Reader, at: u64, length: u64) -> Result<Vec<u8>> {
-    let pieces: Vec<_> = image.read(at..at.saturating_add(length)).try_collect().await?;
-    Ok(pieces.concat())
+/// Up to `length` bytes: fewer where the file ends.
+pub async fn read(image: &dyn Device, at: u64, length: u64) -> Result<Vec<u8>> {
+    let end = at.saturating_add(length).min(image.size());
+    Ok(if at < end { image.read(at..end).await?.concat() } else { Vec::new() })
 }
 
+/// The size of the disk. `None` if the file itself is the disk.
 fn check(format: Format, head: &[u8], tail: &[u8]) -> Result<Option<u64>, Refusal> {
     match format {
-        Format::Raw | Format::Ploop => Ok(None),
+        Format::Raw => Ok(None),
+        Format::Ploop => ploop(head).map(Some),
         Format::Qcow2 => qcow2::check(head).map(Some),
         Format::Vmdk => vmdk::check(head, tail).map(Some),
         Format::Vhd => vhd::check(head, head),
@@ -137,6 +161,12 @@ fn vdi(head: &[u8]) -> Result<u64, Refusal> {
         return Err(format!("invalid VDI layout: {blocks} blocks of {block} bytes for a {size}-byte disk"));
     }
     Ok(size)
+}
+
+fn ploop(head: &[u8]) -> Result<u64, Refusal> {
+    // The older signature has a sector count of 32 bits.
+    let width = if head.starts_with(b"WithoutFreeSpace") { 4 } else { 8 };
+    little(head, 36, width)?.checked_mul(512).ok_or_else(|| "the disk is too large".into())
 }
 
 fn iso(head: &[u8]) -> Option<u64> {

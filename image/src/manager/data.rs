@@ -22,7 +22,7 @@ use super::images::load;
 use super::quotas::{QUOTAS, UPLOADING, charge, fits};
 use super::{Images, transition};
 use crate::digests::{Algorithm, Digests};
-use crate::inspect::{check_head, inspect};
+use crate::inspect::{Uncached, check_head, inspect};
 use crate::model::{Content, Image, STORE, Status};
 use crate::store;
 
@@ -174,10 +174,7 @@ impl Images {
         let mut writer = self.write_to(&image.store).await?;
         let claimed = image.disk_format.as_deref().unwrap_or_default();
         let is_bare = image.container_format.as_deref() == Some(BARE);
-        let before = match &image.owner {
-            Some(owner) => self.usage(owner).await?,
-            None => Vec::new(),
-        };
+        let before = self.limited_usage(image).await?;
         // Whole chunks: the store takes them without another copy.
         let mut gathered = Gather::new(self.chunks.size());
         let mut renewed = Instant::now();
@@ -207,7 +204,7 @@ impl Images {
         }
         self.check_size(&before, image, writer.size())?;
         let written = writer.finish().await?;
-        let virtual_size = if is_bare { self.inspect(&written, claimed).await? } else { None };
+        let virtual_size = if is_bare { Some(self.inspect(&written, claimed).await?) } else { None };
         let (checksum, hash, algorithm) = digests.finish().await?;
         Ok(Content { written, virtual_size, checksum, algorithm: algorithm.word().to_owned(), hash })
     }
@@ -227,10 +224,13 @@ impl Images {
             let message = format!("The raw image would be {size} bytes, over the limit of {most} bytes.");
             return Err(Error::Unsupported(message));
         }
-        match &image.owner {
-            Some(owner) => self.check_size(&self.usage(owner).await?, image, size),
-            None => Ok(()),
-        }
+        self.check_size(&self.limited_usage(image).await?, image, size)
+    }
+
+    /// The usage of the image's project. Resources without a limit are not counted, because that reads all its images.
+    async fn limited_usage(&self, image: &Image) -> Result<Vec<Usage>> {
+        let Some(owner) = &image.owner else { return Ok(Vec::new()) };
+        QUOTAS.limited_usage(&mut *self.db.read().await?, owner).await
     }
 
     pub(super) fn too_large(&self) -> Error {
@@ -238,16 +238,14 @@ impl Images {
         Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message }
     }
 
-    async fn inspect(&self, written: &Written, claimed: &str) -> Result<Option<u64>> {
-        let size = inspect(&self.chunks.peek(written), claimed).await?;
+    async fn inspect(&self, written: &Written, claimed: &str) -> Result<u64> {
+        let size = inspect(&Uncached(self.chunks.peek(written)), claimed).await?;
         let most = self.settings.max_virtual_size;
-        match size {
-            Some(size) if size > most => {
-                let message = format!("The virtual size of {size} bytes exceeds the limit of {most} bytes.");
-                Err(Error::Unsupported(message))
-            }
-            size => Ok(size),
+        if size > most {
+            let message = format!("The virtual size of {size} bytes exceeds the limit of {most} bytes.");
+            return Err(Error::Unsupported(message));
         }
+        Ok(size)
     }
 
     async fn renew(&self, begun: &Image) -> Result<()> {

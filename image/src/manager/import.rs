@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use kodiak_service::chunks::{Written, release};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, Select, Write};
+use kodiak_service::db::{Record, Write};
 use kodiak_service::queue::{Event, Task as Job};
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -66,6 +66,9 @@ pub struct Import {
     source: Option<Source>,
     /// What it was made into.
     converted: Option<Content>,
+    /// The `disk_format` before the conversion. A failed import restores it.
+    #[serde(default)]
+    converted_from: Option<String>,
     #[serde(default)]
     stores: Stores,
     /// Copies that were made, by their stores.
@@ -116,7 +119,11 @@ impl Job for Import {
                 let (content, source) = images.bring_from_region(image, (remote, behalf)).await?;
                 (self.content, self.source) = (Some(content), Some(source));
             }
-            (Step::Convert, _) => self.converted = images.convert(image).await?,
+            (Step::Convert, _) => {
+                let format = image.disk_format.clone();
+                self.converted = images.convert(image).await?;
+                self.converted_from = format.filter(|_| self.converted.is_some());
+            }
             (Step::Copy, _) => self.copy(images, &image).await?,
         }
         Ok(())
@@ -182,6 +189,7 @@ impl Job for Import {
                     for manifest in image.empty() {
                         release(db, &manifest).await?;
                     }
+                    image.disk_format = self.converted_from.clone().or(image.disk_format);
                 }
                 let missing = self.missing(&image);
                 tell_of(&mut image, "", &missing);
@@ -224,6 +232,7 @@ impl Import {
             content: None,
             source: None,
             converted: None,
+            converted_from: None,
             stores,
             copies: Vec::new(),
             missed: Vec::new(),
@@ -373,14 +382,7 @@ impl Images {
         Ok(task)
     }
 
-    /// Imports of an image, or all of them; the newest first.
-    pub async fn tasks(&self, image: Option<&str>) -> Result<Vec<Task>> {
-        let select = Select::<Task>::new().order("created_at DESC, id".into()).limit(1000);
-        let select = image.into_iter().fold(select, |select, image| select.equal("image_id", image));
-        Ok(select.all(&mut *self.db.read().await?).await?)
-    }
-
-    /// One of them.
+    /// The task with this id.
     pub async fn task(&self, id: &str) -> Result<Task> {
         let found = Task::get(&mut *self.db.read().await?, id).await?;
         found.ok_or_else(|| Error::not_found("task", id))
@@ -439,79 +441,4 @@ fn ready(image: &Image, method: &Method) -> Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use axum::Router;
-    use axum::routing::get;
-    use kodiak_service::chunks::{ChunkSettings, Chunks};
-    use kodiak_service::db::Database;
-    use kodiak_service::queue::{Queue, QueueSettings};
-    use kodiak_service::serve;
-    use kodiak_service::testing::{MemoryObjects, on_each_database, torment};
-    use kodiak_service::vault::Vault;
-    use tokio::net::TcpListener;
-    use tokio::sync::watch;
-
-    use super::*;
-    use crate::drivers::regions::Regions;
-    use crate::manager::Dependencies;
-    use crate::settings::{ImportSettings, Settings};
-
-    async fn service(db: &Database) -> Images {
-        let settings = ChunkSettings { free_after: 0, ..Default::default() };
-        let objects = Arc::new(MemoryObjects::default());
-        let chunks = Chunks::open(settings, db.clone(), objects).await.unwrap();
-        let queue = Queue::open(QueueSettings::default(), db.clone()).await.unwrap();
-        let import = ImportSettings { private_addresses: true, ports: vec![], ..Default::default() };
-        let (vault, regions) = (Vault::new(&[7; 32]), Regions::new("http://127.0.0.1:1/v3", None).unwrap());
-        let dependencies = Dependencies { db: db.clone(), queue, chunks, vault, regions };
-        Images::open(Settings { import, ..Default::default() }, dependencies).await.unwrap()
-    }
-
-    /// An image that is being imported, and the job that does it.
-    async fn begin(images: &Images, address: &str) -> Import {
-        let mut image = Image::new(None, Timestamp::now());
-        (image.disk_format, image.container_format) = (Some("raw".into()), Some("bare".into()));
-        image.status = Status::Importing;
-        let import = Import::new(&image.id, Method::Web(address.to_owned()), Stores::default());
-        let asked = Asked { user: "u".into(), project: None, request: String::new(), body: Map::new() };
-        let mut db = images.db.write().await.unwrap();
-        store::insert(&mut db, &image).await.unwrap();
-        import.task(&asked).insert(&mut db).await.unwrap();
-        db.commit().await.unwrap();
-        import
-    }
-
-    /// How the image and its task have ended, and which bytes are left; then all of it is taken away.
-    async fn end(images: &Images) -> (Status, Option<i64>, Progress, u64) {
-        let later = || Timestamp::now().after(Duration::from_secs(7200));
-        images.chunks.sweep(later()).await.unwrap();
-        let image =
-            Select::<Image>::new().first(&mut images.db.read().await.unwrap()).await.unwrap().unwrap();
-        let task = images.tasks(Some(&image.id)).await.unwrap().remove(0);
-        let stored = images.chunks.stored().await.unwrap();
-        images.delete(&image.id).await.unwrap();
-        images.chunks.sweep(later()).await.unwrap();
-        assert_eq!(images.chunks.stored().await.unwrap(), 0);
-        (image.status, image.size, task.status, stored)
-    }
-
-    #[tokio::test]
-    async fn an_import_is_done_or_undone_whatever_dies() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}/", listener.local_addr().unwrap());
-        let files = Router::new().route("/", get(async || vec![7_u8; 1000]));
-        let (_stop, stopped) = watch::channel(false);
-        tokio::spawn(async move { serve::run(listener, files, &Default::default(), stopped).await });
-        on_each_database(async |db| {
-            let begin = async || {
-                let images = service(&db).await;
-                let import = begin(&images, &address).await;
-                (images, import)
-            };
-            torment(&db, begin, end).await;
-        })
-        .await;
-    }
-}
+mod tests;

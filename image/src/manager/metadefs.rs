@@ -74,13 +74,7 @@ impl Images {
 
     /// Deletes one with all that is in it.
     pub async fn delete_namespace(&self, namespace: &Namespace) -> Result<()> {
-        if namespace.protected {
-            let message = format!(
-                "Metadata definition namespace={} is protected and cannot be deleted.",
-                namespace.namespace
-            );
-            return Err(Error::Refused(message));
-        }
+        namespace.check_unprotected()?;
         let deleted = self.db.group(namespace.id.clone(), |id, db| {
             Box::pin(async move {
                 execute(db, "DELETE FROM metadef_items WHERE namespace_id = $1", values![id]).await?;

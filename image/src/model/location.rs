@@ -146,6 +146,10 @@ impl Image {
         self.locations.insert(at, location.url.clone());
         self.say(location);
         (self.status, self.size) = (Status::Active, Some(size));
+        // The data is not read here, so only the size of a raw disk is known.
+        if self.disk_format.as_deref() == Some("raw") && self.container_format.as_deref() == Some("bare") {
+            self.virtual_size = Some(size);
+        }
         self.count();
         Ok(())
     }

@@ -66,6 +66,20 @@ record! {
     }
 }
 
+impl Namespace {
+    /// Refuses the deletion of a protected namespace, or of anything in it.
+    pub fn check_unprotected(&self) -> Result<()> {
+        if !self.protected {
+            return Ok(());
+        }
+        let name = &self.namespace;
+        Err(Error::Refused(format!(
+            "Metadata definition namespace={name} is protected. Set 'protected' to false before deleting \
+             it or its contents."
+        )))
+    }
+}
+
 fn wrong(what: &str, why: &str) -> Error {
     Error::invalid(format!("Provided object does not match schema '{what}': {why}."))
 }

@@ -16,4 +16,4 @@ pub use location::{Location, Relocation, WEB, few};
 pub use member::{Consent, Member};
 pub use metadef::{Item, Kind, Namespace, Scope, short};
 pub use source::Source;
-pub use task::{IMPORT, Progress, Task};
+pub use task::{IMPORT, Progress, TASK_TYPES, Task};

@@ -20,6 +20,8 @@ words! {
 
 /// The kind of what makes an image and brings its bytes.
 pub const IMPORT: &str = "import";
+/// Every value of a task's `type`.
+pub const TASK_TYPES: [&str; 2] = [IMPORT, "api_image_import"];
 
 record! {
     /// An import.

@@ -13,6 +13,8 @@ This page lists the roles that can call each route under the default policy.
 - **own**: Allowed for images in the token's project. Reads also cover public and community images, and images shared with the project.
 - Empty cell: Denied.
 
+Every route of an image or namespace that the caller cannot see returns 404, not 403.
+
 An administrator has the `admin` role and a token scoped to the system or to the `admin` project.
 The other columns are roles with a project-scoped token.
 

@@ -33,7 +33,7 @@ pub const EVE: &str = "reader:a";
 /// Another service of the cloud.
 pub const SERVICE: &str = "service:services";
 
-/// A token is `ROLE:PROJECT`.
+/// A token is `ROLE:PROJECT` or `ROLE:@DOMAIN`.
 pub struct Believing;
 
 #[async_trait]
@@ -52,7 +52,10 @@ impl Verifier for Believing {
         let owned = |name: &str| Owned { id: name.into(), name: name.into(), domain: named("default") };
         let asker = Asker {
             user: owned(token),
-            scope: Scope::Project { project: owned(project), is_admin_project: project == "cloud" },
+            scope: match project.strip_prefix('@') {
+                Some(domain) => Scope::Domain(named(domain)),
+                None => Scope::Project { project: owned(project), is_admin_project: project == "cloud" },
+            },
             roles: implied.iter().map(|role| named(role)).collect(),
             password_expires_at: None,
             delegation: None,

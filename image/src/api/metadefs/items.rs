@@ -4,15 +4,19 @@ use axum::Json;
 use axum::extract::{Path, State};
 use http::StatusCode;
 use kodiak_service::body::{Attributes, Body};
-use kodiak_service::page::Query;
+use kodiak_service::db::Select;
+use kodiak_service::page::{Filter, MAX_PAGE, Page, Query};
 use kodiak_service::{Context, Error, Result, Routes};
 use serde_json::{Map, Value, json};
 
-use super::{path, permitted};
+use super::{filtered, path, permitted, read_item};
 use crate::Images;
+use crate::api::query::again;
 use crate::api::shown::time;
-use crate::api::{DONE, own};
-use crate::model::{Item, Kind};
+use crate::api::{DONE, own, paging};
+use crate::model::{Item, Kind, Namespace};
+
+const SORT: &[Filter] = &[Filter::text("name"), Filter::number("created_at"), Filter::number("updated_at")];
 
 /// What properties are for, whoever has named it.
 const TYPES: [&str; 5] = [
@@ -107,21 +111,47 @@ pub fn shown(namespace: &str, item: &Item, prefix: &str) -> Value {
 async fn list<P: Part>(
     State(images): State<Images>,
     Path(namespace): Path<String>,
-    context: Context,
+    (context, query): (Context, Query),
 ) -> Result<Json<Value>> {
     let found = permitted(&images, &context, &namespace).await?;
-    let items = images.items(&found.id, Some(P::KIND)).await?;
-    let mut items = items.into_iter().map(|item| (item.name.clone(), shown(&namespace, &item, "")));
-    let items: Value = match P::KIND {
-        Kind::Property => items.by_ref().collect::<Map<_, _>>().into(),
-        _ => items.by_ref().map(|(_, item)| item).collect::<Vec<_>>().into(),
-    };
-    let mut body = json!({ P::KIND.word(): items });
-    if matches!(P::KIND, Kind::Object | Kind::Tag) {
-        body["schema"] = format!("/v2/schemas/metadefs/{}", P::KIND.word()).into();
-        body["first"] = format!("/v2/metadefs/namespaces/{namespace}/{}", P::KIND.word()).into();
+    let (kind, shown) = (P::KIND.word(), |item: &Item| shown(&namespace, item, ""));
+    if matches!(P::KIND, Kind::Property | Kind::ResourceType) {
+        let items = images.items(&found.id, Some(P::KIND)).await?;
+        let items: Value = match P::KIND {
+            Kind::Property => items.iter().map(|item| (item.name.clone(), shown(item))).collect(),
+            _ => items.iter().map(shown).collect(),
+        };
+        return Ok(Json(json!({ kind: items })));
     }
+    let page = page(&images, &found, P::KIND, &query).await?;
+    let items: Vec<Value> = page.items.iter().map(shown).collect();
+    let path = format!("/v2/metadefs/namespaces/{namespace}/{kind}");
+    let schema = format!("/v2/schemas/metadefs/{kind}");
+    let mut body = json!({ kind: items, "schema": schema, "first": again(&path, &query, None) });
+    paging::link(&mut body, &path, &query, page.next.and(page.items.last()).map(|last| last.name.as_str()));
     Ok(Json(body))
+}
+
+/// A page of objects or tags. The marker is a name. `visibility` and `resource_types` test the namespace.
+async fn page(images: &Images, namespace: &Namespace, kind: Kind, query: &Query) -> Result<Page<Item>> {
+    let marker = match query.one("marker")? {
+        Some(name) => Some(images.item(&namespace.id, kind, name).await?.id),
+        None => None,
+    };
+    let mut order = match query.get("sort_key").or(query.get("sort_dir")) {
+        Some(_) => paging::order(query)?,
+        None => vec![("created_at", "asc")],
+    };
+    if order.iter().all(|(key, _)| *key != "name") {
+        order.push(("name", "asc"));
+    }
+    let mut limit = paging::limit(query, MAX_PAGE)?;
+    let matching = filtered(Select::new().equal("id", &namespace.id), query)?;
+    if matching.count(&mut *images.db.read().await?).await? == 0 {
+        limit = 0;
+    }
+    let select = Select::new().equal("namespace_id", &namespace.id).equal("kind", kind);
+    paging::Request { limit, marker, order }.page(images, select, SORT).await
 }
 
 async fn create<P: Part>(
@@ -131,7 +161,7 @@ async fn create<P: Part>(
     Body(body): Body<Attributes>,
 ) -> Result<(StatusCode, Json<Value>)> {
     let found = permitted(&images, &context, &namespace).await?;
-    let (name, body) = P::KIND.read(body)?;
+    let (name, body) = read_item(P::KIND, body)?;
     let made = images.add_items(&found.id, vec![(P::KIND, name, body)], None).await?;
     let made = made.first().ok_or_else(|| Error::internal("failed to create the metadata definition"))?;
     Ok((StatusCode::CREATED, Json(shown(&namespace, made, ""))))
@@ -160,7 +190,7 @@ async fn replace_tags(
         let Value::Object(tag) = tag else {
             return Err(Error::invalid("Each tag must be an object with a 'name'."));
         };
-        Kind::Tag.read(tag).map(|(name, body)| (Kind::Tag, name, body))
+        read_item(Kind::Tag, tag).map(|(name, body)| (Kind::Tag, name, body))
     };
     let tags = tags.into_iter().map(read).collect::<Result<_>>()?;
     let appends =
@@ -176,6 +206,7 @@ async fn clear<P: Part>(
     context: Context,
 ) -> Result<StatusCode> {
     let found = permitted(&images, &context, &namespace).await?;
+    found.check_unprotected()?;
     images.add_items(&found.id, Vec::new(), Some(P::KIND)).await?;
     Ok(DONE)
 }
@@ -202,7 +233,7 @@ async fn update<P: Part>(
 ) -> Result<Json<Value>> {
     let found = permitted(&images, &context, &namespace).await?;
     let item = images.item(&found.id, P::KIND, &name).await?;
-    let (name, body) = P::KIND.read(body)?;
+    let (name, body) = read_item(P::KIND, body)?;
     let item = images.update_item(Item { name, body, ..item }).await?;
     Ok(Json(shown(&namespace, &item, "")))
 }
@@ -214,6 +245,7 @@ async fn delete<P: Part>(
 ) -> Result<StatusCode> {
     let found = permitted(&images, &context, &namespace).await?;
     let item = images.item(&found.id, P::KIND, &name).await?;
+    found.check_unprotected()?;
     images.delete_item(&item.id).await?;
     Ok(DONE)
 }

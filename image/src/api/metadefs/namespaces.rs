@@ -12,10 +12,10 @@ use kodiak_service::{Context, Error, Result, Routes};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::{items, permitted, target};
+use super::{filtered, items, permitted, read_item, target};
 use crate::Images;
 use crate::api::shown::time;
-use crate::api::{DONE, own, viewer};
+use crate::api::{DONE, own, paging, viewer};
 use crate::manager::Definitions;
 use crate::model::{Item, Kind, Namespace, Scope, short};
 
@@ -23,7 +23,6 @@ const ALL: &str = "/v2/metadefs/namespaces";
 const SORT: &[Filter] =
     &[Filter::text("namespace"), Filter::number("created_at"), Filter::number("updated_at")];
 const PAGE: usize = 25;
-const MAX_PAGE: usize = 1000;
 
 pub fn routes() -> Routes<Images> {
     const ONE: &str = "/v2/metadefs/namespaces/{namespace}";
@@ -49,6 +48,10 @@ fn shown(namespace: &Namespace, parts: &[Item], prefix: &str) -> Value {
         "self": format!("{ALL}/{}", namespace.namespace),
         "schema": "/v2/schemas/metadefs/namespace",
     });
+    // The schema allows no null: a field without a value is left out.
+    if let Value::Object(fields) = &mut shown {
+        fields.retain(|_, value| !value.is_null());
+    }
     for kind in Kind::ALL {
         let of_kind = parts.iter().filter(|item| item.kind == *kind);
         let mut found = of_kind
@@ -70,46 +73,24 @@ fn shown(namespace: &Namespace, parts: &[Item], prefix: &str) -> Value {
 async fn list(State(images): State<Images>, (context, query): (Context, Query)) -> Result<Json<Value>> {
     context.permit(&own(&context))?;
     let viewer = viewer(&context);
-    let mut select = Images::namespaces(&viewer);
-    if let Some(wanted) = query.get("visibility") {
-        let known = Scope::called(wanted);
-        let known = known.ok_or_else(|| Error::invalid(format!("Invalid visibility value: {wanted}")))?;
-        select = select.equal("visibility", known);
-    }
-    if let Some(types) = query.get("resource_types") {
-        let places = types.split(',').map(|_| "?").collect::<Vec<_>>().join(", ");
-        let names = types.split(',').flat_map(|name| kodiak_service::values![name]).collect();
-        let kind = Kind::ResourceType.word();
-        let sql = format!(
-            "EXISTS (SELECT 1 FROM metadef_items i WHERE i.namespace_id = metadef_namespaces.id
-                           AND i.kind = '{kind}' AND i.name IN ({places}))"
-        );
-        select = select.and(&sql, names);
-    }
-    let limit = query.get("limit").map_or(Ok(PAGE), str::parse::<usize>);
-    let limit =
-        limit.map_err(|_| Error::invalid("limit param must be a positive integer"))?.clamp(1, MAX_PAGE);
-    let mut asked = vec![
-        ("sort_key".to_owned(), query.get("sort_key").unwrap_or("created_at").to_owned()),
-        ("sort_dir".to_owned(), query.get("sort_dir").unwrap_or("desc").to_owned()),
-        ("limit".to_owned(), limit.to_string()),
-    ];
-    if let Some(marker) = query.get("marker") {
-        asked.push(("marker".into(), images.namespace(&viewer, marker).await?.id));
-    }
-    let page = Query::new(asked).page(select, SORT, &mut *images.db.read().await?).await?;
+    let select = filtered(Images::namespaces(&viewer), &query)?;
+    let marker = match query.one("marker")? {
+        Some(name) => Some(images.namespace(&viewer, name).await?.id),
+        None => None,
+    };
+    let request =
+        paging::Request { limit: paging::limit(&query, PAGE)?, marker, order: paging::order(&query)? };
+    let page = request.page(&images, select, SORT).await?;
     let mut namespaces = Vec::new();
     for namespace in &page.items {
         let types = images.items(&namespace.id, Some(Kind::ResourceType)).await?;
         namespaces.push(shown(namespace, &types, ""));
     }
-    let again = |marker| crate::api::query::again(ALL, &query, marker);
-    let mut body = json!({
-        "namespaces": namespaces, "first": again(None), "schema": "/v2/schemas/metadefs/namespaces",
-    });
-    if let Some(last) = page.items.last().filter(|_| page.next.is_some()) {
-        body["next"] = again(Some(&last.namespace)).into();
-    }
+    let first = crate::api::query::again(ALL, &query, None);
+    let mut body =
+        json!({ "namespaces": namespaces, "first": first, "schema": "/v2/schemas/metadefs/namespaces" });
+    let last = page.next.and(page.items.last());
+    paging::link(&mut body, ALL, &query, last.map(|last| last.namespace.as_str()));
     Ok(Json(body))
 }
 
@@ -158,7 +139,7 @@ fn parts(body: &Attributes) -> Result<Definitions> {
             let Value::Object(item) = item else {
                 return Err(Error::invalid(format!("Each entry of '{}' must be an object", kind.word())));
             };
-            let (name, body) = kind.read(item)?;
+            let (name, body) = read_item(*kind, item)?;
             parts.push((*kind, name, body));
         }
     }
