@@ -57,6 +57,7 @@ impl Conductor {
             Work::BindPort(device) => self.bind_port(server, device).await,
             Work::RefreshPorts => self.refresh_ports(server).await,
             Work::ReleasePort(device) => self.release_port(server, device).await,
+            Work::CheckVolumes => self.check_volumes(server).await.map(no_changes),
             Work::SharePorts => self.share_ports(server).await.map(no_changes),
             Work::HandOver => self.hand_over(server, &ticket.action).await,
         }

@@ -12,6 +12,7 @@ use crate::model::devices::VolumeMapping;
 use crate::model::guest::{ImageId, VolumeId};
 use crate::model::host::{Role, Service};
 use crate::model::plan::Change;
+use crate::model::requirements::check_image;
 use crate::model::server::Server;
 use crate::model::{ActionId, AttachmentId, DeviceId};
 
@@ -59,6 +60,13 @@ impl Conductor {
         }
     }
 
+    pub(super) async fn check_volumes(&self, server: &Server) -> Result<()> {
+        for id in server.details.volumes.iter().filter_map(|mapping| mapping.volume.as_ref()) {
+            self.usable_volume(server, id).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn await_snapshot(&self, server: &Server, snapshot: &Snapshot) -> Result<()> {
         let mut pauses = pauses();
         loop {
@@ -77,9 +85,19 @@ impl Conductor {
     }
 
     pub(super) async fn create_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
-        let new = mapping(server, id).and_then(|mapping| mapping.new.as_ref()).ok_or_else(detached)?;
-        let volume = self.clients.volumes()?.create(server, id, new).await?;
-        Ok(vec![Change::VolumeCreated(id.clone(), volume.id)])
+        let mapping = mapping(server, id).ok_or_else(detached)?;
+        let volume =
+            self.clients.volumes()?.create(server, id, mapping.new.as_ref().ok_or_else(detached)?).await?;
+        let mut changes = vec![Change::VolumeCreated(id.clone(), volume.id.clone())];
+        if mapping.has_snapshot_properties {
+            let properties = self.usable_volume(server, &volume.id).await?.volume_image_metadata;
+            check_image(&properties, &server.details.flavor)?;
+            // A volume without properties has those of the request's imageRef.
+            if !properties.is_empty() || server.image_id.is_none() {
+                changes.push(Change::ImageProperties(properties));
+            }
+        }
+        Ok(changes)
     }
 
     pub(super) async fn reserve_volume(

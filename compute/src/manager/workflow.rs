@@ -55,13 +55,22 @@ pub fn admit(server: &Server, verb: Verb) -> Result<Transition> {
             server.id
         )));
     }
-    server.state().transition(verb).filter(|_| !(is_unbuilt && needs_guest)).ok_or_else(|| {
+    let mut state = server.state();
+    // If the target has lost the disks, a revert is the way back to the source's copy.
+    if verb == Verb::RevertResize && has_interrupted_resize(server) && server.has_switched() {
+        state.vm = VmState::Resized;
+    }
+    state.transition(verb).filter(|_| !(is_unbuilt && needs_guest)).ok_or_else(|| {
         let state = match server.task_state {
             Some(task) => format!("task_state {}", task.word()),
             None => format!("vm_state {}", server.vm_state.word()),
         };
         Error::Conflict(format!("Cannot '{}' instance {} while it is in {state}", verb.name(), server.id))
     })
+}
+
+fn has_interrupted_resize(server: &Server) -> bool {
+    server.vm_state == VmState::Error && server.details.resize.is_some()
 }
 
 /// What the driver of the server's host must support for `verb`.
@@ -114,12 +123,11 @@ pub async fn begin(
         require(db, server, verb, capability).await?;
     }
     // An error can interrupt a resize. The way out of the error keeps the flavor and disks that the guest has.
-    if server.vm_state == VmState::Error
-        && server.details.resize.is_some()
+    if has_interrupted_resize(server)
         && transition.task.is_some()
-        && verb != Verb::Delete
+        && !matches!(verb, Verb::Delete | Verb::RevertResize)
     {
-        steps.extend(plan::keep_current_disks());
+        steps = plan::keep_current_disks(server, verb, steps);
     }
     steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
     let mut pending = store::actions::pending(db, &server.id).await?;

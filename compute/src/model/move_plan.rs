@@ -79,6 +79,7 @@ pub fn cold(server: &Server, moving: &Move) -> Vec<Step> {
     let cancel = [leave_other_host(), vec![Apply(Change::EndResize)]].concat();
     let copy = vec![
         OnFailure(cancel.clone()),
+        Conductor(Work::CheckVolumes),
         // The target may have the remains of an earlier placement.
         OtherHost(Command::Destroy),
         OnFailure([cancel, plan::start_unless(stopped)].concat()),
@@ -120,6 +121,7 @@ pub fn live(server: &Server, moving: &Move) -> Vec<Step> {
     };
     let steps = vec![
         OnFailure(stay(moving)),
+        Conductor(Work::CheckVolumes),
         OtherHost(Command::Destroy),
         Apply(Change::SharingPorts),
         Conductor(Work::SharePorts),

@@ -8,8 +8,9 @@ use super::devices::{BoundPort, NicMapping, ROOT_DEVICE, VolumeConnection, Volum
 use super::guest::{BaseImage, Command, ImageId, PowerState, VolumeId};
 use super::migration::{Handover, MigrationStatus};
 use super::move_plan::Condition;
+use super::requirements::needs_config_drive;
 use super::server::{Fault, Server};
-use super::state::{Status, VmState};
+use super::state::{Status, Verb, VmState};
 use super::{AttachmentId, DeviceId, Metadata, move_plan};
 
 /// How long a guest has to shut down, unless its image sets `os_shutdown_timeout`.
@@ -74,6 +75,8 @@ pub enum Work {
     /// Read the ports again, and forget those that have been deleted.
     RefreshPorts,
     ReleasePort(DeviceId),
+    /// Fail if a volume could not be connected on another host.
+    CheckVolumes,
     /// Let the target of a live migration plug the ports too.
     SharePorts,
     /// Bind the ports and volumes to the server's host, as its `handover` requires.
@@ -111,6 +114,8 @@ pub enum Change {
     Launched,
     /// Replace the local disks with new ones on this image.
     Root(BaseImage),
+    /// The root disk has been written from an image with these properties.
+    ImageProperties(Metadata),
     Rescue(Option<BaseImage>),
     ShelvedImage(Option<ImageId>),
     SwapFlavors,
@@ -150,6 +155,10 @@ impl Change {
                 server.launched_at.get_or_insert_with(Timestamp::now);
             }
             Change::Root(image) => (details.root, details.generation) = (Some(image), details.generation + 1),
+            Change::ImageProperties(properties) => {
+                server.config_drive |= needs_config_drive(&properties);
+                details.image_properties = properties;
+            }
             Change::Rescue(image) => details.rescue = image,
             Change::ShelvedImage(image) => details.shelved_image = image,
             Change::SwapFlavors => {
@@ -201,6 +210,7 @@ impl Step {
         match self {
             Step::Guest(Command::Destroy | Command::SyncDevices) => server.host.is_none(),
             Step::Conductor(Work::RefreshPorts) => server.details.nics.iter().all(|nic| nic.port.is_none()),
+            Step::Conductor(Work::CheckVolumes) => server.details.volumes.is_empty(),
             Step::Conductor(Work::DeleteShelvedImage) => server.details.shelved_image.is_none(),
             Step::Conductor(Work::SharePorts | Work::HandOver) => server.details.handover.is_none(),
             Step::OtherHost(_) => server.details.moving.is_none(),
@@ -336,21 +346,28 @@ fn shut_down_for(server: &Server, image: &BaseImage, rollback: Vec<Step>) -> Vec
     vec![pin.clone(), OnFailure(rollback), shut_down(server), pin]
 }
 
+/// The image of a rebuild. The server gets its properties with its data, so a failure leaves the old disk bootable.
+pub struct NewRoot {
+    pub image: BaseImage,
+    pub properties: Metadata,
+}
+
 /// Without an image, only the guest's first-boot data is renewed.
-pub fn rebuild(server: &Server, image: Option<BaseImage>) -> Vec<Step> {
+pub fn rebuild(server: &Server, new: Option<NewRoot>) -> Vec<Step> {
     let mut steps = vec![OnFailure(vec![ERROR])];
     let mut last = None;
-    match (image, server.details.root_volume()) {
+    match (new, server.details.root_volume()) {
         (None, _) => steps.push(shut_down(server)),
-        (Some(image), None) => {
+        (Some(NewRoot { image, properties }), None) => {
             steps.extend(shut_down_for(server, &image, vec![ERROR]));
-            steps.push(Apply(Change::Root(image)));
+            steps.extend([Change::Root(image), Change::ImageProperties(properties)].map(Apply));
         }
-        (Some(image), Some(root)) => {
+        (Some(NewRoot { image, properties }), Some(root)) => {
             let reimage = Work::ReimageVolume { device: root.id.clone(), image: image.id };
             let disconnect = Conductor(Work::DisconnectVolume(root.id.clone()));
             steps.extend([shut_down(server), Guest(Command::Destroy), disconnect]);
-            steps.extend([vec![Conductor(reimage)], connect(root)].concat());
+            steps.extend([Conductor(reimage), Apply(Change::ImageProperties(properties))]);
+            steps.extend(connect(root));
             last = Some(complete(root));
         }
     }
@@ -372,9 +389,16 @@ pub fn confirm_resize() -> Vec<Step> {
     end_resize(Command::CheckDisks { fetched: true })
 }
 
-/// Ends a resize that an error interrupted, on either of its hosts.
-pub fn keep_current_disks() -> Vec<Step> {
-    end_resize(Command::CheckDisks { fetched: false })
+/// Adds to the steps of `verb` the end of a resize that an error interrupted, on either of its hosts.
+///
+/// The disks are checked first, because a start replaces lost disks with new ones. Only a rebuild asks for that.
+pub fn keep_current_disks(server: &Server, verb: Verb, steps: Vec<Step>) -> Vec<Step> {
+    let check = Guest(Command::CheckDisks { fetched: server.has_switched() });
+    let first = match verb != Verb::Rebuild && server.second_host().is_some() {
+        true => vec![OnFailure(vec![ERROR]), check],
+        false => Vec::new(),
+    };
+    [first, steps, end_resize(Command::CheckDisks { fetched: false })].concat()
 }
 
 /// The check fails if the server's host is down or lacks the disks, so the copy on the other host then stays.

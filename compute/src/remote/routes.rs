@@ -27,7 +27,7 @@ use super::store::{self, NewSession};
 use super::{HostSession, HostSessions};
 use crate::tunnel::ByteStream;
 
-/// Who is at the other end of a connection.
+/// The identity that a connection's client certificate proves.
 pub enum Caller {
     Anonymous,
     Known(Arc<Peer>),

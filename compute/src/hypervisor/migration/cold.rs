@@ -78,7 +78,7 @@ impl Operation<'_> {
         }
         Err(Error::Conflict(format!(
             "The host that would keep server {id} has lost its disks. Keep the copy on the other host: revert \
-             instead of confirming, or confirm instead of reverting."
+             instead of confirming or rebooting, or confirm instead of reverting."
         )))
     }
 

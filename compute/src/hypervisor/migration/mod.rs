@@ -74,6 +74,8 @@ pub struct Transfers {
     running: Mutex<BTreeMap<ServerId, Running>>,
     /// The offers that this host has accepted. Each lasts as long as its tunnel.
     accepted: Mutex<BTreeMap<ServerId, Weak<rpc::Arrival>>>,
+    /// The epoch of each guest's last forced migration, whose transfer may begin later or be repeated.
+    forced: Mutex<BTreeMap<ServerId, i64>>,
 }
 
 impl Transfers {
@@ -94,6 +96,25 @@ impl Transfers {
             transfer.signal.send_modify(|current| *current = signal.max(*current));
         }
         transfer.is_some()
+    }
+
+    /// Forces the live migration of this epoch. It forgets the guests for which `exists` is false.
+    fn force(&self, guest: &Guest, exists: impl Fn(&ServerId) -> bool) {
+        let mut forced = self.forced.lock();
+        forced.retain(|id, _| exists(id));
+        forced.insert(guest.id.clone(), guest.epoch);
+        drop(forced);
+        self.apply_force(guest);
+    }
+
+    fn apply_force(&self, guest: &Guest) {
+        let is_forced = self.forced.lock().get(&guest.id) == Some(&guest.epoch);
+        self.signal(&guest.id, Signal::Force, |migration| is_forced && migration.is_some());
+    }
+
+    #[cfg(test)]
+    pub fn is_forced(&self, id: &ServerId) -> bool {
+        self.running.lock().get(id).is_some_and(|transfer| *transfer.signal.borrow() == Signal::Force)
     }
 
     /// Interrupts the guest's transfer if it is this migration, or whatever it is if `migration` is `None`.

@@ -81,6 +81,7 @@ impl Operation<'_> {
         let outgoing = Transit::Outgoing { migration: migration.into(), epoch: self.guest.epoch };
         hypervisor.records.set_transit(id, Some(outgoing)).await?;
         let signal = hypervisor.transfers.begin(id, Some(migration));
+        hypervisor.transfers.apply_force(self.guest);
         let attempt =
             Attempt { target, started: Instant::now(), timeout, signal, caller: self.caller.clone() };
         let error = match self.send_guest(attempt).await {
@@ -100,8 +101,10 @@ impl Operation<'_> {
     /// Keeps a migration from starting again. Nothing is in progress: the caller has settled it.
     pub async fn end_migration(&self, migration: &str) -> Result<()> {
         let (records, id) = (&self.hypervisor.records, &self.guest.id);
-        if !records.has_domain(id) {
-            return Ok(());
+        self.hypervisor.transfers.forced.lock().remove(id);
+        if !records.has_domain(id) && !self.hypervisor.has_left(id) {
+            // A success would count as proof that the guest has not arrived, and its target's copy would be removed.
+            return Err(Error::Conflict(format!("The source host has no record of server {id}.")));
         }
         records.save(id, Record { ended_migration: Some(migration.into()), ..records.get(id) }).await
     }
@@ -260,9 +263,13 @@ impl Inner {
     /// It takes no lock: the migration holds it.
     pub(in crate::hypervisor) async fn force_migration(&self, guest: &Guest) -> Result<PowerState> {
         self.epochs.check(&guest.id, guest.epoch).await?;
-        if self.transfers.signal(&guest.id, Signal::Force, |migration| migration.is_some()) {
-            return Ok(power::reported(&self.records.get(&guest.id).power));
+        if !self.records.has_domain(&guest.id) || self.has_left(&guest.id) {
+            return Err(Error::Conflict(format!(
+                "Server {} is not being live-migrated from this host.",
+                guest.id
+            )));
         }
-        Err(Error::Conflict(format!("Server {} is not being live-migrated at the moment.", guest.id)))
+        self.transfers.force(guest, |id| self.records.has_domain(id));
+        Ok(power::reported(&self.records.get(&guest.id).power))
     }
 }

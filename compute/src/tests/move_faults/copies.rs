@@ -7,6 +7,7 @@ use super::lab::{Fault, Lab, in_lab};
 use crate::model::guest::{Command, PowerState};
 use crate::model::server::Server;
 use crate::model::state::VmState;
+use crate::tests::cloud::ADMIN;
 use crate::tests::moves::{admin, boot_with_devices, check_bindings, live_to, newest_migration, request};
 
 impl Lab {
@@ -42,6 +43,61 @@ async fn a_migration_cannot_end_on_a_host_that_has_lost_the_disks() {
             }
             assert_eq!(admin(cloud, &id, json!({ other: null })).await.vm_state, VmState::Active);
             assert_eq!(Vec::from_iter(lab.copies(&id).await), [(kept, PowerState::Running)]);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_hard_reboot_keeps_the_other_copy_if_the_host_has_lost_the_disks() {
+    in_lab(async |lab| {
+        let (cloud, id) = (&lab.cloud, lab.cloud.boot_on("h1", json!({})).await);
+        let server = admin(cloud, &id, json!({ "migrate": { "host": "h2" } })).await;
+        let mut edit = cloud.compute.edit(&server.id).await.unwrap();
+        edit.server.vm_state = VmState::Error;
+        edit.save().await.unwrap();
+        lab.wipe("h2", &server).await;
+
+        let server = admin(cloud, &id, json!({ "reboot": { "type": "HARD" } })).await;
+        assert_eq!(server.vm_state, VmState::Error);
+        assert!(format!("{:?}", server.details.fault).contains("has lost its disks"));
+        assert_eq!(Vec::from_iter(lab.copies(&id).await), [("h1", PowerState::Shutdown)]);
+
+        let server = admin(cloud, &id, json!({ "revertResize": null })).await;
+        assert_eq!((server.vm_state, server.second_host()), (VmState::Active, None));
+        assert_eq!(Vec::from_iter(lab.copies(&id).await), [("h1", PowerState::Running)]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_source_that_returns_empty_does_not_decide_a_live_migration() {
+    in_lab(async |lab| {
+        let (cloud, id) = (&lab.cloud, boot_with_devices(&lab.cloud, "h1").await);
+        lab.inject(Fault::CutOff(MIGRATE, &["h1", "h2"]));
+        let server = admin(cloud, &id, live_to("h2")).await;
+        lab.inject(Fault::None);
+        lab.wipe("h1", &server).await;
+        lab.heal(&id).await;
+        let server = cloud.settled(&id).await;
+        assert_eq!((server.vm_state, server.host.as_deref()), (VmState::Active, Some("h2")));
+        assert!(!lab.inject(Fault::None).contains(&"start".into()));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_volume_in_error_stops_a_migration_before_the_guest_is_touched() {
+    in_lab(async |lab| {
+        let (cloud, id) = (&lab.cloud, boot_with_devices(&lab.cloud, "h1").await);
+        let volume = cloud.settled(&id).await.details.volumes[0].volume.clone().unwrap();
+        let reset = json!({ "os-reset_status": { "status": "error_extending" } });
+        cloud.send(ADMIN, &format!("POST /v3/volumes/{volume}/action"), reset).await.ok();
+        for action in [live_to("h2"), json!({ "migrate": { "host": "h2" } })] {
+            let server = admin(cloud, &id, action).await;
+            assert_eq!((server.vm_state, server.second_host()), (VmState::Active, None));
+            assert_eq!(Vec::from_iter(lab.copies(&id).await), [("h1", PowerState::Running)]);
+            assert_eq!(newest_migration(cloud, &id).await["status"], "error");
         }
     })
     .await;

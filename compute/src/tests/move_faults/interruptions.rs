@@ -12,8 +12,8 @@ use crate::tests::moves::{
 };
 use crate::{DrainOptions, drain_host};
 
-/// A live migration of a server with a port runs `destroy`, `share_ports` and `prepare_incoming` first.
-pub const MIGRATE: usize = 3;
+/// A live migration of a server with devices runs `check_volumes`, `destroy`, `share_ports` and `prepare_incoming` first.
+pub const MIGRATE: usize = 4;
 
 impl Lab {
     /// Starts a live migration to `h2`, holds this job of it, and returns the migration's path.
