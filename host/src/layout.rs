@@ -43,6 +43,11 @@ impl Host {
         self.settings().backend == Backend::Ovn && self.has_provider_bridge()
     }
 
+    /// Whether this node's own guests, or joined hosts, make it start OVN's central daemons.
+    pub fn needs_builtin_ovn(&self) -> bool {
+        (self.runs_central_daemons() && self.runs_guests()) || self.serves_southbound()
+    }
+
     pub(crate) fn chassis(&self) -> &str {
         if self.runs_central_daemons() { CHASSIS } else { self.name() }
     }

@@ -3,6 +3,7 @@
 //! A change is removed from the log only after the back end has it, and each connection starts with a full comparison. A
 //! crash at any point therefore only repeats work.
 
+mod builtin_ovn;
 mod lease;
 mod secondary;
 

@@ -46,3 +46,20 @@ def test_members_run_their_own_roles_under_their_own_names(new_node, new_databas
     worker.spawn("up", "--data", worker.folder)
     assert worker.process.wait(120) != 0
     assert "which the node n1 uses" in worker.log_tail()
+
+
+@pytest.mark.long
+def test_a_second_node_cannot_run_the_built_in_ovn(new_node, new_database):
+    def with_guests(node):
+        node.cli("enable", "network")
+        enable_compute(node, ["api", "conductor", "compute"])
+        node.config.write_text(re.sub(r'driver = "(qemu|kvm)"', 'driver = "test"', node.config.read_text()))
+        return node
+
+    first = with_guests(new_node().init("--replicas", 1, "--part-power", 4, KODIAK_DATABASE=new_database())).up()
+    second = with_guests(new_node("n2").join(first))
+    second.spawn("up", "--data", second.folder)
+    assert second.process.wait(120) != 0
+    assert "The node n1 already runs the built-in OVN" in second.log_tail()
+    first.stop()
+    first.up()

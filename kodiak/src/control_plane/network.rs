@@ -31,6 +31,10 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let server = own.server.clone();
     let (db, queue) = (wiring.control.database.clone(), wiring.control.queue.clone());
     let networks = kodiak_network::open(own, Dependencies { db, queue, host: wiring.host.clone() }).await?;
+    let cluster = &wiring.settings.cluster;
+    if cluster.folder.is_some() {
+        wiring.tasks.spawn(networks.claim_builtin_ovn(cluster.node.clone(), wiring.stopped.clone()).await?);
+    }
     if let Some(project) = &wiring.admin_project {
         networks.bootstrap(project).await.context("cannot create the default networks")?;
     }

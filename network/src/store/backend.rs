@@ -50,3 +50,14 @@ pub async fn lease(db: &mut Connection, name: &str, holder: &str, duration: Dura
     let now = Timestamp::now();
     Ok(execute(db, sql, values![name, holder, now.after(duration), now]).await? > 0)
 }
+
+pub async fn holder(db: &mut Connection, name: &str) -> Result<Option<String>> {
+    let found = row(db, "SELECT holder FROM network_leases WHERE name = $1", values![name]).await?;
+    Ok(found.map(|row| row.get("holder")).transpose()?)
+}
+
+/// Gives up a lease, if `holder` has it.
+pub async fn release(db: &mut Connection, name: &str, holder: &str) -> Result<()> {
+    execute(db, "DELETE FROM network_leases WHERE name = $1 AND holder = $2", values![name, holder]).await?;
+    Ok(())
+}
