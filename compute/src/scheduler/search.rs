@@ -13,7 +13,7 @@ use crate::store::hosts;
 
 /// How many hosts are loaded in full.
 const SHORTLIST: usize = 4;
-/// How many names are read in each attempt. The second is for a zone or aggregate that is fuller than the rest.
+/// How many names are read in each attempt. The second is for an aggregate that is fuller than the rest.
 const DEPTHS: [i64; 2] = [16, i64::MAX];
 
 pub async fn best(db: &mut Connection, request: &Request) -> Result<Choice> {
@@ -26,8 +26,9 @@ pub async fn best(db: &mut Connection, request: &Request) -> Result<Choice> {
         return Ok(decide(request, &states));
     }
     let metadata = hosts::metadata_by_host(&aggregates);
+    let zone = request.zone.as_deref().and_then(|name| hosts::Zone::new(name, &aggregates));
     for depth in DEPTHS {
-        let available = hosts::available(db, request.more, depth).await?;
+        let available = hosts::available(db, request.more, zone.as_ref(), depth).await?;
         let mut names: Vec<&str> = Vec::new();
         for host in &available {
             let metadata = metadata.get(host.name.as_str()).map(Vec::as_slice).unwrap_or_default();
@@ -71,7 +72,7 @@ mod tests {
 
     const HOSTS: i64 = 40;
 
-    /// The hosts with the least memory are the zone `east`, so that it is beyond the first attempt.
+    /// The hosts with the least memory are the zone `east`, so that it is at the end of the index.
     async fn add_hosts(db: &mut Write, random: &mut StdRng) {
         for number in 0..HOSTS {
             let (name, now) = (format!("h{number}"), Timestamp::now());

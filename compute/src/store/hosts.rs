@@ -93,16 +93,47 @@ pub struct Available {
     pub default_zone: String,
 }
 
+/// An availability zone, with the hosts that aggregates put into it.
+pub struct Zone<'a> {
+    name: &'a str,
+    members: Vec<&'a str>,
+}
+
+impl<'a> Zone<'a> {
+    /// `None` if the zone has too many members to name in a query.
+    pub fn new(name: &'a str, aggregates: &'a [Aggregate]) -> Option<Zone<'a>> {
+        let own = aggregates.iter().filter(|aggregate| aggregate.zone() == Some(name));
+        let members: Vec<&str> = own.flat_map(|aggregate| &aggregate.hosts).map(String::as_str).collect();
+        (members.len() <= NAMES_PER_QUERY).then_some(Zone { name, members })
+    }
+}
+
 /// The hosts that are connected, up and enabled and have `needed` free. The most free memory comes first.
-pub async fn available(db: &mut Connection, needed: Resources, limit: i64) -> Result<Vec<Available>> {
-    let sql = "SELECT name, default_zone FROM compute_hosts
+///
+/// With `zone`, hosts that cannot be in it are left out.
+pub async fn available(
+    db: &mut Connection,
+    needed: Resources,
+    zone: Option<&Zone<'_>>,
+    limit: i64,
+) -> Result<Vec<Available>> {
+    let Resources { vcpus, memory_mib, disk_gib } = needed;
+    let mut values =
+        values![memory_mib, vcpus, disk_gib, Role::Compute, Timestamp::now().before(STALE), limit];
+    let mut in_zone = String::new();
+    if let Some(Zone { name, members }) = zone {
+        let places: String = (8..8 + members.len()).map(|number| format!(", ${number}")).collect();
+        in_zone = format!("AND (default_zone = $7 OR name IN (NULL{places}))");
+        values.extend([name].into_iter().chain(members).map(|text| text.bind()));
+    }
+    let sql = AssertSqlSafe(format!(
+        "SELECT name, default_zone FROM compute_hosts
         WHERE capacity_memory_mib - used_memory_mib >= $1 AND capacity_vcpus - used_vcpus >= $2
-            AND capacity_disk_gib - used_disk_gib >= $3 AND connected = 1
+            AND capacity_disk_gib - used_disk_gib >= $3 AND connected = 1 {in_zone}
             AND (SELECT updated_at FROM compute_services
                 WHERE host = name AND role = $4 AND disabled = 0 AND forced_down = 0) > $5
-        ORDER BY capacity_memory_mib - used_memory_mib DESC, number DESC LIMIT $6";
-    let Resources { vcpus, memory_mib, disk_gib } = needed;
-    let values = values![memory_mib, vcpus, disk_gib, Role::Compute, Timestamp::now().before(STALE), limit];
+        ORDER BY capacity_memory_mib - used_memory_mib DESC, number DESC LIMIT $6"
+    ));
     let mut hosts = Vec::new();
     for row in rows(db, sql, values).await? {
         hosts.push(Available { name: row.get("name")?, default_zone: row.get("default_zone")? });
