@@ -87,7 +87,8 @@ pub fn domain(guest: &Guest, files: &Files) -> Result<Element> {
     }
     if files.config_drive().exists() {
         // Xen emulates no drive beyond the fourth, so only the paravirtual driver sees this one.
-        disks.push(disk(&files.config_drive(), "vdz").child(element("readonly")));
+        // It is writable, because QEMU 7.2 fails to create a read-only Xen disk. Each start rebuilds it.
+        disks.push(disk(&files.config_drive(), "vdz"));
     }
     let nics = guest.nics.iter().map(|nic| {
         element("interface").with("type", "bridge").children([

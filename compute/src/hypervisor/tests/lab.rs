@@ -28,7 +28,7 @@ use crate::model::guest::{Command, Guest, ImageId, NetworkId, Nic, PowerState};
 use crate::tunnel::VolumeSockets;
 
 /// Emulated guests are slow on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub struct Images(pub Mutex<BTreeMap<String, Bytes>>);

@@ -71,9 +71,7 @@ async fn the_root_disk_is_a_full_copy_of_the_image() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a Xen Domain-0"]
 async fn xen_keeps_the_contract_and_boots_a_guest() {
-    if !std::path::Path::new("/proc/xen/capabilities").exists() {
-        return println!("skipped: run this test with tests/guest/xen");
-    }
+    assert!(std::path::Path::new("/proc/xen/capabilities").exists(), "run this test with `make xen`");
     let mut lab = Lab::on_system(Driver::Xen).await;
     let inventory = lab.hypervisor.inventory().await.unwrap();
     println!("{inventory:?}");
