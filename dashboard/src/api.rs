@@ -226,6 +226,26 @@ pub async fn body<T: DeserializeOwned>(response: reqwest::Response, key: &str) -
     parse(member(response, key).await?)
 }
 
+/// Reads every page of the Keystone list `key`. `send` gets the marker of a page, which is empty for the first.
+pub async fn every_page<F>(key: &str, send: impl Fn(String) -> F) -> Result<Vec<Named>>
+where
+    F: Future<Output = Result<reqwest::Response>>,
+{
+    const MAX_ENTRIES: usize = 200_000;
+    let mut entries: Vec<Named> = Vec::new();
+    while entries.len() <= MAX_ENTRIES {
+        let marker = entries.last().map(|last| last.id.0.clone()).unwrap_or_default();
+        let mut body = member(send(marker).await?, "").await?;
+        let page: Vec<Named> = parse(body.get_mut(key).map(Value::take).unwrap_or_default())?;
+        let is_last = page.is_empty() || body["links"]["next"].is_null();
+        entries.extend(page);
+        if is_last {
+            return Ok(entries);
+        }
+    }
+    Err(Error::unexpected(format!("the list has more than {MAX_ENTRIES} {key}")))
+}
+
 async fn member(response: reqwest::Response, key: &str) -> Result<Value> {
     let mut body: Value = response.json().await.map_err(|error| Error::unexpected(error.without_url()))?;
     if key.is_empty() {

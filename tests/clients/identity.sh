@@ -232,6 +232,25 @@ policy=$(openstack policy create --type application/json rules $id)
 is "$policy" openstack policy list -f value -c ID
 openstack policy delete $policy
 
+# A domain's manager runs that domain, and sees no other.
+boss=$(openstack user create --domain acme --password secret boss $id)
+openstack role add --user $boss --domain acme manager
+manage='as boss secret env OS_DOMAIN_NAME=acme openstack'
+is acme $manage domain list $names
+$manage user create --domain acme --password first hire
+$manage project create --domain acme workshop
+$manage group create --domain acme crew
+$manage group add user crew hire
+$manage role add --user hire --project workshop member
+is hire@acme $manage role assignment list --names --project workshop -f value -c User
+$manage user set --password second hire
+# The client does not report that this is refused.
+$manage role add --user hire --project workshop admin || true
+is member $manage role assignment list --names --project workshop -f value -c Role
+openstack role add --user-domain acme --user hire --domain acme admin
+refused 'cannot grant' $manage user set --password third hire
+$manage project delete workshop
+
 # What is gone takes with it what it had.
 openstack endpoint delete $endpoint
 openstack service delete weather

@@ -133,8 +133,18 @@ def test_what_there_is_and_how_much_of_it(log_in, acme):
     assert cloud.get_limit(limit).resource_limit == 6
     cloud.delete_limit(limit)
     cloud.delete_registered_limit(registered)
-    cloud.create_domain_config(acme, identity={"driver": "ldap"}, ldap={"url": "ldap://127.0.0.1"})
+    cloud.create_domain_config(acme, identity={"driver": "sql"}, ldap={"url": "ldap://127.0.0.1"})
     assert cloud.get_domain_config(acme).ldap.url == "ldap://127.0.0.1"
     cloud.delete_domain_config(acme)
     for delete, thing in ((cloud.delete_endpoint, endpoint), (cloud.delete_service, service), (cloud.delete_region, region)):
         delete(thing)
+
+
+def test_a_truncated_list_is_followed_to_its_end(log_in, acme):
+    """openstacksdk ignores `links.next`, and follows the top-level `next`."""
+    cloud = log_in().identity
+    for name in ("ada", "bob", "eve"):
+        cloud.create_user(name=name, domain_id=acme.id)
+    cloud.create_domain_config(acme, identity={"driver": "sql", "list_limit": 2})
+    assert cloud.get(f"/users?domain_id={acme.id}").json()["truncated"]
+    assert names(cloud.users(domain_id=acme.id)) == ["ada", "bob", "eve"]

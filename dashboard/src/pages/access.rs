@@ -267,7 +267,8 @@ struct ProjectList<'a> {
 }
 
 async fn switch_project(cx: Context) -> Result<Form> {
-    let mut projects: Vec<Named> = cx.fetch(Identity.get("/auth/projects"), "projects").await?;
+    let page = |marker: String| cx.send(Identity.get("/auth/projects").query("marker", marker));
+    let mut projects = crate::api::every_page("projects", page).await?;
     projects.sort_by_key(|project| project.name.to_lowercase());
     Ok(Form::new(t("Switch project")).content(&ProjectList { projects, current: cx.project() }))
 }

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::projects::{DOMAINS, domain_field};
 use super::users::USERS;
 use crate::api::Service::Identity;
-use crate::api::{Id, Named};
+use crate::api::{Id, Named, every_page};
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::t;
@@ -107,7 +107,9 @@ async fn add_user(cx: Context) -> Result<Form> {
 }
 
 async fn members(cx: Context) -> Result<Vec<Html>> {
-    let mut users: Vec<Named> = cx.fetch(Identity.get(format!("/groups/{}/users", cx.id())), "users").await?;
+    let page =
+        |marker: String| cx.send(Identity.get(format!("/groups/{}/users", cx.id())).query("marker", marker));
+    let mut users = every_page("users", page).await?;
     let mut table = Table::new(t("Members"), [t("User")]).empty("", t("This group has no members."));
     table.pager = Pager::cut_whole(&cx, &mut users, |user| user.id.0.clone());
     let row = |user: Named| {

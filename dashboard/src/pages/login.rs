@@ -149,9 +149,11 @@ async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -
         form.expired_user.clear();
     }
     let Some(token) = authenticate(app, form).await? else { return Ok(None) };
-    let call = Service::Identity.get("/auth/projects").header("x-auth-token", token.expose());
-    let projects: Vec<Named> =
-        api::body(api::successful(keystone(app, call).await?).await?, "projects").await?;
+    let page = |marker: String| {
+        let call = Service::Identity.get("/auth/projects").header("x-auth-token", token.expose());
+        async move { api::successful(keystone(app, call.query("marker", marker)).await?).await }
+    };
+    let projects: Vec<Named> = api::every_page("projects", page).await?;
     let project = projects.iter().find(|project| Some(project.id.to_string().as_str()) == last_project);
     let no_project = t("You are not a member of any project. Ask an administrator to add you to one.");
     let project =

@@ -1,9 +1,13 @@
 //! `/v3/role_assignments`: who has which role where.
+//!
+//! As in Keystone, the list has no pages. A long one is streamed.
 
-use axum::Json;
+use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::Uri;
+use http::header::CONTENT_TYPE;
 use kodiak_service::context::Owned;
 use kodiak_service::frame::BaseUrl;
 use kodiak_service::page::Query;
@@ -11,7 +15,7 @@ use kodiak_service::{Context, Error, Result, Routes};
 use serde_json::{Value, json};
 
 use crate::Identity;
-use crate::manager::{AssignmentQuery, NamedAssignment};
+use crate::manager::{AssignmentQuery, Assignments, Listed, NamedAssignment};
 use crate::model::{Actor, Assignment, Place};
 
 pub fn routes() -> Routes<Identity> {
@@ -22,21 +26,68 @@ async fn list(
     State(identity): State<Identity>,
     (uri, context, base, query): (Uri, Context, BaseUrl, Query),
 ) -> Result<Response> {
-    context.permit(&Vec::new())?;
-    let found = identity.assignments(&wanted(&query)?).await?;
-    let items: Vec<Value> = if query.flag("include_names") {
-        identity.named(found).await?.into_iter().map(|named| with_names(&base, named)).collect()
-    } else {
-        found.iter().map(|assignment| shown(&base, assignment)).collect()
-    };
+    let domain = context.domain().map(ToOwned::to_owned);
+    context.permit(&domain.iter().map(|domain| ("target.domain_id", domain.clone())).collect())?;
+    let assignments = identity.assignments(AssignmentQuery { domain, ..wanted(&query)? }).await?;
     let links = json!({ "self": format!("{}{}", base.0, uri.path()), "previous": null, "next": null });
-    Ok(Json(json!({ "role_assignments": items, "links": links })).into_response())
+    let mut text = format!(r#"{{"links":{links},"role_assignments":["#);
+    let mut writer =
+        Writer { identity, base, assignments, with_names: query.flag("include_names"), separator: "" };
+    // A failure in the first batch still gets an error status.
+    text.push_str(&writer.next_chunk().await?);
+    let body = if writer.assignments.is_finished() { Body::from(text) } else { writer.stream_after(text) };
+    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// Writes the entries of a list as JSON.
+struct Writer {
+    identity: Identity,
+    base: BaseUrl,
+    assignments: Assignments,
+    with_names: bool,
+    /// What precedes the next entry.
+    separator: &'static str,
+}
+
+impl Writer {
+    /// The next entries. The last chunk closes the document.
+    async fn next_chunk(&mut self) -> Result<String> {
+        let batch = self.assignments.next_batch().await?;
+        let mut entries: Vec<Value> = batch.iter().map(|listed| shown(&self.base, listed)).collect();
+        if self.with_names {
+            let named =
+                self.identity.named(batch.into_iter().map(|listed| listed.assignment).collect()).await?;
+            entries.iter_mut().zip(&named).for_each(|(entry, named)| add_names(entry, named));
+        }
+        let mut text = String::new();
+        for entry in entries {
+            text.push_str(std::mem::replace(&mut self.separator, ","));
+            text.push_str(&entry.to_string());
+        }
+        if self.assignments.is_finished() {
+            text.push_str("]}");
+        }
+        Ok(text)
+    }
+
+    /// A failure aborts the response, so that a client cannot take a part of the list for the whole.
+    fn stream_after(self, head: String) -> Body {
+        let rest = stream::try_unfold(self, |mut writer| async move {
+            if writer.assignments.is_finished() {
+                return Ok(None);
+            }
+            writer.next_chunk().await.map(|chunk| Some((chunk, writer)))
+        });
+        let rest =
+            rest.inspect_err(|error: &Error| tracing::warn!(%error, "aborted a list of role assignments"));
+        Body::from_stream(stream::iter([Ok(head)]).chain(rest))
+    }
 }
 
 fn wanted(query: &Query) -> Result<AssignmentQuery> {
-    let text = |name: &str| query.get(name).map(ToOwned::to_owned);
-    let effective = query.flag("effective");
-    let actor = match (text("user.id"), text("group.id")) {
+    let text = |name: &str| query.one(name).map(|value| value.map(ToOwned::to_owned));
+    let (effective, subtree) = (query.flag("effective"), query.flag("include_subtree"));
+    let actor = match (text("user.id")?, text("group.id")?) {
         (Some(_), Some(_)) => return Err(Error::invalid("Specify a user or group, not both")),
         (None, Some(_)) if effective => {
             return Err(Error::invalid(
@@ -46,8 +97,8 @@ fn wanted(query: &Query) -> Result<AssignmentQuery> {
         (user, group) => user.map(Actor::User).or(group.map(Actor::Group)),
     };
     let places = [
-        text("scope.project.id").map(Place::Project),
-        text("scope.domain.id").map(Place::Domain),
+        text("scope.project.id")?.map(Place::Project),
+        text("scope.domain.id")?.map(Place::Domain),
         query.flag("scope.system").then_some(Place::System),
     ];
     let mut places = places.into_iter().flatten();
@@ -55,49 +106,77 @@ fn wanted(query: &Query) -> Result<AssignmentQuery> {
     if places.next().is_some() {
         return Err(Error::invalid("Specify only one of domain, project and system."));
     }
-    // Whoever asks for what is inherited asks for nothing else.
-    let inherited = query.get("scope.OS-INHERIT:inherited_to").map(|_| true);
-    Ok(AssignmentQuery { actor, place, role_id: text("role.id"), inherited, effective })
-}
-
-fn shown(base: &BaseUrl, assignment: &Assignment) -> Value {
-    let Assignment { actor, place, role_id, inherited } = assignment;
-    let (kind, actors) = match actor {
-        Actor::User(_) => ("user", "users"),
-        Actor::Group(_) => ("group", "groups"),
-    };
-    let (mut scope, at) = match place {
-        Place::Project(id) => (json!({ "project": { "id": id } }), format!("projects/{id}")),
-        Place::Domain(id) => (json!({ "domain": { "id": id } }), format!("domains/{id}")),
-        Place::System => (json!({ "system": { "all": true } }), "system".into()),
-    };
-    let mut path = format!("{at}/{actors}/{}/roles/{role_id}", actor.id());
-    if *inherited {
-        scope["OS-INHERIT:inherited_to"] = "projects".into();
-        path = format!("OS-INHERIT/{path}/inherited_to_projects");
+    if subtree && !matches!(place, Some(Place::Project(_))) {
+        return Err(Error::invalid(
+            "scope.project.id must be specified if include_subtree is also specified.",
+        ));
     }
-    json!({
-        "role": { "id": role_id },
-        kind: { "id": actor.id() },
-        "scope": scope,
-        "links": { "assignment": format!("{}/v3/{path}", base.0) },
+    let inherited = match query.one("scope.OS-INHERIT:inherited_to")? {
+        None => None,
+        Some("projects") => Some(true),
+        Some(other) => {
+            return Err(Error::invalid(format!(
+                "Invalid input for 'scope.OS-INHERIT:inherited_to': {other:?}. The only valid value is 'projects'."
+            )));
+        }
+    };
+    Ok(AssignmentQuery {
+        actor,
+        place,
+        subtree,
+        role_id: text("role.id")?,
+        inherited,
+        effective,
+        domain: None,
     })
 }
 
-fn with_names(base: &BaseUrl, named: NamedAssignment) -> Value {
-    let mut shown = shown(base, &named.assignment);
-    name(&mut shown["role"], &named.role);
-    let (actor, place) = match (&named.assignment.actor, &named.assignment.place) {
-        (Actor::User(_), place) => ("user", place),
-        (Actor::Group(_), place) => ("group", place),
+fn shown(base: &BaseUrl, listed: &Listed) -> Value {
+    let Assignment { actor, place, role_id, inherited } = &listed.assignment;
+    let mut scope = match place {
+        Place::Project(id) => json!({ "project": { "id": id } }),
+        Place::Domain(id) => json!({ "domain": { "id": id } }),
+        Place::System => json!({ "system": { "all": true } }),
     };
-    name(&mut shown[actor], &named.actor);
-    match place {
+    if *inherited {
+        scope["OS-INHERIT:inherited_to"] = "projects".into();
+    }
+    let mut links = json!({});
+    if let Some(source) = &listed.source {
+        links["assignment"] = format!("{}/v3/{}", base.0, grant_path(source)).into();
+        if let (Actor::Group(group), Actor::User(user)) = (&source.actor, actor) {
+            links["membership"] = format!("{}/v3/groups/{group}/users/{user}", base.0).into();
+        }
+    }
+    let kind = kind(actor);
+    json!({ "role": { "id": role_id }, kind: { "id": actor.id() }, "scope": scope, "links": links })
+}
+
+fn kind(actor: &Actor) -> &'static str {
+    match actor {
+        Actor::User(_) => "user",
+        Actor::Group(_) => "group",
+    }
+}
+
+fn grant_path(Assignment { actor, place, role_id, inherited }: &Assignment) -> String {
+    let at = match place {
+        Place::Project(id) => format!("projects/{id}"),
+        Place::Domain(id) => format!("domains/{id}"),
+        Place::System => "system".into(),
+    };
+    let path = format!("{at}/{}s/{}/roles/{role_id}", kind(actor), actor.id());
+    if *inherited { format!("OS-INHERIT/{path}/inherited_to_projects") } else { path }
+}
+
+fn add_names(shown: &mut Value, named: &NamedAssignment) {
+    name(&mut shown["role"], &named.role);
+    name(&mut shown[kind(&named.assignment.actor)], &named.actor);
+    match named.assignment.place {
         Place::Project(_) => name(&mut shown["scope"]["project"], &named.place),
         Place::Domain(_) => name(&mut shown["scope"]["domain"], &named.place),
         Place::System => {}
     }
-    shown
 }
 
 fn name(shown: &mut Value, named: &Owned) {

@@ -11,6 +11,7 @@ use kodiak_service::page::Query;
 use kodiak_service::{Context, Error, Result, Routes, values};
 use serde_json::json;
 
+use super::projects::tagged;
 use super::reply;
 use crate::Identity;
 use crate::model::{Domain, Place, Project};
@@ -42,7 +43,7 @@ async fn projects(
 ) -> Result<Response> {
     let me = &context.asker().user.id;
     let select = Select::<Project>::new().equal("is_domain", false).equal("enabled", true);
-    let select = select.and(REACHED, values![me, me, me, me]);
+    let select = tagged(select.and(REACHED, values![me, me, me, me]), &query)?;
     reply::list(&base, uri.path(), identity.list(&query, select).await?)
 }
 

@@ -21,13 +21,20 @@ pub async fn list<R: Resource>(
     uri: Uri,
     (context, base, query): (Context, BaseUrl, Query),
 ) -> Result<Response> {
-    let mut select = Select::<R>::new();
+    permit_list(&context, &query)?;
+    let select = Select::<R>::new();
+    let page = match R::COLUMNS.contains(&"domain_id") {
+        true => identity.list_in_domain(&context, &query, "domain_id", select).await?,
+        false => identity.list(&query, select).await?,
+    };
+    reply::list(&base, uri.path(), page)
+}
+
+/// Authorizes a list. Returns the domain of the filter or the token, or an empty string for all domains.
+pub fn permit_list(context: &Context, query: &Query) -> Result<String> {
     let domain = query.get("domain_id").or(context.domain()).unwrap_or_default();
     context.permit(&vec![("target.domain_id", domain.to_owned())])?;
-    if let Some(domain) = context.domain().filter(|_| R::COLUMNS.contains(&"domain_id")) {
-        select = select.equal("domain_id", domain);
-    }
-    reply::list(&base, uri.path(), identity.list(&query, select).await?)
+    Ok(domain.to_owned())
 }
 
 /// One.

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::credentials::of_user;
+use super::reply;
 use super::tokens::{SUBJECT_TOKEN, body};
 use crate::Identity;
 use crate::drivers::signature::{SignedRequest, SignedText};
@@ -55,10 +56,7 @@ async fn list(
     let select = Select::new().equal("user_id", &user).equal("kind", Ec2Key::KIND);
     let page = identity.credentials(&query, select).await?;
     let keys = page.items.iter().map(|key| shown(&base, key)).collect::<Result<Vec<_>>>()?;
-    let address = format!("{}{}", base.0, uri.path());
-    let next = page.next.map(|query| format!("{address}?{query}"));
-    let links = json!({ "self": address, "previous": null, "next": next });
-    Ok(Json(json!({ "credentials": keys, "links": links })).into_response())
+    Ok(reply::items::<Credential>(&base, uri.path(), keys, page.next))
 }
 
 #[derive(Deserialize)]

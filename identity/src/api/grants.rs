@@ -132,11 +132,15 @@ async fn list(
         actor: Some(actor),
         place: Some(place),
         inherited: Some(inherited),
+        domain: context.domain().map(ToOwned::to_owned),
         ..Default::default()
     };
     let mut items = Vec::new();
-    for assignment in identity.assignments(&of).await? {
-        items.push(identity.get::<Role>(&assignment.role_id).await?);
+    let mut assignments = identity.assignments(of).await?;
+    while !assignments.is_finished() {
+        for listed in assignments.next_batch().await? {
+            items.push(identity.get::<Role>(&listed.assignment.role_id).await?);
+        }
     }
     reply::list(&base, uri.path(), Page { items, next: None })
 }
@@ -147,11 +151,15 @@ async fn check(State(identity): State<Identity>, grant: Grant, context: Context)
 }
 
 async fn give(State(identity): State<Identity>, grant: Grant, context: Context) -> Result<StatusCode> {
-    identity.assign(&grant.assignment(&identity, &context).await?).await?;
+    let assignment = grant.assignment(&identity, &context).await?;
+    identity.check_not_cloud_admin(&context, &assignment).await?;
+    identity.assign(&assignment).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn take(State(identity): State<Identity>, grant: Grant, context: Context) -> Result<StatusCode> {
-    identity.unassign(&grant.assignment(&identity, &context).await?).await?;
+    let assignment = grant.assignment(&identity, &context).await?;
+    identity.check_not_cloud_admin(&context, &assignment).await?;
+    identity.unassign(&assignment).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -63,7 +63,7 @@ async fn create_all<R: Resource>(
     Ok((StatusCode::CREATED, Json(json!({ R::PLURAL: created }))).into_response())
 }
 
-/// Who acts on the system sees all, others those of the domain or project that they act on.
+/// Administrators and system tokens see all limits. Other tokens see those of their domain or project.
 async fn list_limits(
     State(identity): State<Identity>,
     (uri, context, base, query): (Uri, Context, BaseUrl, Query),
@@ -72,6 +72,7 @@ async fn list_limits(
     let select = Select::<Limit>::new();
     let select = match &context.asker().scope {
         Scope::System => select,
+        _ if context.passes("cloud_reader", &Vec::new()) => select,
         Scope::Project { project, .. } => select.equal("project_id", &project.id),
         Scope::Domain(domain) => {
             let of_domain = "domain_id = ? OR project_id IN (SELECT id FROM projects WHERE domain_id = ?)";

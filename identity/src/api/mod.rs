@@ -1,5 +1,6 @@
 //! The HTTP side: one file a resource, with its routes and what its bodies look like.
 
+mod access_tokens;
 mod application_credentials;
 mod assignments;
 mod auth;
@@ -54,6 +55,7 @@ pub fn routes() -> Routes<Identity> {
         .and(credentials::routes())
         .and(ec2::routes())
         .and(oauth1::routes())
+        .and(access_tokens::routes())
         .and(oauth2::routes())
         .and(federation::routes())
 }

@@ -35,14 +35,25 @@ pub fn list<R: Resource>(base: &BaseUrl, path: &str, page: Page<R>) -> Result<Re
 
 /// The same for things that show more than their records; `next` is the query for the next page.
 pub fn items<R: Resource>(base: &BaseUrl, path: &str, items: Vec<Value>, next: Option<String>) -> Response {
+    collection(base, path, R::PLURAL, items, next)
+}
+
+/// A list under `name`. One that continues also has a top-level `next`: openstacksdk ignores `links.next`, and fails on a
+/// `Link` header.
+pub fn collection(
+    base: &BaseUrl,
+    path: &str,
+    name: &str,
+    items: Vec<Value>,
+    next: Option<String>,
+) -> Response {
     let address = format!("{}{path}", base.0);
     let next = next.map(|query| format!("{address}?{query}"));
-    let mut body = json!({
-        R::PLURAL: items,
-        "links": { "self": address, "previous": null, "next": next },
-    });
-    if next.is_some() {
+    let mut body = json!({ "links": { "self": address, "previous": null, "next": next } });
+    body[name] = items.into();
+    if let Some(next) = next {
         body["truncated"] = true.into();
+        body["next"] = next.into();
     }
     Json(body).into_response()
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kodiak_service::context::{Named, Owned};
-use kodiak_service::db::{Connection, Record, Select};
+use kodiak_service::db::{Connection, Record};
 use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result};
 
@@ -12,24 +12,6 @@ use super::{Identity, Resource};
 use crate::model::{Actor, Assignment, Domain, Group, Place, Project, Role, User};
 use crate::store::access;
 use crate::tokens::Event;
-
-/// Most assignments that one answer has.
-const MAX_ASSIGNMENTS: usize = 10_000;
-
-/// Which assignments are asked for.
-#[derive(Clone, Debug, Default)]
-pub struct AssignmentQuery {
-    /// Of this user or group.
-    pub actor: Option<Actor>,
-    /// At this place.
-    pub place: Option<Place>,
-    /// Of this role.
-    pub role_id: Option<String>,
-    /// Only those that are inherited, or only the others.
-    pub inherited: Option<bool>,
-    /// What comes of them instead: groups as their users, inherited ones where they hold, implied roles as well.
-    pub effective: bool,
-}
 
 /// An assignment with the names of what it is about.
 #[derive(Clone, Debug)]
@@ -95,26 +77,7 @@ impl Identity {
         Ok(!access::roles_at(&mut *self.db.read().await?, user, place.id()).await?.is_empty())
     }
 
-    /// The assignments that are asked for, in a fixed order.
-    pub async fn assignments(&self, query: &AssignmentQuery) -> Result<Vec<Assignment>> {
-        let mut db = self.db.read().await?;
-        let role = query.role_id.as_deref().filter(|_| !query.effective);
-        let about = (query.actor.as_ref().map(Actor::id), query.place.as_ref().map(Place::id), role);
-        let mut found = access::assignments(&mut db, about, query.effective).await?;
-        if query.effective {
-            let user = query.actor.as_ref().map(Actor::id);
-            found = effective(&mut db, found, (user, query.place.as_ref())).await?;
-        }
-        found.retain(|one| {
-            query.place.as_ref().is_none_or(|place| *place == one.place)
-                && query.role_id.as_ref().is_none_or(|role| *role == one.role_id)
-                && query.inherited.is_none_or(|inherited| inherited == one.inherited)
-        });
-        found.truncate(MAX_ASSIGNMENTS);
-        Ok(found)
-    }
-
-    /// The same with names.
+    /// Looks up the names in a batch of assignments.
     pub async fn named(&self, assignments: Vec<Assignment>) -> Result<Vec<NamedAssignment>> {
         let mut db = self.db.read().await?;
         let mut names = Names::default();
@@ -163,59 +126,6 @@ fn unknown(assignment: &Assignment) -> Error {
         "role assignment",
         format!("role {}, actor {}", assignment.role_id, assignment.actor.id()),
     )
-}
-
-/// What comes of assignments, for one user and at one place if that is asked: nothing of groups, inheritance or implication is
-/// left.
-async fn effective(
-    db: &mut Connection,
-    found: Vec<Assignment>,
-    (only, at): (Option<&str>, Option<&Place>),
-) -> Result<Vec<Assignment>> {
-    let implied = access::implications(db).await?;
-    // They count only for what they imply.
-    let of_domains = Select::<Role>::new().and("domain_id IS NOT NULL", Vec::new()).all(db).await?;
-    let of_domains: BTreeSet<String> = of_domains.into_iter().map(|role| role.id).collect();
-    let (mut members, mut below) = (BTreeMap::new(), BTreeMap::new());
-    let mut effective = BTreeSet::new();
-    for one in found {
-        let users = match (&one.actor, only) {
-            (Actor::User(id), _) => vec![id.clone()],
-            (Actor::Group(_), Some(user)) => vec![user.to_owned()],
-            (Actor::Group(id), None) => {
-                if !members.contains_key(id) {
-                    members.insert(id.clone(), access::members(db, id).await?);
-                }
-                members[id].clone()
-            }
-        };
-        let places = match at {
-            _ if !one.inherited => vec![one.place.clone()],
-            // Those that were found are inherited there, but for its own, which are for what is below it.
-            Some(at) if *at == one.place => Vec::new(),
-            Some(at) => vec![at.clone()],
-            None => {
-                let id = one.place.id().to_owned();
-                if !below.contains_key(&id) {
-                    below.insert(id.clone(), access::below(db, &id).await?);
-                }
-                below[&id].iter().cloned().map(Place::Project).collect()
-            }
-        };
-        let mut roles = closure(&one.role_id, &implied);
-        roles.retain(|role| !of_domains.contains(role));
-        for user in &users {
-            for place in &places {
-                effective.extend(roles.iter().map(|role| Assignment {
-                    actor: Actor::User(user.clone()),
-                    place: place.clone(),
-                    role_id: role.clone(),
-                    inherited: false,
-                }));
-            }
-        }
-    }
-    Ok(effective.into_iter().collect())
 }
 
 /// A role and all that it implies.

@@ -18,7 +18,7 @@ use crate::store::access;
 use crate::tokens::Event;
 
 /// Application credentials of one user.
-const MAX_CREDENTIALS: usize = 1_000;
+const MAX_CREDENTIALS: i64 = 1_000;
 /// Access rules of one application credential.
 const MAX_RULES: usize = 64;
 /// Longest path of an access rule, as Keystone's.
@@ -139,8 +139,8 @@ impl Identity {
         let secret_hash = self.passwords.hash(&secret).await?;
         let user = &asker.user.id;
         let mut db = self.change().await?;
-        let known = Select::<ApplicationCredential>::new().equal("user_id", user).all(&mut db).await?;
-        if known.len() >= MAX_CREDENTIALS {
+        let known = Select::<ApplicationCredential>::new().equal("user_id", user).count(&mut db).await?;
+        if known >= MAX_CREDENTIALS {
             return Err(Error::Refused(format!(
                 "A user can have at most {MAX_CREDENTIALS} application credentials."
             )));

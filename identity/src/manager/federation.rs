@@ -1,15 +1,52 @@
 //! Identity providers, mappings, and the protocols between them.
 
 use kodiak_service::db::{Connection, Record, Select, execute};
-use kodiak_service::page::Filter;
+use kodiak_service::page::{Filter, Query};
 use kodiak_service::{Error, Result, values};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::resource::{check_name, insert};
-use super::{Change, Resource};
+use super::{Change, Identity, Resource};
 use crate::federation;
-use crate::model::{Domain, IdentityProvider, Mapping, Protocol, new_id};
+use crate::model::{Domain, IdentityProvider, Mapping, Protocol, User, new_id};
 use crate::tokens::Event;
+
+/// The values of `remote_id_attribute` that mean the `iss` claim, or the default.
+const ISSUER_ATTRIBUTES: [&str; 6] =
+    ["", "iss", "OIDC-iss", "OIDC_CLAIM_iss", "HTTP_OIDC_ISS", "HTTP_OIDC_CLAIM_ISS"];
+
+/// The ID of the user whom a provider knows by `unique_id`.
+pub fn federated_user_id(provider: &str, protocol: &str, unique_id: &str) -> String {
+    hex::encode(Sha256::digest(format!("{provider}\0{protocol}\0{unique_id}")))
+}
+
+impl Identity {
+    /// Applies the filters `idp_id`, `protocol_id` and `unique_id` to a list of users.
+    ///
+    /// A user's protocol and unique ID are stored only as a part of the user's ID, so `protocol_id` alone cannot filter.
+    pub async fn federated_users(&self, query: &Query) -> Result<Select<User>> {
+        let (provider, protocol) = (query.one("idp_id")?, query.one("protocol_id")?);
+        let mut select = Select::<User>::new();
+        if let Some(provider) = provider {
+            select =
+                select.and("id IN (SELECT user_id FROM federated_users WHERE idp_id = ?)", values![provider]);
+        }
+        match (query.one("unique_id")?, protocol) {
+            (None, None) => Ok(select),
+            (None, Some(_)) => Err(Error::invalid(
+                "The query parameter 'protocol_id' is supported only with 'unique_id'. Add that, or filter by 'idp_id'.",
+            )),
+            (Some(unique_id), _) => {
+                let mut protocols = self.all(Select::<Protocol>::new()).await?;
+                protocols.retain(|known| protocol.is_none_or(|name| known.name() == name));
+                let ids =
+                    protocols.iter().map(|known| federated_user_id(&known.idp_id, known.name(), unique_id));
+                Ok(select.one_of("id", ids))
+            }
+        }
+    }
+}
 
 impl Resource for IdentityProvider {
     const KIND: &'static str = "identity_provider";
@@ -124,11 +161,21 @@ impl Resource for Protocol {
     fn shown(&self) -> serde_json::Result<Value> {
         let mut shown = serde_json::to_value(self)?;
         shown["id"] = self.name().into();
+        shown["idp_id"] = self.idp_id.as_str().into();
         Ok(shown)
     }
 
-    async fn check(&mut self, _before: Option<&Protocol>, db: &mut Change) -> Result<()> {
+    async fn check(&mut self, before: Option<&Protocol>, db: &mut Change) -> Result<()> {
         check_name("Protocol", self.name(), 64)?;
+        let is_changed = before.is_none_or(|before| before.remote_id_attribute != self.remote_id_attribute);
+        if let Some(attribute) = self.remote_id_attribute.as_ref().filter(|_| is_changed)
+            && !ISSUER_ATTRIBUTES.iter().any(|issuer| issuer.eq_ignore_ascii_case(attribute))
+        {
+            return Err(Error::invalid(format!(
+                "Invalid input for field 'remote_id_attribute': {attribute:?}. A provider is identified by \
+                 the issuer of its tokens. Remove the field, or set it to HTTP_OIDC_ISS."
+            )));
+        }
         if IdentityProvider::get(db, &self.idp_id).await?.is_none() {
             return Err(Error::not_found("identity provider", &self.idp_id));
         }

@@ -29,12 +29,12 @@ impl Resource for Group {
 
     async fn check(&mut self, before: Option<&Group>, db: &mut Change) -> Result<()> {
         check_name("Group", &self.name, 64)?;
-        db.directories().check_writable(&self.domain_id)?;
+        db.check_storable(&self.domain_id, &self.id, before.is_none()).await?;
         check_domain(&self.domain_id, before.map(|before| &before.domain_id), db).await
     }
 
     async fn clear(&self, db: &mut Change) -> Result<()> {
-        db.directories().check_writable(&self.domain_id)?;
+        db.check_writable(&self.domain_id, &self.id).await?;
         access::forget(db, &self.id).await
     }
 
@@ -50,7 +50,7 @@ impl Identity {
         let mut db = self.change().await?;
         User::get(&mut db, user).await?.ok_or_else(|| Error::not_found("user", user))?;
         let found = Group::get(&mut db, group).await?.ok_or_else(|| Error::not_found("group", group))?;
-        db.directories().check_writable(&found.domain_id)?;
+        db.check_writable(&found.domain_id, &found.id).await?;
         logins::join(&mut db, user, group).await?;
         db.tell(Event::User(user.to_owned()));
         db.commit().await
@@ -60,7 +60,7 @@ impl Identity {
     pub async fn leave(&self, user: &str, group: &str) -> Result<()> {
         let mut db = self.change().await?;
         if let Some(found) = Group::get(&mut db, group).await? {
-            db.directories().check_writable(&found.domain_id)?;
+            db.check_writable(&found.domain_id, &found.id).await?;
         }
         if !logins::leave(&mut db, user, group).await? {
             return Err(not_in(user, group));

@@ -2,8 +2,10 @@
 
 mod access;
 mod application_credentials;
+mod assignments;
 mod authority;
 mod bootstrap;
+mod boundaries;
 mod catalog;
 mod check;
 mod credentials;
@@ -37,18 +39,23 @@ use kodiak_service::{heartbeat, values};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub use access::{AssignmentQuery, NamedAssignment};
+pub use access::NamedAssignment;
 pub use application_credentials::{NewCredential, end_with_roles};
+pub use assignments::{Assignments, Listed};
 pub use authority::ALLOW_EXPIRED;
+pub use boundaries::Effect;
 pub use delegation::{RoleReference, check_unrestricted};
 pub use domain_options::{Part, default_options};
 pub use endpoint_filters::Given;
 pub use factors::{Login, Receipt, suffice};
+pub use federation::federated_user_id;
 pub use limits::MODEL;
 pub use login::LoginRequest;
-pub use oauth1::Granted;
+pub use oauth1::{AccessToken, Granted};
 pub use resource::{Resource, insert, update};
 pub use trusts::NewTrust;
+
+pub use crate::store::assignments::AssignmentQuery;
 
 use crate::directory::Directories;
 use crate::federation::OpenId;
@@ -134,6 +141,7 @@ impl Identity {
         for domain in self.directories.domains() {
             directories.spawn(self.clone().keep_refreshed(domain.clone()));
         }
+        directories.spawn(self.clone().keep_stored_refreshed());
         let restore = || self.events.restore(&self.db);
         let restore = heartbeat::every("restore token revocations", RESTORE, stop.clone(), restore);
         // Shutdown interrupts work that waits for the database.

@@ -8,7 +8,7 @@ use kodiak_service::body::Attributes;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::context::Asker;
 use kodiak_service::db::{Connection, Record, Select, execute};
-use kodiak_service::page::Filter;
+use kodiak_service::page::{Filter, Page, Query};
 use kodiak_service::{Error, Result, values};
 
 use super::application_credentials::random_secret;
@@ -37,6 +37,14 @@ pub struct Granted {
     pub secret: Secret,
     /// Its end.
     pub expires_at: Timestamp,
+}
+
+/// An access token, without its secret.
+pub struct AccessToken {
+    /// The application credential that holds its user, project, roles and expiry.
+    pub credential: ApplicationCredential,
+    /// The consumer that signs with it.
+    pub consumer_id: String,
 }
 
 impl Resource for Consumer {
@@ -161,6 +169,33 @@ impl Identity {
         AccessRequest::delete(&mut db, &request.id).await?;
         db.commit().await?;
         Ok(granted)
+    }
+
+    /// A page of the access tokens that a user has authorized.
+    pub async fn access_tokens(&self, user: &str, query: &Query) -> Result<Page<AccessToken>> {
+        let mut db = self.db.read().await?;
+        let is_access =
+            "EXISTS (SELECT 1 FROM oauth1_accesses WHERE oauth1_accesses.id = application_credentials.id)";
+        let select = Select::<ApplicationCredential>::new().equal("user_id", user).and(is_access, Vec::new());
+        let page = query.page(select, &[], &mut db).await?;
+        let mut items = Vec::new();
+        for credential in page.items {
+            let access = Access::get(&mut db, &credential.id).await?;
+            items.extend(access.map(|access| AccessToken { credential, consumer_id: access.consumer_id }));
+        }
+        Ok(Page { items, next: page.next })
+    }
+
+    /// One access token of a user.
+    pub async fn access_token(&self, user: &str, id: &str) -> Result<AccessToken> {
+        let mut db = self.db.read().await?;
+        let credential = ApplicationCredential::get(&mut db, id).await?.filter(|found| found.user_id == user);
+        match (credential, Access::get(&mut db, id).await?) {
+            (Some(credential), Some(access)) => {
+                Ok(AccessToken { credential, consumer_id: access.consumer_id })
+            }
+            _ => Err(Error::not_found("access token", id)),
+        }
     }
 
     /// What a consumer may act with that has signed a log-in.

@@ -9,7 +9,7 @@ use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result, values};
 use serde_json::{Value, json};
 
-use super::resource::{check_name, check_options, update};
+use super::resource::{check_name, check_options, insert, update};
 use super::{Change, Identity, Resource};
 use crate::model::{DEFAULT_DOMAIN, Domain, Project};
 use crate::store::access;
@@ -82,7 +82,12 @@ impl Resource for Project {
     fn target(&self) -> Target {
         // Who may make projects in a domain may not make domains.
         let domain = self.domain_id.as_ref().filter(|_| !self.is_domain).unwrap_or(&self.id).clone();
-        vec![("target.project.id", self.id.clone()), ("target.project.domain_id", domain)]
+        let is_domain = if self.is_domain { "True" } else { "False" };
+        vec![
+            ("target.project.id", self.id.clone()),
+            ("target.project.domain_id", domain),
+            ("target.project.is_domain", is_domain.to_owned()),
+        ]
     }
 
     fn fresh(domain: &str) -> Value {
@@ -205,6 +210,23 @@ fn check_tags(tags: &[String]) -> Result<()> {
 }
 
 impl Identity {
+    /// Stores a new domain, whose ID the client may have chosen.
+    pub async fn create_domain(&self, domain: Domain) -> Result<Domain> {
+        let mut db = self.change().await?;
+        // Assignments and revocations identify these records by ID alone.
+        let sql = "SELECT id FROM projects WHERE id = $1
+            UNION ALL SELECT id FROM users WHERE id = $1 UNION ALL SELECT id FROM groups WHERE id = $1";
+        if db::row(&mut db, sql, values![domain.id]).await?.is_some() {
+            return Err(Error::Conflict(format!(
+                "The ID {} is already in use. Choose another explicit_domain_id.",
+                domain.id
+            )));
+        }
+        let domain = insert(domain, &mut db).await?;
+        db.commit().await?;
+        Ok(domain)
+    }
+
     /// Changes the tags of a project; what they are now.
     pub async fn retag(
         &self,

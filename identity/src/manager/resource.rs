@@ -15,6 +15,9 @@ use super::{Change, Identity};
 use crate::model::new_id;
 use crate::tokens::Event;
 
+/// Resetting these to their defaults would enable a disabled record, or drop its protection.
+const KEPT_IF_NULL: [&str; 3] = ["enabled", "options", "tags"];
+
 /// A record with Keystone's five verbs. The defaults do for one that stands alone; `regions` in `catalog.rs` shows the rest.
 pub trait Resource: Record + Clone + Serialize + DeserializeOwned {
     /// As bodies and messages call it: `region`.
@@ -78,6 +81,11 @@ impl Identity {
     /// One that is made of what was sent, and not stored yet.
     pub fn draft<R: Resource>(&self, mut given: Attributes, domain: &str) -> Result<R> {
         forget_read_only::<R>(&mut given);
+        // Clients send null for what the user did not specify.
+        given.retain(|_, value| !value.is_null());
+        if let Some(Value::Object(options)) = given.get_mut("options") {
+            options.retain(|_, value| !value.is_null());
+        }
         let mut fresh = R::fresh(domain);
         if fresh.get("id").is_none() {
             fresh["id"] = new_id().into();
@@ -134,9 +142,9 @@ pub async fn update<R: Resource>(id: &str, mut given: Attributes, db: &mut Chang
         return Err(Error::invalid(format!("Cannot change {} ID", R::KIND)));
     }
     forget_read_only::<R>(&mut given);
-    if R::NULLS_CHANGE_NOTHING {
-        given.retain(|_, value| !value.is_null());
-    }
+    given.retain(|name, value| {
+        !value.is_null() || !(R::NULLS_CHANGE_NOTHING || KEPT_IF_NULL.contains(&name.as_str()))
+    });
     let before = R::get(db, id).await?.ok_or_else(|| Error::not_found(R::KIND, id))?;
     let old = serde_json::to_value(&before).map_err(Error::internal)?;
     keep_options(&old, &mut given);

@@ -19,7 +19,7 @@ use crate::tokens::Event;
 /// How many times a trust may be passed on, one after the other: Keystone's default.
 const MAX_REDELEGATIONS: i64 = 3;
 /// Trusts that one user has given.
-const MAX_TRUSTS: usize = 10_000;
+const MAX_TRUSTS: i64 = 10_000;
 
 /// A trust that is asked for.
 #[derive(Deserialize)]
@@ -55,8 +55,8 @@ impl Resource for Trust {
     async fn check(&mut self, _before: Option<&Self>, db: &mut Change) -> Result<()> {
         let trustee = &self.trustee_user_id;
         User::get(db, trustee).await?.ok_or_else(|| Error::not_found("user", trustee))?;
-        let given = Select::<Trust>::new().equal("trustor_user_id", &self.trustor_user_id).all(db).await?;
-        if given.len() >= MAX_TRUSTS {
+        let given = Select::<Trust>::new().equal("trustor_user_id", &self.trustor_user_id).count(db).await?;
+        if given >= MAX_TRUSTS {
             return Err(Error::Refused(format!("A user can be the trustor of at most {MAX_TRUSTS} trusts.")));
         }
         Ok(())

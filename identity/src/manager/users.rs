@@ -20,8 +20,12 @@ use crate::tokens::Event;
 impl Resource for User {
     const KIND: &'static str = "user";
     const PLURAL: &'static str = "users";
-    const FILTERS: &'static [Filter] =
-        &[Filter::text("name"), Filter::text("domain_id"), Filter::flag("enabled")];
+    const FILTERS: &'static [Filter] = &[
+        Filter::text("name"),
+        Filter::text("domain_id"),
+        Filter::flag("enabled"),
+        Filter::time("password_expires_at"),
+    ];
     const READ_ONLY: &'static [&'static str] = &["password_expires_at"];
 
     fn target(&self) -> Target {
@@ -35,14 +39,22 @@ impl Resource for User {
     async fn check(&mut self, before: Option<&User>, db: &mut Change) -> Result<()> {
         check_name("User", &self.name, 255)?;
         check_user_options(&self.options)?;
-        db.directories().check_writable(&self.domain_id)?;
+        let is_changed = before.is_none_or(|before| before.default_project_id != self.default_project_id);
+        if let Some(id) = self.default_project_id.as_ref().filter(|_| is_changed)
+            && Domain::get(db, id).await?.is_some()
+        {
+            return Err(Error::invalid(format!(
+                "Invalid input for field 'default_project_id': {id} is a domain. Specify a project."
+            )));
+        }
+        db.check_storable(&self.domain_id, &self.id, before.is_none()).await?;
         check_domain(&self.domain_id, before.map(|before| &before.domain_id), db).await
     }
 
     async fn clear(&self, db: &mut Change) -> Result<()> {
         // Who is disabled is no longer in it.
         if self.enabled {
-            db.directories().check_writable(&self.domain_id)?;
+            db.check_writable(&self.domain_id, &self.id).await?;
         }
         access::forget(db, &self.id).await
     }
@@ -87,8 +99,13 @@ impl Identity {
         by_user: bool,
     ) -> Result<User> {
         let hash = self.new_hash(password.as_ref()).await?;
+        let enables = given.get("enabled") == Some(&Value::Bool(true));
         let mut db = self.change().await?;
         let mut user: User = update(id, given, &mut db).await?;
+        // Enabling is how an administrator readmits a user who was inactive for too long.
+        if enables && self.policy.settings().inactive_days > 0 {
+            logins::note_activity(&mut db, id, Timestamp::now()).await?;
+        }
         if let Some(hash) = &hash {
             user.password_expires_at = self.policy.end(&user.options, by_user);
             user.update(&mut db).await?;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kodiak_service::context::Named;
-use kodiak_service::db::{AssertSqlSafe, Connection, Row, execute, row, rows};
+use kodiak_service::db::{Connection, Row, execute, row, rows};
 use kodiak_service::{Result, values};
 
-use crate::model::{Actor, Assignment, Place};
+use crate::model::{Actor, Assignment};
 
 /// The roles that a user has at a place: their own and their groups', those inherited from the projects above it, and all
 /// that these imply. Roles of a domain count only for what they imply.
@@ -16,8 +16,9 @@ pub async fn roles_at(db: &mut Connection, user: &str, place: &str) -> Result<Ve
             UNION SELECT projects.parent_id FROM projects JOIN above ON projects.id = above.id),
         held (id) AS (
             SELECT role_id FROM assignments
-            WHERE (actor = $1 OR actor IN (SELECT group_id FROM memberships WHERE user_id = $1))
-            AND ((place = $2 AND inherited = 0) OR (inherited = 1 AND place IN (SELECT id FROM above)))
+            WHERE actor IN (SELECT $1 UNION ALL SELECT group_id FROM memberships WHERE user_id = $1)
+            AND place IN (SELECT $2 UNION ALL SELECT id FROM above)
+            AND inherited = CASE WHEN place = $2 THEN 0 ELSE 1 END
             UNION SELECT implied_id FROM implied_roles JOIN held ON prior_id = held.id)
         SELECT roles.id AS id, roles.name AS name FROM roles JOIN held ON roles.id = held.id
         WHERE roles.domain_id IS NULL ORDER BY roles.name";
@@ -68,49 +69,46 @@ pub async fn forget(db: &mut Connection, id: &str) -> Result<()> {
     Ok(())
 }
 
-/// The assignments of an actor, at a place, of a role, or all of these. With `wide` also those by which they have roles there otherwise: of
-/// their groups, and inherited from above.
-pub async fn assignments(
-    db: &mut Connection,
-    (actor, place, role): (Option<&str>, Option<&str>, Option<&str>),
-    wide: bool,
-) -> Result<Vec<Assignment>> {
-    // Each condition by itself, so that it has its index.
-    let by_actor = match actor {
-        Some(_) => {
-            "(actor = $1 OR ($2 = 1 AND actor IN (SELECT group_id FROM memberships WHERE user_id = $1)))"
-        }
-        None => "$1 = ''",
-    };
-    let by_place = match place {
-        Some(_) => "(place = $3 OR (inherited = 1 AND place IN (SELECT id FROM above)))",
-        None => "$3 = ''",
-    };
-    let by_role = if role.is_some() { "role_id = $4" } else { "$4 = ''" };
-    let sql = format!(
-        "WITH RECURSIVE above (id) AS (
-            SELECT parent_id FROM projects WHERE id = $3 AND $2 = 1
-            UNION SELECT projects.parent_id FROM projects JOIN above ON projects.id = above.id)
-        SELECT actor, is_group, place, role_id, inherited, is_domain FROM assignments
-        LEFT JOIN projects ON projects.id = place
-        WHERE {by_actor} AND {by_place} AND {by_role} ORDER BY actor, place, role_id, inherited"
-    );
-    let values = values![actor.unwrap_or(""), wide, place.unwrap_or(""), role.unwrap_or("")];
-    rows(db, AssertSqlSafe(sql), values).await?.iter().map(read).collect()
+/// Whether a user or group has any role assignment.
+pub async fn has_assignments(db: &mut Connection, actor: &str) -> Result<bool> {
+    Ok(row(db, "SELECT actor FROM assignments WHERE actor = $1 LIMIT 1", values![actor]).await?.is_some())
 }
 
-fn read(row: &Row) -> Result<Assignment> {
-    let (actor, place): (String, String) = (row.get("actor")?, row.get("place")?);
-    Ok(Assignment {
-        actor: if row.get("is_group")? { Actor::Group(actor) } else { Actor::User(actor) },
-        place: match row.get::<Option<i64>>("is_domain")? {
-            None => Place::System,
-            Some(0) => Place::Project(place),
-            Some(_) => Place::Domain(place),
-        },
-        role_id: row.get("role_id")?,
-        inherited: row.get("inherited")?,
-    })
+/// A role that a user or group holds somewhere in one domain, or on the system.
+pub struct Held {
+    /// The role's ID.
+    pub role_id: String,
+    /// The role's name.
+    pub role_name: String,
+    /// The domain of a domain-specific role.
+    pub role_domain: Option<String>,
+    /// The domain in which it is held; none for the system.
+    pub domain: Option<String>,
+    /// Whether it is inherited, or held on a project of the name given to [`held`].
+    pub reaches_project: bool,
+}
+
+/// The roles of a user or group, including those of the user's groups and optionally those of the user's trustors.
+pub async fn held(db: &mut Connection, actor: &str, project: &str, with_trusts: bool) -> Result<Vec<Held>> {
+    let sql = "WITH people (id) AS (
+            SELECT $1 UNION SELECT trustor_user_id FROM trusts WHERE trustee_user_id = $1 AND $3 = 1)
+        SELECT DISTINCT role_id, roles.name AS role_name, roles.domain_id AS role_domain,
+            COALESCE(projects.domain_id, projects.id) AS place_domain,
+            CAST(CASE WHEN inherited = 1 OR (projects.name = $2 AND is_domain = 0) THEN 1 ELSE 0 END AS BIGINT)
+                AS reaches_project
+        FROM assignments LEFT JOIN roles ON roles.id = role_id LEFT JOIN projects ON projects.id = place
+        WHERE actor IN (SELECT id FROM people
+            UNION SELECT group_id FROM memberships WHERE user_id IN (SELECT id FROM people))";
+    let read = |row: &Row| {
+        Ok(Held {
+            role_id: row.get("role_id")?,
+            role_name: row.get("role_name")?,
+            role_domain: row.get("role_domain")?,
+            domain: row.get("place_domain")?,
+            reaches_project: row.get("reaches_project")?,
+        })
+    };
+    rows(db, sql, values![actor, project, with_trusts]).await?.iter().map(read).collect()
 }
 
 /// All projects below one.
@@ -120,13 +118,6 @@ pub async fn below(db: &mut Connection, place: &str) -> Result<Vec<String>> {
             UNION SELECT projects.id FROM projects JOIN below ON projects.parent_id = below.id)
         SELECT id FROM below";
     Ok(rows(db, sql, values![place]).await?.iter().map(|row| row.get("id")).collect::<Result<_, _>>()?)
-}
-
-/// The users of a group.
-pub async fn members(db: &mut Connection, group: &str) -> Result<Vec<String>> {
-    let sql = "SELECT user_id FROM memberships WHERE group_id = $1 ORDER BY user_id";
-    let rows = rows(db, sql, values![group]).await?;
-    Ok(rows.iter().map(|row| row.get("user_id")).collect::<Result<_, _>>()?)
 }
 
 /// Who has a role has the other one too; whether that is new.

@@ -1,6 +1,7 @@
 //! The SQL that records do not write by themselves.
 
 pub mod access;
+pub mod assignments;
 pub mod logins;
 pub mod projects;
 
@@ -15,4 +16,5 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 50, sql: include_str!("../../migrations/0050.sql") },
     Migration { version: 60, sql: include_str!("../../migrations/0060.sql") },
     Migration { version: 61, sql: include_str!("../../migrations/0061.sql") },
+    Migration { version: 62, sql: include_str!("../../migrations/0062.sql") },
 ];

@@ -146,7 +146,7 @@ async fn the_service_that_counts_heeds_a_projects_limit() {
         assert_eq!(cloud.ask(Method::PATCH, &made, &admin, more).await.status, StatusCode::OK);
         assert_eq!(limit().await, 6);
         assert!(cloud.ask(Method::DELETE, &made, &admin, Value::Null).await.status.is_success());
-        assert_eq!(limit().await, 10);
+        assert_eq!(limit().await, 7);
     })
     .await;
 }

@@ -20,7 +20,7 @@ pub struct Cloud {
     pub identity: Identity,
     pub router: Router,
     pub db: Database,
-    folder: tempfile::TempDir,
+    pub folder: tempfile::TempDir,
 }
 
 /// An answer.

@@ -139,3 +139,55 @@ async fn a_program_acts_for_a_user_who_has_let_it() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_user_lists_and_revokes_access_tokens() {
+    on_each_cloud(async |cloud| {
+        let admin = cloud.admin().await;
+        let project = cloud.make(&admin, "projects", "project", json!({ "name": "p" })).await;
+        let ada = cloud.make(&admin, "users", "user", json!({ "name": "ada", "password": PASSWORD })).await;
+        let bob = cloud.make(&admin, "users", "user", json!({ "name": "bob" })).await;
+        cloud.grant(&admin, &format!("projects/{project}/users/{ada}"), "member").await;
+        let token =
+            cloud.login("ada", PASSWORD, json!({ "project": { "id": project } })).await.token.unwrap();
+        let credentials = format!("users/{ada}/application_credentials");
+        let plain = cloud.make(&token, &credentials, "application_credential", json!({ "name": "c" })).await;
+        let all = format!("/v3/users/{ada}/OS-OAUTH1/access_tokens");
+        assert_eq!(cloud.get(&all, &token).await.body["access_tokens"], json!([]));
+
+        let robot = consumer(&cloud, &admin).await;
+        let request =
+            post(&cloud, "/v3/OS-OAUTH1/request_token", (&robot, &Pair::default()), ("", &project)).await;
+        let request = granted(&request);
+        let authorize = format!("/v3/OS-OAUTH1/authorize/{}", request.0);
+        let verifier =
+            cloud.ask(Method::PUT, &authorize, &token, json!({ "roles": [{ "name": "reader" }] })).await;
+        let verifier = verifier.body["token"]["oauth_verifier"].as_str().unwrap();
+        let access =
+            granted(&post(&cloud, "/v3/OS-OAUTH1/access_token", (&robot, &request), (verifier, "")).await);
+        let program = post(&cloud, "/v3/auth/tokens", (&robot, &access), ("", "")).await.token.unwrap();
+
+        let one = format!("{all}/{}", access.0);
+        let shown = cloud.get(&one, &token).await.body["access_token"].clone();
+        assert_eq!(cloud.get(&all, &token).await.body["access_tokens"], json!([shown]));
+        let owners =
+            ["consumer_id", "project_id", "authorizing_user_id"].map(|field| shown[field].as_str().unwrap());
+        assert_eq!(owners, [robot.0.as_str(), project.as_str(), ada.as_str()]);
+        assert!(!shown.to_string().contains(&access.1));
+        let roles = cloud.get(&format!("{one}/roles"), &token).await.body;
+        let role = format!("{one}/roles/{}", roles["roles"][0]["id"].as_str().unwrap());
+        assert_eq!(cloud.get(&role, &token).await.body["role"]["name"], "reader");
+        for path in [format!("{one}/roles/other"), format!("{all}/{plain}"), one.replace(&ada, &bob)] {
+            assert_eq!(cloud.get(&path, &admin).await.status, StatusCode::NOT_FOUND, "{path}");
+        }
+
+        assert_eq!(
+            cloud.ask(Method::DELETE, &one, &program, Value::Null).await.status,
+            StatusCode::FORBIDDEN
+        );
+        assert_eq!(cloud.ask(Method::DELETE, &one, &token, Value::Null).await.status, StatusCode::NO_CONTENT);
+        assert_eq!(cloud.get("/v3/auth/projects", &program).await.status, StatusCode::UNAUTHORIZED);
+        assert_eq!(cloud.get(&all, &token).await.body["access_tokens"], json!([]));
+    })
+    .await;
+}

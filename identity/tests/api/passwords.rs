@@ -2,7 +2,9 @@
 
 use http::{Method, StatusCode};
 use kodiak_identity::{PasswordPolicy, Settings};
+use kodiak_service::db::execute;
 use kodiak_service::testing::on_each_database;
+use kodiak_service::values;
 use serde_json::{Value, json};
 
 use crate::cloud::{Answer, Cloud, PASSWORD};
@@ -137,6 +139,22 @@ async fn who_needs_two_factors_does_not_get_in_with_one() {
             cloud.ask(Method::PATCH, &format!("/v3/users/{user}"), &admin, change).await;
             assert_eq!(cloud.login("u", PASSWORD, Value::Null).await.status, StatusCode::CREATED);
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn enabling_an_inactive_user_readmits_them() {
+    on_each_cloud(PasswordPolicy { inactive_days: 1, ..Default::default() }, async |cloud| {
+        let admin = cloud.admin().await;
+        let user = cloud.make(&admin, "users", "user", json!({ "name": "u", "password": PASSWORD })).await;
+        let mut db = cloud.db.write().await.unwrap();
+        execute(&mut db, "UPDATE logins SET active_at = 1 WHERE user_id = $1", values![user]).await.unwrap();
+        db.commit().await.unwrap();
+        assert_eq!(cloud.login("u", PASSWORD, Value::Null).await.status, StatusCode::UNAUTHORIZED);
+        let enable = json!({ "user": { "enabled": true } });
+        cloud.ask(Method::PATCH, &format!("/v3/users/{user}"), &admin, enable).await;
+        assert_eq!(cloud.login("u", PASSWORD, Value::Null).await.status, StatusCode::CREATED);
     })
     .await;
 }

@@ -18,13 +18,17 @@ const OPEN: [&str; 9] = [
     "POST /v3/users/{id}/password",
 ];
 /// For everybody who is logged in. Whatever is added here says something to all users of the cloud.
-const FOR_ALL: [&str; 16] = [
+const FOR_ALL: [&str; 18] = [
     "GET /v3/auth/catalog",
     "GET /v3/auth/projects",
     "GET /v3/auth/domains",
     "GET /v3/auth/system",
+    // That of their token.
+    "GET /v3/domains",
     "GET /v3/roles",
     "GET /v3/roles/{id}",
+    // Those within their token's domain.
+    "GET /v3/role_assignments",
     "GET /v3/regions",
     "GET /v3/regions/{id}",
     "GET /v3/registered_limits",
@@ -59,7 +63,7 @@ async fn path(cloud: &Cloud, admin: &str, route: &Route, made: &[(&str, String)]
     for (name, id) in made {
         path = path.replace(name, id);
     }
-    if !path.contains('{') {
+    if !path.contains('{') && plural != "roles" {
         path.push_str("?domain_id=default");
     }
     for (name, plural, filter) in [

@@ -14,7 +14,8 @@ This page lists the roles that can call each route under the default policy.
 - Empty cell: Denied.
 
 An administrator has the `admin` role and a token scoped to the system or to the `admin` project.
-Each other column names a role and, below it, the token's scope.
+Each other column names a role and, below it, the token's scope. A column includes the roles that its role implies.
+[Domains](identity.md#domains) describes further limits on domain-scoped tokens.
 
 `identity/tests/api/routes.rs` calls every route as an unauthorized user.
 This page is generated from the routes and `identity/src/policy.toml`, and a test fails if it is out of date. To regenerate it:
@@ -29,7 +30,7 @@ KODIAK_WRITE_DOCS=1 cargo test -p kodiak-identity --test api table::
 fn the_table_of_rights_is_true() {
     let domain = || Scope::Domain(Named { id: "d".into(), name: "d".into() });
     let project = || Scope::Project { project: Owned::default(), is_admin_project: false };
-    let askers = [
+    let mut askers = [
         ("administrator", somebody("admin", Scope::System)),
         ("reader<br>system", somebody("reader", Scope::System)),
         ("service<br>project", somebody("service", project())),
@@ -38,6 +39,11 @@ fn the_table_of_rights_is_true() {
         ("reader<br>domain", somebody("reader", domain())),
         ("member<br>project", somebody("member", project())),
     ];
+    for (_, asker) in &mut askers {
+        let held = asker.roles[0].name.clone();
+        let implied = ["admin", "manager", "member", "reader"].into_iter().skip_while(|role| *role != held);
+        asker.roles.extend(implied.map(|role| Named { id: role.into(), name: role.into() }));
+    }
     let policy = kodiak_identity::policy(&Default::default()).unwrap();
     let table = rights(kodiak_identity::routes().table(), &policy, &askers);
     check_document(FILE, &format!("{HEAD}{table}"));
