@@ -8,17 +8,24 @@ use crate::context::AUTH_TOKEN;
 use crate::routes::Route;
 
 /// What calls may be answered with beside what they are for, and when.
-const REFUSALS: [(&str, &str); 10] = [
+const REFUSALS: [(&str, &str); 17] = [
     ("400", "The request is invalid."),
     ("401", "The credentials are missing or invalid."),
     ("403", "The caller is not permitted to perform this action."),
     ("404", "The resource was not found."),
     ("405", "The method is not allowed for this path."),
+    ("406", "The requested microversion is not supported."),
     ("409", "The request conflicts with the current state of the resource."),
-    ("413", "The request body is too large."),
+    ("410", "The resource was deleted during the request."),
+    ("412", "A precondition of the request does not hold."),
+    ("413", "The request body is too large, or a quota is exceeded."),
+    ("415", "The media type or the content of the body is not supported."),
+    ("416", "The requested range is outside the data."),
     ("422", "The Idempotency-Key was already used for a different request."),
     ("429", "Too many requests."),
+    ("501", "The operation is not implemented."),
     ("503", "The service is overloaded or a dependency is unavailable."),
+    ("507", "The service has no free space."),
 ];
 
 /// The document of a service with these routes.
@@ -34,24 +41,44 @@ pub fn document(title: &str, version: &str, routes: &[Route]) -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": { "token": { "type": "apiKey", "in": "header", "name": AUTH_TOKEN } },
-            "schemas": {
-                "Error": {
-                    "type": "object",
-                    "required": ["error"],
-                    // OAuth 2.0 has a word there.
-                    "properties": { "error": {
-                        "type": ["object", "string"],
-                        "required": ["code", "message", "title"],
-                        "properties": {
-                            "code": { "type": "integer" },
-                            "message": { "type": "string" },
-                            "title": { "type": "string" },
-                        },
-                    } },
-                },
-            },
+            "schemas": { "Error": error_schema() },
         },
     })
+}
+
+/// The error formats in [`crate::error`].
+fn error_schema() -> Value {
+    let (text, integer) = (json!({ "type": "string" }), json!({ "type": "integer" }));
+    let keystone = json!({
+        "title": "Identity and image",
+        "required": ["error"],
+        // OAuth 2.0 has a word there.
+        "properties": { "error": {
+            "type": ["object", "string"],
+            "required": ["code", "message", "title"],
+            "properties": { "code": integer, "message": text, "title": text },
+        } },
+    });
+    let cinder = json!({
+        "title": "Volume and compute",
+        "minProperties": 1,
+        "maxProperties": 1,
+        "additionalProperties": {
+            "type": "object",
+            "required": ["code", "message"],
+            "properties": { "code": integer, "message": text },
+        },
+    });
+    let neutron = json!({
+        "title": "Network",
+        "required": ["NeutronError"],
+        "properties": { "NeutronError": {
+            "type": "object",
+            "required": ["type", "message", "detail"],
+            "properties": { "type": text, "message": text, "detail": text },
+        } },
+    });
+    json!({ "type": "object", "anyOf": [keystone, cinder, neutron] })
 }
 
 fn operation(route: &Route) -> Value {
