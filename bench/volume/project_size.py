@@ -100,8 +100,8 @@ class Site:
         self.fill_images()
         self.fill_volumes()
         if postgres:
-            # Autovacuum would do this within a minute.
-            self.sql("ANALYZE")
+            # Autovacuum would do this within a minute. Each bulk insert left thousands of dead versions of the totals.
+            self.sql("VACUUM ANALYZE")
 
     def client(self, service: str, caller: str) -> Client:
         endpoint = self.cloud.endpoints[service]
