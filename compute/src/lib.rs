@@ -89,8 +89,10 @@ impl Compute {
         let routes = routes();
         let document = openapi::document("Compute", &api::versions::SERVED.most.to_string(), routes.table());
         let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let unseen = api::unseen::Unseen { compute: self.clone(), gate: gate.clone() };
         let router = Router::new()
             .fallback_service(routes.into_router(self.clone(), gate))
+            .layer(middleware::from_fn_with_state(unseen, api::unseen::hide))
             .layer(middleware::from_fn_with_state(api::versions::SERVED, negotiate))
             .layer(middleware::from_fn(api::call::normalize));
         Ok(framed(router, frame))

@@ -30,7 +30,7 @@ use crate::{Compute, store};
 const NOVA_VERSION: HeaderName = HeaderName::from_static("x-openstack-nova-api-version");
 const NOVA_REQUEST_ID: HeaderName = HeaderName::from_static("x-compute-request-id");
 /// The most entries of a page.
-const MAX_PAGE: i64 = 1000;
+pub const MAX_PAGE: i64 = 1000;
 
 /// The legacy API at `/v2` is the first microversion.
 fn upgrade_legacy(request: &mut Request) {
@@ -128,12 +128,44 @@ impl Call {
     }
 }
 
+pub fn unsupported_parameter(name: &str) -> Error {
+    Error::invalid(format!("The query parameter {name} is not supported. Remove it."))
+}
+
+/// The period in which the entries of a list last changed.
+pub struct Changes {
+    pub since: Option<Timestamp>,
+    pub before: Option<Timestamp>,
+}
+
 /// Query parameters and links.
 impl Call {
     /// A parameter without a value is true.
     pub fn flag(&self, name: &str) -> Result<Option<bool>> {
         let parse = |text: &str| if text.is_empty() { Some(true) } else { flag(&text.to_lowercase()) };
         self.parameter(name, "a boolean", parse)
+    }
+
+    /// Refuses a filter that is repeated with another value. From `strict` on, Nova refuses unknown ones too.
+    pub fn check_query(&self, strict: Microversion, known: &[&str]) -> Result<()> {
+        for (name, _) in self.query.pairs() {
+            if !known.contains(&name) && self.has(strict) {
+                return Err(unsupported_parameter(name));
+            }
+            if known.contains(&name) && !name.starts_with("sort_") {
+                self.query.one(name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The parameters `changes-since` and `changes-before`.
+    pub fn changes(&self) -> Result<Changes> {
+        let (since, before) = (self.time("changes-since")?, self.time("changes-before")?);
+        if since.zip(before).is_some_and(|(since, before)| since > before) {
+            return Err(Error::invalid("changes-since must not be later than changes-before."));
+        }
+        Ok(Changes { since, before })
     }
 
     pub fn count(&self, name: &str) -> Result<Option<i64>> {
@@ -185,6 +217,11 @@ impl Call {
     pub fn next_page(&self, length: usize, last: Option<&str>) -> Result<Option<String>> {
         let is_full = i64::try_from(length) == Ok(self.limit()?);
         Ok(last.filter(|_| is_full).map(|last| self.query.continued(last, length)))
+    }
+
+    /// Whether a full page links to the next. Before `paged` it does only if the service's own maximum has cut the list.
+    pub fn links_pages(&self, paged: Microversion) -> Result<bool> {
+        Ok(self.has(paged) || self.limit()? == MAX_PAGE)
     }
 
     /// `{"NAME": items, "NAME_links": […]}`.

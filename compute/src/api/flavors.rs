@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::call::Call;
-use super::fields::{Name, Reference};
+use super::fields::{Name, Reference, referenced};
 use super::versions::{FLAVOR_DESCRIPTION, FLAVOR_EXTRA_SPECS, UNIFORM_RESPONSES};
 use super::view::{Link, empty, wrap};
 use crate::model::flavor::Flavor;
@@ -128,17 +128,24 @@ async fn change(
 
 async fn list(compute: Compute, call: Call, detailed: bool) -> Result<Response> {
     call.permit()?;
+    let known = ["is_public", "limit", "marker", "minDisk", "minRam", "sort_dir", "sort_key"];
+    call.check_query(UNIFORM_RESPONSES, &known)?;
     let wants_all = call.query.get("is_public").is_some_and(|text| text.eq_ignore_ascii_case("none"));
     let is_public = if wants_all { None } else { Some(call.flag("is_public")?.unwrap_or(true)) };
     let visibility = match is_public {
         None if call.is_admin() => Visibility::All,
         Some(false) if call.is_admin() => Visibility::Private,
+        Some(false) => Visibility::SharedWith(call.project().unwrap_or_default()),
         _ => Visibility::AvailableTo(call.project().unwrap_or_default()),
     };
     let (min_memory_mib, min_root_gib) =
         (call.count("minRam")?.unwrap_or(0), call.count("minDisk")?.unwrap_or(0));
     let search = Search { visibility, min_memory_mib, min_root_gib };
-    let page = store::flavors::page(&mut *compute.db.read().await?, search, &call.query).await?;
+    let mut db = compute.db.read().await?;
+    if let Some(marker) = call.query.get("marker") {
+        referenced(visible(&mut db, &call, marker).await)?;
+    }
+    let page = store::flavors::page(&mut db, search, &call.query).await?;
     let views: Vec<FlavorView<'_>> = page.items.iter().map(|flavor| view(&call, flavor, detailed)).collect();
     call.list("flavors", views, page.next)
 }

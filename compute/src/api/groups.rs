@@ -10,9 +10,9 @@ use kodiak_service::fields::Whole;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 
-use super::call::Call;
+use super::call::{Call, MAX_PAGE};
 use super::fields::Name;
-use super::versions::{GROUP_OWNER, GROUP_RULES, SOFT_AFFINITY};
+use super::versions::{GROUP_OWNER, GROUP_RULES, SOFT_AFFINITY, UNIFORM_RESPONSES};
 use super::view::{empty, wrap};
 use crate::model::guest::ServerId;
 use crate::model::project::{GroupPolicy, ServerGroup};
@@ -70,16 +70,24 @@ async fn find(db: &mut Connection, call: &Call, id: &GroupId) -> Result<ServerGr
 
 async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {
     call.permit()?;
-    let wants_all = call.flag("all_projects")?.unwrap_or(false) && call.is_admin();
-    let project = if wants_all { None } else { Some(call.project()?) };
-    let offset = call.count("offset")?.unwrap_or(0);
+    call.check_query(UNIFORM_RESPONSES, &["all_projects", "limit", "marker", "offset"])?;
+    let project = match call.flag("all_projects")? {
+        Some(true) if call.is_admin() => None,
+        Some(true) => return Err(Error::Refused("Only administrators can use all_projects.".into())),
+        _ => Some(call.project()?),
+    };
+    // Nova has no marker here, but openstacksdk sends one after a page and fails if it gets that page again.
+    let (marker, limit) = (call.query.get("marker"), call.limit()?);
+    let offset = call.count("offset")?.filter(|_| marker.is_none()).unwrap_or(0);
     let mut db = compute.db.read().await?;
-    let groups = store::groups::list(&mut db, project, offset.saturating_add(call.limit()?)).await?;
+    let groups = store::groups::list(&mut db, project, marker, offset.saturating_add(limit)).await?;
     let mut views = Vec::new();
     for group in groups.into_iter().skip(usize::try_from(offset).unwrap_or(usize::MAX)) {
         views.push(view(&mut db, &call, group).await?);
     }
-    wrap("server_groups", views)
+    // Nova has no link either. Without one, a list that the maximum has cut would look complete.
+    let next = call.next_page(views.len(), views.last().map(|last| &*last.id))?;
+    call.list("server_groups", views, next.filter(|_| limit == MAX_PAGE))
 }
 
 async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<GroupId>) -> Result<Response> {

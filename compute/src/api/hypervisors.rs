@@ -171,6 +171,7 @@ fn matching(mut states: Vec<HostState>, pattern: &str) -> Result<Vec<HostState>>
 }
 
 async fn list(compute: Compute, call: Call, with_details: bool) -> Result<Response> {
+    call.check_query(SERVICE_UUID, &["hypervisor_hostname_pattern", "limit", "marker", "with_servers"])?;
     let mut states = states(&compute).await?;
     if let Some(pattern) = call.query.get("hypervisor_hostname_pattern") {
         states = matching(states, pattern)?;
@@ -182,7 +183,10 @@ async fn list(compute: Compute, call: Call, with_details: bool) -> Result<Respon
             ..=position.ok_or_else(|| Error::invalid(format!("The marker {marker} could not be found.")))?,
         );
     }
-    states.truncate(usize::try_from(call.limit()?).unwrap_or(usize::MAX));
+    // Clients of older microversions expect every host.
+    if call.has(HYPERVISOR_PAGES) || call.query.get("limit").is_some() {
+        states.truncate(usize::try_from(call.limit()?).unwrap_or(usize::MAX));
+    }
     let mut views = Vec::new();
     for state in &states {
         let mut view = if with_details { detailed(&call, state)? } else { brief(&call, state) };

@@ -17,7 +17,7 @@ use ssh_key::{LineEnding, PrivateKey, PublicKey, getrandom};
 
 use super::call::Call;
 use super::fields::Name;
-use super::versions::{KEYPAIR_PAGES, KEYPAIR_TYPE, KEYPAIRS_OF_USERS, NO_KEY_GENERATION};
+use super::versions::{KEYPAIR_PAGES, KEYPAIR_TYPE, KEYPAIRS_OF_USERS, NO_KEY_GENERATION, UNIFORM_RESPONSES};
 use super::view::{empty, time, wrap, wrap_as};
 use crate::model::KeypairId;
 use crate::model::project::{KeyKind, Keypair};
@@ -81,12 +81,13 @@ fn owner<'a>(call: &'a Call, named: Option<&'a str>) -> Result<&'a str> {
 }
 
 async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {
+    call.check_query(UNIFORM_RESPONSES, &["limit", "marker", "user_id"])?;
     let (user, marker) = (owner(&call, call.query.get("user_id"))?, call.query.get("marker"));
     let mut db = compute.db.read().await?;
     let keypairs = credentials::keypairs(&mut db, user, marker.unwrap_or_default(), call.limit()?).await?;
     let next = call.next_page(keypairs.len(), keypairs.last().map(|last| &*last.name))?;
     let entries: Vec<Entry<'_>> = keypairs.iter().map(|it| Entry { keypair: brief(&call, it) }).collect();
-    call.list("keypairs", entries, next.filter(|_| call.has(KEYPAIR_PAGES)))
+    call.list("keypairs", entries, call.links_pages(KEYPAIR_PAGES)?.then_some(next).flatten())
 }
 
 async fn show(State(compute): State<Compute>, call: Call, Path(name): Path<String>) -> Result<Response> {

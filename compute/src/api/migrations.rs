@@ -29,6 +29,21 @@ const FILTERS: [(&str, &str); 4] = [
     ("status", "status"),
 ];
 
+const PARAMETERS: [&str; 12] = [
+    "changes-before",
+    "changes-since",
+    "hidden",
+    "host",
+    "instance_uuid",
+    "limit",
+    "marker",
+    "migration_type",
+    "project_id",
+    "source_compute",
+    "status",
+    "user_id",
+];
+
 pub fn routes() -> Routes<Compute> {
     const ONE: &str = "/v2.1/servers/{id}/migrations/{migration}";
     Routes::new()
@@ -138,26 +153,22 @@ fn running_view<'a>(call: &Call, migration: &'a Migration) -> RunningView<'a> {
 }
 
 fn search(call: &Call) -> Result<Search<'_>> {
+    call.check_query(MIGRATION_PAGES, &PARAMETERS)?;
     let newer = [
-        ("limit", MIGRATION_PAGES),
-        ("marker", MIGRATION_PAGES),
         ("changes-since", MIGRATION_PAGES),
         ("changes-before", CHANGES_BEFORE),
         ("project_id", MIGRATION_OWNER),
         ("user_id", MIGRATION_OWNER),
     ];
     newer.into_iter().try_for_each(|(name, version)| call.accepts(version, name, &call.query.get(name)))?;
-    let (changed_since, changed_before) = (call.time("changes-since")?, call.time("changes-before")?);
-    if changed_since.zip(changed_before).is_some_and(|(since, before)| since > before) {
-        return Err(Error::invalid("changes-since must not be later than changes-before."));
-    }
+    let changes = call.changes()?;
     let filters = FILTERS.into_iter().chain([("project_id", "project_id"), ("user_id", "user_id")]);
     Ok(Search {
         equal: filters.filter_map(|(name, column)| Some((column, call.query.get(name)?))).collect(),
         host: call.query.get("host"),
         marker: call.query.get("marker"),
-        changed_since,
-        changed_before,
+        changed_since: changes.since,
+        changed_before: changes.before,
         limit: call.limit()?,
     })
 }
@@ -170,7 +181,7 @@ async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {
     }
     let next = call.next_page(migrations.len(), migrations.last().map(|last| &*last.id))?;
     let views: Vec<_> = migrations.iter().map(|migration| history_view(&call, migration)).collect();
-    call.list("migrations", views, next.filter(|_| call.has(MIGRATION_PAGES)))
+    call.list("migrations", views, call.links_pages(MIGRATION_PAGES)?.then_some(next).flatten())
 }
 
 async fn list_running(
@@ -249,6 +260,10 @@ async fn force_complete(
         return Err(Error::invalid("The only action of a migration is {\"force_complete\": null}."));
     }
     changeable(&mut edit, &path.migration, &[MigrationStatus::Running]).await?;
+    let source = edit.server.host.as_deref().unwrap_or_default();
+    if !store::hosts::state(&mut edit.db, source).await?.is_some_and(|state| state.service.is_up()) {
+        return Err(Error::Conflict(format!("The migration cannot be forced: its source {source} is down.")));
+    }
     compute.interrupt_host(&mut edit.db, &edit.server, &Command::ForceMigration)?;
     edit.save().await?;
     empty(StatusCode::ACCEPTED)

@@ -18,6 +18,7 @@ mod quotas;
 mod security_groups;
 mod servers;
 mod services;
+pub mod unseen;
 mod usage;
 pub mod versions;
 

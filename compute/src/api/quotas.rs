@@ -136,7 +136,7 @@ async fn set(compute: &Compute, project: &str, mut body: Attributes, name: &str)
     let NewLimits { force, limits, .. } = parameters(new)?;
     let mut db = compute.db.write().await?;
     for (name, Whole(limit)) in &limits {
-        QUOTAS.set(&mut db, project, name, Some(*limit)).await?;
+        QUOTAS.update(&mut db, project, name, *limit).await?;
     }
     let is_exceeded =
         |it: &Usage| limits.contains_key(&*it.name) && it.limit != UNLIMITED && it.limit < it.used;

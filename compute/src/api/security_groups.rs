@@ -136,7 +136,12 @@ async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {
     let networks = proxy(&compute, &call)?;
     let wants_all = call.flag("all_tenants")?.unwrap_or(false) && call.is_admin();
     let conditions = if wants_all { Vec::new() } else { vec![("project_id", call.project()?)] };
-    list_view(networks, &call, networks.list(call.acting(), &conditions).await?).await
+    let groups: Vec<SecurityGroup> = networks.list(call.acting(), &conditions).await?;
+    let count = |count: i64| usize::try_from(count).unwrap_or(usize::MAX);
+    let (offset, limit) =
+        (call.count("offset")?.unwrap_or(0), call.count("limit")?.filter(|limit| *limit > 0));
+    let groups = groups.into_iter().skip(count(offset)).take(limit.map_or(usize::MAX, count));
+    list_view(networks, &call, groups.collect()).await
 }
 
 async fn list_of_server(

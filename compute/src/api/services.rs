@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::Call;
 use super::fields::Name;
-use super::versions::{FORCED_DOWN, SERVICE_UUID};
+use super::versions::{FORCED_DOWN, SERVICE_UUID, UNIFORM_RESPONSES};
 use super::view::{time, wrap};
 use crate::model::host::{HostState, Role, Service};
 use crate::store::hosts;
@@ -94,6 +94,7 @@ fn view<'a>(call: &Call, service: &'a Service, states: &'a [HostState]) -> Servi
 }
 
 async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {
+    call.check_query(UNIFORM_RESPONSES, &["binary", "host"])?;
     let mut db = compute.db.read().await?;
     let (services, states) = (hosts::services(&mut db).await?, hosts::states(&mut db).await?);
     let is_wanted = |name: &str, value: &str| call.query.get(name).is_none_or(|wanted| wanted == value);

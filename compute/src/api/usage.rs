@@ -1,7 +1,5 @@
 //! `/os-simple-tenant-usage`: the hours that servers have existed, weighted by their current flavors.
 
-use std::collections::BTreeMap;
-
 use axum::extract::{Path, State};
 use axum::response::Response;
 use kodiak_service::call::of;
@@ -11,7 +9,7 @@ use kodiak_service::{Error, Result, Routes};
 use serde::Serialize;
 
 use super::call::Call;
-use super::versions::USAGE_PAGES;
+use super::versions::{UNIFORM_RESPONSES, USAGE_PAGES};
 use super::view::{time, wrap};
 use crate::model::guest::ServerId;
 use crate::model::server::Server;
@@ -82,42 +80,60 @@ fn server_usage(server: Server, period: Period) -> ServerUsage {
     }
 }
 
-/// The usage of one page of servers, by project.
+/// Adds a server to the last total, or to a new one if it is of the next project.
+fn add(totals: &mut Vec<ProjectUsage>, usage: ServerUsage, period: Period, detailed: bool) {
+    let mut total =
+        totals.pop_if(|total| total.tenant_id == usage.tenant_id).unwrap_or_else(|| ProjectUsage {
+            tenant_id: usage.tenant_id.clone(),
+            start: time(period.start),
+            stop: time(period.stop),
+            ..ProjectUsage::default()
+        });
+    total.total_hours += usage.hours;
+    total.total_vcpus_usage += usage.hours * usage.vcpus as f64;
+    total.total_memory_mb_usage += usage.hours * usage.memory_mb as f64;
+    total.total_local_gb_usage += usage.hours * usage.local_gb as f64;
+    if detailed {
+        total.server_usages.get_or_insert_default().push(usage);
+    }
+    totals.push(total);
+}
+
+/// The usage of one page of servers, by project. Microversions without pages get every server.
+///
+/// Servers are ordered by project, because clients take the last server of the last project as the next marker.
 async fn report(
     compute: &Compute,
     call: &Call,
     project: Option<String>,
     detailed: bool,
 ) -> Result<Page<ProjectUsage>> {
+    call.check_query(UNIFORM_RESPONSES, &["detailed", "end", "limit", "marker", "start"])?;
     let now = Timestamp::now();
     let (start, end) = (call.time("start")?.unwrap_or(now), call.time("end")?.unwrap_or(now));
     if start > end {
         return Err(Error::invalid("Invalid start time. The start time cannot occur after the end time."));
     }
     let period = Period { start, stop: end.min(now) };
+    let order = project.is_none().then_some(("sort_key", "project_id"));
+    let order: Vec<_> = order.into_iter().chain([("sort_key", "created_at"), ("sort_dir", "asc")]).collect();
     let search =
         Search { project, ran_after: Some(start), ran_before: Some(period.stop), ..Search::default() };
-    let paging = call.query.pairs().filter(|(name, _)| matches!(*name, "limit" | "marker"));
-    let paging = Query::new(paging.map(|(name, value)| (name.into(), value.into())).collect());
-    let page = store::search::page(&mut *compute.db.read().await?, &search, &paging).await?;
-    let next = page.next.and(page.items.last()).map(|last| call.query.continued(&last.id, page.items.len()));
-    let mut projects: BTreeMap<String, ProjectUsage> = BTreeMap::new();
-    for usage in page.items.into_iter().map(|server| server_usage(server, period)) {
-        let total = projects.entry(usage.tenant_id.clone()).or_insert_with_key(|project| ProjectUsage {
-            tenant_id: project.clone(),
-            start: time(period.start),
-            stop: time(period.stop),
-            ..ProjectUsage::default()
-        });
-        total.total_hours += usage.hours;
-        total.total_vcpus_usage += usage.hours * usage.vcpus as f64;
-        total.total_memory_mb_usage += usage.hours * usage.memory_mb as f64;
-        total.total_local_gb_usage += usage.hours * usage.local_gb as f64;
-        if detailed {
-            total.server_usages.get_or_insert_default().push(usage);
+    let (mut totals, mut marker) = (Vec::new(), call.query.get("marker").map(ToOwned::to_owned));
+    loop {
+        let paging = [("limit", call.query.get("limit")), ("marker", marker.as_deref())];
+        let paging = paging.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(order.clone());
+        let paging = Query::new(paging.map(|(name, value)| (name.into(), value.into())).collect());
+        let page = store::search::page(&mut *compute.db.read().await?, &search, &paging).await?;
+        marker = page.next.and(page.items.last()).map(|last| last.id.to_string());
+        let next = marker.as_ref().map(|marker| call.query.continued(marker, page.items.len()));
+        for server in page.items {
+            add(&mut totals, server_usage(server, period), period, detailed);
+        }
+        if next.is_none() || call.has(USAGE_PAGES) {
+            return Ok(Page { items: totals, next });
         }
     }
-    Ok(Page { items: projects.into_values().collect(), next: next.filter(|_| call.has(USAGE_PAGES)) })
 }
 
 async fn list(State(compute): State<Compute>, call: Call) -> Result<Response> {

@@ -127,9 +127,20 @@ impl Networks {
         acting: Acting<'_>,
         conditions: &[Condition<'_>],
     ) -> Result<Vec<R>> {
-        let request = self.request::<R>(acting, Method::GET, None);
-        let request = conditions.iter().fold(request, |request, (name, value)| request.query(name, *value));
-        unwrap(request, &format!("{}s", R::NAME)).await
+        let (collection, mut all, mut marker) = (format!("{}s", R::NAME), Vec::new(), None::<String>);
+        loop {
+            let request = self.request::<R>(acting, Method::GET, None);
+            let conditions = conditions.iter().copied().chain(marker.as_deref().map(|id| ("marker", id)));
+            let request = conditions.fold(request, |request, (name, value)| request.query(name, value));
+            let body: Value = request.receive().await?;
+            let (page, links) = (&body[&collection], body[format!("{collection}_links")].as_array());
+            all.extend(Vec::<R>::deserialize(page).map_err(Error::internal)?);
+            let is_cut = links.is_some_and(|links| links.iter().any(|link| link["rel"] == "next"));
+            marker = page.as_array().and_then(|page| page.last()?["id"].as_str()).map(ToOwned::to_owned);
+            if !is_cut || marker.is_none() {
+                return Ok(all);
+            }
+        }
     }
 
     /// The resources of any project in which `field` has one of these values.
@@ -181,7 +192,13 @@ impl Networks {
         project: &str,
         name: &str,
     ) -> Result<SecurityGroup> {
-        let groups: Vec<SecurityGroup> = self.list(acting, &[("project_id", project)]).await?;
+        let mut groups: Vec<SecurityGroup> = Vec::new();
+        if uuid::Uuid::try_parse(name).is_ok() {
+            groups = self.list(acting, &[("project_id", project), ("id", name)]).await?;
+        }
+        if groups.is_empty() {
+            groups = self.list(acting, &[("project_id", project), ("name", name)]).await?;
+        }
         let mut matches = groups.into_iter().filter(|group| group.id == name || group.name == name);
         match (matches.next(), matches.next()) {
             (Some(group), None) => Ok(group),

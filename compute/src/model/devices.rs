@@ -48,6 +48,9 @@ pub struct VolumeMapping {
     /// The volume has grown. The guest sees that only through a new connection, made when it next starts.
     pub extended: bool,
     pub delete_on_termination: bool,
+    /// A root volume from a snapshot. The image properties of a snapshot are known only once a volume is created of it.
+    #[serde(default)]
+    pub has_snapshot_properties: bool,
     pub tag: Option<String>,
 }
 
@@ -64,6 +67,7 @@ impl VolumeMapping {
             unplugged: false,
             extended: false,
             delete_on_termination: false,
+            has_snapshot_properties: false,
             tag: None,
         }
     }

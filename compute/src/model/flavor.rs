@@ -1,14 +1,10 @@
 //! Flavors: the sizes that servers come in.
 
 use kodiak_service::db::Stored;
-use kodiak_service::{Error, Result, record};
+use kodiak_service::record;
 use serde::{Deserialize, Serialize};
 
 use super::{FlavorId, Metadata};
-
-/// Prefixes of extra specs that promise something no host provides.
-const UNSUPPORTED_SPECS: [&str; 8] =
-    ["accel:", "hw:mem_", "hw:numa_", "os:secure_boot", "pci_passthrough:", "quota:", "resources", "trait"];
 
 record! {
     /// A server keeps a copy of its flavor, which can then be changed or deleted.
@@ -36,20 +32,5 @@ record! {
 impl Flavor {
     pub fn is_available_to(&self, project: &str) -> bool {
         self.is_public || self.projects.iter().any(|allowed| allowed == project)
-    }
-
-    /// Refuses a flavor whose extra specs a server would not get.
-    pub fn check_supported(&self) -> Result<()> {
-        let unsupported = self.extra_specs.iter().find(|(key, value)| {
-            UNSUPPORTED_SPECS.iter().any(|prefix| key.starts_with(prefix))
-                || (*key == "hw:cpu_policy" && *value != "shared")
-        });
-        match unsupported {
-            Some((key, _)) => Err(Error::invalid(format!(
-                "Flavor {} has the extra spec {key}, which is not supported. Choose another flavor.",
-                self.name
-            ))),
-            None => Ok(()),
-        }
     }
 }

@@ -10,6 +10,7 @@ pub mod migration;
 pub mod move_plan;
 pub mod plan;
 pub mod project;
+pub mod requirements;
 pub mod server;
 pub mod state;
 

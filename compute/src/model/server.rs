@@ -92,6 +92,9 @@ pub struct Details {
     /// Counts the replacements of the local disks.
     pub generation: i64,
     pub rescue: Option<BaseImage>,
+    /// The properties of the rescue image, if it is not the server's own. They choose the hardware during the rescue.
+    #[serde(default)]
+    pub rescue_properties: Option<Metadata>,
     /// The snapshot of a shelved server, which is deleted when it is no longer shelved.
     pub shelved_image: Option<ImageId>,
     /// The properties of the boot image, which snapshots inherit.
@@ -165,6 +168,7 @@ impl Details {
             root: None,
             generation: 0,
             rescue: None,
+            rescue_properties: None,
             shelved_image: None,
             image_properties: Metadata::new(),
             ephemeral_device: None,
@@ -336,7 +340,9 @@ impl Server {
     pub fn guest(&self, with_config_drive: bool) -> Guest {
         let details = &self.details;
         let (size, generation) = (details.root_size(&details.flavor), details.generation);
-        let hardware = details.image_properties.iter().filter(|(name, _)| name.starts_with("hw_"));
+        let properties = details.rescue.as_ref().and(details.rescue_properties.as_ref());
+        let properties = properties.unwrap_or(&details.image_properties);
+        let hardware = properties.iter().filter(|(name, _)| name.starts_with("hw_"));
         let config_drive = || {
             let files = instance_data::files(self).into_iter();
             files.map(|(name, data)| (format!("openstack/latest/{name}"), STANDARD.encode(data))).collect()

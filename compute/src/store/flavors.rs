@@ -26,6 +26,8 @@ pub enum Visibility<'a> {
     Private,
     /// The public ones and those that this project has access to.
     AvailableTo(&'a str),
+    /// The private ones that this project has access to.
+    SharedWith(&'a str),
 }
 
 pub struct Search<'a> {
@@ -37,16 +39,20 @@ pub struct Search<'a> {
 pub async fn page(db: &mut Connection, search: Search<'_>, query: &Query) -> Result<Page<Flavor>> {
     let sizes = values![search.min_memory_mib, search.min_root_gib];
     let select = Select::<Flavor>::new().and("memory_mib >= ? AND root_gib >= ?", sizes);
+    let quoted = |project: &str| values![serde_json::Value::from(project).to_string()];
     let select = match search.visibility {
         Visibility::All => select,
         Visibility::Private => select.equal("is_public", false),
         Visibility::AvailableTo(project) => {
-            let quoted = serde_json::Value::from(project).to_string();
-            select.and("is_public = 1 OR REPLACE(projects, ?, '') <> projects", values![quoted])
+            select.and("is_public = 1 OR REPLACE(projects, ?, '') <> projects", quoted(project))
+        }
+        Visibility::SharedWith(project) => {
+            select.and("is_public = 0 AND REPLACE(projects, ?, '') <> projects", quoted(project))
         }
     };
     let manner = Manner { key: Some("flavorid"), down: query.get("sort_dir") == Some("desc"), ..PAGES };
-    let paging = query.pairs().filter(|(name, _)| *name != "is_public");
+    let paging =
+        query.pairs().filter(|(name, _)| matches!(*name, "limit" | "marker" | "sort_key" | "sort_dir"));
     let paging = Query::new(paging.map(|(name, value)| (name.into(), value.into())).collect());
     let Page { items, next } = paging.page_as(manner, select, SORT_KEYS, db).await?;
     let next = next.and(items.last()).map(|last| query.continued(&last.id, items.len()));

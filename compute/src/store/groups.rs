@@ -1,7 +1,7 @@
 //! Server groups and their members.
 
 use kodiak_service::db::{Connection, Record, Select, Write, execute, rows};
-use kodiak_service::{Result, values};
+use kodiak_service::{Error, Result, values};
 
 use crate::model::GroupId;
 use crate::model::guest::ServerId;
@@ -14,9 +14,21 @@ pub struct Member {
     pub other_host: Option<String>,
 }
 
-/// The oldest groups of one project, or of all.
-pub async fn list(db: &mut Connection, project: Option<&str>, limit: i64) -> Result<Vec<ServerGroup>> {
-    let select = project.map_or_else(Select::new, |project| Select::new().equal("project_id", project));
+/// The oldest groups of one project, or of all, that follow the group `marker`.
+pub async fn list(
+    db: &mut Connection,
+    project: Option<&str>,
+    marker: Option<&str>,
+    limit: i64,
+) -> Result<Vec<ServerGroup>> {
+    let mut select =
+        project.map_or_else(Select::<ServerGroup>::new, |project| Select::new().equal("project_id", project));
+    if let Some(marker) = marker {
+        let last = select.clone().equal("id", marker).first(db).await?;
+        let last = last.ok_or_else(|| Error::invalid(format!("The marker {marker} could not be found.")))?;
+        let after = values![last.created_at, last.created_at, last.id];
+        select = select.and("created_at >= ? AND (created_at > ? OR id > ?)", after);
+    }
     Ok(select.order("created_at, id".into()).limit(limit).all(db).await?)
 }
 

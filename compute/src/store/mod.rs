@@ -6,6 +6,7 @@ pub mod credentials;
 pub mod flavors;
 pub mod groups;
 pub mod hosts;
+pub mod key_check;
 pub mod migrations;
 pub mod quotas;
 pub mod search;
@@ -20,6 +21,8 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
     Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
     Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
+    Migration { version: 5, sql: include_str!("../../migrations/0005.sql") },
+    Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
 ];
 
 /// Nova's lists: the newest first, at most 1,000 a page.

@@ -13,19 +13,17 @@ pub const QUOTAS: Quotas = Quotas {
         Resource {
             name: "instances",
             limit: 10,
-            used: "SELECT COUNT(*) AS used FROM compute_servers WHERE project_id = $1 AND deleted = 0",
+            used: "SELECT instances AS used FROM compute_usage WHERE project_id = $1",
         },
         Resource {
             name: "cores",
             limit: 20,
-            used: "SELECT CAST(COALESCE(SUM(vcpus), 0) AS BIGINT) AS used FROM compute_servers
-                WHERE project_id = $1 AND deleted = 0",
+            used: "SELECT cores AS used FROM compute_usage WHERE project_id = $1",
         },
         Resource {
             name: "ram",
             limit: 51_200,
-            used: "SELECT CAST(COALESCE(SUM(memory_mib), 0) AS BIGINT) AS used FROM compute_servers
-                WHERE project_id = $1 AND deleted = 0",
+            used: "SELECT ram AS used FROM compute_usage WHERE project_id = $1",
         },
         Resource {
             name: "server_groups",

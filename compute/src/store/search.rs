@@ -1,9 +1,9 @@
 //! Lists of servers.
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Select, Value};
+use kodiak_service::db::{Connection, Record, Select, Value};
 use kodiak_service::page::{Filter, Manner, Page, Query};
-use kodiak_service::{Result, values};
+use kodiak_service::{Error, Result, values};
 
 use super::PAGES;
 use crate::model::server::Server;
@@ -18,7 +18,6 @@ const SORT_KEYS: &[Filter] = &[
     Filter::text("image_ref").column("image_id"),
     Filter::text("key_name"),
     Filter::text("node").column("host"),
-    Filter::text("power_state"),
     Filter::text("project_id"),
     Filter::text("task_state"),
     Filter::text("user_id"),
@@ -34,12 +33,13 @@ const SORT_KEYS: &[Filter] = &[
 ];
 
 /// The query parameters that ask for one value of a text column.
-const EXACT: [(&str, &str); 11] = [
+const EXACT: [(&str, &str); 12] = [
     ("availability_zone", "zone"),
     ("flavor", "flavor_id"),
     ("host", "host"),
     ("hostname", "hostname"),
     ("image", "image_id"),
+    ("image_ref", "image_id"),
     ("key_name", "key_name"),
     ("node", "host"),
     ("reservation_id", "reservation_id"),
@@ -48,7 +48,7 @@ const EXACT: [(&str, &str); 11] = [
     ("vm_state", "vm_state"),
 ];
 
-/// Whether [`page`] reads this query parameter itself.
+/// Whether a [`Scan`] reads this query parameter itself.
 pub fn handles(parameter: &str) -> bool {
     EXACT.iter().any(|(name, _)| *name == parameter) || is_paging(parameter) || parameter == "uuid"
 }
@@ -60,7 +60,7 @@ fn is_paging(parameter: &str) -> bool {
 /// A condition that SQL cannot express on both databases.
 pub type Predicate = Box<dyn Fn(&Server) -> bool + Send + Sync>;
 
-/// The conditions of a list, other than those that [`page`] takes from the query.
+/// The conditions of a list, other than those that a [`Scan`] takes from the query.
 #[derive(Default)]
 pub struct Search {
     pub project: Option<String>,
@@ -116,35 +116,65 @@ fn paging(query: &Query, replaced: &[(&str, &str)]) -> Query {
     )
 }
 
-/// One page. With predicates it reads on in batches until the page is full.
-pub async fn page(db: &mut Connection, search: &Search, query: &Query) -> Result<Page<Server>> {
-    let limit = query.get("limit").and_then(|limit| limit.parse().ok()).unwrap_or(PAGES.most).min(PAGES.most);
-    let manner = match query.get("sort_dir") {
-        Some("asc") => Manner { down: false, ..PAGES },
-        _ => PAGES,
-    };
-    let (mut items, mut window) = (Vec::new(), paging(query, &[]));
-    loop {
-        let batch = window.page_as(manner, search.select(query), SORT_KEYS, db).await?;
-        let last = batch.next.and(batch.items.last().map(|server| server.id.clone()));
-        items.extend(
-            batch.items.into_iter().filter(|server| search.predicates.iter().all(|holds| holds(server))),
-        );
-        match last {
-            Some(last) if items.len() < limit => {
-                window = paging(query, &[("marker", &last), ("limit", "200")])
-            }
-            _ => break,
+/// Reads batches of servers until a page is full. The caller may remove servers from a batch before it keeps it.
+pub struct Scan<'a> {
+    search: &'a Search,
+    query: &'a Query,
+    limit: usize,
+    /// The paging parameters of the next batch, unless the list has ended.
+    window: Option<Query>,
+    items: Vec<Server>,
+}
+
+impl<'a> Scan<'a> {
+    pub async fn begin(db: &mut Connection, search: &'a Search, query: &'a Query) -> Result<Scan<'a>> {
+        // The position of another project's server would show that it exists, and what it is sorted by.
+        if let (Some(marker), Some(project)) = (query.get("marker"), &search.project)
+            && Server::get(db, marker).await?.is_none_or(|server| server.project_id != *project)
+        {
+            return Err(Error::invalid(format!("The marker {marker} could not be found.")));
         }
+        let limit =
+            query.get("limit").and_then(|limit| limit.parse().ok()).unwrap_or(PAGES.most).min(PAGES.most);
+        Ok(Scan { search, query, limit, window: Some(paging(query, &[])), items: Vec::new() })
     }
-    items.truncate(limit);
-    let next = items.last().filter(|_| items.len() == limit).map(|last| query.continued(&last.id, limit));
-    Ok(Page { items, next })
+
+    /// The next servers that pass the search, or `None` if the page is complete.
+    pub async fn read(&mut self, db: &mut Connection) -> Result<Option<Vec<Server>>> {
+        let is_full = !self.items.is_empty() && self.items.len() >= self.limit;
+        let Some(window) = self.window.take().filter(|_| !is_full) else { return Ok(None) };
+        let manner = Manner { down: self.query.get("sort_dir") != Some("asc"), ..PAGES };
+        let Page { mut items, next } =
+            window.page_as(manner, self.search.select(self.query), SORT_KEYS, db).await?;
+        let last = next.and(items.last());
+        self.window = last.map(|last| paging(self.query, &[("marker", &last.id), ("limit", "200")]));
+        items.retain(|server| self.search.predicates.iter().all(|holds| holds(server)));
+        Ok(Some(items))
+    }
+
+    pub fn keep(&mut self, servers: Vec<Server>) {
+        self.items.extend(servers);
+    }
+
+    pub fn page(self) -> Page<Server> {
+        let Scan { query, limit, mut items, .. } = self;
+        items.truncate(limit);
+        let next = items.last().filter(|_| items.len() == limit).map(|last| query.continued(&last.id, limit));
+        Page { items, next }
+    }
+}
+
+/// One page of the servers that pass the search.
+pub async fn page(db: &mut Connection, search: &Search, query: &Query) -> Result<Page<Server>> {
+    let mut scan = Scan::begin(db, search, query).await?;
+    while let Some(servers) = scan.read(db).await? {
+        scan.keep(servers);
+    }
+    Ok(scan.page())
 }
 
 #[cfg(test)]
 mod tests {
-    use kodiak_service::db::Record;
     use kodiak_service::testing::on_each_database;
 
     use super::*;
@@ -161,8 +191,8 @@ mod tests {
             let marker = Server::new("p", "u", "marker", Details::new(flavor));
             marker.insert(&mut db).await.unwrap();
             let query = Query::new(vec![("marker".into(), marker.id.to_string())]);
-            for project in [Some("p".to_owned()), None] {
-                let search = Search { project, deleted: Some(false), ..Search::default() };
+            for (project, deleted) in [(Some("p"), Some(false)), (None, Some(false)), (Some("p"), None)] {
+                let search = Search { project: project.map(String::from), deleted, ..Search::default() };
                 let select = query.ordered(PAGES, search.select(&query), SORT_KEYS, &mut db).await.unwrap();
                 let plan = select.limit(100).plan(&database).await.unwrap();
                 let seeks = plan.contains("created_at<") || plan.contains("created_at <=");

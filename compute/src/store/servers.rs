@@ -1,4 +1,4 @@
-//! Servers, and the host counters that follow them.
+//! Servers, and the counters of hosts and projects that follow them.
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, Write, execute, rows};
@@ -17,12 +17,15 @@ pub async fn get(db: &mut Connection, id: &ServerId) -> Result<Server> {
 
 pub async fn insert(db: &mut Write, server: &mut Server) -> Result<()> {
     server.derive();
+    count_usage(db, server, Usage::default()).await?;
     server.insert(db).await
 }
 
 /// Stores a server that was read in this transaction, and moves its claim if its host or size has changed.
 pub async fn save(db: &mut Write, server: &mut Server) -> Result<()> {
+    let counted = Usage::of(server);
     server.derive();
+    count_usage(db, server, counted).await?;
     server.updated_at = Timestamp::now();
     let claim = server.claim();
     if claim != server.details.claim {
@@ -37,6 +40,41 @@ pub async fn save(db: &mut Write, server: &mut Server) -> Result<()> {
         server.details.other_claim = other;
     }
     server.update(db).await.map(drop)
+}
+
+/// What a server counts against its project's quotas, by its derived columns.
+#[derive(Clone, Copy, PartialEq, Default)]
+struct Usage {
+    instances: i64,
+    cores: i64,
+    ram: i64,
+}
+
+impl Usage {
+    fn of(server: &Server) -> Usage {
+        match server.deleted {
+            true => Usage::default(),
+            false => Usage { instances: 1, cores: server.vcpus, ram: server.memory_mib },
+        }
+    }
+}
+
+async fn count_usage(db: &mut Write, server: &Server, counted: Usage) -> Result<()> {
+    let now = Usage::of(server);
+    if now == counted {
+        return Ok(());
+    }
+    let sql = "INSERT INTO compute_usage (project_id, instances, cores, ram) VALUES ($1, $2, $3, $4)
+        ON CONFLICT (project_id) DO UPDATE SET instances = compute_usage.instances + excluded.instances,
+            cores = compute_usage.cores + excluded.cores, ram = compute_usage.ram + excluded.ram";
+    let change = values![
+        server.project_id,
+        now.instances - counted.instances,
+        now.cores - counted.cores,
+        now.ram - counted.ram
+    ];
+    execute(db, sql, change).await?;
+    Ok(())
 }
 
 async fn count(db: &mut Write, claim: Option<&Claim>, sign: i64) -> Result<()> {
@@ -92,4 +130,38 @@ pub async fn purge(db: &mut Write, time: Timestamp) -> Result<()> {
     let sql = "DELETE FROM compute_servers WHERE deleted = 1 AND created_at < $1 AND terminated_at < $1";
     execute(db, sql, values![time]).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_service::testing::on_each_database;
+
+    use super::*;
+    use crate::model::flavor::Flavor;
+    use crate::model::server::Details;
+    use crate::store::MIGRATIONS;
+
+    #[tokio::test]
+    async fn the_usage_of_servers_from_before_the_counters_is_counted() {
+        on_each_database(async |database| {
+            database.migrate("compute", &MIGRATIONS[..4]).await.unwrap();
+            let mut db = database.write().await.unwrap();
+            let flavor = Flavor::get(&mut db, "3").await.unwrap().unwrap();
+            for vm_state in [VmState::Active, VmState::Stopped, VmState::Deleted] {
+                let mut server =
+                    Server { vm_state, ..Server::new("p", "u", "old", Details::new(flavor.clone())) };
+                server.derive();
+                server.insert(&mut db).await.unwrap();
+            }
+            db.commit().await.unwrap();
+            database.migrate("compute", MIGRATIONS).await.unwrap();
+            let sql = "SELECT instances, cores, ram FROM compute_usage WHERE project_id = 'p'";
+            let usage = rows(&mut database.read().await.unwrap(), sql, Vec::new()).await.unwrap();
+            assert_eq!(
+                ["instances", "cores", "ram"].map(|name| usage[0].get::<i64>(name).unwrap()),
+                [2, 4, 8192]
+            );
+        })
+        .await;
+    }
 }

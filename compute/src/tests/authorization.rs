@@ -3,7 +3,7 @@
 use kodiak_service::routes::Route;
 use serde_json::{Value, json};
 
-use super::cloud::{ADMIN, ALICE, BOB, Cloud, PUBLIC_KEY, READER, on_cloud};
+use super::cloud::{ADMIN, ALICE, BOB, Cloud, OF_DOMAIN, PUBLIC_KEY, READER, on_cloud};
 
 const OPEN: [&str; 3] = ["GET /", "GET /v2", "GET /v2.1"];
 /// What a member of any project may call: it is about the cloud, or about the caller's own project.
@@ -115,6 +115,15 @@ async fn every_route_refuses_anonymous_callers_other_projects_and_writes_by_read
             if !OPEN.contains(&&*name) && !FOR_ANY_MEMBER.contains(&&*name) {
                 assert!(matches!(status(BOB).await, 403 | 404), "{name} for another project");
             }
+            if !OPEN.contains(&&*name) {
+                assert!(matches!(status(OF_DOMAIN).await, 403 | 404), "{name} for a domain");
+            }
+            if ["/v2.1/servers/{id}", "/v2.1/os-server-groups/{id}"]
+                .iter()
+                .any(|it| route.path.starts_with(it))
+            {
+                assert_eq!((status(BOB).await, status("reader@b0b").await), (404, 404), "{name}");
+            }
             if route.method != "GET" {
                 assert_eq!(status(READER).await, 403, "{name} for a reader");
             }
@@ -136,12 +145,13 @@ async fn every_route_refuses_anonymous_callers_other_projects_and_writes_by_read
 async fn another_projects_resources_cannot_be_listed_or_used() {
     on_cloud(async |cloud| {
         let (owned, port, volume) = (populate(cloud).await, cloud.new_port().await, cloud.new_volume().await);
-        for path in ["servers?project_id=a11ce", "servers/detail?deleted=true", "os-server-groups?all_projects=1", "os-keypairs"] {
+        for path in ["servers?project_id=a11ce", "servers/detail?deleted=true", "os-server-groups", "os-keypairs"] {
             assert_eq!(cloud.list(BOB, &format!("/v2.1/{path}")).await, [] as [Value; 0], "{path}");
         }
-        for path in ["servers?all_tenants=1", "servers?host=local", "os-keypairs/k?user_id=member-a11ce", "limits?tenant_id=a11ce"] {
+        for path in ["servers?all_tenants=1", "os-server-groups?all_projects=1", "servers?host=local", "os-keypairs/k?user_id=member-a11ce", "limits?tenant_id=a11ce"] {
             assert_eq!(cloud.get(BOB, &format!("/v2.1/{path}")).await.status, 403, "{path}");
         }
+        cloud.get(BOB, &format!("/v2.1/servers?marker={}", owned.server)).await.refused("could not be found");
         assert_eq!(cloud.post(BOB, "/v2.1/servers", cloud.order(json!({}))).await.status, 400);
         let record = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1, "boot_index": 0 });
         let blank = |fields| cloud.order(super::cloud::merged(json!({ "imageRef": "", "block_device_mapping_v2": [record] }), fields));

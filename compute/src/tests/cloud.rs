@@ -11,7 +11,7 @@ use kodiak_host::Host;
 use kodiak_service::chunks::{ChunkSettings, Chunks};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::context::{AccessKey, Asker, Named, Owned, Scope, Token, Verifier};
-use kodiak_service::db::{Database, DatabaseSettings};
+use kodiak_service::db::{Database, DatabaseSettings, new_uuid};
 use kodiak_service::peer::Peer;
 use kodiak_service::queue::{Queue, QueueSettings};
 use kodiak_service::serve::{self, ServerSettings};
@@ -32,6 +32,8 @@ pub const ADMIN: &str = "admin@ad";
 pub const ALICE: &str = "member@a11ce";
 pub const READER: &str = "reader@a11ce";
 pub const BOB: &str = "member@b0b";
+/// An administrator of the domain that every project is in.
+pub const OF_DOMAIN: &str = "admin@domain";
 const SERVICE: &str = "service@system";
 
 pub const PUBLIC_KEY: &str =
@@ -48,6 +50,7 @@ impl Verifier for RoleAndProject {
         let owned = |name: &str| Owned { id: name.into(), name: name.into(), domain: named("default") };
         let scope = match token {
             SERVICE => Scope::System,
+            OF_DOMAIN => Scope::Domain(named("default")),
             _ => Scope::Project { project: owned(project), is_admin_project: token == ADMIN },
         };
         let (user, roles) = (owned(&format!("{role}-{project}")), roles.map(named).collect());
@@ -98,6 +101,13 @@ impl Reply {
     pub fn ok(self) -> Value {
         assert!(self.status < 300, "{self:?}");
         self.body
+    }
+
+    /// Asserts a 400 whose message has this text.
+    #[track_caller]
+    pub fn refused(&self, expected: &str) {
+        let message = self.body["badRequest"]["message"].as_str().unwrap_or_default();
+        assert!(self.status == 400 && message.contains(expected), "{expected}: {self:?}");
     }
 
     /// The id of what was created.
@@ -258,10 +268,35 @@ impl Cloud {
     }
 
     pub async fn new_volume(&self) -> String {
-        let id = self.post(ALICE, "/v3/volumes", json!({ "volume": { "size": 1 } })).await.id();
-        let path = format!("/v3/volumes/{id}");
-        until(async || self.get(ALICE, &path).await.ok(), |body| body["volume"]["status"] == "available")
-            .await;
+        self.available("volume", json!({ "size": 1 })).await
+    }
+
+    /// Creates a volume, snapshot or backup of Alice's, and waits until it is available.
+    pub async fn available(&self, kind: &str, fields: Value) -> String {
+        let id = self.post(ALICE, &format!("/v3/{kind}s"), json!({ kind: fields })).await.id();
+        self.await_available(kind, &id).await;
+        id
+    }
+
+    pub async fn await_available(&self, kind: &str, id: &str) {
+        let path = format!("/v3/{kind}s/{id}");
+        until(async || self.get(ALICE, &path).await.ok(), |body| body[kind]["status"] == "available").await;
+    }
+
+    /// Removes Alice's limits on servers, volumes, snapshots and backups.
+    pub async fn lift_quotas(&self) {
+        let servers = json!({ "quota_set": { "instances": -1, "cores": -1, "ram": -1 } });
+        self.send(ADMIN, "PUT /v2.1/os-quota-sets/a11ce", servers).await.ok();
+        let volumes = json!({ "quota_set": { "volumes": -1, "snapshots": -1, "backups": -1 } });
+        self.send(ADMIN, "PUT /v3/os-quota-sets/a11ce", volumes).await.ok();
+    }
+
+    /// A flavor of the size of `m1.tiny`, with these fields instead of the usual ones. Returns its id.
+    pub async fn new_flavor(&self, fields: Value, extra_specs: Value) -> String {
+        let usual = json!({ "name": new_uuid(), "vcpus": 1, "ram": 512, "disk": 1 });
+        let id = self.post(ADMIN, "/v2.1/flavors", json!({ "flavor": merged(usual, fields) })).await.id();
+        let specs = json!({ "extra_specs": extra_specs });
+        self.post(ADMIN, &format!("/v2.1/flavors/{id}/os-extra_specs"), specs).await.ok();
         id
     }
 

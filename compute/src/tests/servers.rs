@@ -70,6 +70,10 @@ async fn quotas_limit_a_batch_and_count_both_flavors_of_a_resize() {
         assert_eq!(used().await, 1536);
         let resize = json!({ "resize": { "flavorRef": "3" } });
         assert_eq!(cloud.post(ALICE, &format!("/v2.1/servers/{first}/action"), resize).await.status, 403);
+        cloud.delete(ALICE, &format!("/v2.1/servers/{first}")).await.ok();
+        cloud.settled(&first).await;
+        assert_eq!(used().await, 1024);
+        cloud.boot(json!({})).await;
     })
     .await;
 }
@@ -220,6 +224,10 @@ async fn addresses_follow_the_network_service_and_the_guest_loses_a_deleted_port
             format!("/v2.0/ports/{}", cloud.list(ALICE, "/v2.0/ports").await[0]["id"].as_str().unwrap());
         let change = json!({ "port": { "fixed_ips": [{ "ip_address": "10.1.0.7" }] } });
         cloud.send(ALICE, &format!("PUT {port}"), change).await.ok();
+        assert_eq!(
+            (names(cloud, "ip=10.1.0.7").await.len(), names(cloud, "ip=10.1.0.9").await.len()),
+            (1, 0)
+        );
         let shown = cloud.show(&id).await;
         assert_eq!(shown["addresses"]["net"][0]["addr"], "10.1.0.7");
         assert_eq!(shown["security_groups"], json!([{ "name": "default" }]));

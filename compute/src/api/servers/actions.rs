@@ -212,7 +212,8 @@ async fn unshelve(request: &Request) -> Result<Response> {
     call.accepts(UNSHELVE_HOST, "host", &host)?;
     let zone =
         availability_zone.map_or(request.server.details.placement.zone.clone(), |zone| zone.map(|it| it.0));
-    let placement = Placement { zone, host: host.map(|host| host.0), ..Placement::default() };
+    let placement =
+        Placement { zone, host: host.map(|host| host.0), ..request.server.details.placement.clone() };
     check_placement(&request.compute, call, &placement).await?;
     let mut edit = request.edit().await?;
     edit.server.details.placement = placement;

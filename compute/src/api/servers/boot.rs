@@ -1,5 +1,7 @@
 //! The disks of a new server: its image and its block device mappings.
 
+use std::collections::HashSet;
+
 use kodiak_service::call::of;
 use kodiak_service::fields::{Flag, Whole};
 use kodiak_service::{Error, Result};
@@ -16,6 +18,7 @@ use crate::hypervisor::check_hardware;
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::flavor::Flavor;
 use crate::model::guest::BaseImage;
+use crate::model::requirements::{check_image, needs_config_drive};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 
@@ -58,6 +61,9 @@ pub struct BlockDevice {
     /// Matches an entry with one of the image. Guests name their disks in order, so compute chooses the names.
     device_name: Option<String>,
     no_device: Option<Flag>,
+    /// The entry is the image's, whose properties describe the snapshot better than its volume's present ones.
+    #[serde(skip)]
+    is_of_image: bool,
 }
 
 impl BlockDevice {
@@ -74,19 +80,66 @@ impl BlockDevice {
     fn check_supported(&self, call: &Call) -> Result<()> {
         call.accepts(VOLUME_TYPE, "volume_type", &self.volume_type)?;
         call.accepts(DEVICE_TAGS, "tag", &self.tag)?;
-        let differs = |field: &Option<String>, only: &str| {
-            field.as_ref().is_some_and(|it| it != only && !it.is_empty())
+        match differs(&self.device_type, "disk") {
+            true => Err(invalid("only the device_type disk is supported")),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses another bus than the one that the image's `hw_disk_bus` gives the disk.
+    fn check_bus(&self, properties: &Metadata) -> Result<()> {
+        let bus = match properties.get("hw_disk_bus").map_or("virtio", String::as_str) {
+            "sata" | "ide" if !self.is_root() && self.destination_type != Some(Destination::Local) => {
+                "virtio"
+            }
+            bus => bus,
         };
-        if differs(&self.disk_bus, "virtio")
-            || differs(&self.device_type, "disk")
-            || differs(&self.guest_format, "")
-        {
+        match differs(&self.disk_bus, bus) {
+            true => {
+                Err(invalid(&format!("disk_bus must be {bus}; the image property hw_disk_bus chooses it")))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn is_local(&self) -> bool {
+        match self.destination_type {
+            Some(destination) => destination == Destination::Local,
+            None => matches!(self.source_type, Some(Source::Image | Source::Blank)),
+        }
+    }
+
+    /// Accepts a local disk that the server has anyway: its image, or the ephemeral or swap disk of its flavor.
+    fn check_local(&self, server: &Server) -> Result<()> {
+        let flavor = &server.details.flavor;
+        let size = self.volume_size.map(|size| size.0).filter(|size| *size != 0);
+        let is_flavors = |has: i64| has > 0 && size.is_none_or(|size| size == has) && !self.is_root();
+        let is_provided = match (self.source_type, self.guest_format.as_deref()) {
+            (Some(Source::Image), None | Some("")) => {
+                self.is_root()
+                    && server.image_id.as_deref() == self.source().ok()
+                    && size.is_none_or(|size| size <= flavor.root_gib)
+            }
+            (Some(Source::Blank), Some("swap")) => is_flavors(flavor.swap_mib),
+            (Some(Source::Blank), None | Some("" | "ext4")) => is_flavors(flavor.ephemeral_gib),
+            _ => false,
+        };
+        if !is_provided {
             return Err(invalid(
-                "only disk_bus virtio and device_type disk, without guest_format, are supported",
+                "a local disk must be the imageRef with boot_index 0, or the flavor's ext4 or swap disk; \
+                 the flavor sets its volume_size and guest_format",
             ));
         }
-        Ok(())
+        match self.tag.is_some() || differs(&self.volume_type, "") {
+            true => Err(invalid("a local disk cannot have a tag or a volume_type")),
+            false => Ok(()),
+        }
     }
+}
+
+/// Whether a field has a value, and another than `only`.
+fn differs(field: &Option<String>, only: &str) -> bool {
+    field.as_ref().is_some_and(|it| it != only && !it.is_empty())
 }
 
 fn invalid(why: &str) -> Error {
@@ -138,9 +191,15 @@ pub fn properties(image: &Image) -> Metadata {
     properties
 }
 
+/// Refuses image properties that no host supports.
+pub fn check_properties(flavor: &Flavor, properties: &Metadata) -> Result<()> {
+    check_image(properties, flavor)?;
+    check_hardware(properties)
+}
+
 /// Refuses image properties that no host supports, and a flavor that is too small for them or for the local root disk.
 pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage>) -> Result<()> {
-    check_hardware(properties)?;
+    check_properties(flavor, properties)?;
     let least = |name: &str| properties.get(name).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
     let (name, memory) = (&flavor.name, least("min_ram"));
     if flavor.memory_mib < memory {
@@ -196,8 +255,15 @@ pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, requ
     devices.retain(|device| !device.no_device.unwrap_or_default().0);
     let flavor = server.details.flavor.clone();
     server.details.name_blank_disks(&flavor)?;
-    for device in &devices {
-        let Some(mapping) = mapping(compute, call, server, device).await? else { continue };
+    let (local, volumes): (Vec<_>, Vec<_>) = devices.iter().partition(|device| device.is_local());
+    local.iter().try_for_each(|device| device.check_local(server))?;
+    let kinds: HashSet<_> =
+        local.iter().map(|it| (it.is_root(), it.guest_format.as_deref() == Some("swap"))).collect();
+    if kinds.len() < local.len() {
+        return Err(invalid("a server has at most one local root, ephemeral and swap disk"));
+    }
+    for device in volumes {
+        let mapping = mapping(compute, call, server, device).await?;
         if is_many && mapping.new.is_none() {
             return Err(invalid("an existing volume cannot be given to several new servers"));
         }
@@ -215,7 +281,9 @@ pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, requ
         check_zero_disk(call, &flavor, &server.project_id)?;
         server.details.root = Some(base_image(&image)?);
     }
-    check_fit(&flavor, &server.details.image_properties, server.details.root.as_ref())
+    server.config_drive |= needs_config_drive(&server.details.image_properties);
+    check_fit(&flavor, &server.details.image_properties, server.details.root.as_ref())?;
+    devices.iter().try_for_each(|device| device.check_bus(&server.details.image_properties))
 }
 
 /// Adds the mappings of a snapshot of a volume-backed server, except where the request has its own.
@@ -231,27 +299,21 @@ fn with_devices_of(image: &Image, mut requested: Vec<BlockDevice>) -> Result<Vec
         !requested.iter().any(|it| same_name(it) || (it.is_root() && own.is_root()))
     });
     devices.truncate(MAX_DEVICES + 1);
+    devices.iter_mut().for_each(|device| device.is_of_image = true);
     devices.extend(requested);
     Ok(devices)
 }
 
-/// The volume that an entry asks for, or `None` for the entry that repeats `imageRef`.
+/// The volume that an entry asks for.
 async fn mapping(
     compute: &Compute,
     call: &Call,
     server: &mut Server,
     device: &BlockDevice,
-) -> Result<Option<VolumeMapping>> {
+) -> Result<VolumeMapping> {
     let source = device.source_type.ok_or_else(|| invalid("a mapping has no source_type"))?;
-    let is_local = match device.destination_type {
-        Some(destination) => destination == Destination::Local,
-        None => matches!(source, Source::Image | Source::Blank),
-    };
-    if is_local {
-        let is_image_ref =
-            source == Source::Image && device.is_root() && server.image_id.as_deref() == device.source().ok();
-        let why = "a local disk must be the imageRef with boot_index 0; ephemeral and swap disks come from the flavor";
-        return if is_image_ref { Ok(None) } else { Err(invalid(why)) };
+    if differs(&device.guest_format, "") {
+        return Err(invalid("a volume cannot have a guest_format; format it in the guest"));
     }
     let mut mapping = VolumeMapping {
         device: if device.is_root() { ROOT_DEVICE.into() } else { server.details.free_device()? },
@@ -267,10 +329,13 @@ async fn mapping(
         }
         _ => new_volume(compute, call, device, mapping.new.insert(NewVolume::default())).await?,
     };
-    if device.is_root() && !properties.is_empty() {
-        server.details.image_properties = properties;
+    if device.is_root() && !device.is_of_image {
+        mapping.has_snapshot_properties = source == Source::Snapshot;
+        if !properties.is_empty() {
+            server.details.image_properties = properties;
+        }
     }
-    Ok(Some(mapping))
+    Ok(mapping)
 }
 
 async fn existing_volume(
@@ -286,8 +351,14 @@ async fn existing_volume(
     if device.is_root() && volume.bootable != "true" {
         return Err(invalid(&format!("volume {id} is not bootable")));
     }
-    if device.volume_type.is_some() {
+    if differs(&device.volume_type, "") {
         return Err(invalid("an existing volume cannot be given a volume_type"));
+    }
+    if device.volume_size.is_some_and(|size| size.0 > volume.size) {
+        return Err(invalid(&format!(
+            "volume_size exceeds the {} GiB of volume {id}; extend it first",
+            volume.size
+        )));
     }
     Ok(volume)
 }
@@ -322,6 +393,6 @@ async fn new_volume(
     let least = least.max(1);
     let too_small = || invalid(&format!("a new volume needs a volume_size of at least {least}"));
     new.size = size.filter(|size| *size >= least).ok_or_else(too_small)?;
-    new.volume_type.clone_from(&device.volume_type);
+    new.volume_type = device.volume_type.clone().filter(|name| !name.is_empty());
     Ok(properties)
 }

@@ -5,8 +5,10 @@ use axum::response::{IntoResponse, Response};
 use http::header::LOCATION;
 use http::{HeaderMap, StatusCode};
 use kodiak_service::call::of;
+use kodiak_service::db::Connection;
 use kodiak_service::fields::{Flag, Pairs, Whole};
 use kodiak_service::once::{Answer, IDEMPOTENCY_KEY, Idempotent};
+use kodiak_service::peer::found;
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,11 +29,15 @@ use crate::model::GroupId;
 use crate::model::action::Failure;
 use crate::model::guest::ServerId;
 use crate::model::project::ServerGroup;
+use crate::model::requirements::check_flavor;
 use crate::model::server::{Details, Placement, Server};
+use crate::model::state::VmState;
 use crate::{Compute, store};
 
 /// The most servers of one request, which are created in one transaction.
 const MAX_COUNT: i64 = 100;
+/// The most servers that one scheduler hint names.
+const MAX_HINTED: usize = 100;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -94,12 +100,33 @@ enum Servers {
     Many(Vec<ServerId>),
 }
 
-fn server_ids(servers: Option<Servers>) -> Vec<ServerId> {
-    match servers {
+/// The servers of the hint `name`. The scheduler would ignore one that is not the project's or that gets no host.
+async fn hinted(
+    db: &mut Connection,
+    project: &str,
+    name: &str,
+    servers: Option<Servers>,
+) -> Result<Vec<ServerId>> {
+    let ids = match servers {
         Some(Servers::One(id)) => vec![id],
         Some(Servers::Many(ids)) => ids,
         None => Vec::new(),
+    };
+    if ids.len() > MAX_HINTED {
+        return Err(Error::invalid(format!("The hint {name} can name at most {MAX_HINTED} servers.")));
     }
+    for id in &ids {
+        let server = found(store::servers::get(db, id).await)?.filter(|server| server.project_id == project);
+        let problem = match server {
+            None => "is not in this project",
+            Some(it) if name == "same_host" && it.host.is_none() && it.vm_state != VmState::Building => {
+                "has no host"
+            }
+            Some(_) => continue,
+        };
+        return Err(Error::invalid(format!("The hint {name} names server {id}, which {problem}.")));
+    }
+    Ok(ids)
 }
 
 #[derive(Serialize)]
@@ -192,7 +219,7 @@ async fn template(
     }
     let (project, mut db) = (call.project()?, compute.db.read().await?);
     let mut details = Details::new(referenced(flavors::visible(&mut db, call, &new.flavor.id()).await)?);
-    details.flavor.check_supported()?;
+    check_flavor(&details.flavor)?;
     if let Some(name) = &new.key_name {
         details.key =
             Some(referenced(store::credentials::keypair(&mut db, call.user(), &name.0).await)?.into());
@@ -203,8 +230,9 @@ async fn template(
             return referenced(Err(Error::not_found("server group", &**id)));
         }
     }
+    let same_host = hinted(&mut db, project, "same_host", hints.same_host).await?;
+    let different_host = hinted(&mut db, project, "different_host", hints.different_host).await?;
     drop(db);
-    let (same_host, different_host) = (server_ids(hints.same_host), server_ids(hints.different_host));
     details.placement = Placement { same_host, different_host, ..placement(compute, call, &new).await? };
     details.metadata = new.metadata.unwrap_or_default().0;
     details.tags = fields::tags(new.tags.unwrap_or_default())?;
@@ -229,11 +257,18 @@ async fn template(
 
 /// The zone and host that were asked for. `availability_zone` may be `ZONE:HOST:NODE`.
 async fn placement(compute: &Compute, call: &Call, new: &NewServer) -> Result<Placement> {
-    let host = new.host.as_deref().or(new.hypervisor_hostname.as_deref());
-    call.accepts(REQUESTED_HOST, "host", &host)?;
+    let named = [new.host.as_deref(), new.hypervisor_hostname.as_deref()];
+    call.accepts(REQUESTED_HOST, "host", &named[0].or(named[1]))?;
     let mut parts = new.availability_zone.iter().flat_map(|zone| zone.split(':'));
     let zone = parts.next().filter(|zone| !zone.is_empty());
-    let host = parts.find(|host| !host.is_empty()).or(host);
+    let hosts: Vec<&str> = parts.filter(|host| !host.is_empty()).chain(named.into_iter().flatten()).collect();
+    let host = hosts.first().copied();
+    if hosts.iter().any(|other| Some(*other) != host) {
+        return Err(Error::invalid(format!(
+            "host, hypervisor_hostname and availability_zone name different hosts: {}. Name one.",
+            hosts.join(", ")
+        )));
+    }
     let placement =
         Placement { zone: zone.map(Into::into), host: host.map(Into::into), ..Placement::default() };
     check_placement(compute, call, &placement).await.map(|()| placement)

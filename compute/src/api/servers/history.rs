@@ -94,19 +94,20 @@ async fn server(compute: &Compute, call: &Call, id: &ServerId) -> Result<Server>
 
 async fn list(State(compute): State<Compute>, call: Call, Path(id): Path<ServerId>) -> Result<Response> {
     server(&compute, &call, &id).await?;
-    let (changed_since, changed_before) = (call.time("changes-since")?, call.time("changes-before")?);
+    call.check_query(HISTORY_PAGES, &["changes-before", "changes-since", "limit", "marker"])?;
+    let changes = call.changes()?;
     let history = History {
         server: &id,
         marker: call.query.get("marker"),
-        changed_since,
-        changed_before,
+        changed_since: changes.since,
+        changed_before: changes.before,
         limit: call.limit()?,
     };
     let actions = store::actions::history(&mut *compute.db.read().await?, history).await?;
     let body = Envelope::default()
         .with("instanceActions", actions.iter().map(|it| view(&call, it)).collect::<Vec<_>>())?;
     match call.next_page(actions.len(), actions.last().map(|last| &*last.request_id))? {
-        Some(next) if call.has(HISTORY_PAGES) => body.with("links", call.next_link(&next))?.ok(),
+        Some(next) if call.links_pages(HISTORY_PAGES)? => body.with("links", call.next_link(&next))?.ok(),
         _ => body.ok(),
     }
 }

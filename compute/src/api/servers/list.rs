@@ -1,50 +1,38 @@
 //! `GET /servers` and its filters.
 
-use std::collections::BTreeSet;
-
 use axum::extract::State;
 use axum::response::Response;
 use kodiak_service::page::Page;
 use kodiak_service::{Error, Result};
-use regex_lite::{Regex, RegexBuilder};
 use serde::Serialize;
 
+use super::filters::{AddressFilter, predicate};
 use super::view::{Purpose, Surroundings, view};
 use crate::Compute;
-use crate::api::call::Call;
+use crate::api::call::{Call, unsupported_parameter};
 use crate::api::versions::{CHANGES_BEFORE, STRICT_STATUS};
 use crate::api::view::Link;
-use crate::model::devices::NicMapping;
 use crate::model::guest::ServerId;
 use crate::model::server::Server;
 use crate::model::state::Status;
-use crate::store::search::{self, Predicate, Search};
+use crate::store::search::{self, Scan, Search};
 
-/// The parameters that [`conditions`] reads.
-const PARAMETERS: [&str; 18] = [
+/// The parameters that are neither the store's nor a [`predicate`].
+const PARAMETERS: [&str; 11] = [
     "all_tenants",
     "changes-before",
     "changes-since",
     "config_drive",
     "deleted",
-    "description",
-    "display_name",
     "ip",
     "ip6",
     "locked",
-    "name",
-    "not-tags",
-    "not-tags-any",
     "project_id",
-    "status",
-    "tags",
-    "tags-any",
+    "soft_deleted",
     "tenant_id",
 ];
 /// Statuses of Nova's that no server has here.
 const UNUSED_STATUSES: [&str; 4] = ["PASSWORD", "SHELVED", "SOFT_DELETED", "UNKNOWN"];
-/// The memory that one compiled filter may take, in bytes.
-const MAX_REGEX: usize = 64 << 10;
 
 #[derive(Serialize)]
 struct BriefView<'a> {
@@ -73,54 +61,72 @@ pub async fn detailed(State(compute): State<Compute>, call: Call) -> Result<Resp
 async fn page(compute: &Compute, call: &Call) -> Result<Page<Server>> {
     call.permit()?;
     for (name, value) in call.query.pairs() {
-        if !(PARAMETERS.contains(&name) || search::handles(name)) {
-            return Err(Error::invalid(format!("The query parameter {name} is not supported.")));
-        }
         let is_about_hosts = |name: &str| matches!(name, "host" | "node");
         if (is_about_hosts(name) || (name == "sort_key" && is_about_hosts(value))) && !call.is_admin() {
             return Err(Error::Refused("Only administrators can filter or sort by host.".into()));
         }
     }
-    let search = conditions(call)?;
-    search::page(&mut *compute.db.read().await?, &search, &call.query).await
+    let (search, addresses) = (conditions(call)?, AddressFilter::new(call)?);
+    let mut scan = Scan::begin(&mut *compute.db.read().await?, &search, &call.query).await?;
+    loop {
+        // The connection is released before the network service is asked.
+        let batch = scan.read(&mut *compute.db.read().await?).await?;
+        let Some(mut servers) = batch else { return Ok(scan.page()) };
+        addresses.apply(compute, &mut servers).await?;
+        scan.keep(servers);
+    }
 }
 
-fn project(call: &Call) -> Result<Option<String>> {
-    let named = call.query.get("project_id").or(call.query.get("tenant_id"));
-    if call.flag("all_tenants")? == Some(true) {
+/// Restricts the search to the token's project, or with `all_tenants` to the one that is named.
+fn restrict_to_project(call: &Call, search: &mut Search) -> Result<()> {
+    let named: Vec<&str> = call.query.all("project_id").chain(call.query.all("tenant_id")).collect();
+    let project = if call.flag("all_tenants")? == Some(true) {
         call.context.permit_as("os_compute_api:servers:index:get_all_tenants", &Vec::new())?;
-        return Ok(named.map(ToOwned::to_owned));
+        named.first().copied()
+    } else {
+        Some(call.project()?)
+    };
+    // Without all_tenants, Nova lists the token's project whichever one is named. An empty list is safer.
+    if named.iter().any(|named| Some(*named) != project) {
+        search.statuses = Some(Vec::new());
     }
-    // Nova's documented rule: without all_tenants, the token's project is listed whichever one is named.
-    call.project().map(|project| Some(project.to_owned()))
+    search.project = project.map(ToOwned::to_owned);
+    Ok(())
 }
 
 fn conditions(call: &Call) -> Result<Search> {
-    let (changed_since, changed_before) = (call.time("changes-since")?, call.time("changes-before")?);
-    call.accepts(CHANGES_BEFORE, "changes-before", &changed_before)?;
-    if changed_since.zip(changed_before).is_some_and(|(since, before)| since > before) {
-        return Err(Error::invalid("changes-since must not be later than changes-before."));
+    let (changes, statuses) = (call.changes()?, statuses(call)?);
+    call.accepts(CHANGES_BEFORE, "changes-before", &changes.before)?;
+    if call.flag("soft_deleted")? == Some(true) {
+        return Err(Error::invalid(
+            "soft_deleted is not supported: deletes are never deferred. Use deleted.",
+        ));
     }
-    let statuses = statuses(call)?;
-    // A client that follows changes has to learn of deletions too.
-    let follows_changes = changed_since.or(changed_before).is_some();
     let wants_deleted = statuses.as_ref().is_some_and(|statuses| statuses.contains(&Status::Deleted));
+    let deleted = match call.flag("deleted")? {
+        // The openstack command sends deleted=False with every status.
+        None | Some(false) if wants_deleted => None,
+        // A client that follows changes has to learn of deletions too.
+        None => changes.since.or(changes.before).is_none().then_some(false),
+        chosen => chosen,
+    };
     let mut search = Search {
-        project: project(call)?,
-        deleted: call.flag("deleted")?.or((!follows_changes && !wants_deleted).then_some(false)),
+        deleted,
         locked: call.flag("locked")?,
         config_drive: call.flag("config_drive")?,
         statuses,
-        changed_since,
-        changed_before,
+        changed_since: changes.since,
+        changed_before: changes.before,
         ..Search::default()
     };
-    for (name, value) in call.query.pairs().filter(|(_, value)| !value.is_empty()) {
-        match name {
-            "name" | "display_name" if regex_lite::escape(value) == value.replace('-', "\\-") => {
-                search.name_contains = Some(value.into());
-            }
-            _ => search.predicates.extend(predicate(name, value)?),
+    restrict_to_project(call, &mut search)?;
+    for (name, value) in call.query.pairs().filter(|(name, _)| *name != "status" && !search::handles(name)) {
+        call.query.one(name)?;
+        let is_text = !value.is_empty() && regex_lite::escape(value) == value.replace('-', "\\-");
+        if name == "name" && is_text {
+            search.name_contains = Some(value.into());
+        } else if !PARAMETERS.contains(&name) {
+            search.predicates.push(predicate(call, name, value)?.ok_or_else(|| unsupported_parameter(name))?);
         }
     }
     Ok(search)
@@ -136,37 +142,4 @@ fn statuses(call: &Call) -> Result<Option<Vec<Status>>> {
         statuses.get_or_insert_with(Vec::new).extend(status);
     }
     Ok(statuses)
-}
-
-/// A pattern that is no regular expression is searched for as text: clients look servers up by any name.
-fn regex(pattern: &str) -> Result<Regex> {
-    let either = format!("(?:{pattern})|{}", regex_lite::escape(pattern));
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_REGEX).build();
-    let regex = build(pattern).and_then(|_| build(&either)).or_else(|_| build(&regex_lite::escape(pattern)));
-    regex.map_err(|_| Error::invalid("The filter's pattern is too long."))
-}
-
-fn predicate(name: &str, value: &str) -> Result<Option<Predicate>> {
-    let tags: BTreeSet<String> = value.split(',').map(ToOwned::to_owned).collect();
-    let matching = |texts: fn(&Server) -> Vec<String>| -> Result<Predicate> {
-        let regex = regex(value)?;
-        Ok(Box::new(move |server| texts(server).iter().any(|text| regex.is_match(text))))
-    };
-    Ok(Some(match name {
-        "name" | "display_name" => matching(|server| vec![server.name.clone()])?,
-        "description" => matching(|server| Vec::from_iter(server.description.clone()))?,
-        "ip" => matching(|server| addresses(server, true))?,
-        "ip6" => matching(|server| addresses(server, false))?,
-        "tags" => Box::new(move |server| tags.is_subset(&server.details.tags)),
-        "tags-any" => Box::new(move |server| !tags.is_disjoint(&server.details.tags)),
-        "not-tags" => Box::new(move |server| !tags.is_subset(&server.details.tags)),
-        "not-tags-any" => Box::new(move |server| tags.is_disjoint(&server.details.tags)),
-        _ => return Ok(None),
-    }))
-}
-
-fn addresses(server: &Server, ipv4: bool) -> Vec<String> {
-    let addresses =
-        server.details.nics.iter().filter_map(NicMapping::plugged).flat_map(|port| &port.addresses);
-    addresses.filter(|address| address.ip.is_ipv4() == ipv4).map(|address| address.ip.to_string()).collect()
 }

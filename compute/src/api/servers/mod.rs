@@ -5,6 +5,7 @@ mod boot;
 mod consoles;
 mod create;
 mod diagnostics;
+mod filters;
 mod history;
 mod interfaces;
 mod labels;

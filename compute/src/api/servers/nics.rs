@@ -60,7 +60,16 @@ pub fn too_many() -> Error {
 
 /// The NICs of a new server.
 pub async fn resolve(compute: &Compute, call: &Call, request: Request) -> Result<Vec<NicMapping>> {
-    let project = call.project()?;
+    let (project, mut groups) = (call.project()?, Vec::new());
+    // Clients name the default group unasked, also in a cloud without a network service.
+    let has_networks = compute.clients.networks().is_ok();
+    for group in request.groups.iter().filter(|group| has_networks || group.name != "default") {
+        let found =
+            compute.clients.networks()?.find_security_group(call.acting(), project, &group.name).await;
+        groups.push(referenced(found)?.id);
+    }
+    groups.sort();
+    groups.dedup();
     let requested = match request.networks {
         None if call.has(AUTO_NETWORK) => return Err(Error::invalid("'networks' is a required property")),
         Some(RequestedNetworks::Keyword(_)) if !call.has(AUTO_NETWORK) => {
@@ -84,12 +93,7 @@ pub async fn resolve(compute: &Compute, call: &Call, request: Request) -> Result
     if requested.len() > MAX_NICS {
         return Err(too_many());
     }
-    let (networks, mut groups) = (compute.clients.networks()?, Vec::new());
-    for group in &request.groups {
-        groups.push(referenced(networks.find_security_group(call.acting(), project, &group.name).await)?.id);
-    }
-    groups.sort();
-    groups.dedup();
+    let networks = compute.clients.networks()?;
     let mut nics: Vec<NicMapping> = Vec::new();
     for nic in requested {
         call.accepts(DEVICE_TAGS, "tag", &nic.tag)?;

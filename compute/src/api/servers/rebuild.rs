@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Basics;
 use super::actions::Request;
-use super::boot::{base_image, bootable_image, check_fit, check_zero_disk, properties};
+use super::boot::{base_image, bootable_image, check_fit, check_properties, check_zero_disk, properties};
 use super::create::{refuse_unsupported, set_admin_password};
 use super::labels::check_metadata;
 use super::view::{self, Purpose};
@@ -23,10 +23,12 @@ use crate::clients::images::Image;
 use crate::manager::moves::Mover;
 use crate::manager::workflow::admit;
 use crate::model::flavor::Flavor;
+use crate::model::gibibytes;
 use crate::model::guest::BaseImage;
+use crate::model::plan::{self, NewRoot};
+use crate::model::requirements::check_flavor;
 use crate::model::server::Server;
 use crate::model::state::Verb;
-use crate::model::{gibibytes, plan};
 use crate::store;
 use crate::store::quotas::QUOTAS;
 
@@ -110,8 +112,10 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     let mut edit = request.edit().await?;
     let server = &mut edit.server;
     let is_local = server.details.root.is_some();
-    server.details.image_properties = properties(&image);
-    check_fit(&server.details.flavor, &server.details.image_properties, root.as_ref().filter(|_| is_local))?;
+    let root = root.map(|base| NewRoot { image: base, properties: properties(&image) });
+    if let Some(NewRoot { image, properties }) = &root {
+        check_fit(&server.details.flavor, properties, is_local.then_some(image))?;
+    }
     if is_local && server.details.flavor.root_gib == 0 {
         check_zero_disk(call, &server.details.flavor, &server.project_id)?;
     }
@@ -151,14 +155,18 @@ struct Rescue {
 pub async fn rescue(request: &Request) -> Result<Response> {
     let (Request { compute, call, server, .. }, new) = (request, request.parameters::<Rescue>()?);
     admit(server, Verb::Rescue)?;
-    let image = match (new.rescue_image_ref, &server.details.root) {
+    let (image, rescue_properties) = match (new.rescue_image_ref, &server.details.root) {
         (_, None) if !call.has(RESCUE_VOLUME_BACKED) => {
             return Err(Error::invalid(format!(
                 "Rescuing a volume-backed server requires microversion {RESCUE_VOLUME_BACKED}."
             )));
         }
-        (Some(reference), _) => base_image(&bootable_image(compute, call, &reference).await?)?,
-        (None, Some(root)) => root.clone(),
+        (Some(reference), _) => {
+            let image = bootable_image(compute, call, &reference).await?;
+            check_properties(&server.details.flavor, &properties(&image))?;
+            (base_image(&image)?, Some(properties(&image)))
+        }
+        (None, Some(root)) => (root.clone(), None),
         (None, None) => return Err(Error::invalid("A volume-backed server needs a rescue_image_ref.")),
     };
     let largest = server
@@ -174,6 +182,7 @@ pub async fn rescue(request: &Request) -> Result<Response> {
     }
     let mut edit = request.edit().await?;
     set_admin_password(compute, &mut edit.server, new.admin_password)?;
+    edit.server.details.rescue_properties = rescue_properties;
     let steps = plan::rescue(&edit.server, image);
     edit.begin(&call.actor(), Verb::Rescue, steps).await?;
     Envelope::default().ok()
@@ -199,7 +208,7 @@ fn check_new_flavor(server: &Server, new: &Flavor) -> Result<()> {
             new.name
         )));
     }
-    new.check_supported()?;
+    check_flavor(new)?;
     check_fit(new, &details.image_properties, details.root.as_ref())
 }
 

@@ -15,7 +15,8 @@ use crate::api::view::wrap_as;
 use crate::model::Metadata;
 use crate::model::guest::ImageId;
 use crate::model::plan::{self, NewImage, Step, Work};
-use crate::model::state::Verb;
+use crate::model::requirements::needs_quiesce;
+use crate::model::state::{Verb, VmState};
 
 /// Attributes of an image that its metadata cannot set.
 const RESERVED: [&str; 11] = [
@@ -62,6 +63,12 @@ async fn store(request: &Request, verb: Verb, image: NewImage, then: Option<Work
     let (Request { compute, call, server, .. }, id) = (request, image.id.clone());
     let mut edit = call.edit_despite_lock(compute, &server.id).await?;
     check_metadata(&mut edit.db, &server.project_id, &image.properties).await?;
+    if edit.server.vm_state != VmState::Stopped && needs_quiesce(&edit.server.details.image_properties) {
+        return Err(Error::invalid(format!(
+            "Instance {} has the image property os_require_quiesce, and guests cannot be quiesced. Stop it first.",
+            server.id
+        )));
+    }
     let mut steps = plan::snapshot(&edit.server, image);
     steps.extend(then.map(Step::Conductor));
     let action = edit.begin(&call.actor(), verb, steps).await?.action;

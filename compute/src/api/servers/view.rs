@@ -206,17 +206,24 @@ fn bound_ports(server: &Server) -> impl Iterator<Item = &BoundPort> {
 
 impl Surroundings {
     pub async fn of(compute: &Compute, call: &Call, servers: &[Server]) -> Result<Surroundings> {
-        let ids: Vec<&str> = servers.iter().flat_map(bound_ports).map(|port| &*port.nic.port).collect();
-        let mut surroundings = Surroundings::default();
-        if !ids.is_empty()
-            && let Err(error) = surroundings.read_ports(compute, &ids).await
-        {
+        let mut surroundings = Surroundings::with_ports(compute, servers).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "showing the stored addresses of servers");
-        }
+            Surroundings::default()
+        });
         if call.has(HOST_STATUS) && call.is_admin() {
             let names: BTreeSet<&str> = servers.iter().filter_map(|server| server.host.as_deref()).collect();
             let mut db = compute.db.read().await?;
             surroundings.hosts = store::hosts::states_of(&mut db, &Vec::from_iter(names), &[]).await?;
+        }
+        Ok(surroundings)
+    }
+
+    /// Without the hosts. It fails if the network service is unavailable.
+    pub async fn with_ports(compute: &Compute, servers: &[Server]) -> Result<Surroundings> {
+        let ids: Vec<&str> = servers.iter().flat_map(bound_ports).map(|port| &*port.nic.port).collect();
+        let mut surroundings = Surroundings::default();
+        if !ids.is_empty() {
+            surroundings.read_ports(compute, &ids).await?;
         }
         Ok(surroundings)
     }
@@ -236,6 +243,11 @@ impl Surroundings {
 
     fn port(&self, server: &Server, bound: &BoundPort) -> Option<&Port> {
         self.ports.as_ref()?.get(&bound.nic.port).filter(|port| port.device_id == *server.id)
+    }
+
+    pub fn fixed_addresses(&self, server: &Server) -> Vec<IpAddr> {
+        let ports = bound_ports(server).filter_map(|bound| self.port(server, bound));
+        ports.flat_map(|port| &port.fixed_ips).map(|fixed| fixed.ip_address).collect()
     }
 
     pub fn addresses(&self, server: &Server, extended: bool) -> Addresses {
@@ -294,6 +306,18 @@ pub fn host_id(project: &str, host: Option<&str>) -> String {
         blake3::Hasher::new().update(project.as_bytes()).update(host).finalize().to_hex()[..56].to_owned()
     };
     host.map(str::as_bytes).map(hash).unwrap_or_default()
+}
+
+/// Nova's number for the guest's power state.
+pub fn power_state(server: &Server) -> u8 {
+    match server.power_state {
+        PowerState::Unknown | PowerState::Migrated => 0,
+        PowerState::Running => 1,
+        PowerState::Paused => 3,
+        PowerState::Shutdown => 4,
+        PowerState::Crashed => 6,
+        PowerState::Suspended => 7,
+    }
 }
 
 pub fn disk_config(server: &Server) -> &'static str {
@@ -385,14 +409,7 @@ fn extended<'a>(call: &Call, server: &'a Server, around: &Surroundings) -> Exten
         zone: server.zone.as_deref().unwrap_or_default(),
         vm_state: server.vm_state,
         task_state: server.task_state,
-        power_state: match server.power_state {
-            PowerState::Unknown | PowerState::Migrated => 0,
-            PowerState::Running => 1,
-            PowerState::Paused => 3,
-            PowerState::Shutdown => 4,
-            PowerState::Crashed => 6,
-            PowerState::Suspended => 7,
-        },
+        power_state: power_state(server),
         launched_at: server.launched_at.map(time),
         terminated_at: server.terminated_at.map(time),
         volumes: volumes.collect(),

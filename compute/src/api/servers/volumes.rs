@@ -105,6 +105,7 @@ struct AttachmentPath {
 
 async fn list(State(compute): State<Compute>, call: Call, Path(id): Path<ServerId>) -> Result<Response> {
     let server = call.server(&compute, &id).await?;
+    call.check_query(UNIFORM_RESPONSES, &["limit", "offset"])?;
     let views = server.details.volumes.iter().filter_map(|mapping| view(&call, &id, mapping));
     let count = |count: i64| usize::try_from(count).unwrap_or(usize::MAX);
     let views = views.skip(count(call.count("offset")?.unwrap_or(0))).take(count(call.limit()?));
@@ -133,8 +134,7 @@ struct Attachment {
     #[serde(rename = "volumeId")]
     volume: VolumeId,
     /// A wish that libvirt cannot grant: guests name their disks in order. The response has the real name.
-    #[serde(rename = "device")]
-    _device: Option<String>,
+    device: Option<String>,
     tag: Option<Tag>,
     delete_on_termination: Option<Flag>,
     /// An update may repeat the ids of the path.
@@ -191,6 +191,7 @@ async fn update(
     call.accepts(UPDATE_ATTACHMENT, "delete_on_termination", &new.delete_on_termination)?;
     let is_other_tag = new.tag.is_some_and(|tag| Some(tag.0) != mapping.tag);
     if is_other_tag
+        || new.device.is_some_and(|device| device.trim_start_matches("/dev/") != mapping.device)
         || new.server.is_some_and(|id| id != path.id)
         || new.id.is_some_and(|id| id != path.volume)
     {
@@ -240,7 +241,7 @@ struct Event {
     code: u16,
 }
 
-/// Addresses are read from the network service when they are needed, so its events need no work.
+/// Compute reads addresses when it needs them and polls a reimaged volume, so only an extension needs work.
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum EventName {
@@ -249,6 +250,7 @@ enum EventName {
     NetworkVifUnplugged,
     NetworkVifDeleted,
     VolumeExtended,
+    VolumeReimaged,
 }
 
 async fn handle(compute: &Compute, call: &Call, event: &Event) -> Result<()> {

@@ -212,7 +212,6 @@ async fn a_guest_whose_memory_was_lost_boots_on_the_source() {
 #[tokio::test]
 async fn an_aborted_migration_never_starts_again() {
     let (a, b, guest) = prepared().await;
-    assert_fails(a.hypervisor.execute(&guest, &Command::ForceMigration).await, "not being live-migrated");
     a.peers.inject(Fault::HoldAll);
     let command = migrate("m", "b");
     let (migrated, ()) = tokio::join!(a.hypervisor.execute(&guest, &command), async {
@@ -231,6 +230,24 @@ async fn an_aborted_migration_never_starts_again() {
     assert!(!files(&b, &guest).0.exists());
     assert_fails(a.hypervisor.execute(&guest, &migrate("late", "b")).await, "does not expect");
     assert_eq!(a.state(&guest).await, Running);
+}
+
+#[tokio::test]
+async fn an_early_force_applies_to_every_attempt_of_its_migration_and_to_no_other() {
+    let (a, b, guest) = prepared().await;
+    a.expect(&guest, Command::ForceMigration, Running).await;
+    a.peers.inject(Fault::HoldAll);
+    let (command, later) = (migrate("m", "b"), at(guest.epoch + 1, &guest));
+    for (guest, is_forced) in [(&guest, true), (&guest, true), (&later, false)] {
+        let mut attempt = std::pin::pin!(a.hypervisor.execute(guest, &command));
+        tokio::select! {
+            result = &mut attempt => panic!("{result:?}"),
+            () = a.peers.held.notified() => {}
+        }
+        assert_eq!(a.hypervisor.0.transfers.is_forced(&guest.id), is_forced);
+    }
+    let unknown = super::guest();
+    assert_fails(b.hypervisor.execute(&unknown, &Command::ForceMigration).await, "not being live-migrated");
 }
 
 #[tokio::test]
