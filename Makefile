@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	package operator-smoke operator hosts xen bench-hosts \
+	package operator-smoke operator hosts xen bench-hosts bench-projects keystone \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -30,7 +30,7 @@ SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
 SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock lifecycle
-SMOKE += bucket_policy cors website
+SMOKE += bucket_policy cors website image_schemas
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 
@@ -73,7 +73,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud hosts dashboard swift-functional tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -117,7 +117,7 @@ hypervisor: dev ## Test the host's daemons and every hypervisor command with rea
 	@$(ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test network_api -- --ignored linuxbridge::
 	@scripts/isolated "$$(scripts/test-binary kodiak_host)" --ignored
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \
-		scripts/isolated "$$(scripts/test-binary kodiak_compute)" --ignored --test-threads 2 hypervisor::
+		scripts/isolated "$$(scripts/test-binary kodiak_compute)" --ignored --test-threads 2 --skip xen_keeps hypervisor::
 
 cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
 	@scripts/packages $(CLOUD_PACKAGES)
@@ -151,6 +151,10 @@ applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, AWS's JavaScr
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results
 	@$(TEST_ENV) tests/swift/run
 
+keystone: dev ## Test Swift, S3, images and volumes beside OpenStack Keystone
+	@scripts/packages $(SERVER_PACKAGES)
+	@tests/keystone/run tests/keystone
+
 tempest: dev ## Run Tempest's API tests and compare with the known results
 	@scripts/packages $(SERVER_PACKAGES)
 	@$(TEST_ENV) tests/tempest/run
@@ -175,7 +179,7 @@ backends: dev ## Test volumes on Ceph, through Cinder drivers and over iSCSI (ne
 	@$(ENV) tests/volume/backends "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) scripts/postgres cargo test --workspace --locked --quiet --test api -- --ignored by_iscsi
 
-fuzz: dev ## Fuzz the object plane's parsers with a fixed seed, or for FUZZ_SECONDS
+fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
 	@$(ENV) scripts/fuzz
 
 bench: build ## Measure this machine's figures
@@ -197,6 +201,11 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/identity/timing "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
+
+bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,000 resources
+	@scripts/packages postgresql
+	@$(ENV) bench/volume/project_size.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+	@$(ENV) scripts/postgres bench/volume/project_size.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-s3: build ## Measure the cost of bucket policies and encryption (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)

@@ -50,6 +50,7 @@ impl Compute {
         settings.check().map_err(Error::Invalid)?;
         given.db.migrate("compute", store::MIGRATIONS).await?;
         let db = given.db.with_own_lock("compute");
+        store::key_check::verify(&db, &given.vault).await?;
         let clients = Clients::new(given.image, given.volume, given.network);
         let base_images = BaseImages {
             db: given.db,

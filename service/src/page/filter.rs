@@ -15,7 +15,6 @@ pub struct Filter {
     pub(super) name: &'static str,
     pub(super) column: &'static str,
     kind: Kind,
-    pub(super) is_sort_only: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +28,7 @@ enum Kind {
 
 impl Filter {
     const fn new(name: &'static str, kind: Kind) -> Filter {
-        Filter { name, column: name, kind, is_sort_only: false }
+        Filter { name, column: name, kind }
     }
 
     /// A text: `name`, and also `name__contains`, `name__startswith`, `name__endswith`, each with an `i` before it
@@ -53,7 +52,7 @@ impl Filter {
         Filter::new(name, Kind::Integer)
     }
 
-    /// A timestamp, filtered as [`compare_time`] describes.
+    /// A timestamp. A filter is a list of comparisons, such as `gt:2026-01-01,lte:2026-02-01T12:00:00Z`.
     pub const fn time(name: &'static str) -> Filter {
         Filter::new(name, Kind::Time)
     }
@@ -61,11 +60,6 @@ impl Filter {
     /// The column, if it has another name.
     pub const fn column(self, column: &'static str) -> Filter {
         Filter { column, ..self }
-    }
-
-    /// Makes it only a sort key: the API has no filter of this name, or the service applies that filter itself.
-    pub const fn sort_only(self) -> Filter {
-        Filter { is_sort_only: true, ..self }
     }
 
     /// What is compared when sorting: null is the least in both databases.
@@ -104,10 +98,10 @@ impl Filter {
     }
 }
 
-/// Adds a condition for each comparison in `value`, such as `gt:2026-01-01,lte:2026-02-01T12:00:00Z`.
+/// Adds a condition for each comparison in `value`.
 ///
 /// The operators are `gt`, `gte`, `eq`, `neq`, `lt` and `lte`; the default is `eq`. Errors name the parameter `name`.
-pub fn compare_time<R: Record>(
+fn compare_time<R: Record>(
     mut select: Select<R>,
     column: &'static str,
     name: &str,

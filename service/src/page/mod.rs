@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::fields;
 use crate::unsupported::Unsupported;
 
-pub use filter::{Filter, compare_time};
+pub use filter::Filter;
 
 /// Most entries of one page, asked for or not. A longer list says that it was cut off.
 pub const MAX_PAGE: usize = 10_000;
@@ -191,7 +191,7 @@ impl Query {
     fn filtered<R: Record>(&self, mut select: Select<R>, filters: &[Filter]) -> Result<Select<R>> {
         for (parameter, value) in self.pairs() {
             let name = without_suffix(parameter);
-            if let Some(filter) = filters.iter().find(|filter| filter.name == name && !filter.is_sort_only) {
+            if let Some(filter) = filters.iter().find(|filter| filter.name == name) {
                 select = filter.apply(select, parameter, value)?;
             }
         }

@@ -22,7 +22,7 @@ const FILTERS: &[Filter] = &[
     Filter::flag("enabled"),
     Filter::number("size"),
     Filter::integer("bytes").column("size"),
-    Filter::number("length").column("LENGTH(name)").sort_only(),
+    Filter::number("length").column("LENGTH(name)"),
     Filter::time("created_at"),
 ];
 const TABLES: &[Migration] = &[Migration {
@@ -65,7 +65,7 @@ async fn filters_narrow_the_list() {
         fill(&database, NAMES).await;
         for (query, expected) in [
             ("", "abcd"),
-            ("unknown=1&unknown__suffix=1&length=1", "abcd"),
+            ("unknown=1&unknown__suffix=1", "abcd"),
             ("name=zoo", "b"),
             ("name=zoo&name=Zoo", ""),
             ("name__contains=oo", "ab"),
