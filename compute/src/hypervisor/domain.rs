@@ -89,7 +89,8 @@ impl<'a> Definition<'a> {
                     .children(self.disks()?)
                     .children(guest.nics.iter().map(|nic| self.nic(nic)))
                     .children(self.controllers())
-                    .children(self.peripherals()),
+                    .children(self.peripherals())
+                    .children(self.watchdog()),
             ))
     }
 
@@ -295,6 +296,11 @@ impl<'a> Definition<'a> {
             element("rng").with("model", "virtio").child(entropy).children(self.address(Layout::rng_address)),
             element("memballoon").with("model", "none"),
         ]
+    }
+
+    fn watchdog(&self) -> Option<Element> {
+        let watchdog = element("watchdog").with("model", "i6300esb").with("action", self.hardware.watchdog?);
+        Some(watchdog.children(self.address(Layout::watchdog_address)))
     }
 }
 

@@ -11,6 +11,8 @@ pub struct Hardware<'a> {
     pub disk_bus: &'a str,
     pub nic_model: &'a str,
     pub video_model: &'a str,
+    /// What the watchdog does when it fires, if the guest has one.
+    pub watchdog: Option<&'a str>,
 }
 
 impl<'a> Hardware<'a> {
@@ -54,6 +56,8 @@ impl<'a> Hardware<'a> {
             // Newer emulated NICs leave checksums to the host, and the userspace datapath does not complete them.
             nic_model: choose("hw_vif_model", &["virtio", "e1000", "rtl8139"])?,
             video_model: choose("hw_video_model", &["vga", "cirrus", "virtio", "bochs", "none"])?,
+            watchdog: Some(choose("hw_watchdog_action", &["disabled", "none", "reset", "poweroff"])?)
+                .filter(|action| *action != "disabled"),
         })
     }
 

@@ -78,6 +78,7 @@ struct Devices {
     input: Vec<Device>,
     video: Vec<Device>,
     rng: Vec<Device>,
+    watchdog: Vec<Device>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -263,6 +264,10 @@ impl Layout {
 
     pub fn tablet_address(&self) -> Option<Element> {
         first_pci(&self.devices.input)
+    }
+
+    pub fn watchdog_address(&self) -> Option<Element> {
+        first_pci(&self.devices.watchdog)
     }
 
     pub fn rng_address(&self) -> Option<Element> {

@@ -64,7 +64,9 @@ fn check(guest: &Guest) -> Result<()> {
     }
     check_hardware(&guest.hardware)?;
     let is_refused = |name: &str, value: &str| {
-        QEMU_PROPERTIES.contains(&name) || (name == "hw_firmware_type" && value != "bios")
+        QEMU_PROPERTIES.contains(&name)
+            || (name == "hw_firmware_type" && value != "bios")
+            || (name == "hw_watchdog_action" && value != "disabled")
     };
     match guest.hardware.iter().find(|(name, value)| is_refused(name, value)) {
         Some((name, value)) => Err(Error::invalid(format!(

@@ -54,13 +54,13 @@ const HARDWARE: &[Feature] = &[
     only("hw_usb_model", &["none"]),
     only("hw_viommu_model", NEVER),
     only("hw_vm_mode", &["hvm"]),
-    only("hw_watchdog_action", &["disabled", "none"]),
     only("os_secure_boot", &["disabled", "optional"]),
 ];
 
 /// Other image properties. These are whole names.
 const OF_IMAGES: &[Feature] = &[
     only("architecture", X86),
+    only("hw_watchdog_action", &["disabled", "none", "reset", "poweroff"]),
     only("hypervisor_type", HYPERVISORS),
     only("img_hide_hypervisor_id", NO),
     only("img_hv_type", HYPERVISORS),
@@ -74,6 +74,7 @@ const OF_FLAVORS: &[Feature] = &[
     only("accel:", NEVER),
     only("capabilities:", NEVER),
     only("hide_hypervisor_id", NO),
+    only("hw:watchdog_action", &["disabled", "none"]),
     only("pci_passthrough:", NEVER),
     only("quota:", NEVER),
     only("resources", NEVER),

@@ -40,7 +40,7 @@ const HARDWARE: &[[&str; 3]] = &[
     ["hw_usb_model", "qemu-xhci", "none"],
     ["hw_viommu_model", "intel", ""],
     ["hw_vm_mode", "xen", "hvm"],
-    ["hw_watchdog_action", "reset", "disabled"],
+    ["hw_watchdog_action", "pause", "disabled"],
     ["os_secure_boot", "required", "optional"],
     ["architecture", "aarch64", "amd64"],
     ["hypervisor_type", "vmware", "qemu"],

@@ -83,6 +83,7 @@ fn hardware_properties_are_honoured() {
         ("hw_disk_bus", "scsi", "<target dev='sda' bus='scsi'/>"),
         ("hw_disk_bus", "ide", "<target dev='hda' bus='ide'/>"),
         ("hw_vif_model", "e1000", "<model type='e1000'/>"),
+        ("hw_watchdog_action", "reset", "<watchdog model='i6300esb' action='reset'/>"),
     ] {
         let guest = Guest { hardware: [(name.into(), value.into())].into(), ..full_guest() };
         assert!(xml(&guest).unwrap().contains(expected), "{name}={value}");

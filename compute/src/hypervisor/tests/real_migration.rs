@@ -143,7 +143,7 @@ async fn each_kind_of_hardware_moves() {
     for (properties, is_rescued) in [
         ("hw_firmware_type=uefi hw_machine_type=q35 hw_disk_bus=sata hw_video_model=virtio", false),
         ("hw_disk_bus=scsi hw_vif_model=e1000 hw_video_model=none", true),
-        ("hw_disk_bus=ide hw_vif_model=rtl8139 hw_video_model=cirrus", false),
+        ("hw_disk_bus=ide hw_vif_model=rtl8139 hw_video_model=cirrus hw_watchdog_action=reset", false),
     ] {
         let pairs = properties.split(' ').filter_map(|pair| pair.split_once('='));
         let guest = Guest {
