@@ -28,7 +28,7 @@ async fn list(
 ) -> Result<Response> {
     let domain = context.domain().map(ToOwned::to_owned);
     context.permit(&domain.iter().map(|domain| ("target.domain_id", domain.clone())).collect())?;
-    let assignments = identity.assignments(AssignmentQuery { domain, ..wanted(&query)? }).await?;
+    let assignments = identity.assignment_batches(AssignmentQuery { domain, ..wanted(&query)? }).await?;
     let links = json!({ "self": format!("{}{}", base.0, uri.path()), "previous": null, "next": null });
     let mut text = format!(r#"{{"links":{links},"role_assignments":["#);
     let mut writer =

@@ -136,11 +136,8 @@ async fn list(
         ..Default::default()
     };
     let mut items = Vec::new();
-    let mut assignments = identity.assignments(of).await?;
-    while !assignments.is_finished() {
-        for listed in assignments.next_batch().await? {
-            items.push(identity.get::<Role>(&listed.assignment.role_id).await?);
-        }
+    for assignment in identity.assignments(&of).await? {
+        items.push(identity.get::<Role>(&assignment.role_id).await?);
     }
     reply::list(&base, uri.path(), Page { items, next: None })
 }
@@ -152,14 +149,14 @@ async fn check(State(identity): State<Identity>, grant: Grant, context: Context)
 
 async fn give(State(identity): State<Identity>, grant: Grant, context: Context) -> Result<StatusCode> {
     let assignment = grant.assignment(&identity, &context).await?;
-    identity.check_not_cloud_admin(&context, &assignment).await?;
+    identity.check_outside_admin_project(&context, &assignment).await?;
     identity.assign(&assignment).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn take(State(identity): State<Identity>, grant: Grant, context: Context) -> Result<StatusCode> {
     let assignment = grant.assignment(&identity, &context).await?;
-    identity.check_not_cloud_admin(&context, &assignment).await?;
+    identity.check_outside_admin_project(&context, &assignment).await?;
     identity.unassign(&assignment).await?;
     Ok(StatusCode::NO_CONTENT)
 }

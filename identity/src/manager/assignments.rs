@@ -37,8 +37,17 @@ enum Position {
 }
 
 impl Identity {
+    /// The whole list in memory.
+    pub async fn assignments(&self, query: &AssignmentQuery) -> Result<Vec<Assignment>> {
+        let (mut batches, mut all) = (self.assignment_batches(query.clone()).await?, Vec::new());
+        while !batches.is_finished() {
+            all.extend(batches.next_batch().await?.into_iter().map(|listed| listed.assignment));
+        }
+        Ok(all)
+    }
+
     /// Starts a list.
-    pub async fn assignments(&self, query: AssignmentQuery) -> Result<Assignments> {
+    pub(crate) async fn assignment_batches(&self, query: AssignmentQuery) -> Result<Assignments> {
         let position = match query.effective {
             true => Position::Effective(Box::new(Effective::new(&mut *self.db.read().await?, &query).await?)),
             false => Position::After(None),

@@ -9,11 +9,8 @@ use kodiak_service::policy::Target;
 use kodiak_service::{Context, Error, Result, values};
 
 use super::{Identity, Resource};
-use crate::model::{Actor, Assignment, DEFAULT_DOMAIN, Place, Project, Role};
+use crate::model::{Actor, Assignment, DEFAULT_DOMAIN, Place, Project};
 use crate::store::access::{self, Held};
-
-/// The role that makes a cloud administrator when it is held on the administrators' project.
-const ADMIN: &str = "admin";
 
 /// What a change to a user or group does to the roles that they hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +23,7 @@ pub enum Effect {
 
 impl Identity {
     /// A page of users, groups or projects related to another record. A domain-scoped token sees only those of its domain.
-    pub async fn list_related<R: Resource>(
+    pub(crate) async fn list_related<R: Resource>(
         &self,
         context: &Context,
         query: &Query,
@@ -41,7 +38,7 @@ impl Identity {
     }
 
     /// A page of the records whose `column` is the token's domain, or of all records for other scopes.
-    pub async fn list_in_domain<R: Resource>(
+    pub(crate) async fn list_in_domain<R: Resource>(
         &self,
         context: &Context,
         query: &Query,
@@ -71,7 +68,7 @@ impl Identity {
     /// Refuses a domain-scoped change to a user or group that holds a role which the caller cannot grant.
     ///
     /// Access through a trust or to another domain may be ended, so that a manager can always remove a departing user.
-    pub async fn check_rank(&self, context: &Context, actor: &Actor, effect: Effect) -> Result<()> {
+    pub(crate) async fn check_rank(&self, context: &Context, actor: &Actor, effect: Effect) -> Result<()> {
         let Some(domain) = context.domain() else { return Ok(()) };
         if actor.id() == context.asker().user.id {
             return Ok(());
@@ -82,9 +79,8 @@ impl Identity {
             None => true,
             Some(other) if other != domain => effect == Effect::Opens,
             Some(_) => {
-                let is_cloud_admin =
-                    held.reaches_project && domain == DEFAULT_DOMAIN && held.role_name == ADMIN;
-                is_cloud_admin || !context.passes("gives_role", &grant_within(domain, held))
+                let is_in_admin_project = held.reaches_project && domain == DEFAULT_DOMAIN;
+                is_in_admin_project || !context.passes("gives_role", &grant_within(domain, held))
             }
         };
         if !held.iter().any(outranks) {
@@ -98,7 +94,7 @@ impl Identity {
     }
 
     /// Refuses a domain-scoped change to the project of this name and domain, if it is the administrators' project.
-    pub fn check_not_admin_project(&self, context: &Context, name: &str) -> Result<()> {
+    pub(crate) fn check_not_admin_project(&self, context: &Context, name: &str) -> Result<()> {
         if context.domain() == Some(DEFAULT_DOMAIN) && name == self.settings.admin_project {
             return Err(Error::Refused(format!(
                 "A domain-scoped token cannot manage the administrators' project {name}. Ask a cloud administrator."
@@ -107,11 +103,13 @@ impl Identity {
         Ok(())
     }
 
-    /// Refuses a domain-scoped change to an assignment that makes a cloud administrator.
-    pub async fn check_not_cloud_admin(&self, context: &Context, assignment: &Assignment) -> Result<()> {
-        if context.domain() != Some(DEFAULT_DOMAIN)
-            || self.get::<Role>(&assignment.role_id).await?.name != ADMIN
-        {
+    /// Refuses a domain-scoped change to an assignment that can reach the administrators' project.
+    pub(crate) async fn check_outside_admin_project(
+        &self,
+        context: &Context,
+        assignment: &Assignment,
+    ) -> Result<()> {
+        if context.domain() != Some(DEFAULT_DOMAIN) {
             return Ok(());
         }
         match &assignment.place {

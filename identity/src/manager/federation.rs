@@ -25,7 +25,7 @@ impl Identity {
     /// Applies the filters `idp_id`, `protocol_id` and `unique_id` to a list of users.
     ///
     /// A user's protocol and unique ID are stored only as a part of the user's ID, so `protocol_id` alone cannot filter.
-    pub async fn federated_users(&self, query: &Query) -> Result<Select<User>> {
+    pub(crate) async fn federated_users(&self, query: &Query) -> Result<Select<User>> {
         let (provider, protocol) = (query.one("idp_id")?, query.one("protocol_id")?);
         let mut select = Select::<User>::new();
         if let Some(provider) = provider {

@@ -172,7 +172,7 @@ impl Identity {
     }
 
     /// A page of the access tokens that a user has authorized.
-    pub async fn access_tokens(&self, user: &str, query: &Query) -> Result<Page<AccessToken>> {
+    pub(crate) async fn access_tokens(&self, user: &str, query: &Query) -> Result<Page<AccessToken>> {
         let mut db = self.db.read().await?;
         let is_access =
             "EXISTS (SELECT 1 FROM oauth1_accesses WHERE oauth1_accesses.id = application_credentials.id)";
@@ -187,7 +187,7 @@ impl Identity {
     }
 
     /// One access token of a user.
-    pub async fn access_token(&self, user: &str, id: &str) -> Result<AccessToken> {
+    pub(crate) async fn access_token(&self, user: &str, id: &str) -> Result<AccessToken> {
         let mut db = self.db.read().await?;
         let credential = ApplicationCredential::get(&mut db, id).await?.filter(|found| found.user_id == user);
         match (credential, Access::get(&mut db, id).await?) {

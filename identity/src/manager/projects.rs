@@ -211,7 +211,7 @@ fn check_tags(tags: &[String]) -> Result<()> {
 
 impl Identity {
     /// Stores a new domain, whose ID the client may have chosen.
-    pub async fn create_domain(&self, domain: Domain) -> Result<Domain> {
+    pub(crate) async fn create_domain(&self, domain: Domain) -> Result<Domain> {
         let mut db = self.change().await?;
         // Assignments and revocations identify these records by ID alone.
         let sql = "SELECT id FROM projects WHERE id = $1

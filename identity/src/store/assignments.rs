@@ -19,7 +19,7 @@ pub struct AssignmentQuery {
     /// Only those on this project, domain or system.
     pub place: Option<Place>,
     /// Also those on the projects below `place`.
-    pub subtree: bool,
+    pub(crate) subtree: bool,
     /// Only those of this role.
     pub role_id: Option<String>,
     /// Only inherited assignments, or only the others.
@@ -27,7 +27,7 @@ pub struct AssignmentQuery {
     /// Expands groups to users, inheritance to projects, and roles to implied roles.
     pub effective: bool,
     /// Hides every assignment whose actor, place or role is outside this domain.
-    pub domain: Option<String>,
+    pub(crate) domain: Option<String>,
 }
 
 /// An assignment that gives a user a role, directly or through a group.

@@ -214,6 +214,7 @@ const MANAGER: &[(&str, &str, u16)] = &[
 const DEFAULT_DOMAIN_ADMIN: &[(&str, &str, u16)] = &[
     ("PUT projects/<far>/users/<local>/roles/<admin-role>", "", 204),
     ("PUT projects/<admin-project>/users/<local>/roles/<admin-role>", "", 403),
+    ("PUT projects/<admin-project>/users/<local>/roles/<member>", "", 403),
     ("PUT OS-INHERIT/domains/default/users/<local>/roles/<admin-role>/inherited_to_projects", "", 403),
     ("DELETE projects/<admin-project>/users/<admin>/roles/<admin-role>", "", 403),
     ("PATCH projects/<admin-project>", r#"{"project": {"name": "former"}}"#, 403),
