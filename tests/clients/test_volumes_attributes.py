@@ -22,6 +22,9 @@ delete = ["@"]
 """
 KEPT = {"hw_firmware_type": "uefi", "os_distro": "debian", "a/b~c": "escaped"}
 STALE = {
+    "backup_type": "daily",
+    "image_type": "backup",
+    "instance_uuid": "0b0f6f4e-6a3e-4a0e-9c55-0f1d5c1b7a10",
     "img_signature": "c2ln",
     "img_signature_hash_method": "SHA-256",
     "signature_verified": "True",

@@ -70,7 +70,7 @@ pub struct Image {
 
 impl Image {
     /// The name or id of the type that the image requests for its volumes.
-    pub fn volume_type(&self) -> Option<&str> {
+    pub(crate) fn volume_type(&self) -> Option<&str> {
         self.about.get("cinder_img_volume_type")?.as_str().filter(|name| !name.is_empty())
     }
 
@@ -125,7 +125,7 @@ impl Glance {
     }
 
     /// Like [`Glance::find`], and then among the images that the user's list has with this name.
-    pub async fn find_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
+    pub(crate) async fn find_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
         if let Some(shown) = self.show(token, reference).await? {
             return shown.image();
         }
@@ -158,8 +158,18 @@ impl Glance {
         Ok(answer.bytes_stream().map(|piece| piece.map_err(|error| silent(&error))))
     }
 
-    /// Creates an empty image as the user, and returns its id. Properties that the user may not set are left out.
-    pub async fn create(&self, token: &str, attributes: &Value, properties: &Attributes) -> Result<String> {
+    /// Creates an empty image as the user, and returns its id.
+    pub async fn create(&self, token: &str, about: &Value) -> Result<String> {
+        self.create_with_properties(token, about, &Attributes::new()).await
+    }
+
+    /// Like [`Glance::create`]. Properties that the user may not set are left out.
+    pub(crate) async fn create_with_properties(
+        &self,
+        token: &str,
+        attributes: &Value,
+        properties: &Attributes,
+    ) -> Result<String> {
         let mut all = properties.clone();
         all.extend(attributes.as_object().cloned().unwrap_or_default());
         match self.post(token, all.into()).await {

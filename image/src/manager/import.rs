@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use kodiak_service::chunks::{Written, release};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, Write};
+use kodiak_service::db::{Record, Select, Write};
 use kodiak_service::queue::{Event, Task as Job};
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -380,6 +380,13 @@ impl Images {
         task.insert(db).await?;
         self.queue.cast(db, TOPIC, job)?;
         Ok(task)
+    }
+
+    /// The newest 1,000 imports of an image, or of all images.
+    pub async fn tasks(&self, image: Option<&str>) -> Result<Vec<Task>> {
+        let select = Select::<Task>::new().order("created_at DESC, id".into()).limit(1000);
+        let select = image.into_iter().fold(select, |select, image| select.equal("image_id", image));
+        Ok(select.all(&mut *self.db.read().await?).await?)
     }
 
     /// The task with this id.

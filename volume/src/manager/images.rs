@@ -37,7 +37,7 @@ impl Volumes {
     }
 
     /// Like [`Volumes::image`], but `reference` may also be the name of exactly one image.
-    pub async fn image_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
+    pub(crate) async fn image_by_id_or_name(&self, token: &str, reference: &str) -> Result<Image> {
         self.glance()?.find_by_id_or_name(token, reference).await
     }
 
@@ -54,7 +54,8 @@ impl Volumes {
             // Its bytes are as encrypted in the image as they are in the volume.
             (about[KEY], about[KEY_POLICY]) = (key.clone().into(), "on_image_deletion".into());
         }
-        let image = glance.create(token, &about, &inherited_properties(&seen.image_metadata)).await?;
+        let image =
+            glance.create_with_properties(token, &about, &inherited_properties(&seen.image_metadata)).await?;
         let begun = self.begin_upload(seen, (who, &image), new).await;
         if begun.is_err()
             && let Err(error) = glance.delete(&image).await

@@ -35,6 +35,8 @@ const ATTRIBUTES: [&str; 28] = [
 ];
 /// With these, the new image would stand for the old image's snapshots instead of its own data.
 const DEVICE_MAPPINGS: [&str; 3] = ["bdm_v2", "block_device_mapping", "mappings"];
+/// With these, the new image would count as a backup of a server, and its rotation would delete it.
+const SERVER_BACKUP: [&str; 3] = ["backup_type", "image_type", "instance_uuid"];
 /// Prefixes of properties that are reserved, or true only of the old image's data.
 const PREFIXES: [&str; 6] = [
     "cinder_encryption_key_",
@@ -53,6 +55,7 @@ pub fn inherited_properties(image_metadata: &Attributes) -> Attributes {
         let name = name.as_str();
         let is_excluded = ATTRIBUTES.contains(&name)
             || DEVICE_MAPPINGS.contains(&name)
+            || SERVER_BACKUP.contains(&name)
             || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         value.is_string() && !is_excluded
     });
