@@ -142,6 +142,7 @@ def test_an_existing_folder_gets_https_and_its_certificate_is_renewed(tmp_path):
         assert [bucket["Name"] for bucket in s3_client(store).list_buckets()["Buckets"]] == ["older"]
         url, context = store.endpoints["s3"]["url"], ssl.create_default_context(cafile=store.endpoints["ca_file"])
         first = served_certificate(url, context, "older.s3.localhost")
+        assert served_certificate(url, context, "older.s3-website.localhost") == first
     with started(data) as store:
         url = store.endpoints["s3"]["url"]
         assert served_certificate(url, context) == first

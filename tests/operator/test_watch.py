@@ -80,3 +80,11 @@ def test_too_few_devices_for_the_replica_count_is_a_warning(new_node):
     node = new_node().init("--devices", 1, "--part-power", 4)
     assert "n1 is down" in waits_for(node)
     assert "fewer than its 3 replicas" in watch(node.up())["warnings"][0]
+
+
+@pytest.mark.long
+def test_a_drain_warns_if_replicas_must_share_a_node(new_node):
+    first = new_node("n1").init("--devices", 2, "--replicas", 2, "--part-power", 4).up()
+    new_node("n2").join(first, "--devices", 1).up()
+    watch(first)
+    assert "fewer nodes (1) than replicas (2)" in first.cli("node", "drain", "n2").stdout

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use kodiak_auth::Secret;
+use kodiak_volume::BackendSettings;
 
 use crate::control_plane::backup::Backups;
 use crate::control_plane::{backup, binding, identity};
@@ -95,6 +96,18 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
         "Restored backup {restored}. The previous database is in {}.replaced.",
         settings.database.file.display()
     );
+    mark_empty_backends(&settings)
+}
+
+/// A restored database can list volumes whose files are gone. An empty folder would then be taken for an unmounted one.
+fn mark_empty_backends(settings: &Settings) -> Result<()> {
+    for backend in settings.volume.iter().flat_map(|volume| volume.backends.values()) {
+        let BackendSettings::File { folder } = backend else { continue };
+        if std::fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none()) {
+            let marker = folder.join("empty");
+            std::fs::write(&marker, "").with_context(|| format!("cannot create {}", marker.display()))?;
+        }
+    }
     Ok(())
 }
 

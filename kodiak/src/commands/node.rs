@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use kodiak_cluster::{Change, Member, MemberState, change};
+use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
 
 use crate::data;
 use crate::endpoints::shell_word;
@@ -99,6 +99,9 @@ pub fn run(command: NodeCommand) -> Result<()> {
         Some(_) => say!("Map {}: {name} is assigned {held} partitions.", map.epoch),
         None => say!("Map {}: {name} was removed from the cluster.{}", map.epoch, knew(&folder)),
     }
+    if leaving.as_ref() == Some(&name) {
+        warn_of_shared_replicas(map);
+    }
     match leaving.and_then(|old| map.member(&old)) {
         Some(Member { name: old, state: MemberState::Draining, .. }) => {
             say!(
@@ -116,6 +119,18 @@ pub fn run(command: NodeCommand) -> Result<()> {
     }
     say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+fn warn_of_shared_replicas(map: &ClusterMap) {
+    let stays = |member: &&Member| member.state != MemberState::Draining && !member.is_stateless();
+    let nodes = map.active().filter(stays).count();
+    let replicas = map.rings().map(|(_, _, replicas)| usize::from(replicas)).max().unwrap_or_default();
+    if nodes < replicas {
+        say!(
+            "Warning: fewer nodes ({nodes}) than replicas ({replicas}) remain, so losing one node can end a quorum. \
+             Add a node."
+        );
+    }
 }
 
 /// The last line of a command that starts moving data.

@@ -24,7 +24,8 @@ pub fn addresses(settings: &Settings) -> Vec<Address> {
 pub fn wanted(settings: &Settings) -> BTreeSet<String> {
     let mut names: Vec<String> = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(Into::into).into();
     names.extend(settings.tls.iter().flat_map(|tls| tls.names.clone()));
-    for domain in settings.proxy.s3.domains.iter().chain(&settings.proxy.swift.storage_domains) {
+    let proxy = &settings.proxy;
+    for domain in proxy.s3.domains.iter().chain(&proxy.swift.storage_domains).chain(&proxy.website.domains) {
         let domain = domain.trim_matches('.');
         names.extend([domain.to_owned(), format!("*.{domain}")]);
     }
