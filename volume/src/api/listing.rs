@@ -199,10 +199,20 @@ impl<R: Record + Clone> Prepared<R> {
 fn with_pairs<R: Record>(mut select: Select<R>, field: &Field, value: &str) -> Result<Select<R>> {
     let column = field.column;
     for (key, value) in dictionary::parse(field.name, value)? {
+        // Responses add these two keys to a volume's metadata, but they are stored elsewhere.
+        let (derived, bound) = match (R::TABLE, column, key.as_str(), value.as_str()) {
+            ("volumes", "metadata", "readonly", Some(flag @ ("True" | "False"))) => {
+                (" OR readonly = ?", values![flag == "True"])
+            }
+            ("volumes", "metadata", "attached_mode", Some(mode)) => {
+                (" OR id IN (SELECT volume_id FROM volume_attachments WHERE mode = ?)", values![mode])
+            }
+            _ => ("", values![]),
+        };
         // A quote within a string is escaped, so only a whole pair can match.
         let pair = format!(",{}:{value}", Value::from(key));
         let condition = format!("REPLACE(',' || SUBSTR({column}, 2), ?, '') <> ',' || SUBSTR({column}, 2)");
-        select = select.and(&condition, values![pair]);
+        select = select.and(&(condition + derived), values![pair].into_iter().chain(bound).collect());
     }
     Ok(select)
 }

@@ -17,7 +17,7 @@ const ROWS: &[(&str, &str)] = &[
         "volumes",
         r#"user_id='y'|'x' name='yy'|'xx' description='y'|'x' size=2|1 status='in-use'|'error' availability_zone='y'|'x'
         volume_type_id='a'|'0' host='y@b#p'|'x@b#p' snapshot_id='y'|NULL source_volid='y'|NULL group_id='y'|NULL
-        bootable=1|0 multiattach=1|0 exported=0 metadata='{"k":"it''s","l":"1"}'|'{"k":"x","l":"1"}'
+        readonly=1|0 bootable=1|0 multiattach=1|0 exported=0 metadata='{"k":"it''s","l":"1"}'|'{"k":"x","l":"1"}'
         image_metadata='{"k":"y"}'|'{}' migration_status='y'|NULL sealed_key='y'|NULL updated_at=5DAY|4DAY"#,
     ),
     (
@@ -196,6 +196,8 @@ const SPECIAL: &[(&str, &str, &str)] = &[
     (ALICE, "3.0 volumes?undocumented=1", "ba"),
     (ALICE, "volumes?sort=metadata", "400"),
     (ALICE, "volumes?metadata=k", "400"),
+    (ALICE, "volumes?metadata={'readonly':'False','l':'1'}", "b"),
+    (ALICE, "volumes?metadata={'attached_mode':'rw','l':'1'}", "a"),
     (ALICE, "volumes?metadata={'l':'1'}&metadata={'k':'x'}", "b"),
     (ALICE, "volumes?created_at=yesterday", "400"),
     (ALICE, "volumes?consumes_quota=true", "ba"),
