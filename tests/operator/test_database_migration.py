@@ -73,6 +73,8 @@ def test_the_copy_has_the_schema_of_a_new_database_even_for_disabled_services(st
     stopped.config.write_text("\n[".join(text for text in sections if not text.startswith("compute")))
     migrate(stopped, migrated)
     assert psql(migrated, "SELECT count(*) FROM compute_flavors") == "4"
+    # The volume service installs its triggers at the first start on the copy.
+    stopped.up().stop()
 
     stopped.config.write_text(config)
     set_url(stopped, new)
