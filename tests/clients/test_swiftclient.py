@@ -113,6 +113,8 @@ def test_list_after_write_holds(swift):
 def test_info_and_healthcheck(store):
     root = store.endpoints["s3"]["url"]
     assert requests.get(f"{root}/healthcheck").text == "OK"
-    assert requests.get(f"{root}/info").json()["swift"]["max_object_name_length"] == 1024
+    info = requests.get(f"{root}/info").json()
+    assert info["swift"]["max_object_name_length"] == 1024
+    assert info["dlo"]["max_segments"] == 100_000
     metrics = requests.get(store.endpoints["metrics"]).text
     assert "kodiak_request_seconds" in metrics and "kodiak_device_syncs_total" in metrics

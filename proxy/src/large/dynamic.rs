@@ -8,7 +8,7 @@ use super::{Charge, Guard, Large, Reading, Segment, Segments, guard, symlink};
 use crate::store::{SharedStore, StoreError};
 
 /// Segments of one dynamic large object; a page of names at a time is read.
-pub(super) const MAX_SEGMENTS: usize = 100_000;
+pub(crate) const MAX_SEGMENTS: usize = 100_000;
 const PAGE: usize = 10_000;
 
 /// The large object of an `X-Object-Manifest` value.

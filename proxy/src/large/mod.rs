@@ -17,6 +17,7 @@ use futures_util::TryStreamExt;
 use kodiak_storage_api::{Directory, ObjectRecord};
 
 pub(crate) use charge::Charge;
+pub(crate) use dynamic::MAX_SEGMENTS as MAX_DYNAMIC_SEGMENTS;
 pub(crate) use guard::{Guard, Reading};
 pub(crate) use manifest::read as read_manifest;
 pub use manifest::{MAX_MANIFEST, ManifestEntry, entries_etag, parse};

@@ -7,6 +7,7 @@ use super::SwiftFront;
 use super::error::{Answer, SwiftError};
 use super::{bulk, call, extract, formpost, listing, metadata, put, slo_put, slo_report, tempurl};
 use crate::http::full;
+use crate::large::MAX_DYNAMIC_SEGMENTS;
 use crate::large::symlink::MAX_LINKS;
 
 impl SwiftFront {
@@ -56,7 +57,7 @@ impl SwiftFront {
             "staticweb": {},
             "container_quotas": {},
             "account_quotas": {},
-            "dlo": { "max_segments": listing::PAGE },
+            "dlo": { "max_segments": MAX_DYNAMIC_SEGMENTS },
             "symlink": { "symloop_max": MAX_LINKS, "static_links": true },
         });
         if !self.settings.storage_domains.is_empty() {
