@@ -96,7 +96,8 @@ impl Machine {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        bail!("the guest is not up after {PATIENCE:?}; see {}", console.display())
+        let text = std::fs::read(&console).unwrap_or_default();
+        bail!("the guest is not up after {PATIENCE:?}. Its console:\n{}", String::from_utf8_lossy(&text))
     }
 
     /// How the store in it is reached.
