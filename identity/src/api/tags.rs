@@ -31,6 +31,10 @@ async fn project(identity: &Identity, context: &Context, id: &str) -> Result<Pro
     context.permit_found(identity.get::<Project>(id).await, Project::target)
 }
 
+async fn permit_change(identity: &Identity, context: &Context, id: &str) -> Result<()> {
+    identity.check_not_admin_project(context, &project(identity, context, id).await?.name)
+}
+
 fn shown(base: &BaseUrl, uri: &Uri, tags: &[String]) -> Response {
     let links = json!({ "self": format!("{}{}", base.0, uri.path()) });
     Json(json!({ "tags": tags, "links": links })).into_response()
@@ -55,7 +59,7 @@ async fn replace(
     (uri, context, base): (Uri, Context, BaseUrl),
     Body(Tags { tags: wanted }): Body<Tags>,
 ) -> Result<Response> {
-    project(&identity, &context, &id).await?;
+    permit_change(&identity, &context, &id).await?;
     let tags = identity.retag(&id, |tags| {
         *tags = wanted;
         Ok(())
@@ -68,7 +72,7 @@ async fn clear(
     Path(id): Path<String>,
     context: Context,
 ) -> Result<StatusCode> {
-    project(&identity, &context, &id).await?;
+    permit_change(&identity, &context, &id).await?;
     let cleared = identity.retag(&id, |tags| {
         tags.clear();
         Ok(())
@@ -94,7 +98,7 @@ async fn add(
     Path((id, tag)): Path<(String, String)>,
     (uri, context, base): (Uri, Context, BaseUrl),
 ) -> Result<Response> {
-    project(&identity, &context, &id).await?;
+    permit_change(&identity, &context, &id).await?;
     let added = identity.retag(&id, |tags| {
         if !tags.contains(&tag) {
             tags.push(tag);
@@ -110,7 +114,7 @@ async fn remove(
     Path((id, tag)): Path<(String, String)>,
     context: Context,
 ) -> Result<StatusCode> {
-    project(&identity, &context, &id).await?;
+    permit_change(&identity, &context, &id).await?;
     let removed = identity.retag(&id, |tags| {
         let at = tags.iter().position(|known| *known == tag).ok_or_else(|| unknown(&id, &tag))?;
         tags.remove(at);

@@ -11,6 +11,7 @@ use kodiak_service::{Context, Error, Result, values};
 use super::{Identity, Resource};
 use crate::model::{Actor, Assignment, DEFAULT_DOMAIN, Place, Project};
 use crate::store::access::{self, Held};
+use crate::store::logins;
 
 /// What a change to a user or group does to the roles that they hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +73,13 @@ impl Identity {
         let Some(domain) = context.domain() else { return Ok(()) };
         if actor.id() == context.asker().user.id {
             return Ok(());
+        }
+        // The next login through the provider can add the user to groups with any role.
+        if effect == Effect::Opens && logins::is_federated(&mut *self.db.read().await?, actor.id()).await? {
+            return Err(Error::Refused(format!(
+                "Cannot change the federated user {} with a domain-scoped token. Ask a cloud administrator.",
+                actor.id()
+            )));
         }
         let (project, with_trusts) = (&self.settings.admin_project, effect == Effect::Opens);
         let held = access::held(&mut *self.db.read().await?, actor.id(), project, with_trusts).await?;

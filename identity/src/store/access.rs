@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kodiak_service::clock::Timestamp;
 use kodiak_service::context::Named;
 use kodiak_service::db::{Connection, Row, execute, row, rows};
 use kodiak_service::{Result, values};
@@ -89,9 +90,14 @@ pub struct Held {
 }
 
 /// The roles of a user or group, including those of the user's groups and optionally those of the user's trustors.
+///
+/// A redelegated trust gives the roles of the first trustor of its chain, so every trustor in the chain counts.
 pub async fn held(db: &mut Connection, actor: &str, project: &str, with_trusts: bool) -> Result<Vec<Held>> {
-    let sql = "WITH people (id) AS (
-            SELECT $1 UNION SELECT trustor_user_id FROM trusts WHERE trustee_user_id = $1 AND $3 = 1)
+    let sql = "WITH RECURSIVE chain (trustor, parent) AS (
+            SELECT trustor_user_id, redelegated_trust_id FROM trusts
+            WHERE trustee_user_id = $1 AND $3 = 1 AND (expires_at IS NULL OR expires_at > $4)
+            UNION SELECT trustor_user_id, redelegated_trust_id FROM trusts JOIN chain ON trusts.id = chain.parent),
+        people (id) AS (SELECT $1 UNION SELECT trustor FROM chain)
         SELECT DISTINCT role_id, roles.name AS role_name, roles.domain_id AS role_domain,
             COALESCE(projects.domain_id, projects.id) AS place_domain,
             CAST(CASE WHEN inherited = 1 OR (projects.name = $2 AND is_domain = 0) THEN 1 ELSE 0 END AS BIGINT)
@@ -108,7 +114,7 @@ pub async fn held(db: &mut Connection, actor: &str, project: &str, with_trusts: 
             reaches_project: row.get("reaches_project")?,
         })
     };
-    rows(db, sql, values![actor, project, with_trusts]).await?.iter().map(read).collect()
+    rows(db, sql, values![actor, project, with_trusts, Timestamp::now()]).await?.iter().map(read).collect()
 }
 
 /// All projects below one.

@@ -119,3 +119,8 @@ pub async fn is_member(db: &mut Connection, user: &str, group: &str) -> Result<b
     let sql = "SELECT user_id FROM memberships WHERE user_id = $1 AND group_id = $2";
     Ok(row(db, sql, values![user, group]).await?.is_some())
 }
+
+/// Whether the user was created by a login through an identity provider.
+pub async fn is_federated(db: &mut Connection, user: &str) -> Result<bool> {
+    Ok(row(db, "SELECT user_id FROM federated_users WHERE user_id = $1", values![user]).await?.is_some())
+}

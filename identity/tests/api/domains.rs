@@ -1,6 +1,8 @@
 //! Domain boundaries: what a domain's reader sees, and what its manager can and cannot do.
 
 use http::{Method, StatusCode};
+use kodiak_service::db::execute;
+use kodiak_service::values;
 use serde_json::{Value, json};
 
 use crate::cloud::{PASSWORD, on_each_cloud};
@@ -195,6 +197,10 @@ const MANAGER: &[(&str, &str, u16)] = &[
     // Access elsewhere can be ended, but not taken over.
     ("PATCH users/<guest>", RESET, 403),
     ("PATCH users/<deputy>", RESET, 403),
+    ("PATCH users/<delegate>", RESET, 403),
+    ("PATCH users/<federated>", RESET, 403),
+    ("PATCH users/<former>", RESET, 200),
+    ("PATCH users/<federated>", DISABLE, 200),
     ("PATCH users/<guest>", DISABLE, 200),
     ("DELETE users/<deputy>", "", 204),
     // The domain itself, and other domains.
@@ -220,6 +226,10 @@ const DEFAULT_DOMAIN_ADMIN: &[(&str, &str, u16)] = &[
     ("PATCH projects/<admin-project>", r#"{"project": {"name": "former"}}"#, 403),
     ("PATCH projects/<far>", r#"{"project": {"name": "admin"}}"#, 403),
     ("DELETE projects/<admin-project>", "", 403),
+    ("PUT projects/<admin-project>/tags", r#"{"tags": ["x"]}"#, 403),
+    ("PUT projects/<admin-project>/tags/x", "", 403),
+    ("DELETE projects/<admin-project>/tags/x", "", 403),
+    ("DELETE projects/<admin-project>/tags", "", 403),
     ("PATCH users/<admin>", RESET, 403),
     ("PATCH users/<second>", RESET, 403),
 ];
@@ -231,17 +241,30 @@ async fn a_domain_manager_runs_the_domain_and_gains_nothing_more() {
         scene.create("domains", "home", json!({})).await;
         scene.create("projects", "far", json!({})).await;
         scene.create("groups", "admins", json!({ "domain_id": "<home>" })).await;
-        for user in ["boss", "chief", "operator", "guest", "deputy"] {
+        for user in ["boss", "chief", "operator", "guest", "deputy", "delegate", "former", "federated"] {
             scene.create("users", user, json!({ "domain_id": "<home>", "password": PASSWORD })).await;
         }
         for user in ["local", "second"] {
             scene.create("users", user, json!({ "password": PASSWORD })).await;
         }
-        let trust = json!({
-            "trustor_user_id": "<admin>", "trustee_user_id": "<deputy>", "project_id": "<admin-project>",
-            "impersonation": true, "roles": [{ "name": "admin" }],
-        });
-        scene.create("OS-TRUST/trusts", "trust", trust).await;
+        let trust = |trustor: &str, trustee: &str| {
+            json!({
+                "trustor_user_id": trustor, "trustee_user_id": trustee, "project_id": "<admin-project>",
+                "impersonation": false, "allow_redelegation": true, "roles": [{ "name": "admin" }],
+            })
+        };
+        scene.create("OS-TRUST/trusts", "trust", trust("<admin>", "<deputy>")).await;
+        scene.create("OS-TRUST/trusts", "expired", trust("<admin>", "<former>")).await;
+        let deputy = login(&scene, "<deputy>", "OS-TRUST:trust", "<trust>").await;
+        scene.create_as(&deputy, "OS-TRUST/trusts", "redelegated", trust("<deputy>", "<delegate>")).await;
+        let mut db = scene.cloud.db.write().await.unwrap();
+        for (sql, name) in [
+            ("UPDATE trusts SET expires_at = 1 WHERE id = $1", "expired"),
+            ("INSERT INTO federated_users (user_id, idp_id) VALUES ($1, 'sso')", "federated"),
+        ] {
+            assert_eq!(execute(&mut db, sql, values![scene.ids[name]]).await.unwrap(), 1);
+        }
+        db.commit().await.unwrap();
         for path in [
             "domains/<home>/users/<boss>/roles/<manager>",
             "domains/<home>/groups/<admins>/roles/<admin-role>",
