@@ -96,6 +96,12 @@ pub(super) async fn has_local_user(db: &mut Connection, domain: &str, name: &str
 }
 
 impl Change {
+    /// Whether a user is a copy from this domain's directory.
+    pub async fn is_copied_user(&mut self, domain: &str, id: &str) -> Result<bool> {
+        let sql = concat!("SELECT id FROM users WHERE domain_id = $1 AND id = $2 AND ", copied_user!());
+        Ok(row(self, sql, values![domain, id]).await?.is_some())
+    }
+
     /// Refuses to change a user or group that is a copy from the domain's directory.
     pub async fn check_writable(&mut self, domain: &str, id: &str) -> Result<()> {
         let local_user = concat!("SELECT id FROM users WHERE id = $1 AND NOT (", copied_user!(), ")");

@@ -154,7 +154,8 @@ impl Refresh<'_> {
         let domain = self.domain;
         let known = local::copied_groups(domain);
         let known = known.all(&mut *self.identity.db.read().await?).await?;
-        if wanted.is_empty() && !known.is_empty() {
+        let was_searched = self.directory.settings.group_tree_dn.is_some();
+        if was_searched && wanted.is_empty() && !known.is_empty() {
             tracing::warn!(domain, "LDAP returned no groups; keeping the existing groups");
             return Ok(false);
         }

@@ -60,6 +60,9 @@ impl EnabledRule {
         match number {
             Some(bits) if mask != 0 => bits & mask != mask,
             None if mask != 0 => value.is_none() && flag(text) == Some(true),
+            _ if value.is_none() => {
+                flag(text).unwrap_or(number.is_some_and(|number| number != 0)) != self.invert
+            }
             // Keystone reads numbers only from the attribute named `enabled`.
             Some(number) if self.attribute == "enabled" => (number != 0) != self.invert,
             _ => text.eq_ignore_ascii_case("true") != self.invert,

@@ -59,7 +59,10 @@ impl Identity {
     /// Takes a user out of a group.
     pub async fn leave(&self, user: &str, group: &str) -> Result<()> {
         let mut db = self.change().await?;
-        if let Some(found) = Group::get(&mut db, group).await? {
+        // The sync manages only the memberships of copied users. Others date from when the domain had no directory.
+        if let Some(found) = Group::get(&mut db, group).await?
+            && db.is_copied_user(&found.domain_id, user).await?
+        {
             db.check_writable(&found.domain_id, &found.id).await?;
         }
         if !logins::leave(&mut db, user, group).await? {

@@ -124,6 +124,14 @@ fn effects(slapd: &Slapd) -> Vec<Effect> {
             "ann#disabled(ann@example.org,first) bob",
         ),
         users(
+            json!({ "user_enabled_attribute": "employeeType", "user_enabled_default": "yes" }),
+            "ann(ann@example.org,first) bob",
+        ),
+        users(
+            json!({ "user_enabled_attribute": "employeeType", "user_enabled_default": "1", "user_enabled_invert": true }),
+            "ann#disabled(ann@example.org,first) bob#disabled",
+        ),
+        users(
             json!({ "user_enabled_attribute": "employeeNumber", "user_enabled_mask": 2, "user_enabled_default": "512" }),
             "ann#disabled(ann@example.org,first) bob",
         ),

@@ -107,3 +107,44 @@ async fn a_copied_user_who_was_given_a_password_is_local() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_user_who_became_local_can_be_removed_from_a_copied_group() {
+    let Some(slapd) = Slapd::start_or_skip(&entries()) else { return };
+    on_each_cloud(async |cloud| {
+        let staff = Staff::create(&cloud).await;
+        let send = async |method, path: &str, body| cloud.ask(method, path, &staff.admin, body).await.status;
+        let user = format!("users/{}", staff.id_of("user", "ann"));
+        let membership = format!("/v3/groups/{}/{user}", staff.id_of("group", "team"));
+        staff.set(Method::PUT, slapd.config(&cloud)).await;
+        cloud.identity.refresh(&staff.id).await.unwrap();
+        assert_eq!(send(Method::DELETE, &membership, Value::Null).await, StatusCode::FORBIDDEN);
+
+        staff.set(Method::DELETE, Value::Null).await;
+        let adopt = json!({ "user": { "enabled": true, "password": PASSWORD } });
+        assert_eq!(send(Method::PATCH, &format!("/v3/{user}"), adopt).await, StatusCode::OK);
+        staff.set(Method::PUT, slapd.config(&cloud)).await;
+        assert_eq!(send(Method::DELETE, &membership, Value::Null).await, StatusCode::NO_CONTENT);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn removing_the_group_tree_ends_the_roles_of_its_groups() {
+    let Some(slapd) = Slapd::start_or_skip(&entries()) else { return };
+    on_each_cloud(async |cloud| {
+        let staff = Staff::create(&cloud).await;
+        let mut config = slapd.config(&cloud);
+        staff.set(Method::PUT, config.clone()).await;
+        cloud.identity.refresh(&staff.id).await.unwrap();
+        let scope = staff.project_of(&format!("groups/{}", staff.id_of("group", "team"))).await;
+        let status = async || login(&cloud, "ann", "secret of ann", scope.clone()).await.status;
+        assert_eq!(status().await, StatusCode::CREATED);
+
+        config["ldap"].as_object_mut().unwrap().remove("group_tree_dn").unwrap();
+        staff.set(Method::PUT, config).await;
+        cloud.identity.refresh(&staff.id).await.unwrap();
+        assert_eq!(status().await, StatusCode::UNAUTHORIZED);
+    })
+    .await;
+}
