@@ -321,6 +321,11 @@ async fn a_protected_namespace_keeps_its_contents() {
             world
                 .ask(ADMIN, Method::PUT, &namespace, json!({ "namespace": "n1", "protected": protected }))
                 .await;
+            if protected {
+                let replaced =
+                    world.ask(ADMIN, Method::POST, &format!("{namespace}/tags"), json!({ "tags": [] })).await;
+                assert_eq!(replaced.status, status);
+            }
             for part in ["objects/x", "objects", "tags/x", "tags", "properties", "resource_types/A"] {
                 let deleted =
                     world.ask(ADMIN, Method::DELETE, &format!("{namespace}/{part}"), Value::Null).await;

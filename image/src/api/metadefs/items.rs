@@ -195,6 +195,9 @@ async fn replace_tags(
     let tags = tags.into_iter().map(read).collect::<Result<_>>()?;
     let appends =
         headers.get("x-openstack-append").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
+    if !appends && !images.items(&found.id, Some(Kind::Tag)).await?.is_empty() {
+        found.check_unprotected()?;
+    }
     let made = images.add_items(&found.id, tags, Some(Kind::Tag).filter(|_| !appends)).await?;
     let made: Vec<Value> = made.iter().map(|tag| json!({ "name": tag.name })).collect();
     Ok((StatusCode::CREATED, Json(json!({ "tags": made }))))
