@@ -120,8 +120,9 @@ async fn report(
     let search =
         Search { project, ran_after: Some(start), ran_before: Some(period.stop), ..Search::default() };
     let (mut totals, mut marker) = (Vec::new(), call.query.get("marker").map(ToOwned::to_owned));
+    let limit = call.query.get("limit").filter(|_| call.has(USAGE_PAGES));
     loop {
-        let paging = [("limit", call.query.get("limit")), ("marker", marker.as_deref())];
+        let paging = [("limit", limit), ("marker", marker.as_deref())];
         let paging = paging.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(order.clone());
         let paging = Query::new(paging.map(|(name, value)| (name.into(), value.into())).collect());
         let page = store::search::page(&mut *compute.db.read().await?, &search, &paging).await?;

@@ -12,7 +12,7 @@ use crate::model::devices::VolumeMapping;
 use crate::model::guest::{ImageId, VolumeId};
 use crate::model::host::{Role, Service};
 use crate::model::plan::Change;
-use crate::model::requirements::check_image;
+use crate::model::requirements::{check_image, check_memory};
 use crate::model::server::Server;
 use crate::model::{ActionId, AttachmentId, DeviceId};
 
@@ -92,6 +92,7 @@ impl Conductor {
         if mapping.has_snapshot_properties {
             let properties = self.usable_volume(server, &volume.id).await?.volume_image_metadata;
             check_image(&properties, &server.details.flavor)?;
+            check_memory(&properties, &server.details.flavor)?;
             // A volume without properties has those of the request's imageRef.
             if !properties.is_empty() || server.image_id.is_none() {
                 changes.push(Change::ImageProperties(properties));

@@ -147,6 +147,17 @@ pub fn check_image(properties: &Metadata, flavor: &Flavor) -> Result<()> {
     Ok(())
 }
 
+/// Refuses a flavor with less memory than the image's `min_ram`.
+pub fn check_memory(properties: &Metadata, flavor: &Flavor) -> Result<()> {
+    match properties.get("min_ram").and_then(|text| text.parse::<i64>().ok()) {
+        Some(memory) if flavor.memory_mib < memory => Err(Error::invalid(format!(
+            "Flavor {} has too little memory: the image needs {memory} MiB.",
+            flavor.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Whether the guest cannot do without a config drive.
 pub fn needs_config_drive(properties: &Metadata) -> bool {
     properties.get("img_config_drive").is_some_and(|policy| policy == "mandatory")

@@ -221,3 +221,21 @@ async fn a_rebuild_that_leaves_the_root_volume_keeps_the_volumes_properties() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_boot_from_a_snapshot_needs_the_memory_that_the_snapshot_asks_for() {
+    on_cloud(async |cloud| {
+        let volume = cloud.available("volume", json!({ "size": 1, "imageRef": cloud.image })).await;
+        let set_min_ram = async |mib: &str| {
+            let set = json!({ "os-set_image_metadata": { "metadata": { "min_ram": mib } } });
+            cloud.post(ALICE, &format!("/v3/volumes/{volume}/action"), set).await.ok();
+        };
+        set_min_ram("4096").await;
+        let snapshot = cloud.available("snapshot", json!({ "volume_id": volume })).await;
+        set_min_ram("0").await;
+        let id = cloud.post(ALICE, "/v2.1/servers", cloud.order(root("snapshot", &snapshot))).await.id();
+        let fault = format!("{:?}", cloud.settled(&id).await.details.fault);
+        assert!(fault.contains("needs 4096 MiB"), "{fault}");
+    })
+    .await;
+}

@@ -18,7 +18,7 @@ use crate::hypervisor::check_hardware;
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::flavor::Flavor;
 use crate::model::guest::BaseImage;
-use crate::model::requirements::{check_image, needs_config_drive};
+use crate::model::requirements::{check_image, check_memory, needs_config_drive};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 
@@ -201,15 +201,10 @@ pub fn check_properties(flavor: &Flavor, properties: &Metadata) -> Result<()> {
 pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage>) -> Result<()> {
     check_properties(flavor, properties)?;
     let least = |name: &str| properties.get(name).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
-    let (name, memory) = (&flavor.name, least("min_ram"));
-    if flavor.memory_mib < memory {
-        return Err(Error::invalid(format!(
-            "Flavor {name} has too little memory: the image needs {memory} MiB."
-        )));
-    }
+    check_memory(properties, flavor)?;
     let disk = root.map_or(0, |root| gibibytes(root.virtual_size).max(least("min_disk")));
     if flavor.root_gib > 0 && flavor.root_gib < disk {
-        let has = flavor.root_gib;
+        let (name, has) = (&flavor.name, flavor.root_gib);
         return Err(Error::invalid(format!(
             "Flavor {name} has a disk of {has} GiB, but the image needs {disk} GiB."
         )));
