@@ -121,3 +121,18 @@ def test_an_image_of_an_encrypted_volume_keeps_its_key(cloud):
     assert again.encryption_key_id == volume.encryption_key_id
     assert again.volume_image_metadata["hw_firmware_type"] == "uefi"
     assert "cinder_encryption_key_id" not in again.volume_image_metadata
+
+
+def test_an_image_name_with_a_colon_can_be_the_source_of_a_volume(cloud):
+    image = new_image(cloud, "ubuntu:22.04")
+    volume = available(cloud, create_volume(cloud, "ubuntu:22.04").json()["volume"]["id"])
+    assert volume.volume_image_metadata["image_id"] == image
+
+
+def test_an_upload_with_too_many_properties_names_the_limit(cloud):
+    volume = available(cloud, cloud.block_storage.create_volume(size=1).id).id
+    action, properties = f"/volumes/{volume}/action", {f"key{number}": "x" for number in range(129)}
+    assert cloud.block_storage.post(action, json={"os-set_image_metadata": {"metadata": properties}}).ok
+    refused = cloud.block_storage.post(action, json={"os-volume_upload_image": {"image_name": "many"}})
+    assert (refused.status_code, "properties, 128" in refused.text) == (413, True), refused.text
+    available(cloud, volume)

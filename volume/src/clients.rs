@@ -129,9 +129,10 @@ impl Glance {
         if let Some(shown) = self.show(token, reference).await? {
             return shown.image();
         }
-        let request = self.0.request(Method::GET, "/v2/images").query("name", reference).query("limit", "2");
+        // Without an operator, the part of a name before a colon is read as one.
+        let filter = format!("eq:{reference}");
+        let request = self.0.request(Method::GET, "/v2/images").query("name", &filter).query("limit", "2");
         let mut images = request.as_user(token).receive::<Listed>().await?.images;
-        // A name that begins with `in:` is a filter for other names.
         images.retain(|image| image.name.as_deref() == Some(reference));
         if images.len() > 1 {
             let text = format!("Multiple images are named '{reference}'. Use the id of one.");
@@ -195,7 +196,13 @@ impl Glance {
 
     async fn post(&self, token: &str, image: Value) -> Result<String> {
         let request = self.0.request(Method::POST, "/v2/images").as_user(token).json(image);
-        Ok(request.receive::<Made>().await.map_err(translated)?.id)
+        match request.receive::<Made>().await {
+            // The message names the limit: the number of images, or of properties.
+            Err(Error::Named { status: status @ StatusCode::PAYLOAD_TOO_LARGE, message, .. }) => {
+                Err(Error::OverQuota { status, message })
+            }
+            created => Ok(created.map_err(translated)?.id),
+        }
     }
 
     fn patch(&self, id: &str, operation: &str, name: &str, value: &Value) -> PeerRequest<'_> {

@@ -14,7 +14,7 @@ use super::call::{Call, of, time};
 use super::fields::{Flag, Pairs, Text, Whole, action, arguments, located};
 use crate::Volumes;
 use crate::manager::{Delete, NewImage, get};
-use crate::model::{Volume, VolumeStatus, VolumeType};
+use crate::model::{Snapshot, Volume, VolumeStatus, VolumeType};
 
 /// Each action, the microversion in which it came, and its rule.
 pub const ACTIONS: &[(&str, u16, &str)] = &[
@@ -158,11 +158,21 @@ async fn work(
         "os-unmanage" => volumes.let_go(volume).await?,
         "revert" => {
             let Revert { snapshot_id } = arguments(given)?;
-            volumes.revert(volume, snapshot_id.as_deref()).await?;
+            let visible = visible_snapshot(volumes, call, snapshot_id).await?;
+            volumes.revert(volume, visible.as_deref()).await?;
         }
         _ => volumes.delete(volume, Delete { cascade: false, force: true }).await?,
     }
     accepted()
+}
+
+/// The ID, if the caller can see that snapshot. A volume can have snapshots of an operator or of a previous owner.
+async fn visible_snapshot(volumes: &Volumes, call: &Call, id: Option<String>) -> Result<Option<String>> {
+    let Some(id) = id else { return Ok(None) };
+    match call.see::<Snapshot>(volumes, &id).await {
+        Err(error) if error.status() == StatusCode::NOT_FOUND => Ok(None),
+        found => found.map(|_| Some(id)),
+    }
 }
 
 #[derive(Deserialize)]
@@ -317,7 +327,7 @@ async fn image_metadata(
 
 #[derive(Deserialize)]
 struct Attach {
-    instance_uuid: Option<String>,
+    instance_uuid: Option<Text>,
     host_name: Option<String>,
     mountpoint: String,
     mode: Option<String>,
@@ -360,7 +370,8 @@ async fn connect(volumes: &Volumes, volume: &Volume, (name, given): (&str, Value
                 return Err(Error::invalid("Specify exactly one of instance_uuid and host_name."));
             }
             let mode = mode.unwrap_or_else(|| "rw".into());
-            volumes.mark_attached(volume, (instance_uuid, host_name, mountpoint, mode)).await?;
+            let instance = instance_uuid.map(|text| text.0);
+            volumes.mark_attached(volume, (instance, host_name, mountpoint, mode)).await?;
         }
         "os-force_detach" => {
             let Detach { attachment_id } = arguments(given)?;

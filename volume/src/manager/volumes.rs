@@ -300,8 +300,12 @@ impl Volumes {
         let last =
             last.ok_or_else(|| Error::invalid(format!("Volume {} doesn't have any snapshots.", volume.id)))?;
         if snapshot != Some(&last.id) {
-            let text =
-                format!("Volume {} can only be reverted to its latest snapshot, {}.", volume.id, last.id);
+            let latest = if last.project_id == volume.project_id {
+                &last.id
+            } else {
+                "which belongs to another project"
+            };
+            let text = format!("Volume {} can only be reverted to its latest snapshot, {latest}.", volume.id);
             return Err(Error::invalid(text));
         }
         same(last.sealed_key.is_some(), volume.sealed_key.is_some())?;

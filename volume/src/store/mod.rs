@@ -103,6 +103,28 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_server_id_that_is_too_long_for_an_index_does_not_stop_the_migration() {
+        on_each_database(async |database| {
+            database.migrate("volume", &MIGRATIONS[..6]).await.unwrap();
+            // PostgreSQL compresses index entries, so the text must not repeat.
+            let long: String = (0..100u8).map(|seed| blake3::hash(&[seed]).to_string()).collect();
+            let sql =
+                "INSERT INTO volume_attachments (id, project_id, volume_id, instance_id, status, created_at)
+                VALUES ('a', 'p', 'v', $1, 'reserved', 0)";
+            let mut db = database.write().await.unwrap();
+            execute(&mut db, sql, kodiak_service::values![long]).await.unwrap();
+            db.commit().await.unwrap();
+
+            database.migrate("volume", MIGRATIONS).await.unwrap();
+            let mut db = database.read().await.unwrap();
+            let row =
+                kodiak_service::db::row(&mut db, "SELECT instance_id FROM volume_attachments", Vec::new());
+            assert_eq!(row.await.unwrap().unwrap().get::<String>("instance_id").unwrap(), long[..500]);
+        })
+        .await;
+    }
+
+    #[tokio::test]
     async fn pages_are_read_in_the_order_of_an_index() {
         on_each_database(async |database| {
             database.migrate("volume", MIGRATIONS).await.unwrap();

@@ -86,6 +86,14 @@ async fn an_operators_snapshot_belongs_to_the_operators_project() {
         assert_eq!(cloud.get("/v3/snapshots", ADMIN).await.body["snapshots"][0]["id"], snapshot);
         let path = format!("/v3/snapshots/{snapshot}");
         assert_eq!(cloud.ask(Method::DELETE, &path, ALICE, Value::Null).await.status, 404);
+
+        let revert = json!({ "revert": { "snapshot_id": snapshot } });
+        let refused =
+            cloud.ask(Method::POST, &format!("/v3/volumes/{volume}/action"), ALICE, revert.clone()).await;
+        let message = refused.body.to_string();
+        assert_eq!(refused.status, 400);
+        assert!(message.contains("another project") && !message.contains(&snapshot), "{message}");
+        assert_eq!(cloud.act(&volume, ADMIN, revert).await, 202);
     })
     .await;
 }
