@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	package operator-smoke operator hosts xen bench-hosts bench-projects keystone \
+	package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -166,6 +166,10 @@ scenarios: dev ## Run Tempest's scenario tests with real guests (needs root)
 cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
+
+rolling-upgrade: dev ## Upgrade a loaded cluster of release 54fd64a, built from git history (needs root)
+	@scripts/packages $(CLUSTER_PACKAGES) qemu-utils
+	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 
 guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
 	@scripts/packages $(GUEST_PACKAGES)

@@ -9,7 +9,7 @@ import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
-from machines import Cluster  # noqa: E402
+from machines import KODIAK, Cluster  # noqa: E402
 
 SEED = int(os.environ.get("KODIAK_SEED", "1"))
 #: A database of the PostgreSQL server that `scripts/postgres` has started for this run.
@@ -22,7 +22,8 @@ def cluster(request):
     mark = request.node.get_closest_marker("machines")
     folder = pathlib.Path(tempfile.mkdtemp(prefix="kodiak-cluster-"))
     init = ("--database", DATABASE) if mark and mark.kwargs.get("with_database") else ()
-    cluster = Cluster(folder, mark.args[0] if mark else 5, init=init)
+    binary = mark.kwargs.get("binary", KODIAK) if mark else KODIAK
+    cluster = Cluster(folder, mark.args[0] if mark else 5, init=init, binary=binary)
     failed = request.session.testsfailed
     yield cluster
     if request.session.testsfailed > failed:
@@ -32,5 +33,5 @@ def cluster(request):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "machines(count, with_database): how many machines, and whether they serve identity")
+    config.addinivalue_line("markers", "machines(count, with_database, binary): how many nodes, and what they run")
     print(f"KODIAK_SEED={SEED}")

@@ -43,7 +43,8 @@ def wait_for(what, condition, patience=PATIENCE):
 class Machine:
     """A machine of the cluster. Its processes see only its own network."""
 
-    def __init__(self, number, folder):
+    def __init__(self, number, folder, binary=KODIAK):
+        self.binary = binary
         self.name = f"m{number}"
         self.address = f"{NETWORK}.{10 + number}"
         self.data = folder / self.name
@@ -65,7 +66,7 @@ class Machine:
     def kodiak(self, *arguments, check=True):
         """Runs kodiak on the machine."""
         environment = [f"{name}={value}" for name, value in self.environment.items()]
-        return self.inside("env", *environment, KODIAK, *arguments, check=check)
+        return self.inside("env", *environment, self.binary, *arguments, check=check)
 
     @property
     def listeners(self):
@@ -76,7 +77,7 @@ class Machine:
         (self.data / "endpoints.json").unlink(missing_ok=True)
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
-                ["ip", "netns", "exec", self.name, KODIAK, "up", "--data", str(self.data)],
+                ["ip", "netns", "exec", self.name, self.binary, "up", "--data", str(self.data)],
                 stdout=log, stderr=log, env=os.environ | self.environment,
             )
         wait_for(f"{self.name} is up", self.is_up)
@@ -204,8 +205,8 @@ class Relay:
 class Cluster:
     """Machines in a row, the first of which began the cluster."""
 
-    def __init__(self, folder, count, devices=2, replicas=3, init=()):
-        self.folder, self.devices = folder, devices
+    def __init__(self, folder, count, devices=2, replicas=3, init=(), binary=KODIAK):
+        self.folder, self.devices, self.binary = folder, devices, binary
         sh("ip", "link", "add", "cluster", "type", "bridge")
         sh("ip", "address", "add", f"{NETWORK}.1/24", "dev", "cluster")
         sh("ip", "link", "set", "cluster", "up")
@@ -225,7 +226,7 @@ class Cluster:
         machine.wait_until_filled()
 
     def add_machine(self, number):
-        machine = Machine(number, self.folder)
+        machine = Machine(number, self.folder, self.binary)
         self.machines.append(machine)
         return machine
 
