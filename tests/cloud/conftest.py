@@ -34,6 +34,7 @@ def cloud(machine, request):
             yield cloud
         finally:
             if request.session.testsfailed > failed and (keep := os.environ.get("KODIAK_KEEP_LOGS")):
+                Path(keep).mkdir(parents=True, exist_ok=True)
                 subprocess.run(["cp", "-r", cloud.data / "kodiak.log", cloud.data / "host/log", keep])
             cloud.down()
 

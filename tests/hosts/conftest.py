@@ -30,6 +30,7 @@ def cloud(request):
         finally:
             if keep := os.environ.get("KODIAK_KEEP_LOGS"):
                 logs = [*cloud.logs(), *cloud.folder.glob("*/host/log"), *cloud.folder.glob("*/*.toml")]
+                Path(keep).mkdir(parents=True, exist_ok=True)
                 sh("cp", "-r", "--parents", *logs, keep)
             cloud.close()
 
