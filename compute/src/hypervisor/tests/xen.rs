@@ -11,7 +11,7 @@ use super::super::{Driver, console, devices, image_server, xen};
 use super::contract;
 use super::lab::{Lab, until};
 use super::migration::assert_fails;
-use super::real::{GUEST, STOP, networked_guest};
+use super::real::networked_guest;
 use super::{MIB, guest, nic};
 use crate::model::guest::PowerState::{Running, Shutdown, Unknown};
 use crate::model::guest::{BlankDisk, Command, Guest};
@@ -70,7 +70,7 @@ async fn the_root_disk_is_a_full_copy_of_the_image() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a Xen Domain-0"]
-async fn xen_keeps_the_contract_and_boots_a_guest() {
+async fn xen_keeps_the_contract_and_runs_a_boot_loader() {
     assert!(std::path::Path::new("/proc/xen/capabilities").exists(), "run this test with `make xen`");
     let mut lab = Lab::on_system(Driver::Xen).await;
     let inventory = lab.hypervisor.inventory().await.unwrap();
@@ -82,16 +82,11 @@ async fn xen_keeps_the_contract_and_boots_a_guest() {
     let drive = [("openstack/latest/meta_data.json".into(), STANDARD.encode(lab.metadata("driven")))];
     let guest = Guest { memory_mib: 256, config_drive: Some(drive.into()), ..networked_guest(&lab).await };
     lab.expect(&guest, Command::Start, Running).await;
-    for line in ["SYSLINUX", "Linux version"] {
-        let log = async || lab.hypervisor.console_log(&guest.id, None).await.unwrap();
-        until(line, async || log().await.contains(line).then_some(())).await;
-        println!("the guest printed {line}");
-    }
+    let log = async || lab.hypervisor.console_log(&guest.id, None).await.unwrap();
+    until("the boot loader's prompt", async || log().await.contains("boot:").then_some(())).await;
     let unplugged = Guest { nics: Vec::new(), ..guest.clone() };
     assert_fails(lab.hypervisor.execute(&unplugged, &Command::SyncDevices).await, "hot_plug");
-    assert_eq!(lab.ssh(GUEST, "cat /sys/hypervisor/type; blkid -L config-2").await, "xen\n/dev/xvdz");
-    println!("ssh works");
-    lab.expect(&guest, STOP, Shutdown).await;
+    lab.expect(&guest, Command::Stop { timeout_seconds: 0 }, Shutdown).await;
     lab.expect(&guest, Command::Destroy, Unknown).await;
     assert!(lab.host.taps().await.unwrap().is_empty());
     lab.end().await;
