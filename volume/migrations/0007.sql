@@ -24,9 +24,7 @@ CREATE INDEX volume_backups_volume ON volume_backups (volume_id, project_id, cre
 CREATE INDEX volume_attachments_project ON volume_attachments (project_id, created_at, id);
 DROP INDEX volume_attachments_volume;
 CREATE INDEX volume_attachments_volume ON volume_attachments (volume_id, project_id, created_at, id);
--- Release 54fd64a accepted any text as a server's ID. PostgreSQL cannot index a value of more than 2,704 bytes.
-UPDATE volume_attachments SET instance_id = SUBSTR(instance_id, 1, 500) WHERE LENGTH(instance_id) > 500;
-CREATE INDEX volume_attachments_instance ON volume_attachments (instance_id, project_id, created_at, id);
+-- instance_id has no index: its length is unlimited, and PostgreSQL cannot index more than 2,704 bytes.
 
 -- Lookups that would otherwise read every row of a pool or a table.
 DROP INDEX volumes_host;

@@ -327,7 +327,7 @@ async fn image_metadata(
 
 #[derive(Deserialize)]
 struct Attach {
-    instance_uuid: Option<Text>,
+    instance_uuid: Option<String>,
     host_name: Option<String>,
     mountpoint: String,
     mode: Option<String>,
@@ -370,8 +370,7 @@ async fn connect(volumes: &Volumes, volume: &Volume, (name, given): (&str, Value
                 return Err(Error::invalid("Specify exactly one of instance_uuid and host_name."));
             }
             let mode = mode.unwrap_or_else(|| "rw".into());
-            let instance = instance_uuid.map(|text| text.0);
-            volumes.mark_attached(volume, (instance, host_name, mountpoint, mode)).await?;
+            volumes.mark_attached(volume, (instance_uuid, host_name, mountpoint, mode)).await?;
         }
         "os-force_detach" => {
             let Detach { attachment_id } = arguments(given)?;

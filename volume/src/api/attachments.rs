@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, of, time};
 use super::discovery::check_filters;
-use super::fields::{Text, action};
+use super::fields::action;
 use super::filters::ATTACHMENTS;
 use crate::Volumes;
 use crate::manager::{NewAttachment, get};
@@ -92,7 +92,7 @@ struct Create {
 #[derive(Deserialize)]
 struct New {
     volume_uuid: String,
-    instance_uuid: Option<Text>,
+    instance_uuid: Option<String>,
     connector: Option<Attributes>,
     mode: Option<String>,
 }
@@ -111,8 +111,7 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
         return Err(Error::invalid("Invalid input for field 'mode': must be 'rw' or 'ro'."));
     }
     let connector = new.connector.filter(|connector| !connector.is_empty()).map(Value::from);
-    let new =
-        NewAttachment { instance: new.instance_uuid.map(|text| text.0), mode, by_compute: call.is_service() };
+    let new = NewAttachment { instance: new.instance_uuid, mode, by_compute: call.is_service() };
     let reserve = sent.once.run(&volumes.db, (call.clone(), volume, new), |(call, volume, new), db| {
         Box::pin(async move {
             let attachment = Volumes::reserve(db, volume, new).await?;

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_id_that_is_too_long_for_an_index_does_not_stop_the_migration() {
+    async fn a_server_id_that_is_too_long_for_an_index_survives_the_migration() {
         on_each_database(async |database| {
             database.migrate("volume", &MIGRATIONS[..6]).await.unwrap();
             // PostgreSQL compresses index entries, so the text must not repeat.
@@ -119,7 +119,7 @@ mod tests {
             let mut db = database.read().await.unwrap();
             let row =
                 kodiak_service::db::row(&mut db, "SELECT instance_id FROM volume_attachments", Vec::new());
-            assert_eq!(row.await.unwrap().unwrap().get::<String>("instance_id").unwrap(), long[..500]);
+            assert_eq!(row.await.unwrap().unwrap().get::<String>("instance_id").unwrap(), long);
         })
         .await;
     }

@@ -29,12 +29,6 @@ const REQUESTS: &[(&str, &str, u16, &str)] = &[
     (ALICE, "3.0 POST volumes {'volume': {'size': 1, 'source_replica': '{own}'}}", 400, "source_replica"),
     (ALICE, "3.0 POST volumes {'volume': {'size': 1, 'backup_id': '{own}'}}", 400, "backup_id"),
     (ALICE, "3.0 POST volumes {'volume': {'size': 1, 'group_id': 'missing'}}", 404, "missing"),
-    (
-        ALICE,
-        "3.71 POST attachments {'attachment': {'volume_uuid': '{own}', 'instance_uuid': '{long}'}}",
-        400,
-        "255",
-    ),
     (ALICE, "3.71 POST volumes {'volume': {'size': 1, 'multiattach': true}}", 400, "multiattach"),
     (
         ALICE,
@@ -130,7 +124,6 @@ async fn every_field_takes_effect_or_is_refused() {
         for (token, request, status, text) in REQUESTS {
             let request = request.replace("{own}", &own).replace("{foreign}", &foreign).replace("{image}", IMAGE);
             let request = request.replace("{hints}", "'OS-SCH-HNT:scheduler_hints'").replace('\'', "\"");
-            let request = request.replace("{long}", &"x".repeat(256));
             let words: Vec<&str> = request.splitn(4, ' ').collect();
             let body = words.get(3).map_or(Value::Null, |body| serde_json::from_str(body).unwrap());
             let (method, path) = (words[1].parse().unwrap(), format!("{} /v3/{}", words[0], words[2]));
