@@ -2,35 +2,28 @@
 
 import argparse
 import re
+import shutil
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
-from dataset import identity, images, s3, swift, volumes
+from dataset import cloud, history, identity, images, protected, s3, settings, swift, volumes
 from harness import postgres
 from harness.client import Api, Client, signing_clock
 from harness.fixture import FIXTURES, Fixture
 from harness.nodes import Deployment, Node
 from harness.system import Clock, MissingFacility, enter_private_network, require, scratch_folder, wait_until
 
-#: The cluster keeps its volumes in the object store. The single node covers the default file back end.
-CLUSTER_VOLUME_CONFIG = """
-[volume]
-listen = "127.0.0.11:8776"
-
-[volume.backend.store]
-driver = "object"
-"""
-
 
 def capture_single(fixture: Fixture) -> None:
     with new_deployment("n1") as deployment:
         node = deployment.first
-        node.start("--listen=127.0.0.1:0")
+        node.start("--listen=127.0.0.1:0", "--tls")
         node.wait_until_ready()
         node.stop()
         configure(node)
+        configure_compute(node)
         deployment.start()
         records = populate(deployment)
         deployment.close()
@@ -52,33 +45,46 @@ def capture_cluster(fixture: Fixture) -> None:
 @contextmanager
 def new_deployment(*names: str) -> Iterator[Deployment]:
     clock = Clock(int(time.time()))
-    with scratch_folder() as root, signing_clock(clock), closing(Deployment(root, names, clock)) as deployment:
-        yield deployment
+    with scratch_folder() as root, signing_clock(clock), closing(Deployment(root, names, clock, [cloud.HOST])) as it:
+        yield it
 
 
 def form_cluster(deployment: Deployment, database: str) -> None:
-    """Every node serves objects, identity and images. The first also serves volumes."""
+    """Every node serves objects, identity, images and volumes. The first also serves networks and compute."""
     for zone, (name, node) in enumerate(deployment.nodes.items(), start=1):
         host = f"127.0.0.{10 + zone}"
         options = [f"--node={name}", f"--zone={zone}", "--devices=1"]
         options += [f"--listen={host}:8080", f"--cluster-listen={host}:8081", f"--metrics={host}:8082"]
-        services = f'\n[image]\nlisten = "{host}:9292"\n'
         if node is deployment.first:
             node.cli("cluster", "init", *options, "--replicas=3", "--part-power=6", f"--database={database}")
-            services += CLUSTER_VOLUME_CONFIG
         else:
             [token] = set(re.findall(r"kodiak\d+-\S+", deployment.first.cli("cluster", "token")))
             node.cli("cluster", "join", *options, f"--token={token}")
-        configure(node, services)
-        node.start()
+            (node.folder / "tls").mkdir(exist_ok=True)
+            for file in ("tls/ca.crt", "tls/ca.key"):
+                shutil.copy(deployment.first.folder / file, node.folder / file)
+        configure(node)
+        node.start("--tls")
         node.wait_until_ready()
     deployment.wait_until_settled()
+    deployment.first.stop()
+    deployment.first.cli("enable", "network", "compute")
+    configure_compute(deployment.first)
+    deployment.start()
 
 
-def configure(node: Node, extra_sections: str = "") -> None:
-    """Lowers the threshold for splitting listings, and otherwise keeps the configuration that the release wrote."""
+def configure(node: Node) -> None:
+    """Adds what the data set needs, and otherwise keeps the configuration that the release wrote."""
     config = re.sub(r"(?m)^listing_rows = .*", f"listing_rows = {swift.SPLIT_THRESHOLD}", node.config.read_text())
-    node.config.write_text(config + extra_sections)
+    # A node that joins gets these sections from the first.
+    node.config.write_text(config if "[proxy.webhook" in config else config + settings.CONFIG)
+
+
+def configure_compute(node: Node) -> None:
+    """Accepts hosts, and waits for them for longer than any test runs."""
+    config = re.sub(r'driver = "(qemu|kvm)"', 'driver = "test"', node.config.read_text())
+    config = re.sub(r"(?m)^host_timeout = .*", "host_timeout = 86400", config)
+    node.config.write_text(config.replace("[compute.hosts]\n", f'[compute.hosts]\nlisten = "{cloud.GATEWAY}"\n'))
 
 
 def credentials(node: Node) -> dict[str, str]:
@@ -96,10 +102,19 @@ def populate(deployment: Deployment) -> dict[str, Any]:
     client = Client(deployment.first, records["credentials"])
     records["identity"] = ids = identity.populate(client)
     records["s3"] = s3.populate(client)
-    records["swift"] = swift.populate(client, grantee=f"{ids['project']}:{ids['users']['writer']}")
+    grantee = f"{ids['project']}:{ids['users']['writer']}"
+    records["swift"] = swift.populate(client, grantee)
     wait_until("the listing is split", lambda: any(map(has_split_a_listing, deployment.nodes.values())))
     records["images"] = images.populate(client)
     records["volumes"] = volumes.populate(client, records["images"]["active"])
+    records["history"] = history.populate(client)
+    records["protected"] = protected.populate(client, deployment.first)
+    records["networks"] = cloud.populate_networks(client)
+    network = records["networks"]["network"]["id"]
+    records["servers"] = cloud.populate_servers(client, deployment, records["images"]["active"], network)
+    records["authority"] = (deployment.first.folder / "tls/ca.crt").read_text()
+    # Last, because the release must stop before its lifecycle rule is due.
+    records["settings"] = settings.populate(client, grantee)
     return records
 
 

@@ -9,6 +9,7 @@ import pytest
 from harness.client import Client, signing_clock
 from harness.fixture import Fixture
 from harness.system import MissingFacility, enter_private_network
+from harness.webhook import receive_events
 
 
 @dataclass(frozen=True)
@@ -25,6 +26,10 @@ class Scenario:
     def __str__(self):
         variant = "reindexed" if self.reindexed else f"{self.down}-down" if self.down else self.via
         return f"{self.fixture.name}-{'grown' if self.grown else variant}"
+
+    @property
+    def is_in_gate(self):
+        return self == Scenario(self.fixture)
 
     @property
     def copy(self):
@@ -44,19 +49,30 @@ MARKERS = {
     "once": ("run in one scenario per fixture", lambda scenario: scenario == Scenario(scenario.fixture)),
     "first_node": ("send requests only to the first node", lambda scenario: scenario.via == "n1"),
     "cluster": ("run only on cluster fixtures", lambda scenario: scenario.fixture.is_cluster),
+    "stores": (
+        "run only on fixtures whose manifest has these keys",
+        lambda scenario, *keys: all(key in scenario.fixture.manifest for key in keys),
+    ),
+    "lacks": (
+        "run only on fixtures whose manifest lacks this key",
+        lambda scenario, key: key not in scenario.fixture.manifest,
+    ),
 }
 
 
 def pytest_configure(config):
     for name, (description, _) in MARKERS.items():
         config.addinivalue_line("markers", f"{name}: {description}")
+    config.addinivalue_line("markers", "long: runs in make test-all, but not in the gate")
+    config.addinivalue_line("filterwarnings", "ignore::urllib3.exceptions.InsecureRequestWarning")
 
 
 def pytest_generate_tests(metafunc):
-    filters = [allows for name, (_, allows) in MARKERS.items() if metafunc.definition.get_closest_marker(name)]
-    scenarios = [scenario for scenario in SCENARIOS if all(allows(scenario) for allows in filters)]
+    marks = [mark for mark in metafunc.definition.iter_markers() if mark.name in MARKERS]
+    scenarios = [it for it in SCENARIOS if all(MARKERS[mark.name][1](it, *mark.args) for mark in marks)]
     assert scenarios, "no fixture matches this test"
-    metafunc.parametrize("scenario", scenarios, ids=str)
+    cases = [pytest.param(it, id=str(it), marks=() if it.is_in_gate else pytest.mark.long) for it in scenarios]
+    metafunc.parametrize("scenario", cases)
 
 
 @pytest.hookimpl(trylast=True)
@@ -74,7 +90,7 @@ class Runner:
     """Keeps one copy running at a time, because all cluster fixtures use the same addresses."""
 
     def __init__(self, stack):
-        self.deployment = self.client = None
+        self.deployment = self.client = self.events = None
         self._stack = stack
         self._scenario = self._copy = None
         # A scenario that cannot start fails its remaining tests immediately, without another timeout.
@@ -82,7 +98,7 @@ class Runner:
         try:
             enter_private_network()
         except MissingFacility as error:
-            self._errors = {scenario: error for scenario in SCENARIOS if scenario.fixture.is_cluster}
+            self._errors = {scenario: error for scenario in SCENARIOS if scenario.fixture.has_fixed_addresses}
 
     def enter(self, scenario):
         if scenario in self._errors:
@@ -122,6 +138,8 @@ class Runner:
         self._stack.close()
         self.deployment = self._stack.enter_context(scenario.fixture.restore())
         self._stack.enter_context(signing_clock(self.deployment.first.clock))
+        if "settings" in scenario.fixture.manifest:
+            self.events = self._stack.enter_context(receive_events())
         self._copy = scenario.copy
         if scenario.reindexed:
             indexes = list(self.deployment.first.folder.glob("*/index"))
@@ -150,7 +168,7 @@ def deployment(runner, scenario):
         pytest.skip(f"missing: {error}")
     yield runner.deployment
     # pytest shows this output only for failed tests.
-    for name, node in runner.deployment.nodes.items():
+    for name, node in (runner.deployment.nodes | runner.deployment.hosts).items():
         print(f"--- log of {name}\n{node.log_tail()}")
 
 

@@ -7,6 +7,7 @@ from harness.client import Api
 
 
 @pytest.mark.once
+@pytest.mark.lacks("servers")
 def test_enable_adds_compute_and_network(deployment, runner):
     assert not deployment.first.endpoints().keys() & {"compute", "network", "dashboard"}
     deployment.first.cli("enable", "network", "compute", "dashboard")

@@ -57,6 +57,7 @@ def test_split_listing(client):
 
 
 @pytest.mark.once
+@pytest.mark.long
 def test_every_object_of_the_split_listing(client):
     assert [client.swift("GET", f"/split/{name}").text for name in swift.SPLIT_NAMES] == swift.SPLIT_NAMES
 

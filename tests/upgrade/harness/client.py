@@ -12,6 +12,7 @@ from unittest import mock
 import botocore.config  # type: ignore[import-untyped]
 import botocore.session  # type: ignore[import-untyped]
 import requests
+import urllib3
 
 from .nodes import Node
 from .system import TIMEOUT, Clock
@@ -23,6 +24,8 @@ PASSWORD = "Throw-away-test-password-1"
 BOTOCORE = botocore.session.Session(
     {"profile": (None, None, None, None), "config_file": (None, None, "/dev/null", None)}
 )
+# A fixture's certificates are valid only by the nodes' clock. test_stored_tls.py verifies them instead.
+urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
 
 
 @dataclass(frozen=True)
@@ -54,7 +57,7 @@ class Api:
         with requests.Session() as session:
             session.trust_env = False
             session.headers.update(self.headers)
-            return session.request(method, self.url + path, timeout=TIMEOUT, **options)
+            return session.request(method, self.url + path, timeout=TIMEOUT, verify=False, **options)
 
 
 class Client:
@@ -68,7 +71,8 @@ class Client:
             self.identity = Api(self._endpoints["identity"]["auth_url"])
         else:
             # Only the node that has the administrator's password lists identity in endpoints.json.
-            self.identity = Api(f"http://{tomllib.loads(node.config.read_text())['identity']['listen']}/v3")
+            config = tomllib.loads(node.config.read_text())
+            self.identity = Api(f"{'https' if 'tls' in config else 'http'}://{config['identity']['listen']}/v3")
 
     @cached_property
     def s3(self) -> Any:
@@ -83,6 +87,7 @@ class Client:
             aws_access_key_id=access,
             aws_secret_access_key=secret,
             config=config,
+            verify=False,
         )
 
     @cached_property
@@ -115,6 +120,13 @@ class Client:
     def cinder(self, user: str = "writer") -> Api:
         version = {"OpenStack-API-Version": "volume 3.71"}
         return Api(f"{self._endpoints['volume']}/v3", version).with_token(self.token(user))
+
+    def neutron(self) -> Api:
+        return Api(f"{self._endpoints['network']}/v2.0").with_token(self.token("writer"))
+
+    def nova(self, user: str = "writer") -> Api:
+        version = {"OpenStack-API-Version": "compute 2.96"}
+        return Api(f"{self._endpoints['compute']}/v2.1", version).with_token(self.token(user))
 
 
 @contextmanager

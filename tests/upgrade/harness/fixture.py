@@ -17,6 +17,8 @@ from .system import Clock, require, run, scratch_folder
 FIXTURES = Path(__file__).parent.parent / "fixtures"
 #: Replaces the database URL in the archived configuration.
 DATABASE_PLACEHOLDER = "@DATABASE_URL@"
+#: Replaces the deployment's folder in the clients' files, which name the certificate authority.
+ROOT_PLACEHOLDER = "@ROOT@"
 #: Seconds that the nodes appear to have been down. Tokens issued during the capture must outlast it.
 DOWNTIME = 300
 
@@ -41,9 +43,14 @@ class Fixture:
     def is_cluster(self) -> bool:
         return len(self.manifest["nodes"]) > 1
 
+    @property
+    def has_fixed_addresses(self) -> bool:
+        return self.is_cluster or "hosts" in self.manifest
+
     def save(self, deployment: Deployment, records: dict[str, Any], database: str | None = None) -> None:
         """Archives a stopped deployment, together with the values that the tests compare against."""
         files = {}
+        _replace_in_configs(deployment, str(deployment.root), ROOT_PLACEHOLDER)
         if database:
             files["database.sql.xz"] = postgres.dump(database)
             _replace_in_configs(deployment, database, DATABASE_PLACEHOLDER)
@@ -53,7 +60,8 @@ class Fixture:
                 connection.execute("VACUUM")
         options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
         rocksdb_logs = ["--exclude=LOG", "--exclude=LOG.old.*"]
-        files["data.tar.xz"] = run("tar", "-cf-", *options, *rocksdb_logs, "-C", deployment.root, *deployment.nodes)
+        folders = [*deployment.nodes, *deployment.hosts]
+        files["data.tar.xz"] = run("tar", "-cf-", *options, *rocksdb_logs, "-C", deployment.root, *folders)
         for name, content in files.items():
             if bytes(deployment.root) in content:
                 raise RuntimeError(f"{name} would contain the absolute path {deployment.root}")
@@ -63,7 +71,8 @@ class Fixture:
             # The largest dictionary spans several nodes, so replicas take almost no extra space.
             (self.folder / name).write_bytes(lzma.compress(content, preset=9))
         stopped_at = int(deployment.first.clock.now().timestamp())
-        manifest = {"stopped_at": stopped_at, "nodes": list(deployment.nodes), **records}
+        members = {"nodes": list(deployment.nodes), "hosts": list(deployment.hosts)}
+        manifest = {"stopped_at": stopped_at, **members, **records}
         (self.folder / "manifest.json").write_text(json.dumps(manifest, indent=2) + "\n")
 
     @contextmanager
@@ -74,7 +83,8 @@ class Fixture:
         with ExitStack() as stack:
             root = stack.enter_context(scratch_folder())
             run("tar", "-xf-", "--no-same-owner", "--touch", "-C", root, stdin=self._read("data.tar.xz"))
-            deployment = Deployment(root, self.manifest["nodes"], clock)
+            deployment = Deployment(root, self.manifest["nodes"], clock, self.manifest.get("hosts", ()))
+            _replace_in_configs(deployment, ROOT_PLACEHOLDER, str(root))
             if self.is_cluster:
                 database = stack.enter_context(postgres.scratch_database())
                 postgres.execute(database, b"BEGIN;\n" + self._read("database.sql.xz") + b"COMMIT;\n")
@@ -87,4 +97,5 @@ class Fixture:
 
 def _replace_in_configs(deployment: Deployment, old: str, new: str) -> None:
     for node in deployment.nodes.values():
-        node.config.write_text(node.config.read_text().replace(old, new))
+        for file in filter(Path.exists, (node.config, node.folder / "openrc", node.folder / "clouds.yaml")):
+            file.write_text(file.read_text().replace(old, new))

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Collection
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -37,11 +37,14 @@ class Node:
 
     def wait_until_ready(self) -> None:
         def ready() -> bool:
-            if self._process is None or self._process.poll() is not None:
-                raise RuntimeError(f"{self.folder.name} is not running:\n{self.log_tail()}")
+            self._check_running()
             return (self.folder / "endpoints.json").exists()
 
         wait_until(f"{self.folder.name} is ready", ready)
+
+    def _check_running(self) -> None:
+        if self._process is None or self._process.poll() is not None:
+            raise RuntimeError(f"{self.folder.name} is not running:\n{self.log_tail()}")
 
     def stop(self) -> None:
         """Shuts the node down and checks that it exits cleanly."""
@@ -63,12 +66,26 @@ class Node:
         return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
 
 
-class Deployment:
-    """Nodes whose data folders are side by side in `root`."""
+class Host(Node):
+    """A hypervisor host that has joined the nodes' cloud."""
 
-    def __init__(self, root: Path, names: Collection[str], clock: Clock) -> None:
+    def wait_until_ready(self) -> None:
+        def connected() -> bool:
+            self._check_running()
+            with suppress(RuntimeError):
+                return bool(self.cli("host", "status"))
+            return False
+
+        wait_until(f"{self.folder.name} is connected", connected)
+
+
+class Deployment:
+    """Nodes and hosts whose data folders are side by side in `root`. The caller starts the hosts."""
+
+    def __init__(self, root: Path, names: Collection[str], clock: Clock, hosts: Collection[str] = ()) -> None:
         self.root = root
         self.nodes = {name: Node(root / name, clock) for name in names}
+        self.hosts = {name: Host(root / name, clock) for name in hosts}
         self.first = next(iter(self.nodes.values()))
 
     def start(self) -> None:
@@ -95,5 +112,5 @@ class Deployment:
     def close(self) -> None:
         """Stops every node, even if one of them fails to stop."""
         with ExitStack() as stack:
-            for node in self.nodes.values():
+            for node in (*self.nodes.values(), *self.hosts.values()):
                 stack.callback(node.stop)
