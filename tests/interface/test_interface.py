@@ -1,7 +1,8 @@
 """No released command, flag or route disappears.
 
-The text files in this folder list the interface of commit 54fd64a. The program may offer more than they list.
-Add lines for a new release; never remove one. kodiak/src/settings/reference/ checks configuration.txt.
+The text files in this folder list the interface of all releases. The program may offer more than they list.
+Add lines for a new release, as CONTRIBUTING.md describes; never remove one. kodiak/src/settings/reference/ checks
+configuration.txt.
 """
 
 import contextlib
@@ -21,6 +22,7 @@ from botocore.credentials import Credentials
 
 HERE = Path(__file__).parent
 TIMEOUT = 180
+SERVICES = ["identity", "image", "volume", "network", "compute"]
 
 
 def snapshot(name):
@@ -101,6 +103,8 @@ def replay(name, base, authorize, **variables):
         assert status == int(expected_status) and marker in text, f"{line}: got {status} {text}"
         if upload := re.search(r"<UploadId>(.+?)</UploadId>", text):
             variables["upload"] = upload[1]
+        if key := re.search(r'"access_key": ?"(.+?)"', text):
+            variables["access_key"] = key[1]
 
 
 @pytest.fixture(scope="module")
@@ -113,13 +117,19 @@ def data(tmp_path_factory):
     return tmp_path_factory.mktemp("data")
 
 
-@pytest.fixture(scope="module")
-def endpoints(data):
+@contextlib.contextmanager
+def running(data):
     kodiak("up", "--data", data, "--listen", "127.0.0.1:0", "--devices", 1, "-d", KODIAK_LOG="info,kodiak::access=info")
     try:
         yield json.loads((data / "endpoints.json").read_text())
     finally:
         kodiak("down", "--data", data)
+
+
+@pytest.fixture(scope="module")
+def endpoints(data):
+    with running(data) as endpoints:
+        yield endpoints
 
 
 def test_commands_and_flags(commands):
@@ -137,7 +147,7 @@ def test_log_variable(endpoints, data):
     assert "kodiak::access" in (data / "kodiak.log").read_text()
 
 
-@pytest.mark.parametrize("service", ["identity", "image", "volume"])
+@pytest.mark.parametrize("service", SERVICES)
 def test_service_routes(endpoints, service):
     current = set(map(without_parameter_names, routes(endpoints, service)))
     assert [line for line in snapshot(f"routes-{service}.txt") if without_parameter_names(line) not in current] == []
@@ -167,3 +177,14 @@ def test_s3_routes(endpoints):
 
 def test_metrics_routes(endpoints):
     replay("routes-metrics.txt", endpoints["metrics"], lambda method, url, headers, body: headers)
+
+
+def test_dashboard_routes(endpoints):
+    identity = endpoints["identity"]
+    domain = {"domain": {"id": "default"}}
+    password = {"user": {"name": "admin", "password": identity["password"], **domain}}
+    scope = {"project": {"name": "admin", **domain}}
+    body = json.dumps({"auth": {"identity": {"methods": ["password"], "password": password}, "scope": scope}})
+    _, login, _ = request("POST", f"{identity['auth_url']}/auth/tokens", {"Content-Type": "application/json"}, body)
+    token = login["X-Subject-Token"]
+    replay("routes-dashboard.txt", endpoints["dashboard"], lambda method, url, headers, body: headers, token=token)
