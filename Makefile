@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
+	compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -31,6 +31,7 @@ SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_
 SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock lifecycle
 SMOKE += bucket_policy cors website image_schemas
+COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
 
@@ -73,7 +74,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility-all clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -95,7 +96,10 @@ unit-all: dev ## Run all Rust tests, with every simulation seed and crash round
 	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
 
 compatibility: dev ## Check that released data, commands and routes still work
-	@POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface
+	@$(COMPATIBILITY) -m "not long"
+
+compatibility-all: dev ## Also read released data through every node, with a node down, reindexed and converted
+	@$(COMPATIBILITY)
 
 smoke: dev ## Test each service briefly with real clients
 	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
