@@ -5,6 +5,13 @@ use http::HeaderMap;
 /// The latest end of an object, as ten digits can say it.
 const MAX_DELETE_AT: u64 = 9_999_999_999;
 
+/// The request headers that set an expiry.
+pub(crate) const EXPIRY_HEADERS: [&str; 2] = ["x-delete-at", "x-delete-after"];
+
+pub(crate) fn has_expiry(headers: &HeaderMap) -> bool {
+    EXPIRY_HEADERS.into_iter().any(|name| headers.contains_key(name))
+}
+
 /// When the object of a request ends, in seconds since 1970 as `now` is; or why the request is wrong.
 pub fn expires_at(headers: &HeaderMap, now: u64) -> Result<Option<u64>, &'static str> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));

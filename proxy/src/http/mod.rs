@@ -22,6 +22,7 @@ pub(crate) use client::Client;
 pub use conditions::{Conditions, Decision, etags};
 pub use date::{http_date, iso_date, parse_http_date};
 pub use expiry::expires_at;
+pub(crate) use expiry::{EXPIRY_HEADERS, has_expiry};
 pub use payload::{Payload, PayloadError, payload};
 pub(crate) use progress::Progress;
 pub use range::{Ranges, RequestedRanges};

@@ -12,6 +12,7 @@ use super::call::Call;
 use super::checksum::Algorithm;
 use super::error::S3Error;
 use super::operation::Operation;
+use crate::http::EXPIRY_HEADERS;
 
 /// How a request header is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,7 @@ impl Kind {
                 "if-none-match" => Kind::Condition(Condition::NoneMatch),
                 "if-modified-since" | "if-unmodified-since" => Kind::Condition(Condition::Date),
                 "content-range" => Kind::ContentRange,
+                _ if EXPIRY_HEADERS.contains(&name) => Kind::Supported,
                 _ => Kind::Harmless,
             },
         }

@@ -23,6 +23,7 @@ use super::SwiftFront;
 use super::auth::challenge;
 use super::call::{Call, Query};
 use super::error::{Answer, PATH, SwiftError};
+use crate::http::EXPIRY_HEADERS;
 use crate::store::StoreError;
 
 /// Hashes that a signature can be made with.
@@ -105,7 +106,11 @@ impl SwiftFront {
         }
         let scope = found.ok_or_else(|| invalid(call))?;
         if !matches!(call.method, Method::GET | Method::HEAD) {
-            refuse_pointers(&call.headers)?;
+            refuse_headers(&call.headers, &FORBIDDEN)?;
+        }
+        // The holder of a PUT can replace the object anyway. A POST would gain the power to delete it.
+        if call.method == Method::POST {
+            refuse_headers(&call.headers, &EXPIRY_HEADERS)?;
         }
         for name in IGNORED {
             call.headers.remove(name);
@@ -343,8 +348,8 @@ fn in_range(range: &str, address: IpAddr) -> Option<bool> {
     Some(address.is_ipv4() == network.is_ipv4() && cut(number(address)) == cut(number(network)))
 }
 
-fn refuse_pointers(headers: &HeaderMap) -> Result<(), SwiftError> {
-    match FORBIDDEN.iter().find(|name| headers.contains_key(**name)) {
+fn refuse_headers(headers: &HeaderMap, names: &[&str]) -> Result<(), SwiftError> {
+    match names.iter().find(|name| headers.contains_key(**name)) {
         Some(name) => {
             Err(SwiftError::bad_request(format!("The header '{name}' is not allowed in this tempurl")))
         }

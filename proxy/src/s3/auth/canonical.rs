@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::request::Parts;
 use percent_encoding::percent_decode;
 
+use crate::http::EXPIRY_HEADERS;
 use crate::s3::error::S3Error;
 
 /// Which runs of characters in a header value are signed as one space. Clients differ.
@@ -133,7 +134,12 @@ fn headers(parts: &Parts, signed: &SignedHeaders<'_>, out: &mut String) -> Resul
     };
     let unsigned = parts.headers.keys().find(|name| {
         let name = name.as_str();
-        name.starts_with("x-amz-") && !(presigned && name == "x-amz-content-sha256") && !signed(name)
+        let must_be_signed = match presigned {
+            true if EXPIRY_HEADERS.contains(&name) => true,
+            true if name == "x-amz-content-sha256" => false,
+            _ => name.starts_with("x-amz-"),
+        };
+        must_be_signed && !signed(name)
     });
     match unsigned {
         Some(name) => Err(S3Error::denied("There were headers present in the request which were not signed")

@@ -11,7 +11,7 @@ use kodiak_auth::Secret;
 use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
-use crate::http::{header, parse_http_date};
+use crate::http::{has_expiry, header, parse_http_date};
 use crate::s3::error::S3Error;
 
 /// How far the time of a request may be from ours, seconds.
@@ -109,6 +109,11 @@ impl Claim {
                 let at = at.ok_or_else(|| S3Error::denied("Invalid date (should be seconds since epoch)"))?;
                 if at < now {
                     return Err(S3Error::denied("Request has expired"));
+                }
+                if has_expiry(&parts.headers) {
+                    return Err(S3Error::denied(
+                        "Signature version 2 cannot sign X-Delete-At or X-Delete-After. Presign with version 4.",
+                    ));
                 }
                 expires.as_str()
             }
