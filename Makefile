@@ -29,7 +29,7 @@ INSTALL_PACKAGES := dpkg-dev adduser systemd man-db zsh fish
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
 SMOKE += notifications archives saved_files quotas s3_details https_services
-SMOKE += object_lock lifecycle
+SMOKE += object_lock lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 ENV := . scripts/env.sh;

@@ -27,13 +27,14 @@ def set_bucket_names(data, mode):
 
 
 @contextlib.contextmanager
-def running(data, mode):
+def running(data, mode, more_settings=""):
     up(data)
     down(data)
     with (data / "kodiak.toml").open("a") as settings:
         for account, name, admin in USERS.values():
             settings.write(f'\n[[user]]\naccount = "{account}"\nname = "{name}"\nkey = "{KEY}"\n'
                            f"admin = {json.dumps(admin)}\n")
+        settings.write(more_settings)
     set_bucket_names(data, mode)
     try:
         yield Accounts(Store(data, up(data)))

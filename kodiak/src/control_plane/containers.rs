@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hyper::body::Bytes;
-use kodiak_proxy::store::{Mode, NewObject, Precondition, Store, StoreError, Versioning};
+use kodiak_proxy::store::{NewObject, Store, StoreError};
 use kodiak_service::Result;
 use kodiak_service::objects::Containers;
 use kodiak_storage_api::{Directory, ObjectPath};
@@ -42,21 +42,15 @@ impl Accounts {
                 made.await?.0.directory
             }
         };
-        self.store.archive(&container, &path).await?;
-        let mut upload = self.store.upload(path, container.policy, false).in_container(&container)?;
-        upload.write(bytes).await?;
         let object = NewObject { content_type: "application/json".into(), ..NewObject::default() };
-        let mode = Versioning::of(&container).mode(Mode::Replace);
-        self.store.commit_as(mode, upload.finish().await?, object, Precondition::None).await.map(drop)
+        self.store.put_for_service(&container, path, object, bytes).await
     }
 
     async fn remove(&self, path: &ObjectPath) -> Result<(), StoreError> {
-        let Some(container) = self.container(path).await? else { return Ok(()) };
-        if self.store.delete_archived(&container, path, &Precondition::None).await? {
-            return Ok(());
+        match self.container(path).await? {
+            Some(_) => self.store.delete_for_service(path).await,
+            None => Ok(()),
         }
-        let mode = Versioning::of(&container).mode(Mode::Replace);
-        self.store.delete_as(mode, path, container.policy, Precondition::None).await.map(drop)
     }
 }
 

@@ -140,6 +140,18 @@ pub(crate) fn authorize(
     }
 }
 
+/// Whether a `Deny` statement matches. Unlike [`authorize`], this also holds outside the scope of a limited key.
+pub(crate) fn is_denied(
+    principal: Option<&Principal>,
+    action: Action,
+    resource: &Resource<'_>,
+    context: &dyn Context,
+) -> bool {
+    let Resource { account, bucket, key, policy, .. } = *resource;
+    let request = policy::Request { principal, action, account, bucket, key, context };
+    policy.is_some_and(|policy| policy.evaluate(&request) == Decision::Deny)
+}
+
 /// Whether only the bucket's own account may perform the action.
 pub(crate) fn manages_policy(action: Action) -> bool {
     matches!(action, Action::GetBucketPolicy | Action::PutBucketPolicy | Action::DeleteBucketPolicy)

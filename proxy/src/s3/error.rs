@@ -6,7 +6,7 @@ use http::{Response, StatusCode};
 
 use super::xml::Xml;
 use crate::http::{PayloadError, RequestBodyError, ResponseBody, empty, full};
-use crate::store::StoreError;
+use crate::store::{StoreError, WriteError};
 
 /// An answer that is not a success. Source of codes and statuses: the API's "Error responses".
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,6 +203,21 @@ impl From<StoreError> for S3Error {
                 tracing::warn!(%error, "object store unavailable");
                 S3Error::unavailable()
             }
+        }
+    }
+}
+
+impl From<WriteError> for S3Error {
+    fn from(error: WriteError) -> S3Error {
+        match error {
+            // AWS has no quotas. This is the status and code of Ceph RGW.
+            WriteError::OverQuota { ref bucket } => {
+                S3Error::new(StatusCode::FORBIDDEN, "QuotaExceeded", error.to_string())
+                    .with("BucketName", bucket)
+            }
+            WriteError::Denied(why) => S3Error::denied(why),
+            WriteError::Invalid(why) => S3Error::invalid_argument(why),
+            WriteError::Store(error) => error.into(),
         }
     }
 }

@@ -39,6 +39,7 @@ mod upgrade;
 mod upload;
 mod versions;
 mod workers;
+mod write_path;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -82,6 +83,7 @@ pub(crate) use versions::{
     Edited, LISTED_MODIFIED, MAX_RETAINED, MODIFIED, Noncurrent, Removal, WhichVersion,
 };
 pub use workers::Waits;
+pub(crate) use write_path::{Actor, Api, Internal, Prepared, Remove, Write, WriteError};
 
 use accounts::Living;
 use download::DownloadMemory;

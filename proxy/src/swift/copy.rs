@@ -16,7 +16,7 @@ use crate::http::{
 };
 use crate::large;
 use crate::large::symlink::is_link;
-use crate::store::NewObject;
+use crate::store::{EventAction, NewObject, Write};
 
 impl SwiftFront {
     /// COPY of the target to its `Destination`.
@@ -76,28 +76,32 @@ impl SwiftFront {
         if range.end - range.start > MAX_FILE {
             return Err(SwiftError::status(StatusCode::PAYLOAD_TOO_LARGE));
         }
-        self.check_quotas(call, &container, range.end - range.start).await?;
-        let mut new = self.copied(call, &record)?;
+        let mut write = self.store.begin_write(call, &container, call.object_path()?);
+        write.admit(range.end - range.start).await?;
+        let mut new = self.copied(call, &write, &record)?;
         if whole_manifest && record.header(large::STATIC).is_some() {
             let manifest = large::read_manifest(&object).await?;
             return self.copy_slo(call, &manifest.entries, new, &container).await;
         }
         new.headers.retain(|(name, _)| name != large::STATIC && !name.starts_with("x-object-sysmeta-slo"));
-        let path = call.object_path()?;
-        let policy = container.policy;
-        let condition = self.condition(call, &path, policy).await?;
-        let mut upload = self.store.upload(path, policy, false).in_container(&container)?;
+        let condition = self.condition(call, write.path(), container.policy).await?;
+        let mut upload = write.upload(None)?;
         upload.write_all(bytes.stream(range)).await?;
         let staged = upload.finish().await?;
         check_etag(call, &hex::encode(staged.md5()))?;
-        let written = self.store_in(call, &container, staged, new, condition).await?;
+        let (written, _) = write.commit(EventAction::Copy, staged, new, condition).await?;
         let stored = &written.record;
         let answer = created_with(stored, &stored.etag, &copied_headers(&source, &record, stored));
         stamp(answer, written.version)
     }
 
     /// The metadata of a copy: the source's, then what the request gives.
-    pub(super) fn copied(&self, call: &Call, record: &ObjectRecord) -> Result<NewObject, SwiftError> {
+    pub(super) fn copied(
+        &self,
+        call: &Call,
+        write: &Write<'_>,
+        record: &ObjectRecord,
+    ) -> Result<NewObject, SwiftError> {
         let mut new = self.new_object(call)?;
         let fresh = call.header("x-fresh-metadata").is_some_and(is_true);
         if call.header("content-type").is_none() {
@@ -114,7 +118,7 @@ impl SwiftFront {
             }
         }
         if new.expires_at.is_none() && !call.headers.contains_key("x-remove-delete-at") {
-            new.expires_at = record.expires_at;
+            new.expires_at = write.inherited_expiry(record)?;
         }
         Ok(new)
     }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
 use crate::http::{PayloadError, RequestBodyError, ResponseBody, full};
-use crate::store::{KeyError, StoreError};
+use crate::store::{KeyError, StoreError, WriteError};
 
 /// An answer that is not a success.
 #[derive(Debug)]
@@ -162,6 +162,19 @@ impl From<StoreError> for SwiftError {
         match error {
             StoreError::Refused(why) => SwiftError::new(status, why),
             _ => SwiftError::status(status),
+        }
+    }
+}
+
+impl From<WriteError> for SwiftError {
+    fn from(error: WriteError) -> SwiftError {
+        match error {
+            WriteError::OverQuota { .. } => {
+                SwiftError::new(StatusCode::PAYLOAD_TOO_LARGE, "Upload exceeds quota.")
+            }
+            WriteError::Denied(why) => SwiftError::new(StatusCode::FORBIDDEN, why),
+            WriteError::Invalid(why) => SwiftError::bad_request(why),
+            WriteError::Store(error) => error.into(),
         }
     }
 }

@@ -20,7 +20,6 @@ mod cors;
 mod dlo;
 mod domain_remap;
 mod error;
-mod events;
 mod extract;
 mod formpost;
 #[doc(hidden)]

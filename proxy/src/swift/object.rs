@@ -85,19 +85,14 @@ impl SwiftFront {
         let container = self.container_for(call, Want::Write).await?;
         let meta = metadata::object_meta(&call.headers, self.store.now())?;
         let content_type = header(&call.headers, "content-type").filter(|t| !t.is_empty()).map(str::to_owned);
-        let path = call.object_path()?;
-        let edit = move |record: &mut ObjectRecord| {
-            record.headers.retain(|(name, _)| {
+        let edit = move |headers: &mut Vec<(String, String)>| {
+            headers.retain(|(name, _)| {
                 !name.starts_with("x-object-meta-") && !REPLACED_BY_POST.contains(&name.as_str())
             });
-            record.headers.extend(meta.headers.iter().cloned());
-            record.expires_at = meta.expires_at;
-            if let Some(content_type) = &content_type {
-                record.content_type = content_type.clone();
-            }
-            Ok(())
+            headers.extend(meta.headers.iter().cloned());
         };
-        let record = self.store.update_object(&path, container.policy, edit).await?;
+        let write = self.store.begin_write(call, &container, call.object_path()?);
+        let record = write.update(content_type, meta.expires_at, edit).await?;
         match Link::of(&record, call.account()) {
             Some(link) => symlink::redirect(&link),
             None => done(StatusCode::ACCEPTED),

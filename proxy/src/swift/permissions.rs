@@ -15,10 +15,10 @@ use super::error::SwiftError;
 use crate::access::{
     self, Delegated, Object, Ownership, PublicAccessBlock, Requester, Resource, Verdict, container_acl,
 };
-use crate::http::Client;
+use crate::http::{Client, has_expiry};
 use crate::large::{Guard, Reading};
 use crate::policy::{Action, Context, Policy};
-use crate::store::{self, BucketNames, OpenObject, Store, StoreError};
+use crate::store::{self, Actor, Api, BucketNames, EventOrigin, OpenObject, Store, StoreError};
 
 /// One action of a request.
 #[derive(Clone, Copy)]
@@ -100,6 +100,27 @@ impl Context for Facts<'_> {
 
     fn existing_tags(&self) -> &[(String, String)] {
         self.tags.get_or_init(|| self.check.object.tags())
+    }
+}
+
+impl Actor for Call {
+    fn api(&self) -> Api {
+        Api::Swift
+    }
+
+    fn origin(&self) -> EventOrigin {
+        let user = self.principal.as_ref().map_or("", |principal| &principal.user);
+        EventOrigin::new(user, self.context.as_deref())
+    }
+
+    fn is_admin(&self) -> bool {
+        self.principal.as_ref().is_some_and(|principal| principal.reseller_admin)
+    }
+
+    fn is_denied(&self, store: &Store, action: Action, resource: &Resource<'_>) -> bool {
+        let check = Check { action, key: resource.key, object: resource.object, prefix: None };
+        let facts = Facts { store, call: self, check, tags: OnceCell::new() };
+        access::is_denied(self.principal.as_ref(), action, resource, &facts)
     }
 }
 
@@ -198,7 +219,8 @@ impl SwiftFront {
             }
             Want::Write if deletes => self.permit(call, container, on_object(Action::DeleteObject)).await,
             Want::Write => {
-                if ["x-delete-at", "x-delete-after"].into_iter().any(|name| call.headers.contains_key(name)) {
+                // The store would refuse it too, but only after the content has arrived.
+                if has_expiry(&call.headers) {
                     self.refuse_denied(call, container, on_object(Action::DeleteObject))?;
                 }
                 self.permit(call, container, on_object(Action::PutObject)).await
@@ -249,6 +271,16 @@ impl SwiftFront {
             }
             Some(_) => self.permit(call, container, check(Action::GetObjectVersion)).await,
         }
+    }
+
+    /// Whether the client may destroy versions of the request's object. A write ACL does not allow that.
+    pub(super) async fn may_delete_versions(
+        &self,
+        call: &Call,
+        container: &Directory,
+    ) -> Result<bool, SwiftError> {
+        let check = Check::on_object(Action::DeleteObjectVersion, call);
+        Ok(self.decide(call, container, check).await? == Verdict::Allowed)
     }
 
     /// Restoring a version makes it readable as the current object, so a policy must allow reading it.

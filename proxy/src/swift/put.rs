@@ -1,7 +1,7 @@
 //! PUT of an object.
 
 use http::{HeaderMap, Response, StatusCode};
-use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, PolicyIndex};
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
 
 use super::SwiftFront;
 use super::auth::Want;
@@ -10,7 +10,7 @@ use super::error::{Answer, SwiftError};
 use super::metadata;
 use super::versions::stamp;
 use crate::http::{RequestBody, empty, http_date};
-use crate::store::{NewObject, Precondition, Staged, StoreError};
+use crate::store::{EventAction, NewObject, Precondition, Staged, StoreError, Write};
 
 /// Largest object that one PUT stores: Swift's 5 GiB and a little.
 pub(super) const MAX_FILE: u64 = 5 * 1024 * 1024 * 1024 + 2;
@@ -18,18 +18,13 @@ pub(super) const MAX_FILE: u64 = 5 * 1024 * 1024 * 1024 + 2;
 impl SwiftFront {
     pub(super) async fn put_object(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let container = self.container_for(call, Want::Write).await?;
-        let policy = container.policy;
-        let path = call.object_path()?;
-        let length = check_length(call)?;
-        self.check_quotas(call, &container, length.unwrap_or(0)).await?;
+        let mut write = self.store.begin_write(call, &container, call.object_path()?);
+        write.admit(check_length(call)?.unwrap_or(0)).await?;
         let object = self.new_object(call)?;
-        let condition = self.condition(call, &path, policy).await?;
-        let staged = self.receive(path, &container, body).await?;
-        if length.is_none() {
-            self.check_quotas(call, &container, staged.size()).await?;
-        }
+        let condition = self.condition(call, write.path(), container.policy).await?;
+        let staged = receive(&write, body).await?;
         check_etag(call, &hex::encode(staged.md5()))?;
-        let written = self.store_in(call, &container, staged, object, condition).await?;
+        let (written, _) = write.commit(EventAction::Put, staged, object, condition).await?;
         stamp(created(&written.record, &written.record.etag), written.version)
     }
 
@@ -44,23 +39,6 @@ impl SwiftFront {
             expires_at: meta.expires_at,
             ..NewObject::default()
         })
-    }
-
-    /// Reads a body into an upload.
-    pub(super) async fn receive(
-        &self,
-        path: ObjectPath,
-        container: &Directory,
-        body: &mut RequestBody,
-    ) -> Result<Staged, SwiftError> {
-        let mut upload = self.store.upload(path, container.policy, false).in_container(container)?;
-        while let Some(data) = upload.wait_for(body.data()).await? {
-            upload.write(data?).await?;
-            if upload.written() > MAX_FILE {
-                return Err(SwiftError::status(StatusCode::PAYLOAD_TOO_LARGE));
-            }
-        }
-        Ok(upload.finish().await?)
     }
 
     /// `If-None-Match: *`, checked before the body is read, and again when it is stored.
@@ -80,6 +58,18 @@ impl SwiftFront {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Reads a body into an upload.
+async fn receive(write: &Write<'_>, body: &mut RequestBody) -> Result<Staged, SwiftError> {
+    let mut upload = write.upload(None)?;
+    while let Some(data) = upload.wait_for(body.data()).await? {
+        upload.write(data?).await?;
+        if upload.written() > MAX_FILE {
+            return Err(SwiftError::status(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+    }
+    Ok(upload.finish().await?)
 }
 
 /// The body's length, where it is said.

@@ -4,33 +4,19 @@
 //! `X-Container-Meta-Quota-Bytes` and `-Count`; administrators of all accounts limit an account with
 //! `X-Account-Quota-Bytes` and `-Count`, for all of it or for `-Policy-name`, and are not limited.
 
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use kodiak_storage_api::Directory;
 
 use super::SwiftFront;
 use super::call::Call;
 use super::error::SwiftError;
 use crate::http::header;
-use crate::store::quota::{Growth, LEGACY, STORED};
+use crate::store::quota::{LEGACY, STORED};
 
 const KINDS: [&str; 2] = ["bytes", "count"];
 const LEGACY_REMOVE: &str = "x-remove-account-meta-quota-bytes";
 
 impl SwiftFront {
-    /// Refuses an upload of so many bytes that the container or the account has no room for.
-    pub(super) async fn check_quotas(
-        &self,
-        call: &Call,
-        container: &Directory,
-        bytes: u64,
-    ) -> Result<(), SwiftError> {
-        let by_admin = call.principal.as_ref().is_some_and(|principal| principal.reseller_admin);
-        match self.store.fits_quotas(container, Growth { bytes, is_part: false, by_admin }).await? {
-            true => Ok(()),
-            false => Err(SwiftError::new(StatusCode::PAYLOAD_TOO_LARGE, "Upload exceeds quota.")),
-        }
-    }
-
     /// The changes that a request makes to the account's quotas: only for administrators of all accounts.
     pub(super) fn quota_changes(&self, call: &Call) -> Result<Vec<(String, String)>, SwiftError> {
         let (mut changes, policies) = (Vec::new(), self.store.policies());

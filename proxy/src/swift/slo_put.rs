@@ -21,7 +21,7 @@ use super::versions::stamp;
 use crate::http::{RequestBody, RequestedRanges, full, iso_date};
 use crate::large::symlink::is_link;
 use crate::large::{self, ManifestEntry, entries_etag};
-use crate::store::{NewObject, Written};
+use crate::store::{EventAction, NewObject, Written};
 
 /// Most segments of one manifest.
 pub(super) const MAX_SEGMENTS: usize = 1000;
@@ -71,11 +71,12 @@ impl SwiftFront {
         {
             return Err(SwiftError::status(StatusCode::LENGTH_REQUIRED));
         }
-        self.check_quotas(call, &container, text.len() as u64).await?;
         let path = call.object_path()?;
+        // A request with a heartbeat could report this only in the body of a 202.
+        self.store.begin_write(call, &container, path.clone()).admit(text.len() as u64).await?;
         let segments = parse(&text, &path)?;
         let object = self.new_object(call)?;
-        let manifest = Manifest { segments, object, container, text };
+        let manifest = Manifest { segments, object, container, action: EventAction::Put, text };
         if call.query.is_true("heartbeat") {
             return self.put_slo_slowly(call, manifest);
         }
@@ -100,7 +101,8 @@ impl SwiftFront {
             }
         };
         let segments = entries.iter().filter_map(segment).collect();
-        let manifest = Manifest { segments, object, container: container.clone(), text: Bytes::new() };
+        let (container, action) = (container.clone(), EventAction::Copy);
+        let manifest = Manifest { segments, object, container, action, text: Bytes::new() };
         self.store_slo(call, manifest).await
     }
 
@@ -120,7 +122,7 @@ impl SwiftFront {
     }
 
     pub(super) async fn try_store_slo(&self, call: &Call, manifest: Manifest) -> Result<StoredSlo, SloError> {
-        let Manifest { segments, mut object, container, text: _text } = manifest;
+        let Manifest { segments, mut object, container, action, text: _text } = manifest;
         let path = call.object_path()?;
         let (entries, problems) = self.resolve(call, segments).await?;
         if !problems.is_empty() {
@@ -147,13 +149,13 @@ impl SwiftFront {
         if manifest.len() > MAX_MANIFEST {
             return Err(too_large().into());
         }
-        let policy = container.policy;
-        let condition = self.condition(call, &path, policy).await?;
-        let mut upload =
-            self.store.upload(path, policy, false).in_container(&container).map_err(SwiftError::from)?;
+        let condition = self.condition(call, &path, container.policy).await?;
+        let mut write = self.store.begin_write(call, &container, path);
+        let mut upload = write.upload(None).map_err(SwiftError::from)?;
         upload.write(manifest.into()).await.map_err(SwiftError::from)?;
         let staged = upload.finish().await.map_err(SwiftError::from)?;
-        let Written { record, version } = self.store_in(call, &container, staged, object, condition).await?;
+        let (Written { record, version }, _) =
+            write.commit(action, staged, object, condition).await.map_err(SwiftError::from)?;
         Ok(StoredSlo { record, version, etag: format!("\"{etag}\"") })
     }
 
@@ -228,6 +230,7 @@ pub(super) struct Manifest {
     object: NewObject,
     /// Of the container.
     container: Arc<Directory>,
+    action: EventAction,
     /// The request body, whose share of the memory budget also stands for `segments`.
     text: Bytes,
 }

@@ -17,7 +17,7 @@ use super::put::{created, created_with};
 use super::versions::stamp;
 use crate::http::{RequestBody, full};
 use crate::large::symlink::{self as links, Broken, Link, Why};
-use crate::store::{NewObject, OpenObject, StoreError, Written};
+use crate::store::{EventAction, NewObject, OpenObject, StoreError, Written};
 
 /// Names the target, `container/object`.
 pub(super) const TARGET: &str = "x-symlink-target";
@@ -98,19 +98,17 @@ impl SwiftFront {
     /// PUT with `X-Symlink-Target`.
     pub(super) async fn put_symlink(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let container = self.container_for(call, Want::Write).await?;
-        self.check_quotas(call, &container, 0).await?;
         if body.data().await.transpose()?.is_some() {
             return Err(not_empty());
         }
         let Written { record, version } =
-            self.store_symlink(call, self.new_object(call)?, &container).await?;
+            self.store_symlink(call, EventAction::Put, self.new_object(call)?, &container).await?;
         stamp(created(&record, &record.etag), version)
     }
 
     /// Copies a link, not what it stands for. The request may change what the copy stands for.
     pub(super) async fn copy_symlink(&self, call: &Call, source: &Target, link: &ObjectRecord) -> Answer {
         let container = self.container_for(call, Want::Write).await?;
-        self.check_quotas(call, &container, 0).await?;
         let mut asked = call.clone();
         for (name, stored) in [(TARGET, links::TARGET), (ACCOUNT, links::ACCOUNT), (ETAG, links::ETAG)] {
             let value = link.header(stored).map(|value| utf8_percent_encode(value, PATH).to_string());
@@ -118,12 +116,14 @@ impl SwiftFront {
                 asked.headers.entry(name).or_insert(value);
             }
         }
-        let mut object = self.copied(&asked, link)?;
+        let write = self.store.begin_write(call, &container, call.object_path()?);
+        let mut object = self.copied(&asked, &write, link)?;
         object.headers.retain(|(name, _)| !name.starts_with("x-object-sysmeta-symlink-"));
         if let Ok(content_type) = HeaderValue::try_from(object.content_type.as_str()) {
             asked.headers.insert(CONTENT_TYPE, content_type);
         }
-        let Written { record, version } = self.store_symlink(&asked, object, &container).await?;
+        let Written { record, version } =
+            self.store_symlink(&asked, EventAction::Copy, object, &container).await?;
         stamp(created_with(&record, &record.etag, &copied_headers(source, link, &record)), version)
     }
 
@@ -131,6 +131,7 @@ impl SwiftFront {
     async fn store_symlink(
         &self,
         call: &Call,
+        action: EventAction,
         mut object: NewObject,
         container: &Directory,
     ) -> Result<Written, SwiftError> {
@@ -164,10 +165,10 @@ impl SwiftFront {
             aim.extend([(links::ETAG, etag.to_owned()), (links::BYTES, bytes)]);
         }
         object.headers.extend(aim.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        let policy = container.policy;
-        let condition = self.condition(call, &path, policy).await?;
-        let staged = self.store.upload(path, policy, false).finish().await?;
-        self.store_in(call, container, staged, object, condition).await
+        let condition = self.condition(call, &path, container.policy).await?;
+        let mut write = self.store.begin_write(call, container, path);
+        let staged = write.upload(None)?.finish().await?;
+        Ok(write.commit(action, staged, object, condition).await?.0)
     }
 
     /// What a new static link stands for.

@@ -5,6 +5,7 @@
 //! is opened, on the version that is served, and a batch delete is decided for each key.
 
 mod actions;
+mod actor;
 mod facts;
 pub(super) mod grants;
 mod resolve;

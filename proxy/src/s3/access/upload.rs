@@ -9,6 +9,7 @@ use crate::access::{
     Acl, Grantee, LISTED_OWNER, OBJECT_ACL, OBJECT_OWNER, Object, ObjectOwner, Ownership, Verdict,
     decode_tags,
 };
+use crate::http::has_expiry;
 use crate::policy::Action;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
@@ -83,9 +84,8 @@ impl S3Front {
                 require(decide(action))?;
             }
         }
-        let expires =
-            ["x-delete-at", "x-delete-after"].into_iter().any(|name| call.headers.contains_key(name));
-        if expires && decide(Action::DeleteObject) == Verdict::Denied {
+        // The store would refuse it too, but only after the content has arrived.
+        if has_expiry(&call.headers) && decide(Action::DeleteObject) == Verdict::Denied {
             return Err(S3Error::access_denied());
         }
         let writer = writer(call, &bucket);

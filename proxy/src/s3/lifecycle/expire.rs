@@ -8,9 +8,8 @@ use super::rules::{Day, Lifecycle, Subject, is_due};
 use super::scan::Candidate;
 use crate::s3::multipart::mark_aborting;
 use crate::s3::object::metadata::modified;
-use crate::s3::object::versions::mode;
 use crate::store::{
-    EventAction, EventOrigin, Noncurrent, PARTS, Precondition, SharedStore, StoreError, UPLOADS,
+    Api, Internal, Noncurrent, PARTS, Precondition, Remove, SharedStore, StoreError, UPLOADS,
 };
 
 const PARTS_PAGE: usize = 1000;
@@ -25,34 +24,29 @@ pub(super) async fn expire(
     let bucket = store.container_record(account, name).await?;
     let lifecycle = store.setting::<Lifecycle>(&bucket)?.ok_or(StoreError::PreconditionFailed)?;
     let (day, now) = (Day(store.lifecycle_settings().day), store.now());
-    match candidate {
+    let (path, what) = match candidate {
         Candidate::Current { key } => {
             let path = ObjectPath::new(account, name, &key);
             let due = move |record: &ObjectRecord| {
                 is_due(lifecycle.current(Subject::of(&key, record), modified(record), day), now)
             };
-            let event =
-                store.announce(&bucket, &path, EventAction::Expire(None), EventOrigin::default).await?;
-            event.settle(store.expire_current(&path, bucket.policy, mode(&bucket), due).await).await.map(drop)
+            (path, Remove::DueCurrent(Box::new(due)))
         }
         Candidate::Noncurrent { key, id } => {
             let path = ObjectPath::new(account, name, &key);
             let due = move |record: &ObjectRecord, standing: Noncurrent| {
                 is_due(lifecycle.noncurrent(Subject::of(&key, record), standing, day), now)
             };
-            let event =
-                store.announce(&bucket, &path, EventAction::Expire(Some(id)), EventOrigin::default).await?;
-            event.settle(store.expire_noncurrent(&path, bucket.policy, id, due).await).await.map(drop)
+            (path, Remove::DueNoncurrent(id, Box::new(due)))
         }
         Candidate::Marker { key, id } if is_due(lifecycle.marker(&key, id.0, day), now) => {
-            let path = ObjectPath::new(account, name, &key);
-            let event =
-                store.announce(&bucket, &path, EventAction::Expire(Some(id)), EventOrigin::default).await?;
-            event.settle(store.expire_marker(&path, bucket.policy, id).await).await.map(drop)
+            (ObjectPath::new(account, name, &key), Remove::DueMarker(id))
         }
-        Candidate::Marker { .. } => Err(StoreError::PreconditionFailed),
-        Candidate::Upload { key, id } => abort(store, &bucket, lifecycle, key, &id).await,
-    }
+        Candidate::Marker { .. } => return Err(StoreError::PreconditionFailed),
+        Candidate::Upload { key, id } => return abort(store, &bucket, lifecycle, key, &id).await,
+    };
+    store.remove_object(&Internal(Api::S3), &path, what).await?;
+    Ok(())
 }
 
 /// Takes the steps of AbortMultipartUpload. An upload whose completion has begun is refused.

@@ -27,7 +27,9 @@ use crate::s3::object::metadata::{self, keep_checksum};
 use crate::s3::object::put::condition;
 use crate::s3::object::versions;
 use crate::s3::xml::{self, Xml};
-use crate::store::{COMPLETING, Changed, Effect, EventAction, Mode, NewObject, StoreError, Written};
+use crate::store::{
+    COMPLETING, Changed, Effect, EventAction, Mode, NewObject, Precondition, Prepared, StoreError, Written,
+};
 
 /// Smallest part but the last.
 const MIN_PART: u64 = 5 << 20;
@@ -63,7 +65,6 @@ struct Assembled {
     written: Written,
     /// What the name holds, if anything: the same, unless somebody has changed it since.
     stored: Option<Written>,
-    checksum: Option<(Algorithm, String)>,
 }
 
 impl Changed for Assembled {
@@ -88,7 +89,7 @@ fn meant(object: &NewObject, extents: &[Extent], at: Timestamp) -> ObjectRecord 
 
 impl S3Front {
     pub(in crate::s3) async fn complete(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        let begun = match self.begun(call).await {
+        let mut begun = match self.begun(call).await {
             Ok(begun) => begun,
             Err(error) if error.code == "NoSuchUpload" => return self.completed_before(call, error).await,
             Err(error) => return Err(error),
@@ -129,14 +130,18 @@ impl S3Front {
                 None => Err(S3Error::no_such_upload()),
             };
         }
-        let assembly = self.assembly(call, &begun, &wanted.parts).await?;
-        self.check_quotas(call, &begun.bucket, assembly.size).await?;
-        let event = self.announce(call, &begun.bucket, &call.path(), EventAction::CompleteUpload).await?;
-        let Assembled { written, stored, checksum } =
-            event.settle(self.assemble(call, &begun, assembly).await).await?;
+        let mut assembly = self.assembly(call, &begun, &wanted.parts).await?;
+        let condition = condition(call)?;
+        let object = self.object_of(call, &begun, &mut assembly).await?;
+        let mut write = self.store.begin_write(call, &begun.bucket, call.path());
+        let Prepared { mode, event } =
+            write.prepare(EventAction::CompleteUpload, assembly.size, &object, &condition).await?;
+        begun.mode = mode;
+        let Assembled { written, stored } =
+            event.settle(self.assemble(call, &begun, assembly, object, condition).await).await?;
         self.clean_up(call, &begun, stored.as_ref()).await?;
         let version = versions::written(begun.mode, written.version);
-        self.completed(call, &begun.bucket, &written.record, checksum, version)
+        self.completed(call, &begun.bucket, &written.record, owned_checksum(&written.record), version)
     }
 
     /// Whether an earlier attempt has written the object, at the time that it chose.
@@ -253,12 +258,18 @@ impl S3Front {
         Ok(assembly)
     }
 
-    async fn assemble(&self, call: &Call, begun: &Begun, assembly: Assembly) -> Result<Assembled, S3Error> {
-        let condition = condition(call)?;
+    /// The metadata of the completed object, checked against the request.
+    async fn object_of(
+        &self,
+        call: &Call,
+        begun: &Begun,
+        assembly: &mut Assembly,
+    ) -> Result<NewObject, S3Error> {
+        let etags = std::mem::take(&mut assembly.etags);
         let mut object = NewObject {
             content_type: begun.record.content_type.clone(),
             headers: begun.record.headers.clone(),
-            etag: Some(format!("{}-{}", hex::encode(assembly.etags.finalize()), assembly.parts)),
+            etag: Some(format!("{}-{}", hex::encode(etags.finalize()), assembly.parts)),
             expires_at: begun.record.expires_at,
             ..NewObject::default()
         };
@@ -268,20 +279,28 @@ impl S3Front {
         });
         object.headers.push((UPLOAD_ID.into(), begun.id.clone()));
         self.store.sign_parts(&begun.record, &mut object, &assembly.extents).await?;
-        let mut checksum = None;
         if let Some((algorithm, full)) = assembly.checksum
             && assembly.checksums.len() == assembly.parts as usize
             && let Some(value) = of_parts(algorithm, &assembly.checksums, full)
         {
-            keep_checksum(&mut object, algorithm, value.clone(), full);
+            keep_checksum(&mut object, algorithm, value, full);
             if !full {
                 let values: Vec<&str> = assembly.checksums.iter().map(|(value, _)| value.as_str()).collect();
                 object.headers.push((metadata::PART_CHECKSUMS.into(), values.join(",")));
             }
-            checksum = Some((algorithm, value));
         }
         completion::check_object(call, &meant(&object, &assembly.extents, Timestamp::ZERO))?;
-        self.store.archive(&begun.bucket, &call.path()).await?;
+        Ok(object)
+    }
+
+    async fn assemble(
+        &self,
+        call: &Call,
+        begun: &Begun,
+        assembly: Assembly,
+        object: NewObject,
+        condition: Precondition,
+    ) -> Result<Assembled, S3Error> {
         let mut at = self.pin_parts(call, begun, &assembly.read).await?;
         let assembled = loop {
             let (place, extents) = ((call.path(), begun.policy), assembly.extents.clone());
@@ -297,14 +316,14 @@ impl S3Front {
         };
         let meant = meant(&object, &assembly.extents, at);
         match assembled {
-            Ok(written) => Ok(Assembled { stored: Some(written.clone()), written, checksum }),
+            Ok(written) => Ok(Assembled { stored: Some(written.clone()), written }),
             // Somebody has repeated this completion, or has written or deleted the name at a later time: then
             // the object was there, at `at`, and is gone again.
             Err(StoreError::Conflict(_)) => {
                 let stored = self.assembled(call, begun, at).await?;
                 let ours = stored.clone().filter(|stored| is_of(&stored.record, &begun.id));
                 let written = ours.unwrap_or(Written { record: meant, version: None });
-                Ok(Assembled { written, stored, checksum })
+                Ok(Assembled { written, stored })
             }
             Err(error) => {
                 // A version may be stored already: another attempt goes on with it.

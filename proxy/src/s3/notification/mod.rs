@@ -13,7 +13,7 @@ use super::call::Call;
 use super::error::{Answer, S3Error};
 use crate::http::{RequestBody, empty};
 use crate::store::{
-    Announced, ChangeError, DestinationKind, EventAction, EventOrigin, EventRule, EventRules, StoreError,
+    Actor, Announced, ChangeError, DestinationKind, EventAction, EventRule, EventRules, StoreError,
 };
 
 const SKIP_VALIDATION: &str = "x-amz-skip-destination-validation";
@@ -118,7 +118,6 @@ impl S3Front {
         path: &ObjectPath,
         action: EventAction,
     ) -> Result<Announced, S3Error> {
-        let origin = || EventOrigin::new(&call.principal.user, call.context.as_deref());
-        Ok(self.store.announce(bucket, path, action, origin).await?)
+        Ok(self.store.announce(bucket, path, action, || call.origin()).await?)
     }
 }

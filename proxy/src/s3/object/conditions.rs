@@ -11,7 +11,7 @@ use crate::http::{Payload, etags, parse_http_date};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
-use crate::store::{Deletion, EventAction, Precondition, StoreError, Versioning};
+use crate::store::{Deletion, Precondition, StoreError, Versioning};
 
 const NOTHING: Deletion = Deletion { existed: false, version: None, marker: false };
 
@@ -39,7 +39,7 @@ impl Target<'_> {
 }
 
 impl S3Front {
-    /// Deletes the target if its conditions hold, and queues the events.
+    /// Deletes the target if its conditions hold.
     pub(super) async fn delete_target(
         &self,
         call: &Call,
@@ -47,28 +47,13 @@ impl S3Front {
         target: &Target<'_>,
     ) -> Result<Deletion, S3Error> {
         let path = ObjectPath::new(call.account(), call.bucket(), target.key);
-        let version = match target.version {
-            Some(Requested::Id(id)) => Some(id),
-            _ => None,
-        };
-        let event = self.announce(call, bucket, &path, EventAction::Delete(version)).await?;
-        event.settle(self.delete_if_matching(call, bucket, path, target).await).await
-    }
-
-    async fn delete_if_matching(
-        &self,
-        call: &Call,
-        bucket: &Directory,
-        path: ObjectPath,
-        target: &Target<'_>,
-    ) -> Result<Deletion, S3Error> {
         let bypass = self.bypass(call, target.key);
         // The store checks the ETag of a current object itself.
         let in_store = target.etags.is_none() || target.version.is_none();
         if in_store && target.size.is_none() && target.modified.is_none() {
             let condition =
                 target.etags.map_or(Precondition::None, |list| Precondition::Matches(etags(list)));
-            return self.delete_requested((&path, bucket), target.version, condition, bypass).await;
+            return self.delete_requested(call, &path, target.version, condition, bypass).await;
         }
         if target.version == Some(Requested::Null) && Versioning::of(bucket) == Versioning::Suspended {
             // A write can replace this version between the check and the delete. Other versions never change.
@@ -83,7 +68,7 @@ impl S3Front {
         match self.open_requested(&object, target.version).await {
             Ok(opened) if target.matches(&opened)? => {
                 let unchanged = Precondition::Is(last_write.unwrap_or(Timestamp::ZERO));
-                self.delete_requested((&path, bucket), target.version, unchanged, bypass).await
+                self.delete_requested(call, &path, target.version, unchanged, bypass).await
             }
             Ok(_) => Err(S3Error::precondition_failed()),
             Err(error) => match error.code {

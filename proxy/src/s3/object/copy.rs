@@ -85,8 +85,7 @@ impl S3Front {
 
     pub(in crate::s3) async fn copy_object(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        let (policy, mode) = (bucket.policy, versions::mode(&bucket));
-        self.check_class(call, policy)?;
+        self.check_class(call, bucket.policy)?;
         let condition = condition(call)?;
         let source = self.source(call).await?;
         let replace = replaces(call, "x-amz-metadata-directive")?;
@@ -106,8 +105,12 @@ impl S3Front {
                 "The specified copy source is larger than the maximum allowable size for a copy source: 5368709120",
             ));
         }
-        self.check_quotas(call, &bucket, source.length()).await?;
+        let mut write = self.store.begin_write(call, &bucket, call.path());
+        write.admit(source.length()).await?;
         let mut object = copied(metadata::new_object(call, self.store.now())?, source.record(), replace);
+        if !replace && object.expires_at.is_none() {
+            object.expires_at = write.inherited_expiry(source.record())?;
+        }
         crate::s3::access::upload::stamp(call, &mut object);
         self.lock_upload(call, &bucket, &mut object)?;
         if !replaces(call, "x-amz-tagging-directive")? {
@@ -122,16 +125,14 @@ impl S3Front {
             ),
             None => checksum(source.record()).map(|(algorithm, _)| algorithm),
         };
-        let upload = self.store.upload(call.path(), policy, false).with_key(key);
+        let upload = write.upload(key)?;
         let length = source.length();
         let (upload, value) = pump(upload, source.stream(0..length), algorithm).await?;
         if let (Some(algorithm), Some(value)) = (algorithm, &value) {
             keep_checksum(&mut object, algorithm, value.clone(), true);
         }
         let staged = upload.finish().await?;
-        let event = self.announce(call, &bucket, staged.path(), EventAction::Copy).await?;
-        self.store.archive(&bucket, &call.path()).await?;
-        let written = event.settle(self.store.commit_as(mode, staged, object, condition).await).await?;
+        let (written, mode) = write.commit(EventAction::Copy, staged, object, condition).await?;
         let record = written.record;
         let mut xml = Xml::root("CopyObjectResult");
         xml.element("LastModified", &iso_millis(record.timestamp));
@@ -176,7 +177,7 @@ fn replaces(call: &Call, directive: &'static str) -> Result<bool, S3Error> {
     }
 }
 
-/// What a copy stores: what the request has, or else what the source has. Tags are apart.
+/// What a copy stores: what the request has, or else what the source has. Tags and expiry are apart.
 fn copied(new: NewObject, record: &ObjectRecord, replace: bool) -> NewObject {
     if replace {
         return new;
@@ -191,7 +192,7 @@ fn copied(new: NewObject, record: &ObjectRecord, replace: bool) -> NewObject {
     NewObject {
         content_type: record.content_type.clone(),
         headers: record.headers.iter().filter(|(name, _)| kept(name)).cloned().chain(tags).collect(),
-        expires_at: new.expires_at.or(record.expires_at),
+        expires_at: new.expires_at,
         ..NewObject::default()
     }
 }

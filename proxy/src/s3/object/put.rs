@@ -17,31 +17,23 @@ use crate::store::{EventAction, Precondition, StoreError};
 impl S3Front {
     pub(in crate::s3) async fn put_object(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        let (policy, mode) = (bucket.policy, versions::mode(&bucket));
+        let policy = bucket.policy;
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;
         self.lock_upload(call, &bucket, &mut object)?;
         let condition = condition(call)?;
-        let path = call.path();
-        let declared = declared_size(call);
-        self.check_quotas(call, &bucket, declared.unwrap_or(0)).await?;
-        self.check_early(&path, policy, &condition).await?;
+        let mut write = self.store.begin_write(call, &bucket, call.path());
+        write.admit(declared_size(call).unwrap_or(0)).await?;
+        self.check_early(write.path(), policy, &condition).await?;
         let key = self.new_data_key(call, &bucket).await?;
-        let received =
-            self.receive(call, body, self.store.upload(path, policy, false).with_key(key), None).await?;
+        let received = self.receive(call, body, write.upload(key)?, None).await?;
         let checksum = received.checksum;
         if let Some((algorithm, value)) = &checksum {
             keep_checksum(&mut object, *algorithm, value.clone(), true);
         }
-        if declared.is_none() {
-            self.check_quotas(call, &bucket, received.staged.size()).await?;
-        }
         let action =
             if matches!(call.payload, Payload::Form { .. }) { EventAction::Post } else { EventAction::Put };
-        let event = self.announce(call, &bucket, received.staged.path(), action).await?;
-        self.store.archive(&bucket, &call.path()).await?;
-        let written =
-            event.settle(self.store.commit_as(mode, received.staged, object, condition).await).await?;
+        let (written, mode) = write.commit(action, received.staged, object, condition).await?;
         let (record, version) = (written.record, versions::written(mode, written.version));
         let mut builder = versions::with_version(Response::builder(), version.as_deref())
             .status(StatusCode::OK)

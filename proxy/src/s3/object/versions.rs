@@ -13,8 +13,8 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::store::{
-    Bypass, Deletion, Edited, Mode, OpenObject, Precondition, Removal, StoreError, Versioning, WhichVersion,
-    is_delete_marker, is_null, is_null_row,
+    Api, Bypass, Deletion, Edited, Mode, OpenObject, Precondition, Remove, StoreError, Versioning,
+    WhichVersion, WriteError, is_delete_marker, is_null, is_null_row,
 };
 
 const VERSION_ID: &str = "x-amz-version-id";
@@ -85,7 +85,7 @@ pub(in crate::s3) struct Opened {
 
 /// How writes treat what a bucket has.
 pub(in crate::s3) fn mode(bucket: &Directory) -> Mode {
-    Versioning::of(bucket).mode(Mode::ReplaceNull)
+    Api::S3.mode(bucket)
 }
 
 /// The name of a version that was written in this way, as answers show it.
@@ -219,29 +219,23 @@ impl S3Front {
     /// Deletes a key, or one of its versions. What is not there is deleted already.
     pub(in crate::s3) async fn delete_requested(
         &self,
-        (path, bucket): (&ObjectPath, &Directory),
+        call: &Call,
+        path: &ObjectPath,
         requested: Option<Requested>,
         condition: Precondition,
         bypass: Bypass,
     ) -> Result<Deletion, S3Error> {
-        let policy = bucket.policy;
-        let versioned = Versioning::of(bucket) != Versioning::Never;
         let any = matches!(&condition, Precondition::Matches(etags) if etags.iter().any(|etag| etag == "*"));
         let needed = matches!(condition, Precondition::Matches(_)) && requested.is_none();
-        let deleted = match requested {
-            Some(Requested::Id(id)) if versioned => {
-                self.store.delete_version_with(path, policy, id, Removal { promote: true, bypass }).await
-            }
-            Some(Requested::Id(_)) => Err(StoreError::NoObject),
-            Some(Requested::Null) if versioned => self.store.delete_null_with(path, policy, bypass).await,
-            _ => match self.store.delete_archived(bucket, path, &condition).await {
-                Ok(true) => Ok(Deletion { existed: true, version: None, marker: false }),
-                Ok(false) => self.store.delete_as(mode(bucket), path, policy, condition).await,
-                Err(error) => Err(error),
-            },
+        let what = match requested {
+            Some(Requested::Id(id)) => Remove::Version(id, bypass),
+            Some(Requested::Null) => Remove::Null(condition, bypass),
+            None => Remove::Current(condition),
         };
-        let deletion = match deleted {
-            Err(StoreError::NoObject) => Deletion { existed: false, version: None, marker: false },
+        let deletion = match self.store.remove_object(call, path, what).await {
+            Err(WriteError::Store(StoreError::NoObject)) => {
+                Deletion { existed: false, version: None, marker: false }
+            }
             deleted => deleted?,
         };
         match deletion.existed {

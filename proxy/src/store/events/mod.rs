@@ -160,6 +160,15 @@ impl Announced {
         Box::pin(pending.finish(effect)).await?;
         result
     }
+
+    /// Withdraws the events of a change that failed before it was attempted, and returns the error.
+    pub(crate) async fn fail<E>(self, error: E) -> E {
+        if let Some(pending) = self.0 {
+            // It only removes entries, and leaves those that it cannot remove to recovery.
+            let _ = Box::pin(pending.finish(None)).await;
+        }
+        error
+    }
 }
 
 impl Pending {

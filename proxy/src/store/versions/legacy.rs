@@ -3,17 +3,24 @@
 //! Source: Swift's "Object Versioning (Legacy)" reference. In stack mode a deletion takes the last copy
 //! back; in history mode it keeps a copy and leaves a marker. Copies are named by the length of the name in
 //! hex, the name, and when it was written. The copy is on stable storage before what it is of is replaced.
+//!
+//! As in Swift, a client needs no grant on the archive. A `Deny` in the policy of either container binds it, though:
+//! anyone who configures a container can name any other container of the account as its archive.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, PolicyIndex, Row};
+use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, Row};
 use percent_encoding::percent_decode_str;
 
-use super::{DELETE_MARKER, Mode, Versioning};
-use crate::access::{archive_acl, restore_acl};
+use super::DELETE_MARKER;
+use crate::access::{Object, archive_acl, restore_acl};
+use crate::policy::Action;
 use crate::store::encryption::Envelope;
-use crate::store::{NewObject, ObjectLock, OpenObject, Precondition, Store, StoreError};
+use crate::store::quota::Growth;
+use crate::store::{
+    Actor, Api, Internal, NewObject, ObjectLock, OpenObject, Precondition, Store, StoreError, WriteError,
+};
 
 /// Header of a container: where copies are kept, percent-encoded.
 pub const LOCATION: &str = "x-container-sysmeta-versions-location";
@@ -54,57 +61,7 @@ impl Store {
         container: &Directory,
         path: &ObjectPath,
     ) -> Result<(), StoreError> {
-        let Some(location) = Location::of(container) else { return Ok(()) };
-        let object = match self.open(path, container.policy).await {
-            Ok(object) => object,
-            Err(StoreError::NoObject) => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        let name = format!("{}{}", prefix(path.object()), object.record().timestamp);
-        self.copy_whole(&object, &ObjectPath::new(path.account(), &location.container(), &name), archive_acl)
-            .await
-    }
-
-    /// Stores an object again under another name, with its metadata as `adjust` leaves it.
-    async fn copy_whole(
-        self: &Arc<Self>,
-        object: &OpenObject,
-        to: &ObjectPath,
-        adjust: fn(&mut Vec<(String, String)>),
-    ) -> Result<(), StoreError> {
-        let (policy, mode) = self.place_of(to).await?;
-        let record = object.record();
-        let mut headers = record.headers.clone();
-        adjust(&mut headers);
-        // A copy of an encrypted object stays encrypted, whatever the other container's default is.
-        let container = self.container_record(to.account(), to.container()).await?;
-        let scheme = Envelope::of(record)?.map(|envelope| envelope.scheme);
-        let mut upload = self.upload(to.clone(), policy, false).in_container(&container)?.with_scheme(scheme);
-        let mut stream = object.read(0..record.size);
-        while let Some(data) = stream.next().await {
-            upload.write(data?).await?;
-        }
-        let mut copy = NewObject {
-            content_type: record.content_type.clone(),
-            headers,
-            listing: record.listing.clone(),
-            expires_at: record.expires_at,
-            etag: Some(record.etag.clone()),
-            timestamp: None,
-        };
-        // A copy does not inherit the lock.
-        ObjectLock::default().write_to(&mut copy.headers);
-        self.commit_as(mode, upload.finish().await?, copy, Precondition::None).await?;
-        Ok(())
-    }
-
-    async fn place_of(&self, path: &ObjectPath) -> Result<(PolicyIndex, Mode), StoreError> {
-        match self.container(path.account(), path.container()).await {
-            Ok(info) => Ok((info.directory.policy, Versioning::of(&info.directory).mode(Mode::Replace))),
-            // That the other container is missing is no fault of this object.
-            Err(StoreError::NoContainer) => Err(StoreError::PreconditionFailed),
-            Err(error) => Err(error),
-        }
+        Ok(self.archive_for(&Internal(Api::Swift), container, path, &Precondition::None).await?)
     }
 
     /// Does what a DELETE does in a container that keeps copies; whether that is all: if not, the object
@@ -115,69 +72,174 @@ impl Store {
         path: &ObjectPath,
         condition: &Precondition,
     ) -> Result<bool, StoreError> {
-        let Some(location) = Location::of(container) else { return Ok(false) };
-        if let Precondition::Matches(etags) = condition {
-            let current = self.head(path, container.policy).await?;
-            if !etags.iter().any(|etag| etag == "*" || crate::store::has_etag(&current, etag)) {
-                return Err(StoreError::PreconditionFailed);
-            }
-        }
-        if location.history {
-            self.archive(container, path).await?;
-            self.leave_marker(&location, path).await?;
-            return Ok(false);
-        }
-        self.take_back(&location, container, path).await
+        Ok(self.delete_archived_for(&Internal(Api::Swift), container, path, condition).await?)
     }
 
-    async fn leave_marker(
+    /// [`Store::archive`] before an actor's write. A write whose condition fails leaves no copy.
+    pub(in crate::store) async fn archive_for(
         self: &Arc<Self>,
-        location: &Location<'_>,
+        actor: &dyn Actor,
+        container: &Directory,
         path: &ObjectPath,
-    ) -> Result<(), StoreError> {
-        let name = format!("{}{}", prefix(path.object()), self.clock().now());
-        let marker = ObjectPath::new(path.account(), &location.container(), &name);
-        let (policy, mode) = self.place_of(&marker).await?;
+        condition: &Precondition,
+    ) -> Result<(), WriteError> {
+        let Some(location) = Location::of(container) else { return Ok(()) };
+        Stack { store: self, actor, container, path, location }.push(condition).await
+    }
+
+    /// [`Store::delete_archived`] for an actor.
+    pub(in crate::store) async fn delete_archived_for(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        container: &Directory,
+        path: &ObjectPath,
+        condition: &Precondition,
+    ) -> Result<bool, WriteError> {
+        let Some(location) = Location::of(container) else { return Ok(false) };
+        if *condition != Precondition::None
+            && !condition.holds(Some(&self.head(path, container.policy).await?), self.now())
+        {
+            return Err(StoreError::PreconditionFailed.into());
+        }
+        let stack = Stack { store: self, actor, container, path, location };
+        if !location.history {
+            return stack.pop().await;
+        }
+        stack.push(condition).await?;
+        stack.push_marker().await?;
+        Ok(false)
+    }
+}
+
+/// The copies of one object.
+struct Stack<'a> {
+    store: &'a Arc<Store>,
+    actor: &'a dyn Actor,
+    container: &'a Directory,
+    path: &'a ObjectPath,
+    location: Location<'a>,
+}
+
+impl Stack<'_> {
+    async fn archive(&self) -> Result<Arc<Directory>, StoreError> {
+        match self.store.container_record(self.path.account(), &self.location.container()).await {
+            // That the other container is missing is no fault of this object.
+            Err(StoreError::NoContainer) => Err(StoreError::PreconditionFailed),
+            found => found,
+        }
+    }
+
+    fn copy_path(&self, name: &str) -> ObjectPath {
+        ObjectPath::new(self.path.account(), &self.location.container(), name)
+    }
+
+    fn require(
+        &self,
+        action: Action,
+        place: (&Directory, &str),
+        object: Object<'_>,
+    ) -> Result<(), WriteError> {
+        if !self.store.denies(self.actor, action, place, object)? {
+            return Ok(());
+        }
+        let which = if place.0.name == self.container.name { "bucket" } else { "archive container" };
+        let action = action.name();
+        Err(WriteError::Denied(format!(
+            "Legacy versioning needs s3:{action}, which the {which}'s policy denies."
+        )))
+    }
+
+    /// Copies the current object to the archive, if there is one.
+    async fn push(&self, condition: &Precondition) -> Result<(), WriteError> {
+        let object = match self.store.open(self.path, self.container.policy).await {
+            Err(StoreError::NoObject) => return Ok(()),
+            opened => opened?,
+        };
+        let record = object.record();
+        if !condition.holds(Some(record), self.store.now()) {
+            return Err(StoreError::PreconditionFailed.into());
+        }
+        let archive = self.archive().await?;
+        // The account's quota does not apply: the object only moves, and a full account must be able to delete.
+        let growth = Growth { bytes: record.size, is_part: false, by_admin: true };
+        if !self.store.fits_quotas(&archive, growth).await? {
+            return Err(WriteError::over_quota(&archive));
+        }
+        let to = self.copy_path(&format!("{}{}", prefix(self.path.object()), record.timestamp));
+        self.copy((self.container, &object), (&archive, &to), archive_acl).await
+    }
+
+    async fn push_marker(&self) -> Result<(), WriteError> {
+        let archive = self.archive().await?;
+        let marker = self.copy_path(&format!("{}{}", prefix(self.path.object()), self.store.clock().now()));
+        self.require(Action::PutObject, (&archive, marker.object()), Object::New)?;
         let object = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
-        let empty = self.upload(marker, policy, false).finish().await?;
-        self.commit_as(mode, empty, object, Precondition::None).await?;
+        let empty = self.store.upload(marker, archive.policy, false).finish().await?;
+        self.store.commit_as(Api::Swift.mode(&archive), empty, object, Precondition::None).await?;
         Ok(())
     }
 
-    /// Replaces an object by its last copy.
-    async fn take_back(
-        self: &Arc<Self>,
-        location: &Location<'_>,
-        container: &Directory,
-        path: &ObjectPath,
-    ) -> Result<bool, StoreError> {
-        let copies = location.container();
-        let mut query =
-            ListQuery { prefix: prefix(path.object()), limit: PAGE, reverse: true, ..ListQuery::default() };
+    /// Stores an object again under another name, with its metadata as `adjust` leaves it.
+    async fn copy(
+        &self,
+        (source, object): (&Directory, &OpenObject),
+        (target, to): (&Directory, &ObjectPath),
+        adjust: fn(&mut Vec<(String, String)>),
+    ) -> Result<(), WriteError> {
+        let record = object.record();
+        self.require(Action::GetObject, (source, object.path().object()), Object::Stored(record))?;
+        self.require(Action::PutObject, (target, to.object()), Object::New)?;
+        let write = self.store.begin_write(self.actor, target, to.clone());
+        let mut copy = NewObject {
+            content_type: record.content_type.clone(),
+            headers: record.headers.clone(),
+            listing: record.listing.clone(),
+            expires_at: write.inherited_expiry(record)?,
+            etag: Some(record.etag.clone()),
+            timestamp: None,
+        };
+        adjust(&mut copy.headers);
+        // A copy does not inherit the lock.
+        ObjectLock::default().write_to(&mut copy.headers);
+        // A copy of an encrypted object stays encrypted, whatever the other container's default is.
+        let scheme = Envelope::of(record)?.map(|envelope| envelope.scheme);
+        let mut upload = write.upload(None)?.with_scheme(scheme);
+        let mut stream = object.read(0..record.size);
+        while let Some(data) = stream.next().await {
+            upload.write(data?).await?;
+        }
+        self.store
+            .commit_as(Api::Swift.mode(target), upload.finish().await?, copy, Precondition::None)
+            .await?;
+        Ok(())
+    }
+
+    /// Replaces the object by its last copy. Returns whether that completes the delete.
+    async fn pop(&self) -> Result<bool, WriteError> {
+        let (account, copies) = (self.path.account(), self.location.container());
+        let prefix = prefix(self.path.object());
+        let mut query = ListQuery { prefix, limit: PAGE, reverse: true, ..ListQuery::default() };
         // The marker on top of the stack, once it is found to be what the name shows.
-        let mut top: Option<ObjectPath> = None;
+        let mut top: Option<String> = None;
         loop {
-            let page = self.list_objects(path.account(), &copies, query.clone()).await?;
+            let page = self.store.list_objects(account, &copies, query.clone()).await?;
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             for entry in page.entries {
                 let Entry::Row(Row { name, content_type, .. }) = entry else { continue };
-                let copy = ObjectPath::new(path.account(), &copies, &name);
                 if content_type == DELETE_MARKER {
                     if top.is_some() {
                         return self.discard(top).await;
                     }
-                    match self.head(path, container.policy).await {
+                    match self.store.head(self.path, self.container.policy).await {
                         // The object is newer than the marker: it goes, and the marker shows again.
                         Ok(_) => return Ok(false),
-                        Err(StoreError::NoObject) => top = Some(copy),
-                        Err(error) => return Err(error),
+                        Err(StoreError::NoObject) => self.require_delete(&*self.archive().await?, &name)?,
+                        Err(error) => return Err(error.into()),
                     }
-                } else if self.restore_copy(&copy, path).await? {
-                    self.discard(Some(copy)).await?;
-                    return match top {
-                        Some(_) => self.discard(top).await,
-                        None => Ok(true),
-                    };
+                    top = Some(name);
+                } else if self.restore(&name).await? {
+                    self.discard(Some(name)).await?;
+                    return self.discard(top).await.map(|_| true);
                 }
             }
             if !page.truncated {
@@ -186,25 +248,27 @@ impl Store {
         }
     }
 
-    /// Whether the copy was still there.
-    async fn restore_copy(
-        self: &Arc<Self>,
-        copy: &ObjectPath,
-        path: &ObjectPath,
-    ) -> Result<bool, StoreError> {
-        let (policy, _) = self.place_of(copy).await?;
-        match self.open(copy, policy).await {
-            Ok(object) => self.copy_whole(&object, path, restore_acl).await.map(|()| true),
-            Err(StoreError::NoObject) => Ok(false),
-            Err(error) => Err(error),
-        }
+    fn require_delete(&self, archive: &Directory, name: &str) -> Result<(), WriteError> {
+        self.require(Action::DeleteObject, (archive, name), Object::Absent)
     }
 
-    /// Deletes a copy that is no longer needed, and answers so.
-    async fn discard(self: &Arc<Self>, copy: Option<ObjectPath>) -> Result<bool, StoreError> {
-        let Some(copy) = copy else { return Ok(false) };
-        let (policy, mode) = self.place_of(&copy).await?;
-        self.delete_as(mode, &copy, policy, Precondition::None).await?;
+    /// Returns whether the copy was still there.
+    async fn restore(&self, name: &str) -> Result<bool, WriteError> {
+        let archive = self.archive().await?;
+        let object = match self.store.open(&self.copy_path(name), archive.policy).await {
+            Err(StoreError::NoObject) => return Ok(false),
+            opened => opened?,
+        };
+        self.require_delete(&archive, name)?;
+        self.copy((&archive, &object), (self.container, self.path), restore_acl).await.map(|()| true)
+    }
+
+    /// Deletes a copy or marker that has passed [`Stack::require_delete`]. Returns whether there was one.
+    async fn discard(&self, name: Option<String>) -> Result<bool, WriteError> {
+        let Some(name) = name else { return Ok(false) };
+        let archive = self.archive().await?;
+        let mode = Api::Swift.mode(&archive);
+        self.store.delete_as(mode, &self.copy_path(&name), archive.policy, Precondition::None).await?;
         Ok(true)
     }
 }

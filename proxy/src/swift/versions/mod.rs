@@ -18,8 +18,8 @@ use super::error::{Answer, SwiftError};
 use super::put::created;
 use crate::http::RequestBody;
 use crate::store::{
-    self, Deletion, EventAction, Location, Mode, NewObject, OpenObject, Precondition, Staged, StoreError,
-    Versioning, Written, is_delete_marker,
+    self, Bypass, Deletion, Location, OpenObject, Precondition, Remove, StoreError, Versioning, WriteError,
+    Written, is_delete_marker,
 };
 
 const ENABLED: &str = "x-versions-enabled";
@@ -77,24 +77,6 @@ fn location(path: &ObjectPath, id: VersionId) -> String {
 }
 
 impl SwiftFront {
-    /// Stores an upload in the way of its container.
-    pub(super) async fn store_in(
-        &self,
-        call: &Call,
-        container: &Directory,
-        staged: Staged,
-        object: NewObject,
-        condition: Precondition,
-    ) -> Result<Written, SwiftError> {
-        let is_copy = call.headers.contains_key("x-copy-from") || call.headers.contains_key("destination");
-        let action = if is_copy { EventAction::Copy } else { EventAction::Put };
-        store::refuse_marker_type(container, &object.content_type)?;
-        let event = self.announce(call, container, staged.path(), action).await?;
-        self.store.archive(container, staged.path()).await?;
-        let mode = Versioning::of(container).mode(Mode::Replace);
-        Ok(event.settle(self.store.commit_as(mode, staged, object, condition).await).await?)
-    }
-
     /// Deletes an object in the way of its container; 404 with the marker's id if there was none.
     pub(super) async fn delete_in(
         &self,
@@ -106,14 +88,11 @@ impl SwiftFront {
         if self.is_virtual_segment(container, path).await? {
             return done(StatusCode::NO_CONTENT);
         }
-        let event = self.announce(call, container, path, EventAction::Delete(None)).await?;
-        let mode = Versioning::of(container).mode(Mode::Replace);
-        let deleted = match self.store.delete_archived(container, path, &condition).await {
-            Ok(true) => Ok(Deletion::PLAIN),
-            Ok(false) => self.store.delete_as(mode, path, container.policy, condition).await,
-            Err(error) => Err(error),
-        };
-        match event.settle(deleted).await? {
+        self.remove(call, path, Remove::Current(condition)).await
+    }
+
+    async fn remove(&self, call: &Call, path: &ObjectPath, what: Remove) -> Answer {
+        match self.store.remove_object(call, path, what).await? {
             Deletion { existed: true, version, .. } => stamp(done(StatusCode::NO_CONTENT), version),
             Deletion { version, .. } => {
                 let missing = SwiftError::not_found();
@@ -193,7 +172,7 @@ impl SwiftFront {
             _ => Want::Write,
         };
         let container = self.container_for(call, want).await?;
-        let (path, policy) = (call.object_path()?, container.policy);
+        let path = call.object_path()?;
         match (call.method.clone(), version) {
             (Method::DELETE, version) => self.delete_requested(call, &container, &path, version).await,
             (Method::PUT, Requested::Null) => Err(SwiftError::bad_request("Invalid version parameter")),
@@ -208,8 +187,7 @@ impl SwiftFront {
                     let message = "PUT version-id requests require a zero byte body";
                     return Err(SwiftError::bad_request(message));
                 }
-                let event = self.announce(call, &container, &path, EventAction::Put).await?;
-                let restored = event.settle(self.store.restore(&path, policy, id).await).await;
+                let restored = self.store.begin_write(call, &container, path).restore(id).await;
                 let missing = |error| match error {
                     StoreError::NoObject => {
                         SwiftError::new(StatusCode::NOT_FOUND, "The specified version does not exist")
@@ -239,12 +217,13 @@ impl SwiftFront {
                 require_versioned(container)?;
                 self.delete_version(call, container, path, id).await
             }
-            Requested::Null if Versioning::of(container) == Versioning::Enabled => {
-                let event = self.announce(call, container, path, EventAction::Delete(None)).await?;
-                event.settle(self.store.unlink(path, container.policy).await).await?;
+            Requested::Null if self.is_virtual_segment(container, path).await? => {
                 done(StatusCode::NO_CONTENT)
             }
-            Requested::Null => self.delete_in(call, container, path, Precondition::None).await,
+            Requested::Null => {
+                let may_delete_versions = self.may_delete_versions(call, container).await?;
+                self.remove(call, path, Remove::Unlink { may_delete_versions }).await
+            }
         }
     }
 
@@ -256,10 +235,9 @@ impl SwiftFront {
         id: VersionId,
     ) -> Answer {
         let policy = container.policy;
-        let event = self.announce(call, container, path, EventAction::Delete(Some(id))).await?;
-        match event.settle(self.store.delete_version(path, policy, id, false).await).await {
+        match self.store.remove_object(call, path, Remove::Version(id, Bypass::None)).await {
             Ok(_) => {}
-            Err(StoreError::NoObject) => {
+            Err(WriteError::Store(StoreError::NoObject)) => {
                 return Err(SwiftError::not_found().with(VERSION_ID, &id.to_string()));
             }
             Err(error) => return Err(error.into()),

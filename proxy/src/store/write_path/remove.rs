@@ -1,0 +1,118 @@
+//! Removes a user's object or one of its versions.
+
+use std::sync::Arc;
+
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
+
+use super::{Actor, Api, WriteError};
+use crate::store::{
+    Bypass, Deletion, EventAction, Location, Mode, Noncurrent, Precondition, Removal, Store, StoreError,
+    Versioning,
+};
+
+type IsDue = Box<dyn Fn(&ObjectRecord) -> bool + Send>;
+type IsNoncurrentDue = Box<dyn Fn(&ObjectRecord, Noncurrent) -> bool + Send + Sync>;
+
+/// What to remove of a key.
+pub(crate) enum Remove {
+    /// The current object. Versioning keeps it behind a delete marker.
+    Current(Precondition),
+    /// One version, for good.
+    Version(VersionId, Bypass),
+    /// S3's `null` version, for good. The condition applies where that can only be the current object.
+    Null(Precondition, Bypass),
+    /// Swift's `version-id=null`: what the key holds, without a delete marker. A version with an ID only becomes
+    /// noncurrent. An object from before versioning is destroyed, which needs the permission to delete versions.
+    Unlink { may_delete_versions: bool },
+    /// The current object, if a lifecycle rule expires it.
+    DueCurrent(IsDue),
+    /// A noncurrent version, if a lifecycle rule expires it.
+    DueNoncurrent(VersionId, IsNoncurrentDue),
+    /// A delete marker, if its key has no other version.
+    DueMarker(VersionId),
+}
+
+impl Remove {
+    fn action(&self) -> EventAction {
+        match self {
+            Remove::Current(_) | Remove::Null(..) | Remove::Unlink { .. } => EventAction::Delete(None),
+            Remove::Version(id, _) => EventAction::Delete(Some(*id)),
+            Remove::DueCurrent(_) => EventAction::Expire(None),
+            Remove::DueNoncurrent(id, _) | Remove::DueMarker(id) => EventAction::Expire(Some(*id)),
+        }
+    }
+}
+
+impl Store {
+    /// Makes a removal that the handler has authorized.
+    pub(crate) async fn remove_object(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        path: &ObjectPath,
+        what: Remove,
+    ) -> Result<Deletion, WriteError> {
+        let container = self.container_record(path.account(), path.container()).await?;
+        let event = self.announce(&container, path, what.action(), || actor.origin()).await?;
+        event.settle(self.remove_announced(actor, &container, path, what).await).await
+    }
+
+    async fn remove_announced(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        container: &Directory,
+        path: &ObjectPath,
+        what: Remove,
+    ) -> Result<Deletion, WriteError> {
+        let (policy, mode) = (container.policy, actor.api().mode(container));
+        let versioned = Versioning::of(container) != Versioning::Never;
+        let condition = match what {
+            Remove::Version(..) if !versioned => return Err(StoreError::NoObject.into()),
+            Remove::Version(id, bypass) => {
+                let removal = Removal { promote: actor.api() == Api::S3, bypass };
+                return Ok(self.delete_version_with(path, policy, id, removal).await?);
+            }
+            Remove::Null(_, bypass) if versioned => {
+                return Ok(self.delete_null_with(path, policy, bypass).await?);
+            }
+            Remove::Unlink { may_delete_versions } if mode == Mode::Keep => {
+                return Box::pin(self.unlink_or_destroy(container, path, may_delete_versions)).await;
+            }
+            Remove::DueCurrent(due) => return Ok(self.expire_current(path, policy, mode, due).await?),
+            Remove::DueNoncurrent(id, due) => {
+                return Ok(self.expire_noncurrent(path, policy, id, due).await?);
+            }
+            Remove::DueMarker(id) => return Ok(self.expire_marker(path, policy, id).await?),
+            Remove::Unlink { .. } => Precondition::None,
+            Remove::Current(condition) | Remove::Null(condition, _) => condition,
+        };
+        if Location::of(container).is_some()
+            && Box::pin(self.delete_archived_for(actor, container, path, &condition)).await?
+        {
+            return Ok(Deletion::PLAIN);
+        }
+        Ok(self.delete_as(mode, path, policy, condition).await?)
+    }
+
+    async fn unlink_or_destroy(
+        self: &Arc<Self>,
+        container: &Directory,
+        path: &ObjectPath,
+        may_delete_versions: bool,
+    ) -> Result<Deletion, WriteError> {
+        let written = match self.open_null(path, container.policy).await {
+            Ok(object) => object.record().timestamp,
+            Err(StoreError::NoObject) => return Ok(self.unlink(path, container.policy).await?),
+            Err(error) => return Err(error.into()),
+        };
+        if !may_delete_versions {
+            let message =
+                "Deleting the null version requires s3:DeleteObjectVersion. Omit version-id to keep it.";
+            return Err(WriteError::Denied(message.into()));
+        }
+        match self.delete_as(Mode::Replace, path, container.policy, Precondition::Is(written)).await {
+            // The key changed meanwhile. The client's retry decides again.
+            Err(StoreError::PreconditionFailed) => Err(StoreError::Overloaded.into()),
+            deleted => Ok(deleted?),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Creates or replaces a user's object, or changes when it expires.
+
+use std::sync::Arc;
+
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
+
+use super::{Actor, WriteError};
+use crate::access::Object;
+use crate::policy::Action;
+use crate::store::encryption::DataKey;
+use crate::store::quota::Growth;
+use crate::store::{
+    Announced, DELETE_MARKER, EventAction, Location, Mode, NewObject, Precondition, Staged, Store,
+    StoreError, Upload, Versioning, WhichVersion, Written, refuse_marker_type,
+};
+
+/// One write of one key.
+pub(crate) struct Write<'a> {
+    store: &'a Arc<Store>,
+    actor: &'a dyn Actor,
+    /// The record with which the request was authorized.
+    container: &'a Directory,
+    path: ObjectPath,
+    /// The size that has passed the quota check.
+    admitted: Option<u64>,
+}
+
+/// A write that has passed every step before its commit.
+#[must_use = "commit the object in this mode, then settle the event"]
+pub(crate) struct Prepared {
+    pub(crate) mode: Mode,
+    pub(crate) event: Announced,
+}
+
+impl Store {
+    /// Begins a write that the handler has authorized.
+    pub(crate) fn begin_write<'a>(
+        self: &'a Arc<Self>,
+        actor: &'a dyn Actor,
+        container: &'a Directory,
+        path: ObjectPath,
+    ) -> Write<'a> {
+        Write { store: self, actor, container, path, admitted: None }
+    }
+}
+
+impl Write<'_> {
+    pub(crate) fn path(&self) -> &ObjectPath {
+        &self.path
+    }
+
+    /// Checks the quotas before the content is read. The commit checks them if the content is larger.
+    pub(crate) async fn admit(&mut self, bytes: u64) -> Result<(), WriteError> {
+        if self.admitted < Some(bytes) {
+            let growth = Growth { bytes, is_part: false, by_admin: self.actor.is_admin() };
+            if !self.store.fits_quotas(self.container, growth).await? {
+                return Err(WriteError::over_quota(self.container));
+            }
+            self.admitted = Some(bytes);
+        }
+        Ok(())
+    }
+
+    /// Takes the content. It is encrypted with `key`, or else by the container's default.
+    pub(crate) fn upload(&self, key: Option<DataKey>) -> Result<Upload, StoreError> {
+        let upload = self.store.upload(self.path.clone(), self.container.policy, false);
+        if key.is_some() { Ok(upload.with_key(key)) } else { upload.in_container(self.container) }
+    }
+
+    /// The expiry that a copy takes from its source: none where the actor may not delete the copy.
+    pub(crate) fn inherited_expiry(&self, source: &ObjectRecord) -> Result<Option<u64>, StoreError> {
+        match source.expires_at {
+            Some(_) if self.denies_delete(self.container)? => Ok(None),
+            expiry => Ok(expiry),
+        }
+    }
+
+    /// Stores the content of [`Write::upload`]. Also returns the mode, by which S3 names the version.
+    pub(crate) async fn commit(
+        &mut self,
+        action: EventAction,
+        staged: Staged,
+        object: NewObject,
+        condition: Precondition,
+    ) -> Result<(Written, Mode), WriteError> {
+        let Prepared { mode, event } = self.prepare(action, staged.size(), &object, &condition).await?;
+        let written = self.store.commit_as(mode, staged, object, condition).await;
+        Ok((event.settle(written).await?, mode))
+    }
+
+    /// The steps of [`Write::commit`] before the commit itself, for a multipart upload, which has its own retries.
+    pub(crate) async fn prepare(
+        &mut self,
+        action: EventAction,
+        size: u64,
+        object: &NewObject,
+        condition: &Precondition,
+    ) -> Result<Prepared, WriteError> {
+        self.admit(size).await?;
+        let container = self.current_container().await?;
+        self.check_metadata(&container, Some(&object.content_type), object.expires_at)?;
+        let event = self.announce(&container, action).await?;
+        if Location::of(&container).is_some() {
+            // Boxed, to keep the future of a plain write small.
+            let archived = Box::pin(self.store.archive_for(self.actor, &container, &self.path, condition));
+            if let Err(error) = archived.await {
+                return Err(event.fail(error).await);
+            }
+        }
+        Ok(Prepared { mode: self.actor.api().mode(&container), event })
+    }
+
+    /// Makes an existing version the current one.
+    pub(crate) async fn restore(&self, id: VersionId) -> Result<Written, StoreError> {
+        let container = self.current_container().await?;
+        let event = self.announce(&container, EventAction::Put).await?;
+        event.settle(self.store.restore(&self.path, container.policy, id).await).await
+    }
+
+    /// Replaces the current object's expiry and, if one is given, its content type. `edit` changes its headers.
+    pub(crate) async fn update(
+        &self,
+        content_type: Option<String>,
+        expires_at: Option<u64>,
+        edit: impl Fn(&mut Vec<(String, String)>) + Send + 'static,
+    ) -> Result<ObjectRecord, WriteError> {
+        let container = self.current_container().await?;
+        self.check_metadata(&container, content_type.as_deref(), expires_at)?;
+        if expires_at.is_some() && Versioning::of(&container) == Versioning::Enabled {
+            // Expiry would destroy an object from before versioning. It only hides a version.
+            self.store.version_with_record(&self.path, container.policy, WhichVersion::Current).await?;
+        }
+        let update = move |record: &mut ObjectRecord| {
+            edit(&mut record.headers);
+            record.expires_at = expires_at;
+            if let Some(content_type) = &content_type {
+                record.content_type = content_type.clone();
+            }
+            Ok(())
+        };
+        Ok(self.store.update_object(&self.path, container.policy, update).await?)
+    }
+
+    /// Fails for metadata that would delete the object in effect.
+    fn check_metadata(
+        &self,
+        container: &Directory,
+        content_type: Option<&str>,
+        expires_at: Option<u64>,
+    ) -> Result<(), WriteError> {
+        if content_type == Some(DELETE_MARKER) && Versioning::of(container) != Versioning::Never {
+            refuse_marker_type(container, DELETE_MARKER)?;
+            let message = format!("The content type {DELETE_MARKER} is reserved for delete markers.");
+            return Err(WriteError::Invalid(message));
+        }
+        if expires_at.is_some() && self.denies_delete(container)? {
+            let message =
+                "The object cannot have an expiry, because the bucket policy denies s3:DeleteObject.";
+            return Err(WriteError::Denied(message.into()));
+        }
+        Ok(())
+    }
+
+    fn denies_delete(&self, container: &Directory) -> Result<bool, StoreError> {
+        self.store.denies(self.actor, Action::DeleteObject, (container, self.path.object()), Object::Absent)
+    }
+
+    async fn current_container(&self) -> Result<Arc<Directory>, StoreError> {
+        let container = self.store.container_record(self.path.account(), self.path.container()).await?;
+        // A container with another storage policy has taken the name, and could not read the content.
+        if container.policy == self.container.policy { Ok(container) } else { Err(StoreError::NoContainer) }
+    }
+
+    async fn announce(&self, container: &Directory, action: EventAction) -> Result<Announced, StoreError> {
+        self.store.announce(container, &self.path, action, || self.actor.origin()).await
+    }
+}
