@@ -1,6 +1,7 @@
 """Every way to change an object, in either API, against every versioning state and every protection."""
 
 import datetime
+import json
 import socket
 import urllib.parse
 
@@ -11,7 +12,7 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from changes import COPIES, DELETES, NEW, OLD, STATES, VERSION_DELETES, WRITES, Scene, make_sources, status
-from conftest import until
+from conftest import kodiak, until
 from receiver import Receiver
 
 EXPIRY = {"X-Delete-After": "3600"}
@@ -296,6 +297,18 @@ def test_an_archived_copy_does_not_expire_where_deletes_are_denied(new_scene):
         scene.swift("PUT", "k", EXPIRY, data=OLD).raise_for_status()
     (copy,) = scene.versions(scene.archive)
     assert "Expiration" not in scene.site.owner.head_object(Bucket=scene.archive, Key=copy["Key"])
+
+
+def test_a_deny_binds_a_limited_key_outside_its_scope(site, new_scene):
+    scene = new_scene("stack", ["k"])
+    environment = site.store.environment | {"AWS_ACCESS_KEY_ID": "one:ada", "AWS_SECRET_ACCESS_KEY": KEY}
+    options = ["--endpoint", site.url, "--bucket", scene.bucket, "--json"]
+    key = json.loads(kodiak("key", "create", *options, env=environment))
+    site.limited, scene.role = s3_client(site.url, key["access_key"], key["secret_key"]), "limited"
+    deny(scene, "s3:PutObject", scene.archive)
+    assert status(scene.s3("put_object", Key="k", Body=NEW)) == 403
+    site.owner.delete_bucket_policy(Bucket=scene.archive)
+    assert status(scene.s3("put_object", Key="k", Body=NEW)) == 200
 
 
 @pytest.mark.parametrize("api", ["s3", "swift"])
