@@ -1,11 +1,13 @@
 //! Starts the real program for end-to-end tests, talks to it, and knows what it may answer after a crash.
 
 mod client;
+mod history;
 mod ledger;
 mod linearizable;
 mod load;
 mod setup;
 mod store;
+pub mod workload;
 
 pub use client::{Answer, Client};
 pub use ledger::{Depth, Ledger, content};

@@ -9,6 +9,7 @@ mod descriptors;
 mod devices;
 mod full_disk;
 mod growth;
+mod histories;
 mod index_power;
 mod linearizable;
 mod manifest;

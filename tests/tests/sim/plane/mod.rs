@@ -6,6 +6,7 @@
 
 mod clients;
 mod ending;
+mod histories;
 mod machine;
 mod operator;
 
@@ -75,6 +76,17 @@ pub struct Plane {
 
 /// Runs until everything works again: a number that stands for what was seen, and what was wrong.
 pub async fn run(seed: u64, replicas: u16, mutation: Mutation) -> (u64, Result<Moved, String>) {
+    let (plane, map) = begin(seed, replicas, mutation).await;
+    let clients = Clients::new(plane.world.clone());
+    let told = plane.clone().tell(&clients, map).await;
+    plane.over.send_replace(true);
+    plane.world.close();
+    let (hash, seen) = clients.check();
+    (hash, seen.and(told))
+}
+
+/// A new cluster whose machines have not started yet, and its map.
+async fn begin(seed: u64, replicas: u16, mutation: Mutation) -> (Arc<Plane>, ClusterMap) {
     // One of them is in no ring at first.
     let nodes = if seed.is_multiple_of(3) { 4 } else { 5 };
     let protection = match seed % 3 {
@@ -88,12 +100,7 @@ pub async fn run(seed: u64, replicas: u16, mutation: Mutation) -> (u64, Result<M
     let over = watch::Sender::new(false);
     let plane = Arc::new(Plane { world: world.clone(), crashes, wiped: Mutex::default(), over });
     world.begin().await;
-    let clients = Clients::new(world.clone());
-    let told = plane.clone().tell(&clients, map).await;
-    plane.over.send_replace(true);
-    world.close();
-    let (hash, seen) = clients.check();
-    (hash, seen.and(told))
+    (plane, map)
 }
 
 impl Plane {

@@ -1,0 +1,137 @@
+//! The S3 and Swift workload of [`kodiak_tests::workload`], sent to all nodes of a real cluster.
+//!
+//! `HISTORY_OPERATIONS`, `HISTORY_FAULTS` (such as `kills,pauses`), `HISTORY_BUCKETS` and `HISTORY_SEED` change the
+//! long run.
+
+mod network;
+mod nodes;
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Error, Result, anyhow};
+use kodiak_tests::workload::{BUCKETS, Bucket, Report, Round, Session, Size};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+
+use network::Network;
+use nodes::{NODES, Nodes};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Faults {
+    None,
+    Kills,
+    Pauses,
+    Partitions,
+}
+
+/// Disturbs one node at a time until the sender of `stop` is dropped. Returns the number of faults.
+fn inject(nodes: &mut Nodes, faults: Faults, seed: u64, stop: &Receiver<()>) -> Result<u32> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let wait = |millis| stop.recv_timeout(Duration::from_millis(millis)) == Err(RecvTimeoutError::Timeout);
+    let mut count = 0;
+    while faults != Faults::None && wait(random.random_range(300..2000)) {
+        let (node, duration) = (random.random_range(0..NODES), random.random_range(200..4000));
+        match faults {
+            Faults::None => {}
+            Faults::Kills => {
+                nodes.signal(node, Signal::KILL)?;
+                wait(duration / 4);
+                nodes.restart(node)?;
+            }
+            Faults::Pauses => {
+                nodes.signal(node, Signal::STOP)?;
+                wait(duration);
+                nodes.signal(node, Signal::CONT)?;
+            }
+            Faults::Partitions => {
+                // The node loses one peer or both.
+                let peers = (1..=random.random_range(1..NODES)).map(|step| (node + step) % NODES);
+                let network = nodes.network.as_ref().context("partitions need namespaces")?;
+                peers.clone().try_for_each(|peer| network.set_cut(node, peer, true))?;
+                wait(duration);
+                peers.into_iter().try_for_each(|peer| network.set_cut(node, peer, false))?;
+            }
+        }
+        count += 1;
+    }
+    Ok(count)
+}
+
+struct Run {
+    nodes: Nodes,
+    buckets: Vec<Bucket>,
+    size: Size,
+}
+
+impl Run {
+    fn round(&mut self, runtime: &tokio::runtime::Runtime, faults: Faults, seed: u64) -> Result<Report> {
+        let (begun, connections) = (Instant::now(), self.nodes.connections.clone());
+        let (user, key) = connections.user_and_key();
+        let session = runtime.block_on(Session::log_in(connections, &user, &key)).map_err(Error::msg)?;
+        let round =
+            runtime.block_on(Round::prepare(&session, &self.buckets, self.size, seed)).map_err(Error::msg)?;
+        let count = std::thread::scope(|scope| {
+            let ((running, stop), nodes) = (channel(), &mut self.nodes);
+            let injector = scope.spawn(move || inject(nodes, faults, seed, &stop));
+            runtime.block_on(round.run());
+            drop(running);
+            injector.join().map_err(|_| anyhow!("the fault injector panicked"))?
+        })?;
+        let report = runtime.block_on(round.finish()).map_err(Error::msg)?;
+        self.nodes.check_running()?;
+        println!("round {seed}, {count} faults ({faults:?}), {:.0?}: {report}", begun.elapsed());
+        Ok(report)
+    }
+
+    /// Runs a round with each kind of fault in turn, until enough operations are checked or a guarantee is broken.
+    fn check(mut self, faults: &[Faults], operations: u64, first_seed: u64) -> Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut total = Report::default();
+        for (number, kind) in faults.iter().cycle().enumerate() {
+            let report = self.round(&runtime, *kind, first_seed + number as u64)?;
+            report.verify(if *kind == Faults::None { 5 } else { 40 }).map_err(Error::msg)?;
+            total.add(report);
+            if number + 1 >= faults.len() && total.checked() >= operations {
+                break;
+            }
+        }
+        println!("total: {total}");
+        Ok(())
+    }
+}
+
+/// The items that an environment variable names, or all of them.
+fn selected<T: Copy>(variable: &str, all: &[T], name: impl Fn(&T) -> String) -> Result<Vec<T>> {
+    let Ok(names) = std::env::var(variable) else { return Ok(all.to_vec()) };
+    let find = |wanted: &str| all.iter().find(|item| name(item).eq_ignore_ascii_case(wanted)).copied();
+    names
+        .split(',')
+        .map(|wanted| find(wanted).with_context(|| format!("{variable}: unknown name {wanted}")))
+        .collect()
+}
+
+fn number(variable: &str, default: u64) -> Result<u64> {
+    std::env::var(variable).map_or(Ok(default), |text| text.parse().context(variable.to_owned()))
+}
+
+#[test]
+#[ignore = "the store still loses concurrent completions and versioned writes"]
+fn histories_through_three_nodes_are_valid() -> Result<()> {
+    let size = Size { lanes: 1, keys: 1, large_objects: true };
+    let run = Run { nodes: Nodes::start(None)?, buckets: BUCKETS.to_vec(), size };
+    run.check(&[Faults::None, Faults::Kills, Faults::Pauses], 0, 0)
+}
+
+#[test]
+#[ignore = "takes minutes and needs network namespaces: make histories"]
+fn long_histories_are_valid_under_every_fault() -> Result<()> {
+    let all = [Faults::None, Faults::Kills, Faults::Pauses, Faults::Partitions];
+    let faults = selected("HISTORY_FAULTS", &all, |faults| format!("{faults:?}"))?;
+    let buckets = selected("HISTORY_BUCKETS", &BUCKETS, |bucket| bucket.name.to_owned())?;
+    let (operations, seed) = (number("HISTORY_OPERATIONS", 100_000)?, number("HISTORY_SEED", 0)?);
+    let size = Size { lanes: 22_usize.div_ceil(buckets.len()), keys: 4, large_objects: true };
+    Run { nodes: Nodes::start(Some(Network::create(NODES)?))?, buckets, size }
+        .check(&faults, operations, seed)
+}

@@ -1,0 +1,189 @@
+//! Three nodes that can be killed, paused and partitioned while clients use them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::Request;
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use kodiak_tests::workload::{Api, ERASURE_POLICY, Lost, Transport};
+use kodiak_tests::{Answer, Endpoints, loopback, program};
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use super::network::{Network, output};
+use crate::cluster::settled;
+
+pub const NODES: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(240);
+
+/// The clients' connections. A node's port can change when it restarts.
+pub struct Connections {
+    http: Client<HttpConnector, Full<Bytes>>,
+    endpoints: Mutex<Vec<Endpoints>>,
+}
+
+impl Connections {
+    pub fn user_and_key(&self) -> (String, String) {
+        let swift = self.endpoints.lock()[0].swift.clone();
+        (swift.user, swift.key)
+    }
+}
+
+#[async_trait]
+impl Transport for Connections {
+    fn nodes(&self) -> usize {
+        NODES
+    }
+
+    async fn send(&self, node: usize, _: Api, mut request: Request<Bytes>) -> Result<Answer, Lost> {
+        let url = format!("{}{}", self.endpoints.lock()[node].s3.url, request.uri());
+        *request.uri_mut() = url.parse().map_err(|_| Lost::NotSent)?;
+        let response = self.http.request(request.map(Full::new)).await;
+        let response =
+            response.map_err(|error| if error.is_connect() { Lost::NotSent } else { Lost::NoResponse })?;
+        let (parts, body) = response.into_parts();
+        let body = body.collect().await.map_err(|_| Lost::NoResponse)?.to_bytes();
+        Ok(Answer { status: parts.status, headers: parts.headers, body })
+    }
+}
+
+/// The running cluster. Dropping it kills the nodes.
+pub struct Nodes {
+    pub connections: Arc<Connections>,
+    /// `None` if the nodes share the loopback interface.
+    pub network: Option<Network>,
+    processes: Vec<Child>,
+    folder: TempDir,
+}
+
+impl Nodes {
+    pub fn start(network: Option<Network>) -> Result<Nodes> {
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        let http =
+            Client::builder(TokioExecutor::new()).pool_idle_timeout(Duration::from_secs(20)).build(connector);
+        let connections = Arc::new(Connections { http, endpoints: Mutex::default() });
+        let folder = TempDir::with_prefix("kodiak-histories-")?;
+        let mut nodes = Nodes { connections, network, processes: Vec::new(), folder };
+        for node in 0..NODES {
+            nodes.configure(node)?;
+            let process = nodes.spawn(node)?;
+            nodes.processes.push(process);
+            let endpoints = nodes.wait_until_up(node)?;
+            nodes.connections.endpoints.lock().push(endpoints);
+        }
+        nodes.wait_until_settled()?;
+        output(&mut nodes.kodiak(0, &["cluster", "policy", "add", ERASURE_POLICY, "--erasure", "2+1"])?)?;
+        nodes.wait_until_settled()?;
+        Ok(nodes)
+    }
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.folder.path().join(format!("n{node}"))
+    }
+
+    fn kodiak(&self, node: usize, arguments: &[&str]) -> Result<Command> {
+        let mut command = match &self.network {
+            Some(network) => network.command(node, program()?),
+            None => Command::new(program()?),
+        };
+        command.args(arguments).arg("--data").arg(self.data(node)).stdin(Stdio::null());
+        Ok(command)
+    }
+
+    fn configure(&self, node: usize) -> Result<()> {
+        let mut command = if node == 0 {
+            self.kodiak(node, &["cluster", "init", "--part-power", "6"])?
+        } else {
+            let printed = output(&mut self.kodiak(0, &["cluster", "token"])?)?;
+            let token = printed.split_whitespace().last().context("no token")?;
+            self.kodiak(node, &["cluster", "join", "--token", token])?
+        };
+        let listen = match self.network {
+            Some(_) => format!("{}:0", Network::address(node)),
+            None => loopback(&self.data(node)),
+        };
+        command.args(["--listen", &listen, "--cluster-listen", &listen, "--devices", "1"]);
+        output(command.args(["--node", &format!("n{node}"), "--zone", &(node + 1).to_string()]))?;
+        let file = self.data(node).join("kodiak.toml");
+        let text = fs::read_to_string(&file)?.replace("\ninterval = 30\n", "\ninterval = 5\n");
+        // A joining node may have copied the section from the first.
+        let day = if text.contains("[proxy.lifecycle]") { "" } else { "\n[proxy.lifecycle]\nday = 1\n" };
+        Ok(fs::write(&file, text + day)?)
+    }
+
+    fn spawn(&self, node: usize) -> Result<Child> {
+        let log = fs::OpenOptions::new().create(true).append(true).open(self.data(node).join("log"))?;
+        Ok(self.kodiak(node, &["up"])?.stdout(Stdio::null()).stderr(log).spawn()?)
+    }
+
+    fn wait_until_up(&mut self, node: usize) -> Result<Endpoints> {
+        let begun = Instant::now();
+        loop {
+            if let Ok(text) = fs::read(self.data(node).join("endpoints.json")) {
+                return Ok(serde_json::from_slice(&text)?);
+            }
+            self.check_running()?;
+            ensure!(begun.elapsed() < TIMEOUT, "node {node} did not start");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    fn wait_until_settled(&self) -> Result<()> {
+        let begun = Instant::now();
+        loop {
+            let status = output(&mut self.kodiak(0, &["cluster", "status", "--json"])?)?;
+            if settled(&serde_json::from_str(&status)?, NODES) {
+                return Ok(());
+            }
+            ensure!(begun.elapsed() < TIMEOUT, "the cluster did not settle: {status}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    /// Fails if a node has exited by itself or has logged a panic.
+    pub fn check_running(&mut self) -> Result<()> {
+        for node in 0..self.processes.len() {
+            let log = fs::read_to_string(self.data(node).join("log"))?;
+            let status = self.processes[node].try_wait()?;
+            let from = log.find("panicked at").unwrap_or(0);
+            let excerpt = || log[from..].lines().take(40).collect::<Vec<_>>().join("\n");
+            ensure!(status.is_none() && from == 0, "node {node} failed ({status:?}):\n{}", excerpt());
+        }
+        Ok(())
+    }
+
+    pub fn signal(&self, node: usize, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.processes[node]), signal)?)
+    }
+
+    /// Starts a node that was killed.
+    pub fn restart(&mut self, node: usize) -> Result<()> {
+        self.processes[node].wait()?;
+        fs::remove_file(self.data(node).join("endpoints.json"))?;
+        self.processes[node] = self.spawn(node)?;
+        let endpoints = self.wait_until_up(node)?;
+        self.connections.endpoints.lock()[node] = endpoints;
+        Ok(())
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // It may be dead already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
