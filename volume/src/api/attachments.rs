@@ -111,7 +111,8 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
         return Err(Error::invalid("Invalid input for field 'mode': must be 'rw' or 'ro'."));
     }
     let connector = new.connector.filter(|connector| !connector.is_empty()).map(Value::from);
-    let new = NewAttachment { instance: new.instance_uuid, mode, by_compute: call.is_service() };
+    let new =
+        NewAttachment { instance: new.instance_uuid, mode, connector: None, by_compute: call.is_service() };
     let reserve = sent.once.run(&volumes.db, (call.clone(), volume, new), |(call, volume, new), db| {
         Box::pin(async move {
             let attachment = Volumes::reserve(db, volume, new).await?;

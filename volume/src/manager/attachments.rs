@@ -27,11 +27,25 @@ pub struct NewAttachment {
     pub instance: Option<String>,
     /// `rw` or `ro`, if that was said.
     pub mode: Option<String>,
+    /// The connector for [`Volumes::attach`]. A caller of [`Volumes::reserve`] passes it to [`Volumes::connect`].
+    pub connector: Option<Value>,
     /// Whether the compute service asks.
     pub by_compute: bool,
 }
 
 impl Volumes {
+    /// Reserves a volume in a transaction of its own, and connects the attachment if `new` has a connector.
+    pub async fn attach(&self, seen: &Volume, mut new: NewAttachment) -> Result<Attachment> {
+        let connector = new.connector.take();
+        let mut db = self.db.write().await?;
+        let attachment = Volumes::reserve(&mut db, seen, &new).await?;
+        db.commit().await?;
+        match connector {
+            Some(connector) => self.connect(&attachment, connector).await,
+            None => Ok(attachment),
+        }
+    }
+
     /// Reserves a volume with a new attachment.
     pub async fn reserve(db: &mut Connection, seen: &Volume, new: &NewAttachment) -> Result<Attachment> {
         let mut volume = again(db, seen).await?;

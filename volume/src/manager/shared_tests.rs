@@ -114,10 +114,8 @@ impl Node {
     }
 
     async fn attach(&self, volume: &Volume, host: &str) -> (Attachment, Client) {
-        let mut db = self.volumes.db.write().await.unwrap();
-        let reserved = Volumes::reserve(&mut db, volume, &NewAttachment::default()).await.unwrap();
-        db.commit().await.unwrap();
-        let attachment = self.volumes.connect(&reserved, json!({ "host": host })).await.unwrap();
+        let new = NewAttachment { connector: Some(json!({ "host": host })), ..Default::default() };
+        let attachment = self.volumes.attach(volume, new).await.unwrap();
         let connection: Value = serde_json::from_str(attachment.connection.as_deref().unwrap()).unwrap();
         let socket = UnixStream::connect(connection["socket"].as_str().unwrap()).await.unwrap();
         (attachment, Client::open(socket.into_split(), &volume.id).await.unwrap())
@@ -228,7 +226,8 @@ async fn a_node_that_was_cut_off_cannot_write_to_a_volume_that_a_peer_has_attach
     on_each_cluster(async |cluster| {
         let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
         let volume = cluster.available(&a.create().await.id).await;
-        let by_compute = NewAttachment { instance: Some("server".into()), mode: None, by_compute: true };
+        let by_compute =
+            NewAttachment { instance: Some("server".into()), by_compute: true, ..Default::default() };
         let attach = async |node: &Node| {
             let mut db = cluster.db.write().await.unwrap();
             let reserved = Volumes::reserve(&mut db, &volume, &by_compute).await.unwrap();
