@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
+	public-api compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -74,7 +74,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility-all clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
+	@scripts/suites lint licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
 
 lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -100,6 +100,9 @@ compatibility: dev ## Check that released data, commands and routes still work
 
 compatibility-all: dev ## Also read released data through every node, with a node down, reindexed and converted
 	@$(COMPATIBILITY)
+
+public-api: dev ## Check that the public Rust items of the last release are unchanged
+	@scripts/pytest tests/interface/test_public_api.py
 
 smoke: dev ## Test each service briefly with real clients
 	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
