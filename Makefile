@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	public-api compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
+	rustdoc public-api compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -74,14 +74,16 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
+	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
 
-lint: dev ## Run rustfmt, clippy, rustdoc, ruff, mypy, eslint and tsc
+lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
 	@$(ENV) cargo clippy --workspace --all-targets --locked -- -D warnings
-	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 	@scripts/lint-python
 	@scripts/lint-dashboard
+
+rustdoc: dev ## Build the API documentation, and fail on a broken link
+	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 
 licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0

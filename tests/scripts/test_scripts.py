@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import shutil
 import subprocess
 
 import pytest
@@ -9,10 +10,12 @@ import pytest
 SCRIPTS = pathlib.Path(__file__).resolve().parents[2] / "scripts"
 PASSED = "<testcase/>"
 SKIPS = '<testcase><skipped message="why"/></testcase><testcase><system-err>SKIPPED: why</system-err></testcase>'
+NO_POSTGRES = "<testcase><system-err>{}\\nSKIPPED: ran on SQLite only; why\\n{}</system-err></testcase>"
+SQLITE_ONLY = "PostgreSQL is left to make unit-all."
 
 
 def report(cases):
-    return f"echo '<testsuite>{cases}</testsuite>' >$$KODIAK_JUNIT"
+    return f"printf '<testsuite>{cases}</testsuite>' >$$KODIAK_JUNIT"
 
 
 @pytest.mark.parametrize(("recipe", "ci", "totals"), [
@@ -20,6 +23,9 @@ def report(cases):
     (report(SKIPS), "", "1 passed, 0 failed, 2 skipped"),
     (report(SKIPS), "true", "1 passed, 2 failed, 0 skipped"),
     (report("<testcase><failure/></testcase><testcase><error/></testcase>"), "", "1 passed, 2 failed, 0 skipped"),
+    (report(NO_POSTGRES.format("", "")), "true", "1 passed, 1 failed, 0 skipped"),
+    (report(NO_POSTGRES.format(SQLITE_ONLY, "")), "true", "2 passed, 0 failed, 0 skipped"),
+    (report(NO_POSTGRES.format(SQLITE_ONLY, "SKIPPED: why")), "true", "1 passed, 1 failed, 0 skipped"),
     (report(PASSED) + "; false", "", "2 passed, 1 failed, 0 skipped"),
     (report(""), "", "1 passed, 1 failed, 0 skipped"),
     ("false", "", "1 passed, 1 failed, 0 skipped"),
@@ -30,6 +36,43 @@ def test_totals_and_exit_status(tmp_path, recipe, ci, totals):
                             capture_output=True, text=True)
     assert result.stdout.splitlines()[-1] == totals
     assert (result.returncode == 0) == (" 0 failed" in totals)
+
+
+def test_the_slowest_tests_are_listed(tmp_path):
+    cases = "".join(f'<testcase classname="suite" name="t{seconds}" time="{seconds}"/>' for seconds in range(25))
+    (tmp_path / "Makefile").write_text(f"first:\n\t@{report(cases)}\n")
+    output = subprocess.check_output([SCRIPTS / "suites", "first"], cwd=tmp_path, text=True)
+    listed = [line.split()[-1] for line in output.splitlines() if " suite " in line]
+    assert listed == [f"t{seconds}" for seconds in range(24, 4, -1)]
+
+
+@pytest.mark.parametrize(("long", "server"), [("", ""), ("1", "url")])
+def test_only_the_gate_leaves_out_postgresql(long, server):
+    variables = os.environ | {"KODIAK_LONG_TESTS": long, "KODIAK_TEST_POSTGRES": "url"}
+    command = [SCRIPTS / "sqlite-only", "printenv", "KODIAK_TEST_POSTGRES"]
+    result = subprocess.run(command, env=variables, capture_output=True, text=True)
+    assert (result.stdout.strip(), SQLITE_ONLY in result.stderr) == (server, not long)
+
+
+def test_ci_rebuilds_exactly_what_differs_from_the_last_clone(tmp_path):
+    variables = {"PATH": os.environ["PATH"], "KODIAK_CACHE": str(tmp_path / "cache")}
+
+    def run_in_clone(name, **files):
+        clone = tmp_path / name
+        shutil.copytree(SCRIPTS.parent / ".ci", clone / ".ci")
+        rules = "test: a.out b.out\n\t@test ! -e c\n%.out: %\n\t@cp $< $@; cat $@\n"
+        for file, text in {"Makefile": rules, ".gitignore": "*.out", **files}.items():
+            (clone / file).write_text(text)
+            os.utime(clone / file, (0, 0))
+        result = subprocess.run([clone / ".ci/run"], env=variables, capture_output=True, text=True)
+        # A file system's clock may be too coarse to order this run and the next.
+        for file in (tmp_path / "cache/ci").glob("*.out"):
+            os.utime(file, ns=(0, file.with_suffix("").stat().st_mtime_ns))
+        return result.stdout, result.returncode == 0
+
+    assert run_in_clone("first", a="a1", b="b1", c="") == ("a1b1", False)
+    assert run_in_clone("second", a="a1", b="b2") == ("b2", True)
+    assert run_in_clone("third", a="a1", b="b2") == ("", True)
 
 
 def test_packages_are_named_where_there_is_no_apt(tmp_path):
