@@ -13,6 +13,8 @@ import requests
 LONG = "/".join(["földer" * 10] * 3) + "/" + "n" * 120
 TARS = {
     "gnu": ["tar", "--format=gnu", "--sparse"],
+    "gnu label": ["tar", "--format=gnu", "--sparse", "--label=backup 1"],
+    "pax label": ["tar", "--format=posix", "--sparse", "--label=backup 1"],
     "pax 0.0": ["tar", "--format=posix", "--sparse-version=0.0"],
     "pax 0.1": ["tar", "--format=posix", "--sparse-version=0.1"],
     "pax 1.0": ["tar", "--format=posix", "--sparse-version=1.0", "--acls", "--xattrs"],

@@ -111,6 +111,11 @@ fn read_files(mut source: impl Read, files: &mpsc::Sender<Unpacked>) -> io::Resu
             kind,
             EntryType::GNULongName | EntryType::GNULongLink | EntryType::XHeader | EntryType::XGlobalHeader
         );
+        // GNU tar leaves the size of a volume label blank.
+        if kind.as_byte() == b'V' && header.as_old().size == [0; 12] {
+            extended = Extended::default();
+            continue;
+        }
         let size = extended.size.filter(|_| !is_extension).map_or_else(|| header.entry_size(), Ok)?;
         if kind == EntryType::GNUSparse {
             extended.sparse.read_gnu(&header, &mut source)?;
