@@ -55,6 +55,27 @@ def test_the_signer_of_these_tests_is_believed(signer, s3, bucket, mode):
     assert s3.get_object(Bucket=bucket, Key="good")["Body"].read() == WHOLE
 
 
+@pytest.mark.parametrize("mode", [SIGNED_TRAILER, UNSIGNED_TRAILER])
+@pytest.mark.parametrize("ending", [b"\n\r\n", b"\n"], ids=["as minio-go", "without CRLF"])
+def test_a_trailer_may_end_in_a_line_feed(signer, s3, bucket, mode, ending):
+    def send(sent=WHOLE, more=b""):
+        change = lambda body: body.replace(b"==\r\n", b"==" + ending) + more
+        return streamed(signer, f"/{bucket}/k", mode, PIECES, trailer_of(mode, sent), change=change)
+
+    assert send(sent=b"other").code == "BadDigest"
+    assert send(more=b"more").code == "IncompleteBody"
+    assert send(more=b"\r\n\r\n").code == "IncompleteBody"
+    assert send().status == 200
+    assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == WHOLE
+
+
+def test_a_line_feed_does_not_excuse_a_trailer_from_its_signature(signer, place):
+    for end in b"", b"\r\n":
+        cut = lambda body, end=end: body.partition(b"\r\nx-amz-trailer-signature")[0] + b"\n\r\n" + end
+        response = streamed(signer, place, SIGNED_TRAILER, PIECES, trailer_of(SIGNED_TRAILER), change=cut)
+        assert response.code == "SignatureDoesNotMatch"
+
+
 def test_unsigned_requests_may_do_nothing(signer, place):
     for method in ("GET", "PUT", "DELETE", "POST"):
         answer = signer.send(method, place, body=b"x" if method in ("PUT", "POST") else b"")

@@ -28,6 +28,10 @@ enum State {
     DataEnd,
     /// After the last chunk.
     Trailers,
+    /// After a trailer that ends in a bare line feed. S3 allows one between a trailer's value and its CRLF.
+    LineFeed,
+    /// After the empty line that follows such a trailer: either the trailer's CRLF or the end of the body.
+    MaybeDone,
     /// The end has come.
     Done,
 }
@@ -89,7 +93,7 @@ impl ChunkedDecoder {
                     return Ok(Some(piece));
                 }
                 State::Done => return Err(malformed()),
-                State::Header | State::DataEnd | State::Trailers => {
+                State::Header | State::DataEnd | State::Trailers | State::LineFeed | State::MaybeDone => {
                     let Some(line) = self.line(input)? else { return Ok(None) };
                     self.on_line(&line)?;
                 }
@@ -99,13 +103,20 @@ impl ChunkedDecoder {
     }
 
     /// The trailers, once the whole body has come and is right.
-    pub(in crate::s3) fn finish(self) -> Result<Vec<(String, String)>, S3Error> {
+    pub(in crate::s3) fn finish(mut self) -> Result<Vec<(String, String)>, S3Error> {
+        if self.state == State::MaybeDone {
+            self.end()?;
+        }
         // Some clients end unsigned bodies without the last empty line.
-        let ended = self.state == State::Done || (self.state == State::Trailers && self.chain.is_none());
+        let ended = self.state == State::Done || (self.is_in_trailers() && self.chain.is_none());
         if !ended || !self.line.is_empty() || self.decoded != self.expected {
             return Err(S3Error::incomplete_body());
         }
         Ok(self.trailers)
+    }
+
+    fn is_in_trailers(&self) -> bool {
+        matches!(self.state, State::Trailers | State::LineFeed | State::MaybeDone)
     }
 
     fn take(&mut self, piece: &Bytes, left: u64) -> Result<(), S3Error> {
@@ -121,9 +132,9 @@ impl ChunkedDecoder {
         if left == 0 { self.check_chunk() } else { Ok(()) }
     }
 
-    /// Gathers a line, without its end.
+    /// Gathers a line, without its line feed.
     fn line(&mut self, input: &mut Bytes) -> Result<Option<BytesMut>, S3Error> {
-        let limit = if self.state == State::Trailers { MAX_TRAILERS } else { MAX_LINE };
+        let limit = if self.is_in_trailers() { MAX_TRAILERS } else { MAX_LINE };
         let end = input.iter().position(|byte| *byte == b'\n');
         let taken = input.split_to(end.map_or(input.len(), |end| end + 1));
         if self.line.len() + taken.len() > limit {
@@ -135,23 +146,29 @@ impl ChunkedDecoder {
         }
         let mut line = std::mem::take(&mut self.line);
         line.truncate(line.len() - 1);
-        if line.last() == Some(&b'\r') {
-            line.truncate(line.len() - 1);
-        }
         Ok(Some(line))
     }
 
     fn on_line(&mut self, line: &[u8]) -> Result<(), S3Error> {
         let line = std::str::from_utf8(line).map_err(|_| malformed())?;
+        let (line, after_trailer) = match line.strip_suffix('\r') {
+            Some(line) => (line, State::Trailers),
+            None => (line, State::LineFeed),
+        };
         match self.state {
             State::Header => self.on_header(line),
             State::DataEnd if line.is_empty() => {
                 self.state = State::Header;
                 Ok(())
             }
-            State::Trailers if line.is_empty() => self.end(),
+            State::LineFeed if line.is_empty() => {
+                self.state = State::MaybeDone;
+                Ok(())
+            }
+            State::Trailers | State::MaybeDone if line.is_empty() => self.end(),
             State::Trailers if !self.trailer => Err(S3Error::bad_trailer()),
-            State::Trailers => {
+            State::Trailers | State::LineFeed | State::MaybeDone => {
+                self.state = after_trailer;
                 let (name, value) = line.split_once(':').ok_or_else(S3Error::bad_trailer)?;
                 self.trailers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
                 let length: usize = self.trailers.iter().map(|(n, v)| n.len() + v.len()).sum();
