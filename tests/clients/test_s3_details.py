@@ -1,9 +1,12 @@
 """Small parts of S3's responses that SDKs and tools depend on."""
 
+import base64
+import hashlib
 import urllib.parse
 
+import pytest
 import requests
-from signing import UNSIGNED, Signer
+from signing import UNSIGNED, Signer, crc32
 
 
 def begin(s3, bucket, key, **options):
@@ -51,6 +54,47 @@ def test_attributes_have_the_checksum_of_each_part(s3, bucket):
         shown = s3.get_object_attributes(Bucket=bucket, Key="k", ObjectAttributes=["ObjectParts"],
                                          PartNumberMarker=marker)["ObjectParts"]["Parts"]
         assert [part["ChecksumSHA256"] for part in shown] == [part["ChecksumSHA256"] for part in parts[marker:]]
+
+
+@pytest.mark.parametrize("kind, bodies, shown", [
+    ("COMPOSITE", [bytes(5 << 20), b"end"], True),
+    ("COMPOSITE", [b"only"], True),
+    ("FULL_OBJECT", [b"only"], True),
+    ("FULL_OBJECT", [bytes(5 << 20), b"end"], False),
+], ids=["composite", "composite of one", "full of one", "full"])
+def test_a_read_of_a_part_has_that_parts_checksum_or_none(s3, bucket, kind, bodies, shown):
+    where = {"Bucket": bucket, "Key": "k"}
+    upload = where | {"UploadId": begin(s3, bucket, "k", ChecksumAlgorithm="CRC32", ChecksumType=kind)}
+    parts = []
+    for number, body in enumerate(bodies, 1):
+        part = s3.upload_part(PartNumber=number, Body=body, ChecksumAlgorithm="CRC32", **upload)
+        parts.append({"PartNumber": number, "ETag": part["ETag"], "ChecksumCRC32": crc32(body)})
+    s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
+    for number, body in enumerate(bodies, 1):
+        head = s3.head_object(PartNumber=number, ChecksumMode="ENABLED", **where)
+        assert (head.get("ChecksumCRC32"), head.get("ChecksumType")) == ((crc32(body), kind) if shown else (None, None))
+        assert s3.get_object(PartNumber=number, ChecksumMode="ENABLED", **where)["Body"].read() == body
+        assert "ChecksumCRC32" not in s3.head_object(PartNumber=number, **where)
+
+
+@pytest.mark.parametrize("method, path, root, content", [
+    ("PUT", "?versioning", "VersioningConfiguration", "<Status>Enabled</Status><MFADelete>Disabled</MFADelete>"),
+    ("PUT", "-new", "CreateBucketConfiguration", "<LocationConstraint>us-east-1</LocationConstraint>"),
+    ("PUT", "?tagging", "Tagging", "<TagSet/>"),
+    ("POST", "?delete", "Delete", "<Object><Key>k</Key></Object>"),
+    ("POST", "/k?uploadId={}", "CompleteMultipartUpload", "<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>"),
+], ids=["versioning", "creation", "tags", "delete", "completion"])
+def test_unknown_xml_elements_are_refused(store, s3, bucket, method, path, root, content):
+    upload, signer = begin(s3, bucket, "k"), Signer(store.endpoints["s3"])
+    etag = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"x")["ETag"]
+
+    def send(more):
+        target, body = f"/{bucket}{path.format(upload)}", f"<{root}>\n {content.format(etag)}\n{more}</{root}>".encode()
+        digest = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode()}
+        return signer.send(method, target, signer.headers(method, target, UNSIGNED, digest), body)
+
+    assert send("<ExcludedPrefixes><Prefix>tmp/</Prefix></ExcludedPrefixes>").code == "MalformedXML"
+    assert send("").status in (200, 204)
 
 
 def test_a_form_policy_applies_to_the_expanded_file_name(s3, bucket):

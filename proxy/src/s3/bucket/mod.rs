@@ -30,6 +30,7 @@ use crate::store::{BucketNames, StoreError};
 const MAX_BUCKETS: usize = 10_000;
 
 #[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct CreateBucketConfiguration {
     #[serde(rename = "LocationConstraint")]
     location: Option<String>,

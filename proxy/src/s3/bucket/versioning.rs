@@ -16,11 +16,14 @@ enum Request {
     VersioningConfiguration(Configuration),
 }
 
+/// An unknown element is refused. MinIO's `ExcludedPrefixes`, for one, changes which objects keep versions.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Configuration {
     #[serde(rename = "Status")]
     status: Option<Status>,
-    #[serde(rename = "MfaDelete")]
+    /// MinIO's Python SDK spells it as the API's data type does.
+    #[serde(rename = "MfaDelete", alias = "MFADelete")]
     mfa_delete: Option<Status>,
 }
 

@@ -10,6 +10,7 @@ use crate::s3::error::S3Error;
 use crate::s3::object::metadata;
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(in crate::s3) struct CompleteMultipartUpload {
     #[serde(rename = "Part", default)]
     pub(super) parts: Vec<NamedPart>,

@@ -29,13 +29,16 @@ use super::object::metadata::{self, CHECKSUM_TYPE, checksum};
 use super::object::versions;
 use super::paging::{max, url_encoded};
 use super::quota::declared_size;
-use super::response::{encoded, iso_millis, owner};
+use super::response::{encoded, iso_millis, user};
 use super::xml::Xml;
+use crate::access::{LISTED_OWNER, Ownership};
 use crate::http::{Ranges, RequestBody, RequestedRanges, empty, http_date};
 use crate::store::{Mode, NewObject, PARTS, Precondition, StoreError, UPLOADS, Upload};
 
 /// Stored with an upload: the algorithm of its checksums.
 pub(super) const ALGORITHM: &str = "x-object-sysmeta-s3-upload-algorithm";
+/// Listing field of an upload: the user that created it.
+const INITIATOR: &str = "-initiator";
 /// What Swift says of bodies that are empty.
 const NO_CONTENT_TYPE: &str = "text/html; charset=UTF-8";
 /// Highest part number.
@@ -87,6 +90,9 @@ impl S3Front {
         self.check_class(call, policy)?;
         let mut object = metadata::new_object(call, self.store.now())?;
         self.lock_upload(call, &bucket, &mut object)?;
+        if !call.is_anonymous() {
+            object.listing.push((INITIATOR.into(), call.principal.user.clone()));
+        }
         let chosen = chosen_checksum(call)?;
         if let Some((algorithm, full)) = chosen {
             let kind = if full { "FULL_OBJECT" } else { "COMPOSITE" };
@@ -268,8 +274,7 @@ impl S3Front {
         xml.element("Bucket", call.bucket_as_sent());
         xml.element("Key", &encoded(call.key(), url));
         xml.element("UploadId", &begun.id);
-        owner(&mut xml, "Initiator", call);
-        owner(&mut xml, "Owner", call);
+        initiator_and_owner(&mut xml, call, &begun.record.listing);
         xml.element("StorageClass", &self.class(begun.policy));
         xml.value("PartNumberMarker", marker);
         xml.value("NextPartNumberMarker", rows.last().map_or(0, part_number));
@@ -358,8 +363,7 @@ impl S3Front {
                     xml.open("Upload");
                     xml.element("Key", &encoded(&key, url));
                     xml.element("UploadId", &id);
-                    owner(&mut xml, "Initiator", call);
-                    owner(&mut xml, "Owner", call);
+                    initiator_and_owner(&mut xml, call, &row.extra);
                     xml.element("StorageClass", &self.class(policy));
                     xml.element("Initiated", &iso_millis(row.timestamp));
                     xml.close("Upload");
@@ -399,6 +403,15 @@ impl S3Front {
         }
         Ok(())
     }
+}
+
+/// The owner is that of the future object. It is also shown as the initiator where none was recorded.
+fn initiator_and_owner(xml: &mut Xml, call: &Call, listing: &[(String, String)]) {
+    let field = |wanted| listing.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+    let enforced = call.record.as_deref().is_some_and(Ownership::disables_acls);
+    let owner = field(LISTED_OWNER).filter(|_| !enforced).unwrap_or(call.owner_id());
+    user(xml, "Initiator", field(INITIATOR).unwrap_or(owner));
+    user(xml, "Owner", owner);
 }
 
 fn part_object(checksum: &Option<(Algorithm, String)>) -> NewObject {

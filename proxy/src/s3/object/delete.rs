@@ -21,6 +21,7 @@ const MAX_KEYS: usize = 1000;
 pub(in crate::s3) const AT_ONCE: usize = 32;
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(in crate::s3) struct Delete {
     #[serde(rename = "Object", default)]
     objects: Vec<Named>,

@@ -1,9 +1,10 @@
 //! Reading objects.
 
+use http::response::Builder;
 use http::{Response, StatusCode};
 use kodiak_storage_api::{Layout, ObjectRecord};
 
-use super::metadata::{checksum_headers, modified, record_headers};
+use super::metadata::{CHECKSUM_TYPE, PART_CHECKSUMS, checksum, checksum_headers, modified, record_headers};
 use super::versions::{self, Opened, Requested};
 use crate::http::{
     Conditions, Decision, Payload, Ranges, RequestedRanges, empty, etags, parse_http_date, payload,
@@ -80,15 +81,16 @@ impl S3Front {
             Decision::PreconditionFailed => return Err(S3Error::precondition_failed()),
         }
         let bytes: &dyn Payload = large.as_ref().map_or(&object as &dyn Payload, |large| &large.segments);
-        let (ranges, parts) = ranges(call, record, (etag, modified), bytes.length())?;
-        if let Some(parts) = parts {
-            builder = builder.header("x-amz-mp-parts-count", parts);
+        let (ranges, part) = ranges(call, record, (etag, modified), bytes.length())?;
+        if let Some(part) = part {
+            builder = builder.header("x-amz-mp-parts-count", part.of);
         }
-        let whole = ranges == Ranges::Whole;
-        if whole
-            && call.header("x-amz-checksum-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("enabled"))
-        {
-            builder = checksum_headers(builder, record);
+        if call.header("x-amz-checksum-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("enabled")) {
+            builder = match part {
+                Some(part) => part_checksum_headers(builder, record, part),
+                None if ranges == Ranges::Whole => checksum_headers(builder, record),
+                None => builder,
+            };
         }
         if ranges == Ranges::Unsatisfiable {
             return Err(S3Error::invalid_range().with("ActualObjectSize", bytes.length().to_string()));
@@ -112,13 +114,34 @@ impl S3Front {
     }
 }
 
-/// The bytes that a GET asks for, by `Range` or `partNumber`, and with the latter the number of parts.
+/// One part of a multipart object.
+#[derive(Clone, Copy)]
+struct Part {
+    index: usize,
+    of: usize,
+}
+
+/// An object with a full-object checksum keeps none for its parts, so it has one to show only if it has one part.
+fn part_checksum_headers(builder: Builder, record: &ObjectRecord, part: Part) -> Builder {
+    let value = record.header(PART_CHECKSUMS).and_then(|all| all.split(',').nth(part.index));
+    match checksum(record).zip(value) {
+        Some(((algorithm, _), value)) => {
+            builder.header(algorithm.header(), value).header("x-amz-checksum-type", "COMPOSITE")
+        }
+        None if part.of == 1 && record.header(CHECKSUM_TYPE) == Some("FULL_OBJECT") => {
+            checksum_headers(builder, record)
+        }
+        None => builder,
+    }
+}
+
+/// The bytes that a GET asks for, by `Range` or `partNumber`, and with the latter the part.
 fn ranges(
     call: &Call,
     record: &ObjectRecord,
     (etag, modified): (&str, u64),
     length: u64,
-) -> Result<(Ranges, Option<usize>), S3Error> {
+) -> Result<(Ranges, Option<Part>), S3Error> {
     let same = |condition| match parse_http_date(condition) {
         Some(since) => modified <= since,
         None => etags(condition).iter().any(|tag| tag == etag),
@@ -148,7 +171,10 @@ fn ranges(
             let size = part_size(record);
             let start: u64 = extents.iter().take(part - 1).map(size).sum();
             let extent = extents.get(part - 1).ok_or_else(missing)?;
-            Ok((Ranges::Parts(vec![start..start + size(extent)]), Some(extents.len())))
+            Ok((
+                Ranges::Parts(vec![start..start + size(extent)]),
+                Some(Part { index: part - 1, of: extents.len() }),
+            ))
         }
         _ if part == 1 => Ok((Ranges::Whole, None)),
         _ => Err(missing()),
