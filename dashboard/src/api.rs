@@ -1,5 +1,6 @@
 //! The client of the OpenStack APIs.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
@@ -145,7 +146,7 @@ pub struct Call {
     path: String,
     pub microversion: Option<&'static str>,
     query: Vec<(&'static str, String)>,
-    headers: Vec<(&'static str, String)>,
+    headers: Vec<(Cow<'static, str>, String)>,
     pub json: Option<Value>,
     body: Option<reqwest::Body>,
 }
@@ -168,8 +169,8 @@ impl Call {
         self
     }
 
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Call {
-        self.headers.push((name, value.into()));
+    pub fn header(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<String>) -> Call {
+        self.headers.push((name.into(), value.into()));
         self
     }
 
@@ -193,9 +194,9 @@ impl Call {
         let is_transfer = self.body.is_some() || self.service == Service::Swift;
         let mut request = client.request(self.method, format!("{endpoint}{}", self.path)).query(&self.query);
         request = request.timeout(if is_transfer { TRANSFER_TIMEOUT } else { CALL_TIMEOUT });
-        let version = self.microversion.map(|version| ("openstack-api-version", version.to_owned()));
+        let version = self.microversion.map(|version| ("openstack-api-version".into(), version.to_owned()));
         for (name, value) in self.headers.into_iter().chain(version) {
-            request = request.header(name, value);
+            request = request.header(&*name, value);
         }
         if let Some(json) = &self.json {
             request = request.json(json);

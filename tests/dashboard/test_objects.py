@@ -169,13 +169,35 @@ def test_versions_are_listed_restored_and_deleted(ui, user, s3, tmp_path):
     ui.choose("Restore", "2 MiB")
     ui.submit()
     assert read(s3, "report") == large
+    versions = s3.list_object_versions(Bucket="files")["Versions"]
+    assert [(it["Size"], it["IsLatest"]) for it in versions] == [(2 << 20, True), (6, False), (2 << 20, False)]
     ui.choose("Delete", "6 B")
     ui.submit()
     assert 6 not in [it["Size"] for it in s3.list_object_versions(Bucket="files")["Versions"]]
     assert read(s3, "report") == large
     ui.choose("Delete", "Current version")
     ui.submit()
-    assert "Versions" not in s3.list_object_versions(Bucket="files")
+    assert s3.list_object_versions(Bucket="files")["Versions"] == versions[2:]
+
+
+@pytest.mark.parametrize("size, encryption", [(7, "AES256"), (11 << 20, "aws:kms")], ids=["whole", "in parts"])
+def test_a_restored_version_keeps_its_metadata_tags_and_encryption(ui, s3, size, encryption):
+    where, body = {"Bucket": "files", "Key": "a b+ü?.txt"}, random.Random(4).randbytes(size)
+    kept = {"ContentType": "text/x", "CacheControl": "no-cache", "ContentEncoding": "br", "Metadata": {"by": "ada"},
+            "WebsiteRedirectLocation": "/next", "ServerSideEncryption": encryption}
+    s3.put_object(Body=body, Tagging="a%20b=c%2Bd&e=", **where, **kept)
+    s3.put_bucket_versioning(Bucket="files", VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Body=b"second", **where)
+    ui.goto("/buckets/files?tab=versions")
+    ui.choose("Restore", "Earlier version")
+    ui.submit()
+    current = s3.get_object(**where)
+    assert {name: current.get(name) for name in kept} == kept and current["Body"].read() == body
+    assert s3.get_object_tagging(**where)["TagSet"] == [{"Key": "a b", "Value": "c+d"}, {"Key": "e", "Value": ""}]
+    versions = s3.list_object_versions(Bucket="files")["Versions"]
+    assert [it["Size"] for it in versions] == [size, 6, size]
+    assert (versions[0]["VersionId"], versions[2]["VersionId"]) == (current["VersionId"], "null")
+    assert "Uploads" not in s3.list_multipart_uploads(Bucket="files")
 
 
 def test_a_large_upload_does_not_bypass_legacy_versioning(ui, user, s3, tmp_path):

@@ -17,6 +17,7 @@ pub mod multipart;
 pub mod networks;
 mod object_actions;
 mod object_protection;
+mod object_restore;
 pub mod objects;
 pub mod overview;
 pub mod projects;

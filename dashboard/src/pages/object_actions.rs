@@ -10,6 +10,7 @@ use time::OffsetDateTime;
 
 use super::buckets::{self, Bucket};
 use super::object_protection::{legal_hold, retention};
+use super::object_restore::restore;
 use super::objects::{Object, folder_href};
 use crate::api::{Id, Service, header};
 use crate::context::Context;
@@ -85,21 +86,6 @@ async fn signing_key(cx: &Context) -> Result<String> {
         key = stored().await?;
     }
     Ok(key)
-}
-
-async fn restore(cx: Context) -> Result<Form> {
-    let object = Object::of(&cx)?;
-    if object.version.is_empty() {
-        return Err(Error::not_found());
-    }
-    Ok(Form::about(t("Restore"), &object.key)
-        .note(t("This version becomes the current one. The other versions are kept."))
-        .command(
-            "aws s3api copy-object --bucket {id} --key {key} --copy-source {id}/{key}?versionId={version}",
-        )
-        .bind("key", &object.key)
-        .bind("version", &object.version)
-        .call(object.call(Method::PUT).header("content-length", "0")))
 }
 
 async fn delete(cx: Context) -> Result<Form> {

@@ -146,7 +146,7 @@ impl Entry {
         let (kind, first_action) = match (object.version.as_str(), self.is_latest) {
             ("", _) => (self.content_type.into(), Some("share")),
             (_, true) => (Cell::Badge(Badge::new(t("Current version"), Tone::Good)), None),
-            (version, false) => (t("Earlier version").into(), (version != "null").then_some("restore")),
+            (_, false) => (t("Earlier version").into(), Some("restore")),
         };
         let menu =
             first_action.into_iter().chain(["delete"]).map(|action| object.button(action, "")).collect();

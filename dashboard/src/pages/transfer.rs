@@ -71,7 +71,7 @@ pub async fn download(cx: Context, request: HeaderMap) -> Result<Response> {
 /// Copies those of the named request headers that are present.
 pub fn forward(call: Call, request: &HeaderMap, names: &[&'static str]) -> Call {
     let present = names.iter().filter(|name| !header(request, name).is_empty());
-    present.fold(call, |call, name| call.header(name, header(request, name)))
+    present.fold(call, |call, name| call.header(*name, header(request, name)))
 }
 
 /// The object that the request names, whatever version it names.

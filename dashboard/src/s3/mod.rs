@@ -8,7 +8,7 @@ use http::Method;
 use md5::{Digest, Md5};
 pub use xml::Element;
 
-use crate::api::{Call, Id, Service, encode, header};
+use crate::api::{Call, Id, Service, encode, header, url};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::ui::{Form, Input, quote};
@@ -45,15 +45,26 @@ impl Target {
         Target { key: key.to_owned(), version: version.to_owned(), ..self }
     }
 
-    pub fn call(&self, method: Method) -> Call {
+    fn path(&self) -> String {
         let key = if self.key.is_empty() { String::new() } else { format!("/{}", encode(&self.key)) };
         // The qualified name works if another account holds the bare name, and is never one of Swift's paths, such as
         // `/healthcheck`. The proxy still claims the bare name if it is free.
         let account = self.owner.as_ref().map(|owner| format!("AUTH_{owner}__")).unwrap_or_default();
-        let call = Service::S3
-            .call(method, format!("/{account}{}{key}", self.bucket))
-            .query("versionId", &self.version);
+        format!("/{account}{}{key}", self.bucket)
+    }
+
+    pub fn call(&self, method: Method) -> Call {
+        let call = Service::S3.call(method, self.path()).query("versionId", &self.version);
         self.owner.iter().fold(call, |call, owner| call.header("x-amz-expected-bucket-owner", owner))
+    }
+
+    /// CopyObject, or UploadPartCopy. The empty body gives it the timeout of a transfer.
+    pub fn copy_from(&self, source: &Target) -> Call {
+        let source = url(&source.path(), &[("versionId", &source.version)]);
+        self.call(Method::PUT)
+            .header("x-amz-copy-source", source)
+            .header("content-length", "0")
+            .text(String::new())
     }
 
     /// An `aws s3api` command that addresses this target.
