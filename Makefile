@@ -16,7 +16,7 @@ NETWORK_PACKAGES := busybox-static dnsmasq-base netconfd openssh-client openssh-
 # What servers need at run time. ovmf is only for images that boot with UEFI.
 SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
 	libvirt-daemon-driver-qemu qemu-system-x86 ovmf qemu-utils genisoimage e2fsprogs curl ca-certificates
-CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client
+CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client libvirt-clients
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \

@@ -8,6 +8,8 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+from capture import Capture
 from harness import kill, until
 from keystoneauth1.exceptions import ClientException
 from openstack.exceptions import SDKException
@@ -16,6 +18,17 @@ SEED = int(os.environ.get("KODIAK_SEED", 1))
 KILLS = int(os.environ.get("KODIAK_CRASHES", 100))
 VICTIMS = ["kodiak"] * 5 + ["libvirtd"] * 3 + ["ovn-northd", "ovn-controller", "ovsdb-northbound", "ovsdb-southbound"]
 SERVERS = 4
+# Identity, compute, volumes and network.
+PORTS = [5000, 8774, 8776, 9696]
+
+
+@pytest.fixture
+def capture(cloud):
+    """Requests that are cut off are expected here, so only the wire shows every damaged response."""
+    with Capture(PORTS) as capture:
+        yield capture
+    print(capture.report())
+    assert capture.responses and not capture.damaged
 
 
 def operation(tenant, image, choose):
@@ -114,7 +127,7 @@ def settle(cloud, tenant, other_ports):
         raise AssertionError(f"seed {SEED}: {last}") from None
 
 
-def test_nothing_is_stuck_or_orphaned_after_random_kills(cloud):
+def test_nothing_is_stuck_or_orphaned_after_random_kills(cloud, capture):
     tenant, blank = cloud.tenant("owner"), cloud.folder / "blank.qcow2"
     # A disk with nothing to boot keeps the guests idle.
     subprocess.run(["qemu-img", "create", "-q", "-f", "qcow2", blank, "1M"], check=True)
