@@ -11,7 +11,7 @@ use kodiak_storage_api::{
 };
 
 use super::accounts::{Life, owner_of};
-use super::shards::without_bounds;
+use super::fence::Fence;
 use super::{Store, StoreError, Versioning, Weakness, pair, quorum};
 use kodiak_storage_api::Replica;
 
@@ -149,30 +149,54 @@ impl Store {
     async fn delete_container_by_map(&self, account: &str, container: &str) -> Result<(), StoreError> {
         let info = self.container(account, container).await?;
         if Versioning::of(&info.directory) != Versioning::Never {
+            // Versioned writes fail while the container of versions is gone, so it stays if objects are known.
+            let first = ListQuery { limit: 1, ..ListQuery::default() };
+            if info.stats.rows > 0 && !self.list_objects(account, container, first).await?.entries.is_empty()
+            {
+                return Err(StoreError::NotEmpty);
+            }
             self.delete_versions_container(account, container).await?;
         }
-        self.remove_container(account, container).await
+        let deleted = self.remove_container(account, container).await?;
+        if Versioning::of(&deleted.record) == Versioning::Never {
+            return Ok(());
+        }
+        // A name whose newest version is a delete marker has no entry, so versions may have been written meanwhile.
+        match self.delete_versions_container(account, container).await {
+            Err(StoreError::NotEmpty) => {}
+            Err(StoreError::NoContainer) => return Ok(()),
+            done => return done,
+        }
+        match self.own_directory(account, container).await {
+            // The versions are those of a new container.
+            Ok(_) => return Ok(()),
+            Err(StoreError::NoContainer) => self.undelete(&deleted).await?,
+            Err(error) => return Err(error),
+        }
+        self.show_container(account, container).await?;
+        Err(StoreError::NotEmpty)
     }
 
-    /// Deletes a container if it has no rows.
-    pub(super) async fn remove_container(&self, account: &str, container: &str) -> Result<(), StoreError> {
+    /// Deletes a container if it has no rows, and returns what would undo that.
+    pub(super) async fn remove_container(&self, account: &str, container: &str) -> Result<Fence, StoreError> {
         let path = format!("{account}/{container}");
         let key = self.map().container(&path);
         let mut lock = self.locks.lock(key.hash).await;
-        match self.delete_empty(key, &path, DirectoryChange::Delete).await {
+        let deleted = match self.delete_empty(key, &path, DirectoryChange::Delete).await {
             Err(NodeError::Moved) => {
                 // Its listing is split: the shards have locks too.
                 drop(lock);
-                self.delete_split(&path).await?;
+                let deleted = self.delete_split(&path).await?;
                 lock = self.locks.lock(key.hash).await;
+                deleted
             }
             done => done?,
-        }
+        };
         let replicas = self.map().container_replicas(key).len();
         let (shown, ()) =
             tokio::join!(self.show_container(account, container), self.outlast_leases(replicas));
         drop(lock);
-        shown
+        shown.map(|()| deleted)
     }
 
     /// Deletes a directory that has no rows. Each replica looks for itself: an acknowledged row is at a
@@ -182,7 +206,7 @@ impl Store {
         key: DirectoryKey,
         path: &str,
         change: DirectoryChange,
-    ) -> Result<(), NodeError> {
+    ) -> Result<Fence, NodeError> {
         let replicas = self.map().container_replicas(key);
         let info = self.directory(&replicas, key).await?;
         let info = info.filter(|info| info.directory.exists()).ok_or(NodeError::NoDirectory)?;
@@ -191,9 +215,7 @@ impl Store {
         if available {
             self.require_empty(&replicas, key).await?;
         }
-        // Newer than all that was set on it, so that nothing of that is left when it is made again.
-        self.clock.observe(info.directory.newest());
-        let timestamp = self.clock.now();
+        let (timestamp, mut fence) = self.prepare_deletion(info.directory, replicas.len()).await?;
         let write = |_, replica: Replica| {
             let write = DirectoryWrite { key, name: path.to_owned(), timestamp, change: change.clone() };
             async move { replica.node.write_directory(replica.device, write).await }
@@ -201,20 +223,50 @@ impl Store {
         let needed = if available { replicas.len() } else { quorum::majority(replicas.len()) };
         let (done, errors) = quorum::write_all(replicas.clone(), write).await;
         if done.len() >= needed {
-            return Ok(());
+            // Changes that came between the fence and the deletion.
+            let late = merge(done.into_iter().map(|(info, _)| info));
+            fence.record.headers.extend(late.into_iter().flat_map(|info| info.directory.headers));
+            return Ok(fence);
         }
         let harmless = |error: &NodeError| {
             matches!(error, NodeError::NotEmpty | NodeError::NoDirectory | NodeError::Moved)
         };
         let undone = self.weakness != Weakness::MinorityDeletes;
-        if undone && (!done.is_empty() || !errors.iter().all(harmless)) {
-            let headers = without_bounds(&info);
-            let again = DirectoryChange::Create { policy: info.directory.policy, headers };
-            if let Err(error) = self.change(key, path, again).await {
-                tracing::warn!(container = path, %error, "failed to roll back a rejected delete on some replicas");
-            }
+        if undone
+            && (!done.is_empty() || !errors.iter().all(harmless))
+            && let Err(error) = self.undelete(&fence).await
+        {
+            tracing::warn!(container = path, %error, "failed to roll back a rejected delete on some replicas");
         }
         Err(super::error::unwritten(errors, replicas.len()))
+    }
+
+    /// The timestamp of a deletion, and a newer fence at which it can be undone. The deletion is newer than all the
+    /// headers, so that none is left when the container is created again.
+    async fn prepare_deletion(
+        &self,
+        record: Directory,
+        replicas: usize,
+    ) -> Result<(Timestamp, Fence), NodeError> {
+        self.clock.observe(record.newest());
+        let begun = self.clock.now();
+        let unfenced = |record| Ok((begun, Fence { record, at: begun.just_after() }));
+        if replicas == 1 {
+            return unfenced(record);
+        }
+        match self.fence(&record.name).await {
+            Ok(fence) => {
+                let changes = fence.record.headers.values().map(|held| held.timestamp);
+                let older = changes.chain([fence.record.created]).filter(|at| *at < fence.at);
+                Ok((older.fold(begun, Timestamp::max), fence))
+            }
+            // Full devices accept deletions, but no change that could be lost.
+            Err(StoreError::Full) => unfenced(record),
+            Err(StoreError::NoContainer) => Err(NodeError::NoDirectory),
+            Err(StoreError::NotEmpty) => Err(NodeError::NotEmpty),
+            Err(StoreError::OldMap) => Err(NodeError::OldMap),
+            Err(error) => Err(NodeError::Unavailable(error.to_string())),
+        }
     }
 
     /// An error unless every replica answers that it has no row. One may be about to get the last tombstone.

@@ -6,6 +6,7 @@
 mod accounts;
 mod affinity;
 mod blocks;
+mod buckets;
 mod commit;
 mod directories;
 mod download;
@@ -13,6 +14,7 @@ pub(crate) mod encryption;
 mod erasure;
 mod error;
 mod events;
+mod fence;
 #[cfg(test)]
 mod fixture;
 mod garbage;

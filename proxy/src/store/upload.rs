@@ -102,6 +102,11 @@ pub(super) struct Blocks {
 }
 
 impl Store {
+    /// Random bytes for an ID, which a simulation's seed repeats.
+    pub(crate) fn random_id(&self) -> [u8; 16] {
+        self.data_ids.next().0
+    }
+
     /// Begins an upload. `policy` is the container's. With `always_blocks`, even a small body goes to
     /// blocks (multipart parts, which are assembled).
     pub fn upload(self: &Arc<Self>, path: ObjectPath, policy: PolicyIndex, always_blocks: bool) -> Upload {

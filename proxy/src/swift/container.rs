@@ -127,7 +127,11 @@ impl SwiftFront {
             self.admit_changes(call, &info.directory, &changes)?;
         }
         let is_public = makes_public(&changes);
-        let created = self.store.create_container(call.account(), call.container(), policy, changes).await?.1;
+        let (account, name) = (call.account(), call.container());
+        let created = match existing {
+            Some(_) => self.store.create_container(account, name, policy, changes).await?.1,
+            None => self.store.create_bucket(account, name, policy, changes).await?,
+        };
         self.claim_if_public(call, is_public).await;
         done(if created { StatusCode::CREATED } else { StatusCode::ACCEPTED })
     }

@@ -165,7 +165,14 @@ impl S3Front {
         }
         headers.extend(self.initial_access(call, access).await?);
         headers.extend(self.lock_new_bucket(call, policy).await?);
-        self.store.create_container(account, bucket, policy, headers).await?;
+        let conflict = |error| match error {
+            StoreError::Conflict(_) => {
+                let message = "Another request is creating this bucket with another storage policy.";
+                S3Error::new(StatusCode::CONFLICT, "OperationAborted", message).with("BucketName", bucket)
+            }
+            other => other.into(),
+        };
+        self.store.create_bucket(account, bucket, policy, headers).await.map_err(conflict)?;
         let builder =
             Response::builder().header("location", format!("/{bucket}")).header("content-length", 0);
         Ok(builder.body(empty())?)
@@ -193,7 +200,6 @@ impl S3Front {
     pub(super) async fn delete_bucket(&self, call: &Call) -> Answer {
         self.bucket_record(call).await?;
         self.store.delete_bucket(call.account(), call.bucket()).await?;
-        self.abort_all(call).await?;
         Ok(Response::builder().status(StatusCode::NO_CONTENT).body(empty())?)
     }
 

@@ -11,10 +11,8 @@ mod listing;
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Response;
 use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Row};
-use rand::RngCore;
 
 pub(super) use cleanup::mark_aborting;
 
@@ -24,7 +22,6 @@ use super::checksum::Algorithm;
 use super::encryption;
 use super::error::{Answer, S3Error};
 use super::object::copy::pump;
-use super::object::delete::AT_ONCE;
 use super::object::metadata::{self, CHECKSUM_TYPE, checksum};
 use super::object::versions;
 use super::paging::{max, url_encoded};
@@ -33,7 +30,7 @@ use super::response::{encoded, iso_millis, user};
 use super::xml::Xml;
 use crate::access::{LISTED_OWNER, Ownership};
 use crate::http::{Ranges, RequestBody, RequestedRanges, empty, http_date};
-use crate::store::{Mode, NewObject, PARTS, Precondition, StoreError, UPLOADS, Upload};
+use crate::store::{Mode, NewObject, PARTS, Precondition, Staged, StoreError, UPLOADS, Upload};
 
 /// Stored with an upload: the algorithm of its checksums.
 pub(super) const ALGORITHM: &str = "x-object-sysmeta-s3-upload-algorithm";
@@ -104,14 +101,11 @@ impl S3Front {
             key.prepare_multipart(&mut object);
         }
         for account in [uploads_account(call), parts_account(call)] {
-            if let Err(StoreError::NoContainer) = self.store.container(&account, call.bucket()).await {
-                self.store.create_container(&account, call.bucket(), policy, Vec::new()).await?;
-            }
+            self.ensure_container(call, &account, policy).await?;
         }
-        let mut id = [0; 16];
+        let mut id = self.store.random_id();
         // An id starts with the time, so that a key's uploads are listed oldest first.
         id[..8].copy_from_slice(&self.store.clock().now().to_bytes()[..8]);
-        rand::rng().fill_bytes(&mut id[8..]);
         let id = hex::encode(id);
         let path = ObjectPath::new(&uploads_account(call), call.bucket(), &format!("{}\0{id}", call.key()));
         let staged = self.store.upload(path, policy, false).with_key(key).finish().await?;
@@ -129,6 +123,15 @@ impl S3Front {
             headers.insert("x-amz-checksum-type", http::HeaderValue::from_static(kind));
         }
         encryption::reported(response, call, &record)
+    }
+
+    async fn ensure_container(
+        &self,
+        call: &Call,
+        account: &str,
+        policy: PolicyIndex,
+    ) -> Result<(), StoreError> {
+        self.store.ensure_hidden((call.account(), call.bucket()), (account, call.bucket()), policy).await
     }
 
     /// The upload that a request names.
@@ -151,8 +154,32 @@ impl S3Front {
     /// Begins to store a part. Its bytes always go to blocks, so that they can be assembled.
     async fn upload_part(&self, call: &Call, begun: &Begun, number: u32) -> Result<Upload, S3Error> {
         let key = self.part_key(call, &begun.record).await?;
+        // The deletion of an earlier bucket of this name may have removed it since the upload began.
+        self.ensure_container(call, &parts_account(call), begun.policy).await?;
         let upload = self.store.upload(part_path(call, &begun.id, number), begun.policy, true);
         Ok(upload.part_of(&call.path()).with_key(key))
+    }
+
+    /// Stores a part. If its upload has ended meanwhile, nothing else would ever remove the part.
+    async fn commit_part(
+        &self,
+        begun: &Begun,
+        staged: Staged,
+        object: NewObject,
+    ) -> Result<ObjectRecord, S3Error> {
+        let path = staged.path().clone();
+        let part = self.store.commit(staged, object, Precondition::None).await?;
+        match self.store.head(&begun.path, begun.policy).await {
+            Ok(upload) if upload.header(cleanup::ABORTING).is_none() => return Ok(part),
+            Ok(_) | Err(StoreError::NoObject) => {}
+            Err(error) => return Err(error.into()),
+        }
+        match self.store.delete_object(&path, begun.policy, Precondition::Is(part.timestamp)).await {
+            Ok(_) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => {
+                Err(S3Error::no_such_upload().with("UploadId", &begun.id))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub(super) async fn put_part(&self, call: &Call, body: &mut RequestBody) -> Answer {
@@ -171,7 +198,7 @@ impl S3Front {
         }
         let checksum = received.checksum;
         let object = part_object(&checksum);
-        let record = self.store.commit(received.staged, object, Precondition::None).await?;
+        let record = self.commit_part(&begun, received.staged, object).await?;
         let mut builder = Response::builder()
             .header("etag", format!("\"{}\"", record.etag))
             .header("last-modified", http_date(record.timestamp))
@@ -219,7 +246,7 @@ impl S3Front {
         let (upload, value) = pump(upload, source.stream(range), algorithm).await?;
         let checksum = algorithm.zip(value);
         let object = part_object(&checksum);
-        let record = self.store.commit(upload.finish().await?, object, Precondition::None).await?;
+        let record = self.commit_part(&begun, upload.finish().await?, object).await?;
         let mut xml = Xml::root("CopyPartResult");
         xml.element("LastModified", &iso_millis(record.timestamp));
         xml.element("ETag", &format!("\"{}\"", record.etag));
@@ -245,7 +272,10 @@ impl S3Front {
             limit,
             ..ListQuery::default()
         };
-        let page = self.store.list_objects(&parts_account(call), call.bucket(), query).await?;
+        let page = match self.store.list_objects(&parts_account(call), call.bucket(), query).await {
+            Err(StoreError::NoContainer) => Default::default(),
+            page => page?,
+        };
         let row = |entry| match entry {
             Entry::Row(row) => Some(row),
             Entry::Prefix(_) => None,
@@ -371,37 +401,6 @@ impl S3Front {
             }
         }
         xml.answer("ListMultipartUploadsResult")
-    }
-
-    /// What is left of uploads when their bucket is gone.
-    pub(super) async fn abort_all(&self, call: &Call) -> Result<(), S3Error> {
-        for account in [uploads_account(call), parts_account(call)] {
-            let policy = match self.store.container(&account, call.bucket()).await {
-                Ok(info) => info.directory.policy,
-                Err(StoreError::NoContainer) => continue,
-                Err(error) => return Err(error.into()),
-            };
-            loop {
-                let query = ListQuery { limit: 1000, ..ListQuery::default() };
-                let page = self.store.list_objects(&account, call.bucket(), query).await?;
-                if page.entries.is_empty() {
-                    break;
-                }
-                let delete = |entry: Entry| {
-                    let path = ObjectPath::new(&account, call.bucket(), entry.name());
-                    async move {
-                        match self.store.delete_object(&path, policy, Precondition::None).await {
-                            Ok(_) | Err(StoreError::NoObject) => Ok(()),
-                            Err(error) => Err(error),
-                        }
-                    }
-                };
-                let deletes: Vec<_> = page.entries.into_iter().map(delete).collect();
-                stream::iter(deletes).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-            }
-            self.store.delete_container(&account, call.bucket()).await?;
-        }
-        Ok(())
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kodiak_storage_api::HeaderValue;
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -32,6 +33,9 @@ const MAX_VERSIONS: usize = 2000;
 const LEASE: Duration = Duration::from_millis(500);
 /// How long a rotation waits for leases to end. Clocks may run at rates that differ by half.
 const OUTLAST: Duration = Duration::from_millis(750);
+
+/// Times a rewrap starts again because another node has changed the keyring meanwhile.
+const REWRAP_ATTEMPTS: usize = 8;
 
 /// Identifies one version of a master key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,14 +165,34 @@ impl Store {
     /// Wraps all master keys with this node's preferred root key, and returns them.
     pub async fn rewrap_keys(&self) -> Result<Vec<KeyVersion>, KeyError> {
         let _changing = self.encryption.keyring.changing.lock().await;
-        let keyring = self.keyring(Duration::ZERO).await?;
-        let (opened, root) = (self.open_all(&keyring)?, self.preferred_root()?);
-        let rewrap = |((_, version), opened): (&(VersionId, KeyVersion), Opened)| {
-            version.clone().wrapping(&opened.key, &root)
+        let root = self.preferred_root()?;
+        for attempt in 0..REWRAP_ATTEMPTS {
+            let keyring = self.keyring(Duration::ZERO).await?;
+            let is_done = self.open_all(&keyring)?.iter().all(|opened| opened.root.expose() == root.expose());
+            // The first read may show an earlier rewrap that reached only one replica.
+            if is_done && (attempt > 0 || keyring.versions.is_empty()) {
+                return Ok(keyring.versions.iter().map(|(_, version)| version.clone()).collect());
+            }
+            // The fence keeps this write from deactivating a version that another node activates meanwhile.
+            let fence = self.fence(&format!("{ACCOUNT}/{CONTAINER}")).await?;
+            let versions = parse_versions(&fence.record.headers)?;
+            let versions = self.rewrapped(versions.iter().map(|(_, version)| version), &root)?;
+            self.write_at(&fence, headers_of(&versions)?).await?;
+        }
+        Err(StoreError::Overloaded.into())
+    }
+
+    fn rewrapped<'v>(
+        &self,
+        versions: impl Iterator<Item = &'v KeyVersion>,
+        root: &Key,
+    ) -> Result<Vec<KeyVersion>, KeyError> {
+        let roots = self.encryption.root_keys()?;
+        let rewrap = |version: &KeyVersion| {
+            let opened = version.open(&roots).ok_or_else(|| version.wrong_root())?;
+            Ok(version.clone().wrapping(&opened.key, root))
         };
-        let versions: Vec<KeyVersion> = keyring.versions.iter().zip(opened).map(rewrap).collect();
-        self.store_versions(&versions).await?;
-        Ok(versions)
+        versions.map(rewrap).collect()
     }
 
     /// Adds the versions of a backup that the keyring lacks, and returns them. No stored version changes.
@@ -274,16 +298,22 @@ impl Store {
     async fn store_new_versions(&self, versions: &[KeyVersion]) -> Result<(), KeyError> {
         let inactive = |version: &KeyVersion| KeyVersion { active: false, ..version.clone() };
         self.store_versions(&versions.iter().map(inactive).collect::<Vec<_>>()).await?;
-        self.store_versions(versions).await
+        self.store_versions(versions).await?;
+        // A rewrap on another node may have missed them, and its old root key is about to be removed.
+        let keyring = self.keyring(Duration::ZERO).await?;
+        let mut stored = keyring.versions.iter().map(|(_, version)| version);
+        let Some(oldest) = stored.find(|old| versions.iter().all(|new| new.id != old.id)) else {
+            return Ok(());
+        };
+        let root = oldest.open(&self.encryption.root_keys()?).ok_or_else(|| oldest.wrong_root())?.root;
+        if versions.iter().all(|version| version.open(std::slice::from_ref(&root)).is_some()) {
+            return Ok(());
+        }
+        self.store_versions(&self.rewrapped(versions.iter(), &root)?).await
     }
 
     async fn store_versions(&self, versions: &[KeyVersion]) -> Result<(), KeyError> {
-        let mut headers = Vec::new();
-        for version in versions {
-            let text =
-                serde_json::to_string(version).map_err(|error| KeyError::Invalid(error.to_string()))?;
-            headers.push((format!("{HEADER_PREFIX}{}", version.id), text));
-        }
+        let headers = headers_of(versions)?;
         self.create_container(ACCOUNT, CONTAINER, kodiak_storage_api::PolicyIndex(0), headers).await?;
         Ok(())
     }
@@ -305,18 +335,30 @@ impl Store {
             Err(StoreError::NoContainer) => Default::default(),
             Err(error) => return Err(error.into()),
         };
-        let mut versions = Vec::new();
-        for (name, stored) in &headers {
-            let Some(id) = name.strip_prefix(HEADER_PREFIX) else { continue };
-            let parsed = VersionId::parse(id).zip(serde_json::from_str::<KeyVersion>(&stored.value).ok());
-            versions
-                .push(parsed.ok_or_else(|| KeyError::Unavailable(format!("key version {id} is damaged")))?);
-        }
-        versions.sort_by_key(|(id, version)| (version.created, *id));
-        let snapshot = Arc::new(Snapshot { versions, read_at });
+        let snapshot = Arc::new(Snapshot { versions: parse_versions(&headers)?, read_at });
         cache.snapshot.store(Some(snapshot.clone()));
         Ok(snapshot)
     }
+}
+
+fn headers_of(versions: &[KeyVersion]) -> Result<Vec<(String, String)>, KeyError> {
+    let header = |version: &KeyVersion| {
+        let text = serde_json::to_string(version).map_err(|error| KeyError::Invalid(error.to_string()))?;
+        Ok((format!("{HEADER_PREFIX}{}", version.id), text))
+    };
+    versions.iter().map(header).collect()
+}
+
+/// The versions in the keyring's headers, oldest first.
+fn parse_versions(headers: &BTreeMap<String, HeaderValue>) -> Result<Vec<(VersionId, KeyVersion)>, KeyError> {
+    let mut versions = Vec::new();
+    for (name, stored) in headers {
+        let Some(id) = name.strip_prefix(HEADER_PREFIX) else { continue };
+        let parsed = VersionId::parse(id).zip(serde_json::from_str::<KeyVersion>(&stored.value).ok());
+        versions.push(parsed.ok_or_else(|| KeyError::Unavailable(format!("key version {id} is damaged")))?);
+    }
+    versions.sort_by_key(|(id, version)| (version.created, *id));
+    Ok(versions)
 }
 
 /// The name of the key that a client's key ID refers to: `NAME`, `alias/NAME`, or the ARN of a key or an alias.

@@ -4,6 +4,7 @@
 //! whose bucket is gone, after a crash or the deletion of an account, is taken over by the next claimant.
 
 mod adopt;
+mod policy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -136,7 +137,15 @@ impl Store {
             return Ok(true);
         }
         if let Some(bucket) = self.named_bucket(name).await? {
-            return Ok(crate::access::account_of(&bucket) == account);
+            if crate::access::account_of(&bucket) != account {
+                return Ok(false);
+            }
+            // That record may be a leased one, of a bucket whose deletion is about to release the claim.
+            match self.own_directory(account, name).await {
+                Ok(_) => return Ok(true),
+                Err(StoreError::NoContainer) => {}
+                Err(error) => return Err(error),
+            }
         }
         for _ in 0..CLAIM_ATTEMPTS {
             // The account's own claim is rewritten too, so that a concurrent deletion cannot release it.
@@ -164,12 +173,27 @@ impl Store {
     }
 
     /// Deletes an empty container and releases its name.
-    pub(crate) async fn delete_bucket(self: &Arc<Self>, account: &str, name: &str) -> Result<(), StoreError> {
+    pub(super) async fn delete_and_release(
+        self: &Arc<Self>,
+        account: &str,
+        name: &str,
+    ) -> Result<(), StoreError> {
         // Read first: a claim that is written after this belongs to a new bucket.
         let claim = if is_bucket(account, name) { self.read_name(name).await } else { Ok(None) };
         self.delete_container(account, name).await?;
+        self.release_name(name, account, claim).await;
+        Ok(())
+    }
+
+    /// Deletes an entry if it has this value and is still as it was read.
+    async fn release_name(
+        self: &Arc<Self>,
+        name: &str,
+        value: &str,
+        read: Result<Option<ObjectRecord>, StoreError>,
+    ) {
         let released = async {
-            let Some(claim) = claim?.filter(|claim| claim.header(VALUE) == Some(account)) else {
+            let Some(claim) = read?.filter(|claim| claim.header(VALUE) == Some(value)) else {
                 return Ok(());
             };
             let policy = self.container_record(ACCOUNT, CONTAINER).await?.policy;
@@ -179,7 +203,6 @@ impl Store {
             Ok(()) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => {}
             Err(error) => tracing::warn!(bucket = name, %error, "failed to release the bucket name"),
         }
-        Ok(())
     }
 
     async fn read_name(&self, name: &str) -> Result<Option<ObjectRecord>, StoreError> {

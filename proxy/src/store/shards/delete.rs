@@ -10,6 +10,7 @@ use kodiak_storage_api::{DirectoryChange, Home, ListQuery, NodeError, ShardMap, 
 
 use super::grow::age;
 use super::{ATTEMPTS, Newest, POLICY, home_path, is_stored, map_path, shards_account};
+use crate::store::fence::Fence;
 use crate::store::register::{Draft, Register};
 use crate::store::{Store, StoreError, quorum};
 
@@ -21,11 +22,11 @@ impl Store {
     pub(in crate::store) fn delete_split<'s>(
         &'s self,
         path: &'s str,
-    ) -> BoxFuture<'s, Result<(), StoreError>> {
+    ) -> BoxFuture<'s, Result<Fence, StoreError>> {
         self.close_and_delete(path).boxed()
     }
 
-    async fn close_and_delete(&self, path: &str) -> Result<(), StoreError> {
+    async fn close_and_delete(&self, path: &str) -> Result<Fence, StoreError> {
         let key = self.map().container(path);
         for _ in 0..ATTEMPTS {
             let Newest { map, info, .. } = self.newest_map(path).await?;
@@ -56,7 +57,7 @@ impl Store {
                 continue;
             }
             return match self.delete_closed(path, &closed).await {
-                Ok(()) => self.clear_shards(path, &closed).await,
+                Ok(deleted) => self.clear_shards(path, &closed).await.map(|()| deleted),
                 Err(error) => {
                     self.reopen(path, &info).await?;
                     Err(error)
@@ -126,7 +127,7 @@ impl Store {
         Ok(!self.list_objects(account, container, first).await?.entries.is_empty())
     }
 
-    async fn delete_closed(&self, path: &str, map: &ShardMap) -> Result<(), StoreError> {
+    async fn delete_closed(&self, path: &str, map: &ShardMap) -> Result<Fence, StoreError> {
         self.install(path, map).await?;
         let key = self.map().container(path);
         let remove = DirectoryChange::Remove { closed: map.version };
@@ -158,7 +159,7 @@ impl Store {
     pub(super) async fn clear_shard(&self, account: &str, path: &str, home: Home) {
         let Home::Shard(id) = home else { return };
         match self.remove_container(account, &id.to_string()).await {
-            Ok(()) | Err(StoreError::NoContainer) => {}
+            Ok(_) | Err(StoreError::NoContainer) => {}
             Err(error) => {
                 let shard = home_path(path, home);
                 tracing::warn!(shard, %error, "failed to delete an empty shard");

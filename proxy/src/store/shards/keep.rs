@@ -165,7 +165,10 @@ impl Store {
             self.swap_map(path, newest.stored, &open).await?;
         }
         self.learn_map(path).await?;
-        // Where a replica has deleted it all the same.
+        // Where a replica has deleted it all the same. Only without a majority that has it is the older record used.
+        if let Ok(fence) = self.fence(path).await {
+            return self.undelete(&fence).await;
+        }
         let key = self.map().container(path);
         let again = DirectoryChange::Create { policy: info.directory.policy, headers: without_bounds(info) };
         self.clock.observe(info.directory.deleted);

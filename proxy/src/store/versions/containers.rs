@@ -24,7 +24,7 @@ impl Store {
             return Err(StoreError::Refused(why.into()));
         }
         self.create_account(account, vec![(ACCOUNT.into(), "True".into())]).await?;
-        self.make_versions_container(account, container, policy).await
+        self.create_hidden(account, &versions_container(container), policy).await.map(drop)
     }
 
     /// It is there but after a crash in the middle of a container's deletion. The caller holds no lock.
@@ -34,14 +34,7 @@ impl Store {
         container: &str,
         policy: PolicyIndex,
     ) -> Result<(), StoreError> {
-        let versions = versions_container(container);
-        match self.container(account, &versions).await {
-            Ok(_) => Ok(()),
-            Err(StoreError::NoContainer) => {
-                self.create_container(account, &versions, policy, Vec::new()).await.map(drop)
-            }
-            Err(error) => Err(error),
-        }
+        self.ensure_hidden((account, container), (account, &versions_container(container)), policy).await
     }
 
     /// Before a container goes, that of its versions does; it is made again if the container stays.
@@ -52,7 +45,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let versions = versions_container(container);
         match self.container(account, &versions).await {
-            Ok(_) => self.remove_container(account, &versions).await,
+            Ok(_) => self.remove_container(account, &versions).await.map(drop),
             Err(StoreError::NoContainer) => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,0 +1,171 @@
+//! Creates and deletes the containers that clients name, so that a new one inherits nothing from an old one.
+//!
+//! A bucket's multipart uploads and versions are in hidden containers that are named after it. They are separate
+//! records, so a crash or a request in flight can leave them behind.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, ListQuery, ObjectPath, PolicyIndex};
+
+use super::{PARTS, Precondition, Store, StoreError, UPLOADS};
+
+const PAGE: usize = 1000;
+const CONCURRENT_DELETES: usize = 32;
+
+impl Store {
+    /// Creates a container that the caller found missing, and returns whether it is new. Fails with
+    /// [`StoreError::Conflict`] if another request creates it with another storage policy.
+    pub(crate) async fn create_bucket(
+        self: &Arc<Self>,
+        account: &str,
+        name: &str,
+        policy: PolicyIndex,
+        headers: Vec<(String, String)>,
+    ) -> Result<bool, StoreError> {
+        self.discard_uploads(account, name).await?;
+        let reserved = self.reserve_policy(account, name, policy).await?;
+        let mut record = self.record_or_tombstone(account, name).await?;
+        if let Some(tombstone) = record.take_if(|record| !record.exists()) {
+            self.clear_late_headers(tombstone).await?;
+        }
+        let (record, is_new) = match record {
+            Some(record) if record.policy != policy => (record, false),
+            _ => {
+                let (info, is_new) = self.create_container(account, name, policy, headers).await?;
+                (info.directory, is_new)
+            }
+        };
+        if reserved {
+            self.release_policy(account, name, policy).await;
+        }
+        if record.policy == policy { Ok(is_new) } else { Err(StoreError::Conflict(record.created)) }
+    }
+
+    /// Deletes an empty container and its incomplete multipart uploads, and releases its name.
+    pub(crate) async fn delete_bucket(self: &Arc<Self>, account: &str, name: &str) -> Result<(), StoreError> {
+        let (store, account, name) = (self.clone(), account.to_owned(), name.to_owned());
+        self.finish_even_if_dropped(async move {
+            store.delete_and_release(&account, &name).await?;
+            if let Err(error) = store.discard_uploads(&account, &name).await {
+                let advice = "create and delete the bucket again to free them";
+                tracing::warn!(account, bucket = name, %error, "failed to remove a deleted bucket's uploads; {advice}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes sure that a bucket has the hidden container `(account, name)`. The caller holds no lock.
+    pub(crate) async fn ensure_hidden(
+        &self,
+        bucket: (&str, &str),
+        (account, name): (&str, &str),
+        policy: PolicyIndex,
+    ) -> Result<(), StoreError> {
+        if !self.create_hidden(account, name, policy).await? {
+            return Ok(());
+        }
+        // A deletion removes the bucket and then looks for the hidden container, so one of the two sees the other.
+        match self.own_directory(bucket.0, bucket.1).await {
+            Ok(info) if info.directory.policy == policy => Ok(()),
+            Ok(_) | Err(StoreError::NoContainer) => {
+                self.remove_if_empty(account, name).await?;
+                Err(StoreError::NoContainer)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns false if it exists. An empty one with the storage policy of an earlier bucket is replaced.
+    pub(super) async fn create_hidden(
+        &self,
+        account: &str,
+        name: &str,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        match self.own_directory(account, name).await {
+            Ok(info) if info.directory.policy == policy => return Ok(false),
+            Ok(_) => self.remove_if_empty(account, name).await?,
+            Err(StoreError::NoContainer) => {}
+            Err(error) => return Err(error),
+        }
+        self.create_container(account, name, policy, Vec::new()).await.map(|_| true)
+    }
+
+    async fn remove_if_empty(&self, account: &str, name: &str) -> Result<(), StoreError> {
+        match Box::pin(self.remove_container(account, name)).await {
+            Ok(_) | Err(StoreError::NoContainer | StoreError::NotEmpty) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn record_or_tombstone(&self, account: &str, name: &str) -> Result<Option<Directory>, StoreError> {
+        let key = self.map().container(&format!("{account}/{name}"));
+        let read = || async {
+            let replicas = self.map().container_replicas(key);
+            self.undisputed(&replicas, key).await
+        };
+        Ok(self.by_newest_map(read).await?.map(|info| info.directory))
+    }
+
+    /// A setting that raced with the deletion can be newer than it, and would apply to the next bucket. Its removal
+    /// gets the next timestamp, and so cannot overwrite a setting of a bucket that another node has just created.
+    async fn clear_late_headers(&self, mut tombstone: Directory) -> Result<(), StoreError> {
+        tombstone.headers.retain(|name, held| name != BOUNDS && !held.value.is_empty());
+        if tombstone.headers.is_empty() {
+            return Ok(());
+        }
+        for held in tombstone.headers.values_mut() {
+            held.value.clear();
+            held.timestamp = held.timestamp.just_after();
+        }
+        let (key, path) = (self.map().container(&tombstone.name), tombstone.name.clone());
+        self.change(key, &path, DirectoryChange::Merge(Box::new(tombstone))).await.map(drop)
+    }
+
+    /// Removes the uploads and parts of a bucket that does not exist. Upload IDs are never reused, so what was listed
+    /// before the bucket was seen missing cannot belong to a later bucket.
+    async fn discard_uploads(self: &Arc<Self>, owner: &str, name: &str) -> Result<(), StoreError> {
+        for account in [format!("{UPLOADS}{owner}"), format!("{PARTS}{owner}")] {
+            let policy = match self.own_directory(&account, name).await {
+                Ok(info) => info.directory.policy,
+                Err(StoreError::NoContainer) => continue,
+                Err(error) => return Err(error),
+            };
+            let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
+            loop {
+                let page = match self.list_objects(&account, name, query.clone()).await {
+                    Err(StoreError::NoContainer) => break,
+                    page => page?,
+                };
+                if self.record_or_tombstone(owner, name).await?.is_some_and(|bucket| bucket.exists()) {
+                    return Ok(());
+                }
+                let paths = page.entries.iter().map(|entry| ObjectPath::new(&account, name, entry.name()));
+                let deletes: Vec<_> = paths.map(|path| self.discard_entry(path, policy)).collect();
+                stream::iter(deletes).buffer_unordered(CONCURRENT_DELETES).try_collect::<()>().await?;
+                query.marker = page.entries.last().map(|entry| entry.name().to_owned());
+                if !page.truncated {
+                    break;
+                }
+            }
+            self.remove_if_empty(&account, name).await?;
+        }
+        Ok(())
+    }
+
+    async fn discard_entry(
+        self: &Arc<Self>,
+        path: ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<(), StoreError> {
+        match self.delete_object(&path, policy, Precondition::None).await {
+            Ok(_) | Err(StoreError::NoObject | StoreError::NoContainer) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
