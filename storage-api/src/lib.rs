@@ -14,6 +14,7 @@ mod key;
 #[cfg(feature = "testing")]
 pub mod memory;
 mod node;
+mod pending;
 mod placement;
 mod policies;
 mod record;
@@ -40,6 +41,7 @@ pub use node::{
     BlockWrite, DeviceIndex, Health, ObjectWrite, RowDurability, RowTarget, StorageNode, StoredVersion, Work,
     WorkId, WorkItem, WorkKind,
 };
+pub use pending::Pending;
 pub use placement::{
     Map, Mode, Nodes, Placement, PlacementError, Policy, Protection, Replica, STAND_INS, Seat,
 };

@@ -109,11 +109,9 @@ impl Version {
 
     /// Extents of the version that this one replaces that nobody needs any more.
     pub fn leaves(&self, old: &Version) -> Vec<Extent> {
-        let Some(Layout::Extents(extents)) = old.live().map(|record| &record.layout) else {
-            return Vec::new();
-        };
+        let extents = old.live().map_or(&[][..], ObjectRecord::owned_extents);
         let kept = match (self, self.live().map(|record| &record.layout)) {
-            (Version::Moved(_), _) => extents.as_slice(),
+            (Version::Moved(_), _) => extents,
             (_, Some(Layout::Extents(kept))) => kept.as_slice(),
             _ => &[],
         };
@@ -124,6 +122,7 @@ impl Version {
     pub fn row(&self, path: &ObjectPath, policy: PolicyIndex, ballot: Timestamp) -> Row {
         let name = path.object().to_owned();
         let mut row = match self {
+            Version::Live(record) if record.is_unlisted() => Row::tombstone(name, ballot),
             Version::Live(record) => {
                 let mut row = Row {
                     name,

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version,
+    Extent, Layout, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp, Version,
 };
 
 use super::register::{Draft, Register};
+use super::versions::is_versioned_head;
 use super::{NewObject, Precondition, Staged, Store, StoreError};
 
 /// Stored with an object whose metadata was changed: when it was written.
@@ -79,38 +80,32 @@ impl Store {
     {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let register = Register::of(&store, &path, policy)?;
-            let mut link = None;
-            let changed = register.swap(true, |seen| {
-                let Some(StoredVersion { version: Version::Live(record), inline, .. }) = seen else {
-                    return Err(StoreError::NoObject);
-                };
-                if record.expired(store.now()) {
-                    return Err(StoreError::NoObject);
-                }
-                let mut record = record.clone();
-                if let Layout::Version(id) = record.layout {
-                    link = Some((record, id));
-                    return Err(StoreError::NoObject);
-                }
-                let written = written_at(&record);
-                edit(&mut record)?;
-                record.headers.retain(|(name, _)| name != WRITTEN);
-                record.headers.push((WRITTEN.into(), hex::encode(written.to_bytes())));
-                let inline = inline.iter().filter(|_| matches!(record.layout, Layout::Inline));
-                Ok(Draft { inline: inline.cloned().collect(), version: Version::Live(record), at: None })
-            });
-            let changed = changed.await;
-            if let Some((record, id)) = link {
-                return store.update_version((&path, policy), &record, id, edit).await;
-            }
-            match changed? {
-                Version::Live(record) => Ok(record),
-                Version::Deleted(_) | Version::Moved(_) => Err(StoreError::NoObject),
+            match store.edit_plain(&path, policy, |record| rewritten(record, &mut edit)).await? {
+                Some(record) => Ok(record),
+                None => Box::pin(store.update_versioned(&path, policy, edit)).await,
             }
         })
         .await
+    }
+
+    /// Edits an object with a compare-and-set. Returns `None`, and changes nothing, if the key has been versioned.
+    pub(super) async fn edit_plain(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+    ) -> Result<Option<ObjectRecord>, StoreError> {
+        let _lock = self.locks.lock(self.map().object(path, policy)?.hash).await;
+        let register = Register::of(self, path, policy)?;
+        let mut versioned = false;
+        let swapped = register.swap(true, |seen| {
+            versioned = is_versioned_head(seen);
+            let (mut record, inline) = self.visible(seen.filter(|_| !versioned).cloned())?;
+            edit(&mut record)?;
+            Ok(Draft { inline: inline.into_iter().collect(), version: Version::Live(record), at: None })
+        });
+        let swapped = swapped.await;
+        if versioned { Ok(None) } else { Ok(swapped?.live().cloned()) }
     }
 
     /// Deletes an object and answers what it was; [`StoreError::NoObject`] if there was none.
@@ -140,22 +135,20 @@ impl Store {
     ) -> Result<ObjectRecord, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
+            let lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
             let register = Register::of(&store, &path, policy)?;
-            let mut removed = None;
+            let (mut removed, mut versioned) = (None, false);
             let swapped = register.swap(false, |seen| {
-                let now = store.now();
-                let record = seen.and_then(|stored| stored.version.live()).ok_or(StoreError::NoObject)?;
-                if record.expired(now) && !matches!(condition, Precondition::Is(_)) {
-                    return Err(StoreError::NoObject);
-                }
-                if !condition.holds(Some(record), now) {
-                    return Err(StoreError::PreconditionFailed);
-                }
-                removed = Some(record.clone());
+                versioned = is_versioned_head(seen);
+                let record = seen.filter(|_| !versioned).and_then(|stored| stored.version.live());
+                removed = Some(condition.removable(record, store.now())?.clone());
                 Ok(Draft { version: tombstone(Timestamp::ZERO), inline: Vec::new(), at: None })
             });
             let swapped = swapped.await;
+            if versioned {
+                drop(lock);
+                return Box::pin(store.remove_head(&path, policy, &condition)).await;
+            }
             if swapped == Err(StoreError::NoObject) {
                 // Whoever deleted it may have died before the listing showed it: a client that tries again is told
                 // that it is gone when it is.
@@ -181,7 +174,7 @@ impl Store {
             return Ok(());
         }
         let current = self.newest(&change.path, change.policy, false).await?;
-        change.holds(current.as_ref(), self.now())
+        change.holds(current.as_ref().map(|stored| &stored.version), self.now())
     }
 
     pub(super) async fn put(&self, change: Change, record: ObjectRecord) -> Result<ObjectRecord, StoreError> {
@@ -198,6 +191,11 @@ impl Store {
             return register.write(version, change.inline, change.at).await;
         }
         let decide = |seen: Option<&StoredVersion>| {
+            let seen = seen.map(|stored| &stored.version);
+            // Versioning was enabled after this write began. Its retry goes through the journal.
+            if seen.and_then(Version::live).is_some_and(|record| Pending::of(&record.listing).is_some()) {
+                return Err(StoreError::Overloaded);
+            }
             change.holds(seen, self.now())?;
             let (inline, version) = (change.inline.clone(), version.clone());
             Ok(Draft { version, inline, at: change.given.or(change.at) })
@@ -225,12 +223,12 @@ impl Change {
         Change { path: path.clone(), policy, inline: Vec::new(), at: None, given: None, condition }
     }
 
-    fn holds(&self, seen: Option<&StoredVersion>, now: u64) -> Result<(), StoreError> {
-        let newer = seen.map(|stored| stored.version.timestamp());
+    pub(super) fn holds(&self, seen: Option<&Version>, now: u64) -> Result<(), StoreError> {
+        let newer = seen.map(Version::timestamp);
         if let Some(newer) = newer.filter(|newer| self.given.is_some_and(|given| *newer >= given)) {
             return Err(StoreError::Conflict(newer));
         }
-        let current = seen.and_then(|stored| stored.version.live());
+        let current = seen.and_then(Version::live);
         if self.condition.holds(current, now) {
             return Ok(());
         }
@@ -240,6 +238,31 @@ impl Change {
             _ => Err(StoreError::PreconditionFailed),
         }
     }
+}
+
+impl Precondition {
+    /// The record that a delete under this condition removes.
+    pub(super) fn removable<'a>(
+        &self,
+        record: Option<&'a ObjectRecord>,
+        now: u64,
+    ) -> Result<&'a ObjectRecord, StoreError> {
+        let record = record.filter(|record| !record.expired(now) || matches!(self, Precondition::Is(_)));
+        let record = record.ok_or(StoreError::NoObject)?;
+        if self.holds(Some(record), now) { Ok(record) } else { Err(StoreError::PreconditionFailed) }
+    }
+}
+
+/// Edits an object's metadata and notes when it got its bytes.
+pub(super) fn rewritten(
+    record: &mut ObjectRecord,
+    edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let written = written_at(record);
+    edit(record)?;
+    record.headers.retain(|(name, _)| name != WRITTEN);
+    record.headers.push((WRITTEN.into(), hex::encode(written.to_bytes())));
+    Ok(())
 }
 
 /// When an object got its bytes, which a change of its metadata leaves as they are.

@@ -18,8 +18,8 @@
 //!   its write.
 //! - *Writes that failed.* A version that a minority accepted a day ago may be seen, and take effect, when one of those
 //!   devices comes back. So before its blocks count as garbage, the owner's names are settled: a majority holds what
-//!   is newest at a ballot that it promised after all of them. (A version of an object that keeps versions is not: its
-//!   name is not known. It was never acknowledged, and takes the place of nothing.)
+//!   is newest at a ballot that it promised after all of them. (A version record is not: its name is not known. It is
+//!   written after a journal record that names the same extents, or else, in a mixed cluster, was never acknowledged.)
 //! - *Copies.* All of this is said of the upload, so it is said of the block's copies on other devices too, however
 //!   young those are, and they are deleted with it.
 //! - *In doubt nothing is deleted:* too few replicas answer (in a policy that is `available`, any device that

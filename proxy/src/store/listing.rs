@@ -69,6 +69,17 @@ impl Store {
         container: &str,
         query: ListQuery,
     ) -> Result<Page, StoreError> {
+        let page = self.list_stored(account, container, query.clone()).await?;
+        self.resolve_page((account, container), query, page).await
+    }
+
+    /// A page of a container's listing entries as they are stored, including those of journal records.
+    pub(super) async fn list_stored(
+        &self,
+        account: &str,
+        container: &str,
+        query: ListQuery,
+    ) -> Result<Page, StoreError> {
         let path = format!("{account}/{container}");
         self.by_newest_map(|| self.list_by_map(&path, query.clone())).await
     }
@@ -214,7 +225,7 @@ impl Store {
 
 /// Lets a query go on after an entry. Not by its marker after a row, which may be a tombstone: a marker would hide
 /// the prefix that the names after it are rolled up to.
-fn go_on_after(query: &mut ListQuery, last: &Entry) {
+pub(super) fn go_on_after(query: &mut ListQuery, last: &Entry) {
     match last {
         Entry::Prefix(prefix) => query.marker = Some(prefix.clone()),
         Entry::Row(row) if query.reverse => query.names.to = Some(row.name.clone()),

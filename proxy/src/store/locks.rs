@@ -6,7 +6,7 @@ use tokio::sync::{Mutex, MutexGuard};
 /// Locks that names share by their hash: enough that two busy names seldom meet.
 const STRIPES: usize = 4096;
 
-/// Makes "check the current version, then write the next" one step among this process's writers.
+/// Spares this process's writers of a name from conflicting with each other. It protects nothing from other nodes.
 pub(super) struct KeyLocks {
     stripes: Vec<Mutex<()>>,
 }

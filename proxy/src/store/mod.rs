@@ -172,6 +172,8 @@ pub struct Store {
     map_changed: Notify,
     clock: Arc<Clock>,
     locks: KeyLocks,
+    /// Queues this process's changes of a versioned key, so that they do not conflict with each other.
+    version_locks: KeyLocks,
     names: names::Names,
     records: Records,
     settings: SettingsCache,
@@ -280,6 +282,7 @@ impl Store {
             map_changed: Notify::new(),
             clock,
             locks: KeyLocks::new(),
+            version_locks: KeyLocks::new(),
             names: names::Names::default(),
             records: Records::new(),
             settings: SettingsCache::default(),

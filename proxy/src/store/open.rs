@@ -18,6 +18,7 @@ use super::commit::written_at;
 use super::download::{self, DownloadMemory, Piece, Pieces};
 use super::encryption::DataKey;
 use super::register::Register;
+use super::versions::{KeyState, WhichVersion, is_versioned_head};
 use super::{ByteStream, Store, StoreError};
 use crate::http::Payload;
 
@@ -82,13 +83,12 @@ impl Drop for Reading {
 impl Store {
     /// The newest version's record, without its bytes; expired ones are [`StoreError::NoObject`].
     pub async fn head(&self, path: &ObjectPath, policy: PolicyIndex) -> Result<ObjectRecord, StoreError> {
-        let stored = self.newest(path, policy, false).await?;
-        match self.visible(stored)? {
-            (record, _) if matches!(record.layout, Layout::Version(_)) => {
-                self.head_linked(path, policy, record).await
-            }
-            (record, _) => Ok(record),
+        let stored = Register::read_newest(self, path, policy, false).await?;
+        if is_versioned_head(stored.as_ref()) {
+            let key = KeyState::decode(path, policy, stored)?;
+            return Ok(Box::pin(self.find(key, WhichVersion::Current, false)).await?.record);
         }
+        Ok(self.visible(stored)?.0)
     }
 
     /// The newest version, ready to be read.
@@ -97,13 +97,13 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
-        let stored = self.newest(path, policy, true).await?;
-        match self.visible(stored)? {
-            (record, _) if matches!(record.layout, Layout::Version(_)) => {
-                Box::pin(self.open_linked(path, policy, record)).await
-            }
-            (record, inline) => Ok(self.opened(path, policy, record, inline)),
+        let stored = Register::read_newest(self, path, policy, true).await?;
+        if is_versioned_head(stored.as_ref()) {
+            let key = KeyState::decode(path, policy, stored)?;
+            return Box::pin(self.open_found(key, WhichVersion::Current)).await;
         }
+        let (record, inline) = self.visible(stored)?;
+        Ok(self.opened(path, policy, record, inline))
     }
 
     /// Keeps the blocks of a record that was just read while it is being read.
@@ -156,14 +156,18 @@ impl Store {
         }
     }
 
-    /// The newest version; see [`Register::read`].
+    /// The newest version; see [`Register::read`]. A journal record is returned as the head that it commits.
     pub(super) async fn newest(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
         data: bool,
     ) -> Result<Option<StoredVersion>, StoreError> {
-        Register::read_newest(self, path, policy, data).await
+        let stored = Register::read_newest(self, path, policy, data).await?;
+        if is_versioned_head(stored.as_ref()) {
+            return Ok(KeyState::decode(path, policy, stored)?.into_stored());
+        }
+        Ok(stored)
     }
 
     /// The newest version of all that there may be: for whoever deletes what it does not name. In a policy that

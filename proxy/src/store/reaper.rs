@@ -184,7 +184,7 @@ impl Store {
         let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
         let mut failed = None;
         loop {
-            let page = self.list_objects(account, container, query.clone()).await?;
+            let page = self.list_stored(account, container, query.clone()).await?;
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             let paths = page.entries.iter().map(Entry::name);
             let paths: Vec<ObjectPath> =

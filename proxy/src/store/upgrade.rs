@@ -8,13 +8,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use kodiak_storage_api::Directory;
 use tokio::time::{Instant, sleep};
 
 use super::{Store, StoreError};
 
 const ACCOUNT: &str = "\0cluster";
-/// Level 1 enforces policies, object lock, encryption and notifications.
-const LEVEL: u32 = 1;
+/// The level that enforces policies, object lock, encryption and notifications.
+const PROTECTIONS: u32 = 1;
+/// The level that understands the journal records of versioned keys.
+const JOURNAL: u32 = 2;
+/// This build's level.
+const LEVEL: u32 = JOURNAL;
+/// Set once any member has used journal records. From then on every member must, whichever nodes join.
+const JOURNAL_IN_USE: &str = "x-account-sysmeta-version-journal";
 const RETRY: Duration = Duration::from_millis(250);
 /// How long after a change of members a request waits for a missing record. A new member appears in the map just
 /// before it writes its record.
@@ -37,8 +44,10 @@ impl Peer {
 #[derive(Default)]
 struct Peers {
     peers: Vec<Peer>,
-    /// Whether all of them have been seen to have this level.
+    /// Whether all of them have been seen to have the level [`PROTECTIONS`].
     upgraded: AtomicBool,
+    /// Whether [`JOURNAL_IN_USE`] has been seen.
+    journal: AtomicBool,
     grace_ends: Option<Instant>,
 }
 
@@ -54,7 +63,7 @@ impl Store {
     pub fn set_peers(&self, peers: Vec<Peer>) {
         if self.upgrade.0.load().peers != peers {
             let grace_ends = Some(Instant::now() + GRACE);
-            self.upgrade.0.store(Arc::new(Peers { peers, upgraded: AtomicBool::new(false), grace_ends }));
+            self.upgrade.0.store(Arc::new(Peers { peers, grace_ends, ..Peers::default() }));
         }
     }
 
@@ -80,7 +89,7 @@ impl Store {
             return Ok(());
         }
         loop {
-            let behind = Box::pin(self.behind(&known.peers)).await?;
+            let behind = behind(Box::pin(self.levels()).await?.as_ref(), &known.peers, PROTECTIONS);
             if behind.is_empty() {
                 known.upgraded.store(true, Ordering::Relaxed);
                 return Ok(());
@@ -95,15 +104,38 @@ impl Store {
         }
     }
 
-    /// The names of the peers that have not recorded this level.
-    async fn behind<'a>(&self, peers: &'a [Peer]) -> Result<Vec<&'a str>, StoreError> {
-        let record = match self.account(ACCOUNT).await {
-            Err(StoreError::NoAccount) => None,
-            info => Some(info?.directory),
-        };
-        let level = |peer: &Peer| record.as_ref()?.header(&header(peer.clock))?.parse::<u32>().ok();
-        Ok(peers.iter().filter(|peer| level(peer) < Some(LEVEL)).map(|peer| peer.name.as_str()).collect())
+    /// Whether every member understands journal records. After one `true` it does no I/O until the members change.
+    pub(super) async fn has_journal(&self) -> Result<bool, StoreError> {
+        let known = self.upgrade.0.load_full();
+        while !known.peers.is_empty() && !known.journal.load(Ordering::Relaxed) {
+            let levels = Box::pin(self.levels()).await?;
+            if levels.as_ref().is_some_and(|levels| levels.header(JOURNAL_IN_USE).is_some()) {
+                known.journal.store(true, Ordering::Relaxed);
+            } else if behind(levels.as_ref(), &known.peers, JOURNAL).is_empty() {
+                Box::pin(self.create_account(ACCOUNT, vec![(JOURNAL_IN_USE.into(), "True".into())])).await?;
+                known.journal.store(true, Ordering::Relaxed);
+            } else if known.grace_ends.is_none_or(|end| Instant::now() >= end) {
+                return Ok(false);
+            } else {
+                sleep(RETRY).await;
+            }
+        }
+        Ok(true)
     }
+
+    /// The record with the members' levels.
+    async fn levels(&self) -> Result<Option<Directory>, StoreError> {
+        match self.account(ACCOUNT).await {
+            Err(StoreError::NoAccount) => Ok(None),
+            info => Ok(Some(info?.directory)),
+        }
+    }
+}
+
+/// The names of the peers that have not recorded the level `needed`.
+fn behind<'a>(levels: Option<&Directory>, peers: &'a [Peer], needed: u32) -> Vec<&'a str> {
+    let level = |peer: &Peer| levels?.header(&header(peer.clock))?.parse::<u32>().ok();
+    peers.iter().filter(|peer| level(peer) < Some(needed)).map(|peer| peer.name.as_str()).collect()
 }
 
 #[cfg(test)]
@@ -128,5 +160,18 @@ mod tests {
         // Another machine has joined under an old name.
         store.set_peers(vec![Peer::new("n2", 2), Peer::new("n3", 4)]);
         assert!(refusal(&store).await.ends_with(": n3."));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_journal_waits_for_every_peer_and_then_stays_in_use() {
+        let store = Fixture::with(|_| {}).await.store;
+        store.set_peers(vec![Peer::new("n2", 2)]);
+        store.create_account(ACCOUNT, vec![(header(2), PROTECTIONS.to_string())]).await.unwrap();
+        store.require_upgraded("object lock").await.unwrap();
+        assert_eq!(store.has_journal().await, Ok(false));
+        store.clone().record_features(2).await;
+        assert_eq!(store.has_journal().await, Ok(true));
+        store.set_peers(vec![Peer::new("n2", 2), Peer::new("n3", 3)]);
+        assert_eq!(store.has_journal().await, Ok(true));
     }
 }

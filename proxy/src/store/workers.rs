@@ -227,8 +227,9 @@ impl Store {
                 }
             }
             Work::Free { path, policy, extents } => {
-                let extents = self.without_kept(&path, policy, extents).await?;
+                // Extents move from parts to their object, so the parts are read first.
                 let extents = self.without_parts(&path, policy, extents).await?;
+                let extents = self.without_kept(&path, policy, extents).await?;
                 let extents = self.without_completed(&path, policy, extents).await?;
                 if extents.iter().any(|extent| self.readers.reads(extent)) {
                     return Ok(false);

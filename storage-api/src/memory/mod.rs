@@ -328,7 +328,7 @@ impl StorageNode for MemoryNode {
                         && refusal.held.is_none_or(|h| h.ballot < write.stamp.ballot) => {}
                 Err(refusal) => return Err(NodeError::Stale(refusal)),
             }
-            device.room(write.version.live().is_some())?;
+            device.room(!write.version.may_use_reserve())?;
             device.raise_above(write.stamp.ballot);
             device.votes.accepted(&write.key, held, write.stamp);
             Ok((Some(Record::Object(Box::new(write))), ()))
@@ -528,7 +528,7 @@ impl StorageNode for MemoryNode {
             if held.is_some_and(|held| (held.ballot, !damaged) >= (write.stamp.ballot, true)) {
                 return Ok((Record::row_of(&write), ()));
             }
-            device.room(write.version.live().is_some())?;
+            device.room(!write.version.may_use_reserve())?;
             device.raise_above(write.stamp.ballot);
             device.votes.accepted(&write.key, held, write.stamp);
             Ok((Some(Record::Learned(Box::new(write))), ()))

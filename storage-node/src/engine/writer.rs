@@ -206,7 +206,7 @@ impl Writer {
                 stamp: write.stamp,
                 row: write.row.map(|row| row.directory),
             };
-            let urgent = write.version.live().is_none();
+            let urgent = write.version.may_use_reserve();
             let location = self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, urgent)?;
             Ok(Some((location, old)))
         })();

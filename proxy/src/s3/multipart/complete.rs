@@ -1,13 +1,9 @@
 //! Completing multipart uploads.
 //!
-//! Completing is three steps that a crash may fall between: the upload is marked with the timestamp `T`
-//! that its object will have; the object is written at `T` with the parts' extents; parts and upload are
-//! removed without their bytes. A repeated request continues where the last one stopped: whether the
-//! object was written is seen from the name's newest write, which is `T` or later only then, since
-//! nobody else can write a timestamp of this clock.
-//!
-//! In a bucket that keeps versions the object is the version `T`, and the link to it a step of its own; that
-//! version's record tells how far the last one came, and the name's newest write whether it got to the link.
+//! A completion marks the upload with a timestamp `T`, writes the object at `T` with the parts' extents, and removes
+//! the records of the parts and the upload. The write succeeds only if the key has not changed at `T` or later, so
+//! all requests with one mark together write the object at most once. A request that finds the key changed moves
+//! the mark to a later time and tries again. `mark` has the upload's side of this.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::{Directory, Extent, Layout, ObjectPath, ObjectRecord, Timestamp, VersionId};
@@ -15,6 +11,7 @@ use md5_simd::Md5;
 
 use super::cleanup::ABORTING;
 use super::completion::{self, CompleteMultipartUpload, NamedPart};
+use super::mark::{CONDITION, FINISHED, Overtaken, completing};
 use super::{ALGORITHM, Begun, part_checksum, part_path};
 use crate::http::RequestBody;
 use crate::s3::S3Front;
@@ -31,6 +28,8 @@ use crate::store::{
     COMPLETING, Changed, Effect, EventAction, Mode, NewObject, Precondition, Prepared, StoreError, Written,
 };
 
+/// Times a completion tries again because other writes of its key came first.
+const ATTEMPTS: usize = 32;
 /// Smallest part but the last.
 const MIN_PART: u64 = 5 << 20;
 /// Stored with an object: the upload that it was.
@@ -51,20 +50,12 @@ struct Assembly {
     checksums: Vec<(String, u64)>,
 }
 
-/// The mark of an upload that is being completed.
-struct Mark {
-    /// The timestamp that the object will have.
-    at: Timestamp,
-    /// Whether this request has set it.
-    own: bool,
-}
-
 /// What a completion has come to.
 struct Assembled {
     /// The object that it made.
     written: Written,
-    /// What the name holds, if anything: the same, unless somebody has changed it since.
-    stored: Option<Written>,
+    /// The mark under which it was written.
+    at: Timestamp,
 }
 
 impl Changed for Assembled {
@@ -106,6 +97,7 @@ impl S3Front {
         }
         if let Some(at) = completing(&begun.record)
             && self.is_assembled(call, &begun, at).await?
+            && self.finish_mark(&begun, at).await?
         {
             let written = self.assembled(call, &begun, at).await?;
             if let Some(own) = written.clone().filter(|written| is_of(&written.record, &begun.id)) {
@@ -134,17 +126,20 @@ impl S3Front {
         let condition = condition(call)?;
         let object = self.object_of(call, &begun, &mut assembly).await?;
         let mut write = self.store.begin_write(call, &begun.bucket, call.path());
-        let Prepared { mode, event } =
+        let Prepared { mode, event, .. } =
             write.prepare(EventAction::CompleteUpload, assembly.size, &object, &condition).await?;
         begun.mode = mode;
-        let Assembled { written, stored } =
+        let Assembled { written, at } =
             event.settle(self.assemble(call, &begun, assembly, object, condition).await).await?;
-        self.clean_up(call, &begun, stored.as_ref()).await?;
+        // If the mark has moved, another request is completing the upload again and needs its parts.
+        if self.finish_mark(&begun, at).await? {
+            self.clean_up(call, &begun, Some(&written)).await?;
+        }
         let version = versions::written(begun.mode, written.version);
         self.completed(call, &begun.bucket, &written.record, owned_checksum(&written.record), version)
     }
 
-    /// Whether an earlier attempt has written the object, at the time that it chose.
+    /// Whether an earlier attempt may have written the object, at the time that it chose.
     async fn is_assembled(&self, call: &Call, begun: &Begun, at: Timestamp) -> Result<bool, S3Error> {
         let (path, policy) = (call.path(), begun.policy);
         let last = self.store.last_content(&path, policy).await?;
@@ -156,9 +151,9 @@ impl S3Front {
             return Ok(if begun.mode == Mode::Keep { last == Some(at) } else { last >= Some(at) });
         }
         if last < Some(at) {
-            // It came as far as the version, but not to the link.
-            match self.store.restore(&path, policy, id).await {
-                Ok(_) | Err(StoreError::NoObject) => {}
+            // A node without journal records has stored the version, but not the link.
+            match self.store.link_interrupted(&path, policy, id).await {
+                Ok(_) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -275,7 +270,8 @@ impl S3Front {
         };
         crate::s3::access::upload::complete(&mut object);
         object.headers.retain(|(name, _)| {
-            !matches!(name.as_str(), ALGORITHM | COMPLETING | ABORTING) && name != metadata::CHECKSUM_TYPE
+            !matches!(name.as_str(), ALGORITHM | COMPLETING | CONDITION | FINISHED | ABORTING)
+                && name != metadata::CHECKSUM_TYPE
         });
         object.headers.push((UPLOAD_ID.into(), begun.id.clone()));
         self.store.sign_parts(&begun.record, &mut object, &assembly.extents).await?;
@@ -293,6 +289,7 @@ impl S3Front {
         Ok(object)
     }
 
+    /// Writes the object, or finds that a concurrent retry has.
     async fn assemble(
         &self,
         call: &Call,
@@ -301,71 +298,73 @@ impl S3Front {
         object: NewObject,
         condition: Precondition,
     ) -> Result<Assembled, S3Error> {
-        let mut at = self.pin_parts(call, begun, &assembly.read).await?;
-        let assembled = loop {
-            let (place, extents) = ((call.path(), begun.policy), assembly.extents.clone());
-            let (mode, made) = (begun.mode, (object.clone(), at));
-            let assembled = self.store.assemble_as(mode, place, extents, made, condition.clone()).await;
-            // If only metadata has changed since, it never was there: it gets a later time.
-            if !matches!(assembled, Err(StoreError::Conflict(_)))
-                || self.is_assembled(call, begun, at).await?
+        let (extents, parts) = (&assembly.extents[..], &assembly.read[..]);
+        let (path, policy) = (call.path(), begun.policy);
+        let mut mark = self.mark(begun, &path, &condition, None).await?;
+        for attempt in 0..ATTEMPTS {
+            let at = mark.at;
+            // The mark keeps the parts' blocks from being freed. A part that was replaced before it may have lost them.
+            if (attempt == 0 || !mark.is_own())
+                && let Err(error) = self.check_parts(begun, parts).await
             {
-                break assembled;
-            }
-            at = self.mark(begun, &call.path(), Some(at)).await?.at;
-        };
-        let meant = meant(&object, &assembly.extents, at);
-        match assembled {
-            Ok(written) => Ok(Assembled { stored: Some(written.clone()), written }),
-            // Somebody has repeated this completion, or has written or deleted the name at a later time: then
-            // the object was there, at `at`, and is gone again.
-            Err(StoreError::Conflict(_)) => {
-                let stored = self.assembled(call, begun, at).await?;
-                let ours = stored.clone().filter(|stored| is_of(&stored.record, &begun.id));
-                let written = ours.unwrap_or(Written { record: meant, version: None });
-                Ok(Assembled { written, stored })
-            }
-            Err(error) => {
-                // A version may be stored already: another attempt goes on with it.
-                let nothing = matches!(error, StoreError::PreconditionFailed | StoreError::NoObject);
-                // The object may still take effect, and needs its parts: the upload can be completed, and no more
-                // be aborted.
-                let unknown = matches!(
-                    error,
-                    StoreError::Unavailable(_)
-                        | StoreError::OldMap
-                        | StoreError::Overloaded
-                        | StoreError::Full
-                );
-                if nothing || begun.mode != Mode::Keep && !unknown {
-                    self.unmark(begun).await?;
+                if let Some(written) = self.written_by_retry(call, begun, (&object, extents), at).await? {
+                    return Ok(Assembled { written, at });
                 }
-                Err(error.into())
+                self.unmark(begun, &mark, None).await?;
+                return Err(error.into());
+            }
+            let (place, made) = ((path.clone(), policy), (object.clone(), at));
+            match self.store.assemble_as(begun.mode, place, extents.to_vec(), made, condition.clone()).await {
+                Ok(written) => return Ok(Assembled { written, at }),
+                Err(StoreError::Conflict(_)) => {}
+                // The object may still take effect, and needs its parts. The upload can no longer be aborted.
+                Err(
+                    error @ (StoreError::Unavailable(_)
+                    | StoreError::OldMap
+                    | StoreError::Overloaded
+                    | StoreError::Full),
+                ) => {
+                    return Err(error.into());
+                }
+                Err(error) => {
+                    self.unmark(begun, &mark, Some(&condition)).await?;
+                    return Err(error.into());
+                }
+            }
+            if let Some(written) = self.written_by_retry(call, begun, (&object, extents), at).await? {
+                return Ok(Assembled { written, at });
+            }
+            let maybe_written = self.is_assembled(call, begun, at).await?;
+            mark = self.mark(begun, &path, &condition, Some(Overtaken { mark, maybe_written })).await?;
+            if mark.at == at {
+                return Err(S3Error::no_such_upload());
             }
         }
+        self.unmark(begun, &mark, None).await?;
+        Err(StoreError::Overloaded.into())
     }
 
-    /// Marks the upload, which keeps the blocks of its parts from being freed, and returns the object's timestamp.
-    /// A part that was replaced before the mark may have lost its blocks, so the client must then retry.
-    async fn pin_parts(
+    async fn check_parts(&self, begun: &Begun, parts: &[(ObjectPath, Timestamp)]) -> Result<(), StoreError> {
+        let checks: Vec<_> = parts.iter().map(|(path, seen)| self.check_part(path, begun, *seen)).collect();
+        stream::iter(checks).buffer_unordered(AT_ONCE).try_collect().await
+    }
+
+    /// The object, if another request has written it under the mark `at`.
+    async fn written_by_retry(
         &self,
         call: &Call,
         begun: &Begun,
-        read: &[(ObjectPath, Timestamp)],
-    ) -> Result<Timestamp, S3Error> {
-        let Mark { at, own } = self.mark(begun, &call.path(), None).await?;
-        let checks: Vec<_> = read.iter().map(|(path, seen)| self.check_part(path, begun, *seen)).collect();
-        let checked = stream::iter(checks).buffer_unordered(AT_ONCE).try_collect::<()>().await;
-        // A concurrent retry of this completion may have written the object and removed the parts.
-        if let Err(error) = checked
-            && !self.is_assembled(call, begun, at).await?
-        {
-            if own {
-                self.unmark(begun).await?;
-            }
-            return Err(error.into());
+        (object, extents): (&NewObject, &[Extent]),
+        at: Timestamp,
+    ) -> Result<Option<Written>, S3Error> {
+        let stored = self.assembled(call, begun, at).await?.filter(|stored| is_of(&stored.record, &begun.id));
+        if stored.is_some() || begun.mode != Mode::Keep {
+            return Ok(stored);
         }
-        Ok(at)
+        // It may have been deleted since.
+        let id = VersionId(at);
+        let was_written = self.store.last_write_of_version(&call.path(), begun.policy, id).await?.is_some();
+        Ok(was_written.then(|| Written { record: meant(object, extents, at), version: Some(id) }))
     }
 
     async fn check_part(&self, path: &ObjectPath, begun: &Begun, seen: Timestamp) -> Result<(), StoreError> {
@@ -373,51 +372,6 @@ impl S3Front {
             Ok(part) if part.timestamp == seen => Ok(()),
             Ok(_) | Err(StoreError::NoObject) => Err(StoreError::Overloaded),
             Err(error) => Err(error),
-        }
-    }
-
-    /// Marks an upload as being completed, at the timestamp that an earlier attempt chose, if any; but not at the one that came
-    /// `too_early`.
-    async fn mark(
-        &self,
-        begun: &Begun,
-        object: &ObjectPath,
-        too_early: Option<Timestamp>,
-    ) -> Result<Mark, S3Error> {
-        // What is there already is to be replaced, however far ahead the clock of its proxy was.
-        if let Some(last) = self.store.last_write(object, begun.policy).await? {
-            self.store.clock().observe(last);
-        }
-        let fresh = self.store.clock().now();
-        let mark = hex::encode(fresh.to_bytes());
-        let edit = move |record: &mut ObjectRecord| {
-            if record.header(ABORTING).is_some() {
-                return Err(StoreError::NoObject);
-            }
-            if completing(record).is_none_or(|at| Some(at) == too_early) {
-                record.headers.retain(|(name, _)| name != COMPLETING);
-                record.headers.push((COMPLETING.into(), mark.clone()));
-            }
-            Ok(())
-        };
-        match self.store.update_object(&begun.path, begun.policy, edit).await {
-            Ok(record) => {
-                let at = completing(&record).unwrap_or(fresh);
-                Ok(Mark { at, own: at == fresh })
-            }
-            Err(StoreError::NoObject) => Err(S3Error::no_such_upload()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn unmark(&self, begun: &Begun) -> Result<(), S3Error> {
-        let edit = |record: &mut ObjectRecord| {
-            record.headers.retain(|(name, _)| name != COMPLETING);
-            Ok(())
-        };
-        match self.store.update_object(&begun.path, begun.policy, edit).await {
-            Ok(_) | Err(StoreError::NoObject) => Ok(()),
-            Err(error) => Err(error.into()),
         }
     }
 }
@@ -429,10 +383,4 @@ fn is_of(record: &ObjectRecord, upload: &str) -> bool {
 
 fn owned_checksum(record: &ObjectRecord) -> Option<(Algorithm, String)> {
     metadata::checksum(record).map(|(algorithm, value)| (algorithm, value.to_owned()))
-}
-
-fn completing(record: &ObjectRecord) -> Option<Timestamp> {
-    let mut bytes = [0; Timestamp::ENCODED_LEN];
-    hex::decode_to_slice(record.header(COMPLETING)?, &mut bytes).ok()?;
-    Some(Timestamp::from_bytes(bytes))
 }

@@ -8,6 +8,7 @@ mod cleanup;
 mod complete;
 pub(super) mod completion;
 mod listing;
+mod mark;
 
 use std::sync::Arc;
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, VersionId};
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
 
-use super::{Bypass, LockConfiguration, ObjectLock, Retention, has_object_lock, protected};
+use super::{Bypass, LockConfiguration, ObjectLock, Retention, protected};
 use crate::store::{Edited, Store, StoreError, WhichVersion, is_delete_marker};
 
-/// Seconds since 1970 at which a delete of the version began.
-const DELETING: &str = "x-object-sysmeta-s3-lock-deleting";
+/// Seconds since 1970 at which a node without journal records began to delete the version.
+pub(in crate::store) const DELETING: &str = "x-object-sysmeta-s3-lock-deleting";
 /// Seconds after which such a delete counts as abandoned.
 const DELETE_TIMEOUT: u64 = 60;
 /// Headers of Swift manifests and symlinks. Their content is stored in other objects, which a lock would not protect.
@@ -53,7 +53,6 @@ impl Store {
         which: WhichVersion,
         change: LockChange,
     ) -> Result<Edited, StoreError> {
-        let id = self.version_with_record(path, policy, which).await?;
         let store = self.clone();
         let edit = move |record: &mut ObjectRecord| {
             if is_delete_marker(record) {
@@ -68,7 +67,11 @@ impl Store {
             lock.write_to(&mut record.headers);
             Ok(())
         };
-        self.edit_version(path, policy, WhichVersion::Id(id), edit).await
+        let (store, path) = (self.clone(), path.clone());
+        self.finish_even_if_dropped(
+            async move { store.edit_versioned(&path, policy, (which, true), edit).await },
+        )
+        .await
     }
 
     /// Gives a new version the bucket's default retention, unless it has its own.
@@ -94,27 +97,6 @@ impl Store {
         bypass: Bypass,
     ) -> Result<(), StoreError> {
         ObjectLock::of(record).check(self.now_millis(), bypass)
-    }
-
-    /// Keeps a current version from being locked while it is deleted. Its link is removed before its record, so a lock
-    /// that arrived in between would save the version but leave it noncurrent.
-    pub(in crate::store) async fn begin_delete(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
-        bypass: Bypass,
-    ) -> Result<(), StoreError> {
-        if !has_object_lock(&*self.container_record(path.account(), path.container()).await?) {
-            return Ok(());
-        }
-        let mut mark = |record: &mut ObjectRecord| {
-            self.require_unlocked(record, bypass)?;
-            record.headers.retain(|(name, _)| name != DELETING);
-            record.headers.push((DELETING.into(), self.now().to_string()));
-            Ok(())
-        };
-        self.edit_stored_version(path, policy, id, &mut mark).await.map(drop)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A lock is a set of system headers on a version's own record. The record under the key is only a link and never
 //! carries one, so whatever replaces or removes it cannot destroy a locked version. Lock changes and version deletes
-//! are compare-and-set operations on the same record: of two that race on different nodes, the later sees the earlier.
+//! both commit by a compare-and-set on the key: of two that race on different nodes, the later sees the earlier.
 
 mod bucket;
 mod enforce;
@@ -13,6 +13,7 @@ use kodiak_storage_api::ObjectRecord;
 
 pub(super) use bucket::has_object_lock;
 pub(crate) use bucket::{DefaultRetention, LockConfiguration, Period, refuse_marker_type, refuse_suspension};
+pub(super) use enforce::DELETING;
 pub(crate) use enforce::LockChange;
 
 use super::StoreError;

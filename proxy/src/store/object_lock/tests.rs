@@ -84,7 +84,12 @@ fn the_indirect_headers_are_those_of_manifests_and_symlinks() {
 async fn a_version_cannot_be_locked_once_its_delete_has_begun() {
     let fixture = locked_bucket().await;
     let (store, id) = (&fixture.store, put(&fixture).await);
-    store.begin_delete(&path(), POLICY, id, Bypass::None).await.unwrap();
+    let mark = (enforce::DELETING.to_owned(), store.now().to_string());
+    let begin = move |record: &mut ObjectRecord| {
+        record.headers.push(mark.clone());
+        Ok(())
+    };
+    store.edit_version(&path(), POLICY, WhichVersion::Id(id), begin).await.unwrap();
     let refused = store.change_lock(&path(), POLICY, WhichVersion::Id(id), HOLD).await.unwrap_err();
     assert_eq!(refused, StoreError::Refused("The version is being deleted.".into()));
     assert!(store.delete_version(&path(), POLICY, id, true).await.unwrap().existed);
@@ -101,16 +106,18 @@ async fn a_suspension_that_raced_with_the_lock_has_no_effect() {
 async fn a_write_that_began_before_versioning_spares_a_locked_null_version() {
     let fixture = locked_bucket().await;
     let store = &fixture.store;
-    for lock in [true, false] {
+    let mut locked = None;
+    for _ in 0..2 {
         let staged = store.upload(path(), POLICY, false).finish().await.unwrap();
         store.commit_as(Mode::ReplaceNull, staged, NewObject::default(), Precondition::None).await.unwrap();
-        if lock {
-            store.change_lock(&path(), POLICY, WhichVersion::Current, HOLD).await.unwrap();
+        if locked.is_none() {
+            locked = store.change_lock(&path(), POLICY, WhichVersion::Current, HOLD).await.unwrap().version;
         }
     }
     assert!(store.delete_null(&path(), POLICY).await.unwrap_err().is_locked());
-    let record = store.head_of(&path(), POLICY, WhichVersion::Null).await.unwrap();
+    let record = store.head_version(&path(), POLICY, locked.unwrap()).await.unwrap();
     assert_eq!(ObjectLock::of(&record).legal_hold, Some(true));
+    assert!(store.open_null(&path(), POLICY).await.is_ok(), "a refused delete removes nothing");
 }
 
 #[tokio::test]

@@ -271,7 +271,7 @@ impl<'s> Register<'s> {
     }
 
     /// Waits, for about as long as another coordinator needs.
-    async fn pause(&self, attempt: u32) {
+    pub(super) async fn pause(&self, attempt: u32) {
         let longest = PAUSE * (1 << attempt.min(4));
         // Two coordinators have two clocks: that is random enough, and a simulation can repeat it.
         let [.., a, b, c, d, e, f] = self.store.clock.now().to_bytes();
@@ -281,8 +281,7 @@ impl<'s> Register<'s> {
 }
 
 fn has_blocks(version: &Version) -> bool {
-    let layout = version.live().map(|record| &record.layout);
-    matches!(layout, Some(kodiak_storage_api::Layout::Extents(extents)) if !extents.is_empty())
+    version.live().is_some_and(|record| !record.owned_extents().is_empty())
 }
 
 /// The error of a write that may have been accepted: that a node has a newer map does not say that nothing was done.

@@ -6,6 +6,7 @@ use kodiak_storage_api::{Accepted, NodeError, Promise, Stamp, StoredVersion, Tim
 
 use super::rounds::{Promises, unanswered};
 use super::{ATTEMPTS, Draft, Proposal, Register, undecided};
+use crate::store::versions::is_version;
 use crate::store::{StoreError, quorum};
 
 /// What has become of a write.
@@ -134,7 +135,9 @@ impl Register<'_> {
         proposal: &Proposal,
         rows: Result<(), NodeError>,
     ) -> Result<(), StoreError> {
-        if rows == Err(NodeError::NoDirectory) && proposal.version.live().is_some() {
+        // A version record stays: its change is committed, and another coordinator may have listed it meanwhile.
+        if rows == Err(NodeError::NoDirectory) && proposal.version.live().is_some() && !is_version(&self.path)
+        {
             self.withdraw(proposal.stamp.origin).await;
         }
         Ok(rows?)

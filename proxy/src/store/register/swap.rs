@@ -54,8 +54,48 @@ impl Register<'_> {
         decide: &mut impl FnMut(Option<&StoredVersion>) -> Result<Draft, StoreError>,
     ) -> Result<Option<Version>, StoreError> {
         let seen = self.read_by_map(data).await?;
-        let Draft { version, inline, at } = decide(seen.as_ref())?;
-        let seen = seen.map_or(Timestamp::ZERO, |stored| stored.stamp.ballot);
+        let draft = decide(seen.as_ref())?;
+        let swapped = self.swap_from(seen.map(|stored| stored.stamp), draft, attempt).await?;
+        Ok(swapped.map(|proposal| proposal.version))
+    }
+
+    /// One attempt to replace exactly the version `seen`, which a read has returned. `None` means that the draft
+    /// has not taken effect and never will.
+    pub(in crate::store) async fn replace(
+        &self,
+        seen: Option<Stamp>,
+        draft: Draft,
+        attempt: u32,
+    ) -> Result<Option<Stamp>, StoreError> {
+        if self.available {
+            return Err(StoreError::Refused("versioning requires a `strict` storage policy".into()));
+        }
+        match self.swap_from(seen, draft, attempt).await {
+            Err(StoreError::OldMap) => self.renewed().await.map(|_| None),
+            swapped => Ok(swapped?.map(|proposal| proposal.stamp)),
+        }
+    }
+
+    /// Offers a version at the ballot `at` only, and returns whether it was chosen. Several coordinators may offer
+    /// the same version. It cannot overwrite anything that was written after `at`.
+    pub(in crate::store) async fn offer_at(&self, draft: Draft, at: Timestamp) -> Result<bool, StoreError> {
+        let Draft { version, inline, .. } = draft;
+        let proposal = Proposal { version, stamp: Stamp::first(at), inline, expect: None };
+        let round = self.accept(&proposal, &[]).await;
+        if round.chosen() {
+            self.finish(&proposal, &round).await?;
+        }
+        self.learn(&round);
+        Ok(round.chosen())
+    }
+
+    async fn swap_from(
+        &self,
+        seen: Option<Stamp>,
+        Draft { version, inline, at }: Draft,
+        attempt: u32,
+    ) -> Result<Option<Proposal>, StoreError> {
+        let seen = seen.map_or(Timestamp::ZERO, |stamp| stamp.ballot);
         self.store.clock.observe(seen);
         let ballot = self.store.clock.now();
         let single = self.replicas.len() == 1;
@@ -76,7 +116,7 @@ impl Register<'_> {
             inline,
             expect: single.then_some(seen),
         };
-        Ok(self.try_swap(&proposal, attempt).await?.then_some(proposal.version))
+        Ok(self.try_swap(&proposal, attempt).await?.then_some(proposal))
     }
 
     /// Whether it was done; if not, and with [`StoreError::OldMap`], nothing was.

@@ -124,7 +124,7 @@ impl Store {
     async fn has_objects(&self, path: &str) -> Result<bool, StoreError> {
         let Some((account, container)) = path.split_once('/') else { return Ok(false) };
         let first = ListQuery { limit: 1, ..ListQuery::default() };
-        Ok(!self.list_objects(account, container, first).await?.entries.is_empty())
+        Ok(!self.list_stored(account, container, first).await?.entries.is_empty())
     }
 
     async fn delete_closed(&self, path: &str, map: &ShardMap) -> Result<Fence, StoreError> {

@@ -2,21 +2,18 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kodiak_storage_api::{Layout, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Version, VersionId};
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, Timestamp, Version, VersionId};
 
-use super::version_path;
-use super::write::link_to;
-use crate::store::commit::{Change, WRITTEN, written_at};
-use crate::store::register::{Draft, Register};
-use crate::store::{Precondition, Store, StoreError};
+use super::Mode;
+use super::change::{Plan, link_to};
+use super::journal::KeyState;
+use crate::store::commit::{WRITTEN, rewritten, written_at};
+use crate::store::{Bypass, Store, StoreError, refuse_marker_type};
 
 /// S3's `Last-Modified` in microseconds since 1970, stored once the record has been edited.
 pub(crate) const MODIFIED: &str = "x-object-sysmeta-s3-modified";
 /// The same value in the listing entry.
 pub(crate) const LISTED_MODIFIED: &str = "-modified";
-/// How often an edit starts again because another node replaced the key.
-pub(super) const ATTEMPTS: usize = 8;
 
 /// Selects one version of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,9 +41,31 @@ pub(super) fn keep_modified(record: &mut ObjectRecord) {
     }
 }
 
+/// Edits an object that is stored directly under its key. Its timestamp is left to advance, because conditional
+/// deletes and `available` policies go by it.
+fn edit_object(
+    record: &mut ObjectRecord,
+    edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    if record.header(WRITTEN).is_none() {
+        let written = hex::encode(written_at(record).to_bytes());
+        record.headers.push((WRITTEN.into(), written));
+    }
+    keep_modified(record);
+    edit(record)
+}
+
+impl Plan {
+    /// Replaces the metadata of the object under the key.
+    fn object(key: &KeyState, record: &mut ObjectRecord, at: Timestamp) -> Plan {
+        record.timestamp = at;
+        Plan { inline: key.inline.clone(), ..Plan::head(Version::Live(record.clone())) }
+    }
+}
+
 impl Store {
-    /// Edits the headers of one version with a compare-and-set. Its modification time, its place among the versions
-    /// and its expiry do not change. `edit` may run more than once, and also sees delete markers.
+    /// Edits the headers of one version atomically. Its modification time, its place among the versions and its
+    /// expiry do not change. `edit` may run more than once, and also sees delete markers.
     pub(crate) async fn edit_version<F>(
         self: &Arc<Self>,
         path: &ObjectPath,
@@ -59,145 +78,113 @@ impl Store {
     {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            for _ in 0..ATTEMPTS {
-                let version = store.resolve_version(&path, policy, which).await?;
-                let edited = match version {
-                    Some(id) => Some(store.edit_stored_version(&path, policy, id, &mut edit).await?),
-                    None => store.edit_unversioned(&path, policy, &mut edit).await?,
-                };
-                if let Some(record) = edited {
-                    return Ok(Edited { record, version });
-                }
+            if !matches!(which, WhichVersion::Id(_))
+                && store.is_plain(Mode::Replace, &path).await?
+                && let Some(record) =
+                    store.edit_plain(&path, policy, |record| edit_object(record, &mut edit)).await?
+            {
+                return Ok(Edited { record, version: None });
             }
-            Err(StoreError::Overloaded)
+            store.edit_versioned(&path, policy, (which, false), edit).await
         })
         .await
     }
 
-    /// The record of one version, which may be a delete marker. Symlinks are not followed.
-    pub(crate) async fn head_of(
+    /// [`Store::edit_version`] in a versioned bucket. With `needs_id`, an object from before versioning is first
+    /// moved among the versions.
+    pub(in crate::store) async fn edit_versioned(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
-        which: WhichVersion,
-    ) -> Result<ObjectRecord, StoreError> {
-        match self.resolve_version(path, policy, which).await? {
-            Some(id) => self.head_version(path, policy, id).await,
-            None => self.head(path, policy).await,
-        }
-    }
-
-    /// The id of a version in a versioned bucket. An object from before versioning first gets a record among the
-    /// versions, and a link takes its place.
-    pub(in crate::store) async fn version_with_record(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        which: WhichVersion,
-    ) -> Result<VersionId, StoreError> {
-        let _lock = self.locks.lock(self.map().object(path, policy)?.hash).await;
-        for _ in 0..ATTEMPTS {
-            if let Some(id) = self.resolve_version(path, policy, which).await? {
-                return Ok(id);
+        (which, needs_id): (WhichVersion, bool),
+        mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+    ) -> Result<Edited, StoreError> {
+        let mut attempts = self.attempts(path, policy).await?;
+        loop {
+            let key = attempts.read().await?;
+            if needs_id && !matches!(which, WhichVersion::Id(_)) && attempts.keep_null(&key).await? {
+                continue;
             }
-            let held = self.record_at(path, policy).await?;
-            let Some(held) = held.filter(|held| !matches!(held.layout, Layout::Version(_))) else { continue };
-            self.keep_null(path, policy).await?;
-            let id = VersionId(held.timestamp);
-            let linked = async {
-                let mut record = self.head_version(path, policy, id).await?;
-                keep_modified(&mut record);
-                let change =
-                    Change { condition: Precondition::Is(held.timestamp), ..Change::of(path, policy) };
-                self.put(change, link_to(&record, id, held.expires_at)).await
-            };
-            match linked.await {
-                Ok(_) => return Ok(id),
-                // Another node has changed the key.
-                Err(StoreError::NoObject | StoreError::PreconditionFailed) => {}
-                Err(error) => return Err(error),
+            let planned = self.plan_edit(&key, which, &mut edit).await;
+            if let Some(edited) = attempts.commit(&key, planned).await? {
+                return Ok(edited);
             }
         }
-        Err(StoreError::Overloaded)
     }
 
-    /// The id under which a version is stored, or `None` if it is stored directly under its key.
-    async fn resolve_version(
+    /// Moves the current object among the versions, if it has no id.
+    pub(in crate::store) async fn give_id(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
+    ) -> Result<(), StoreError> {
+        let mut attempts = self.attempts(path, policy).await?;
+        loop {
+            let key = attempts.read().await?;
+            if !attempts.keep_null(&key).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn plan_edit(
+        &self,
+        key: &KeyState,
         which: WhichVersion,
-    ) -> Result<Option<VersionId>, StoreError> {
-        if let WhichVersion::Id(id) = which {
-            return Ok(Some(id));
-        }
-        let held = self.record_at(path, policy).await?.filter(|record| !record.expired(self.now()));
-        match (held.map(|record| record.layout), which) {
-            (Some(Layout::Inline | Layout::Extents(_)), _) => Ok(None),
-            (Some(Layout::Version(id)), WhichVersion::Current) => Ok(Some(id)),
-            (None, WhichVersion::Current) => Err(StoreError::NoObject),
-            _ => match self.nulls(path).await {
-                Ok(nulls) => nulls.first().copied().map(Some).ok_or(StoreError::NoObject),
-                // The bucket has never been versioned.
-                Err(StoreError::NoContainer) => Err(StoreError::NoObject),
-                Err(error) => Err(error),
-            },
-        }
-    }
-
-    /// Edits a version's own record and keeps its timestamp. The link to it holds no headers, so it stays valid.
-    pub(in crate::store) async fn edit_stored_version(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
         edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<ObjectRecord, StoreError> {
-        let register = Register::of(self, &version_path(path, id), policy)?;
-        let swapped = register.swap(true, |seen| {
-            let (mut record, inline) = live_copy(seen)?;
-            keep_modified(&mut record);
-            edit(&mut record)?;
-            Ok(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })
-        });
-        swapped.await?.live().cloned().ok_or(StoreError::NoObject)
+    ) -> Result<(Plan, Edited), StoreError> {
+        let Some(id) = self.select(key, which).await? else {
+            let mut record = key.object().cloned().ok_or(StoreError::NoObject)?;
+            edit_object(&mut record, edit)?;
+            return Ok((Plan::object(key, &mut record, self.clock.now()), Edited { record, version: None }));
+        };
+        let old = self.version_record(key, id).await?;
+        let mut record = old.clone();
+        keep_modified(&mut record);
+        edit(&mut record)?;
+        // A link holds no headers, so it stays valid.
+        let mut plan = Plan::default();
+        plan.edit(id, old, &record);
+        Ok((plan, Edited { record, version: Some(id) }))
     }
 
-    /// Edits the object that is stored directly under a key. Returns `None` if a link has replaced it.
-    async fn edit_unversioned(
+    /// [`Store::update_object`] for a key that has been versioned.
+    pub(in crate::store) async fn update_versioned(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
-        edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<Option<ObjectRecord>, StoreError> {
-        let register = Register::of(self, path, policy)?;
-        let mut linked = false;
-        let swapped = register.swap(true, |seen| {
-            let (mut record, inline) = live_copy(seen)?;
-            linked = matches!(record.layout, Layout::Version(_));
-            if linked || record.expired(self.now()) {
-                return Err(StoreError::NoObject);
+        mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+    ) -> Result<ObjectRecord, StoreError> {
+        let mut attempts = self.attempts(path, policy).await?;
+        loop {
+            let key = attempts.read().await?;
+            let planned = self.plan_update(&key, &mut edit).await;
+            if let Some(record) = attempts.commit(&key, planned).await? {
+                return Ok(record);
             }
-            // The timestamp advances here, because conditional deletes and `available` policies go by it.
-            if record.header(WRITTEN).is_none() {
-                let written = hex::encode(written_at(&record).to_bytes());
-                record.headers.push((WRITTEN.into(), written));
-            }
-            keep_modified(&mut record);
-            edit(&mut record)?;
-            Ok(Draft { version: Version::Live(record), inline, at: None })
-        });
-        let swapped = swapped.await;
-        if linked { Ok(None) } else { Ok(swapped?.live().cloned()) }
+        }
     }
-}
 
-/// A copy of a live record and of its inline data.
-pub(super) fn live_copy(seen: Option<&StoredVersion>) -> Result<(ObjectRecord, Vec<Bytes>), StoreError> {
-    let Some(StoredVersion { version: Version::Live(record), inline, .. }) = seen else {
-        return Err(StoreError::NoObject);
-    };
-    let inline = inline.iter().filter(|_| matches!(record.layout, Layout::Inline)).cloned().collect();
-    Ok((record.clone(), inline))
+    async fn plan_update(
+        &self,
+        key: &KeyState,
+        edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
+    ) -> Result<(Plan, ObjectRecord), StoreError> {
+        let mut head = key.current(self.now()).cloned().ok_or(StoreError::NoObject)?;
+        let Some(id) = key.linked() else {
+            rewritten(&mut head, edit)?;
+            return Ok((Plan::object(key, &mut head, self.clock.now()), head));
+        };
+        let old = self.version_record(key, id).await?;
+        self.require_unlocked(&old, Bypass::None)?;
+        let mut record = ObjectRecord { expires_at: head.expires_at, ..old.clone() };
+        edit(&mut record)?;
+        let bucket = self.container_record(key.path.account(), key.path.container()).await?;
+        refuse_marker_type(&bucket, &record.content_type)?;
+        let expires_at = record.expires_at.take();
+        record.timestamp = self.clock.now();
+        let mut plan = Plan::head(link_to(&record, id, record.timestamp, expires_at));
+        plan.edit(id, old, &record);
+        Ok((plan, ObjectRecord { expires_at, ..record }))
+    }
 }

@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{
-    Layout, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Timestamp, Version, VersionId,
-};
+use kodiak_storage_api::{ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Timestamp, VersionId};
 
-use super::{Deletion, Mode, is_delete_marker, parse_version, version_path, versions_prefix};
-use crate::store::commit::Change;
+use super::change::Plan;
+use super::edit::keep_modified;
+use super::journal::KeyState;
+use super::{Deletion, Mode, is_delete_marker, version_path};
 use crate::store::{Bypass, Precondition, Store, StoreError};
 
 /// The most noncurrent versions that a rule can retain.
@@ -49,6 +49,17 @@ pub(super) fn is_dated(record: &ObjectRecord) -> bool {
     record.header(NONCURRENT_SINCE).is_some()
 }
 
+impl Plan {
+    /// Records that a version becomes current again.
+    pub(super) fn note_restore(&mut self, id: VersionId, old: ObjectRecord, at: Timestamp) {
+        let mut record = old.clone();
+        keep_modified(&mut record);
+        record.headers.retain(|(name, _)| name != NONCURRENT_SINCE);
+        note(&mut record, RESTORED, at);
+        self.edit(id, old, &record);
+    }
+}
+
 impl Store {
     /// Deletes the current object if it is `due`. In a versioned bucket a delete marker takes its place.
     pub(crate) async fn expire_current(
@@ -56,31 +67,33 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         mode: Mode,
-        due: impl Fn(&ObjectRecord) -> bool + Send + 'static,
+        due: impl Fn(&ObjectRecord) -> bool + Send + Sync + 'static,
     ) -> Result<Deletion, StoreError> {
+        if self.is_plain(mode, path).await? {
+            let current = self.head(path, policy).await?;
+            require(due(&current))?;
+            self.delete_object(path, policy, Precondition::Is(current.timestamp)).await?;
+            return Ok(Deletion::PLAIN);
+        }
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let held = store.record_at(&path, policy).await?.ok_or(StoreError::NoObject)?;
-            let seen = held.timestamp;
-            let current = store.head_linked(&path, policy, held).await?;
-            require(!current.expired(store.now()) && due(&current))?;
-            if mode == Mode::Keep {
-                store.keep_null(&path, policy).await?;
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                let mut current = key.head.live().cloned().ok_or(StoreError::NoObject)?;
+                require(!current.expired(store.now()))?;
+                if let Some(id) = key.linked() {
+                    current = store.version_record(&key, id).await?;
+                }
+                require(due(&current))?;
+                if mode == Mode::Keep && attempts.keep_null(&key).await? {
+                    continue;
+                }
+                let planned = store.plan_delete(&key, mode).await;
+                if let Some(deletion) = attempts.commit(&key, planned).await? {
+                    return Ok(deletion);
+                }
             }
-            store.clock.observe(seen);
-            let marker = VersionId(store.clock.now());
-            // The key comes before the marker, so that a new object from another node is never hidden.
-            let unchanged = Change { condition: Precondition::Is(seen), ..Change::of(&path, policy) };
-            store.write(unchanged, Version::Deleted(Timestamp::ZERO)).await?;
-            if mode == Mode::Replace {
-                return Ok(Deletion { existed: true, version: None, marker: false });
-            }
-            store.put_marker(&path, policy, marker, mode == Mode::ReplaceNull).await?;
-            if mode == Mode::ReplaceNull {
-                store.remove_nulls(&path, policy, marker.0).await?;
-            }
-            Ok(Deletion { existed: true, version: Some(marker), marker: true })
         })
         .await
     }
@@ -95,20 +108,27 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let seen = store.head_version(&path, policy, id).await?;
-            let marker = is_delete_marker(&seen);
-            let standing = store.noncurrent(&path, policy, id, &seen).await?;
-            let check = |record: &ObjectRecord| {
-                require(record.header(RESTORED) == seen.header(RESTORED) && due(record, standing))?;
-                store.require_unlocked(record, Bypass::None)
-            };
-            store.erase_version(&path, policy, id, check).await?;
-            // Another node may have made the version current meanwhile.
-            if store.record_at(&path, policy).await?.is_some_and(|held| held.layout == Layout::Version(id)) {
-                store.step_back(&path, policy, (id, true), true).await?;
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                let record = store.version_record(&key, id).await?;
+                let (marker, mut plan) = (is_delete_marker(&record), Plan::default());
+                let Some(standing) = store.noncurrent(&key, id, &record).await? else {
+                    store.clock.observe(id.0);
+                    let mut dated = record.clone();
+                    keep_modified(&mut dated);
+                    note(&mut dated, NONCURRENT_SINCE, store.clock.now());
+                    plan.edit(id, record, &dated);
+                    attempts.commit(&key, Ok((plan, ()))).await?;
+                    continue;
+                };
+                require(due(&record, standing))?;
+                store.require_unlocked(&record, Bypass::None)?;
+                plan.erase(id, record);
+                if attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+                    return Ok(Deletion { existed: true, version: Some(id), marker });
+                }
             }
-            Ok(Deletion { existed: true, version: Some(id), marker })
         })
         .await
     }
@@ -122,109 +142,60 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let versions = store.newest_versions(&path).await?;
-            require(matches!(&versions[..], [only] if only.name == version_path(&path, id).object()))?;
-            require(store.record_at(&path, policy).await?.is_none())?;
-            let check = |record: &ObjectRecord| {
-                require(is_delete_marker(record))?;
-                store.require_unlocked(record, Bypass::None)
-            };
-            store.erase_version(&path, policy, id, check).await?;
-            Ok(Deletion { existed: true, version: Some(id), marker: true })
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                require(key.head.live().is_none())?;
+                require(matches!(&store.newest_versions(&key, 2).await?[..], [(only, _)] if *only == id))?;
+                let record = store.version_record(&key, id).await?;
+                require(is_delete_marker(&record))?;
+                store.require_unlocked(&record, Bypass::None)?;
+                let mut plan = Plan::default();
+                plan.erase(id, record);
+                if attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+                    return Ok(Deletion { existed: true, version: Some(id), marker: true });
+                }
+            }
         })
         .await
-    }
-
-    /// Records that a version is about to become current again. The caller holds the key's lock.
-    pub(super) async fn note_restore(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
-    ) -> Result<(), StoreError> {
-        // The time must follow every version so far, whichever node's clock dated it.
-        self.clock.observe(self.last_write(path, policy).await?.map_or(id.0, |last| last.max(id.0)));
-        let now = self.clock.now();
-        let mut edit = |record: &mut ObjectRecord| {
-            record.headers.retain(|(name, _)| name != NONCURRENT_SINCE);
-            note(record, RESTORED, now);
-            Ok(())
-        };
-        self.edit_stored_version(path, policy, id, &mut edit).await.map(drop)
     }
 
     /// Up to `limit` versions of a key that are newer than a time, oldest first.
     async fn versions_after(
         &self,
-        path: &ObjectPath,
+        key: &KeyState,
         after: Timestamp,
         limit: usize,
     ) -> Result<Vec<VersionId>, StoreError> {
-        let start = version_path(path, VersionId(after));
-        let query = ListQuery {
-            prefix: versions_prefix(path.object()),
-            marker: Some(start.object().to_owned()),
-            limit,
-            reverse: true,
-            ..ListQuery::default()
-        };
-        let entries = self.list_objects(start.account(), start.container(), query).await?.entries;
-        Ok(entries.iter().filter_map(|entry| parse_version(entry.name())).map(|(_, id)| id).collect())
+        let marker = Some(version_path(&key.path, VersionId(after)).object().to_owned());
+        let query = ListQuery { marker, limit, reverse: true, ..ListQuery::default() };
+        Ok(self.version_rows(key, query).await?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// The time at which a scan first found the version noncurrent. The first call records it.
-    async fn first_seen_noncurrent(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
-        seen: &ObjectRecord,
-    ) -> Result<Timestamp, StoreError> {
-        if let Some(since) = noted(seen, NONCURRENT_SINCE, id) {
-            return Ok(since);
-        }
-        self.clock.observe(id.0);
-        let now = self.clock.now();
-        let mut edit = |record: &mut ObjectRecord| {
-            require(record.header(RESTORED) == seen.header(RESTORED))?;
-            note(record, NONCURRENT_SINCE, now);
-            Ok(())
-        };
-        self.edit_stored_version(path, policy, id, &mut edit).await?;
-        Ok(now)
-    }
-
-    /// Fails if the version is the current one.
+    /// Fails if the version is the current one. `None` if nothing says since when it is noncurrent.
     async fn noncurrent(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
+        key: &KeyState,
         id: VersionId,
         record: &ObjectRecord,
-    ) -> Result<Noncurrent, StoreError> {
-        let newer = self.versions_after(path, id.0, MAX_RETAINED + 1).await?;
-        let stored = self.newest(path, policy, false).await?.map(|stored| stored.version);
-        let held = stored.as_ref().and_then(Version::live);
-        let unversioned = held.filter(|held| !matches!(held.layout, Layout::Version(_)));
-        let is_current = match held {
-            Some(held) => {
-                held.layout == Layout::Version(id) || unversioned.is_some() && held.timestamp == id.0
+    ) -> Result<Option<Noncurrent>, StoreError> {
+        let newer = self.versions_after(key, id.0, MAX_RETAINED + 1).await?;
+        let is_current = match key.head.live() {
+            Some(_) => {
+                key.linked() == Some(id) || key.object().is_some_and(|object| object.timestamp == id.0)
             }
             None => is_delete_marker(record) && newer.is_empty(),
         };
         require(!is_current)?;
         let restored = noted(record, RESTORED, id);
         let successor = match restored {
-            Some(at) => self.versions_after(path, at, 1).await?.first().copied(),
+            Some(at) => self.versions_after(key, at, 1).await?.first().copied(),
             None => newer.first().copied(),
         };
-        // Without a successor, the last write of the key has displaced it.
-        let since = match successor.map(|id| id.0).or(stored.as_ref().map(Version::timestamp)) {
-            Some(at) => at.max(restored.unwrap_or(id.0)),
-            // The key's tombstone has been reclaimed.
-            None => self.first_seen_noncurrent(path, policy, id, record).await?,
-        };
-        Ok(Noncurrent { since, newer: (newer.len() + usize::from(unversioned.is_some())).saturating_sub(1) })
+        // Without a successor, the last write of the key has displaced it. That tombstone may have been reclaimed.
+        let displaced = || noted(record, NONCURRENT_SINCE, id).or(key.stamp.map(|_| key.time()));
+        let since = successor.map(|id| id.0).or_else(displaced).map(|at| at.max(restored.unwrap_or(id.0)));
+        let newer = (newer.len() + usize::from(key.object().is_some())).saturating_sub(1);
+        Ok(since.map(|since| Noncurrent { since, newer }))
     }
 }

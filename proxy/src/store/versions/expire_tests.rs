@@ -4,7 +4,7 @@ use kodiak_storage_api::{Layout, ObjectPath, ObjectRecord, Timestamp, VersionId}
 use tokio::sync::mpsc;
 
 use super::{Mode, Noncurrent};
-use crate::store::commit::new_record;
+use crate::store::commit::{Change, new_record};
 use crate::store::fixture::{Fixture, POLICY};
 use crate::store::{NewObject, Precondition, SharedStore, Store, StoreError};
 
@@ -78,7 +78,8 @@ async fn without_a_tombstone_noncurrent_days_count_from_the_first_scan() {
     // A version whose key has no record, as after the reclamation of its tombstone.
     let id = VersionId(store.clock.now());
     let record = new_record(NewObject::default(), String::new(), 0, Layout::Inline);
-    store.put_version((&path(), POLICY), id, record, Vec::new(), false).await.unwrap();
+    let change = Change { at: Some(id.0), ..Change::of(&super::version_path(&path(), id), POLICY) };
+    store.put(change, record).await.unwrap();
     let before = store.clock.now();
     let first_scan = since(&store, id).await;
     assert!(first_scan > before);

@@ -3,8 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::Peekable;
 
-use kodiak_storage_api::{Entry, ListQuery, Row, VersionId};
+use kodiak_storage_api::{Entry, ListQuery, Page, Pending, Row, Timestamp, VersionId};
 
+use super::list_pending::restore_entry_time;
 use super::{Versioning, is_marker_row, is_null_row, parse_version, versions_container, versions_prefix};
 use crate::store::{Store, StoreError};
 
@@ -93,32 +94,87 @@ impl Store {
         if query.limit == 0 {
             return Ok(VersionPage::default());
         }
-        // Each of the two lists fills a page by itself, so that the two merged do up to its end. One more
-        // tells whether there is more, and whether a marker at the end is a name's newest.
-        let objects = self.list_objects(account, container, object_query(query)).await?.entries;
-        let mut versions = Vec::new();
-        let mut current = HashMap::new();
-        if versioning != Versioning::Never {
-            let container = versions_container(container);
-            versions = match &query.delimiter {
-                Some(delimiter) if delimiter.contains(in_ids) => {
-                    self.roll_up_versions((account, &container), query, delimiter).await?
+        let (mut query, limit) = (query.clone(), query.limit);
+        let mut entries = Vec::new();
+        loop {
+            let Merged { entries: mut merged, heads, end } =
+                self.merged((account, container), versioning, &query).await?;
+            // One entry beyond the page tells whether there is more.
+            merged.truncate(query.limit + 1);
+            let next = match merged.get(query.limit) {
+                // A pending key is listed to its end below.
+                Some(VersionEntry::Version(last)) if heads.get(&last.row.name) != Some(&Head::Pending) => {
+                    Some((last.row.name.clone(), true))
                 }
-                _ => self.list_objects(account, &container, version_query(query)).await?.entries,
+                last => last.map(|last| last.name().to_owned()).or(end).map(|name| (name, false)),
             };
+            if versioning != Versioning::Never {
+                merged = self.reconcile((account, container), &query, merged, &heads).await?;
+            }
+            entries.append(&mut merged);
+            let truncated = entries.len() > limit;
+            let Some((name, is_cut)) = next.filter(|_| !truncated) else {
+                entries.truncate(limit);
+                return Ok(VersionPage { entries, truncated });
+            };
+            // The page is short, because links or deleted versions took the place of entries.
+            let at = match entries.last().filter(|last| is_cut && last.name() == name) {
+                Some(VersionEntry::Version(last)) => last.id.map_or(VersionMarker::Null, VersionMarker::Id),
+                _ => VersionMarker::Name,
+            };
+            query.marker = Some((name, at));
+            query.limit = limit - entries.len();
         }
-        if let Some((name, VersionMarker::Id(_))) = query.marker.as_ref().filter(|_| !query.reverse) {
+    }
+
+    /// Merges a page of the container's own entries with one of its versions. Each fills a page by itself.
+    async fn merged(
+        &self,
+        (account, container): (&str, &str),
+        versioning: Versioning,
+        query: &VersionQuery,
+    ) -> Result<Merged, StoreError> {
+        // The heads come first, so the versions include every change that they show.
+        let Page { entries: mut objects, truncated } =
+            self.list_stored(account, container, object_query(query)).await?;
+        let end = objects.last().filter(|_| truncated).map(|last| last.name().to_owned());
+        let mut heads = HashMap::new();
+        if let Some((name, VersionMarker::Id(_) | VersionMarker::Null)) = &query.marker
+            && !query.reverse
+        {
             // The page goes on within a name, whose own row comes before.
             let only = ListQuery { prefix: name.clone(), limit: 1, ..ListQuery::default() };
-            let first = self.list_objects(account, container, only).await?.entries;
-            current.extend(first.iter().filter(|entry| entry.name() == name).filter_map(named));
+            let first = self.list_stored(account, container, only).await?.entries;
+            heads.extend(first.iter().filter(|entry| entry.name() == name).filter_map(named));
         }
-        current.extend(objects.iter().filter_map(named));
+        heads.extend(objects.iter().filter_map(named));
+        objects.iter_mut().for_each(restore_entry_time);
+        let versions = match &query.delimiter {
+            _ if versioning == Versioning::Never => Vec::new(),
+            Some(delimiter) if delimiter.contains(in_ids) => {
+                match self.roll_up_versions((account, &versions_container(container)), query, delimiter).await
+                {
+                    Err(StoreError::NoContainer) => Vec::new(),
+                    rolled => rolled?,
+                }
+            }
+            _ => self.list_version_entries(account, container, version_query(query)).await?,
+        };
+        // A key whose change is pending needs an entry, also where its own is not on this page.
+        let continued = query
+            .marker
+            .as_ref()
+            .filter(|(name, _)| !query.reverse && heads.get(name) == Some(&Head::Pending));
         let mut entries = merge(objects, versions, query.reverse);
-        mark_latest(&mut entries, &current, query);
-        let truncated = entries.len() > query.limit;
-        entries.truncate(query.limit);
-        Ok(VersionPage { entries, truncated })
+        if let Some((name, _)) = continued {
+            let row = Row::tombstone(name.clone(), Timestamp::ZERO);
+            entries.splice(..0, own_entry(Entry::Row(row)));
+        }
+        mark_latest(&mut entries, &heads, query);
+        if let Some(end) = end.as_deref() {
+            entries.retain(|entry| if query.reverse { entry.name() >= end } else { entry.name() <= end });
+        }
+        Ok(Merged { entries, heads, end })
     }
 }
 
@@ -163,10 +219,26 @@ fn in_ids(character: char) -> bool {
     character.is_ascii_digit() || character == '.'
 }
 
-/// A name and the version that it links to.
-fn named(entry: &Entry) -> Option<(String, Option<VersionId>)> {
+struct Merged {
+    entries: Vec<VersionEntry>,
+    heads: HashMap<String, Head>,
+    /// The last name that was looked at, if more follow.
+    end: Option<String>,
+}
+
+/// What a container's own listing entry says of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Head {
+    /// It links to this version, or is an object without an id.
+    Current(Option<VersionId>),
+    /// A change is under way.
+    Pending,
+}
+
+fn named(entry: &Entry) -> Option<(String, Head)> {
     match entry {
-        Entry::Row(row) => Some((row.name.clone(), row.version())),
+        Entry::Row(row) if Pending::of(&row.extra).is_some() => Some((row.name.clone(), Head::Pending)),
+        Entry::Row(row) => Some((row.name.clone(), Head::Current(row.version()))),
         Entry::Prefix(_) => None,
     }
 }
@@ -188,7 +260,7 @@ fn object_query(query: &VersionQuery) -> ListQuery {
     }
 }
 
-fn version_query(query: &VersionQuery) -> ListQuery {
+pub(super) fn version_query(query: &VersionQuery) -> ListQuery {
     let marker = query.marker.as_ref().map(|(name, at)| {
         let prefix = versions_prefix(name);
         match at {
@@ -239,7 +311,7 @@ fn next_of_name(
 ) -> Option<VersionEntry> {
     match (objects.peek(), versions.peek()) {
         (Some(VersionEntry::Version(own)), Some(VersionEntry::Version(version))) => {
-            // A write that came no further than this has kept what is still current.
+            // The object is being moved among the versions.
             if version.id.is_some_and(|id| version.null && id.0 == own.row.timestamp) {
                 versions.next();
                 return None;
@@ -255,7 +327,7 @@ fn next_of_name(
 }
 
 /// An entry of the container itself; links are no versions.
-fn own_entry(entry: Entry) -> Option<VersionEntry> {
+pub(super) fn own_entry(entry: Entry) -> Option<VersionEntry> {
     match entry {
         Entry::Prefix(prefix) => Some(VersionEntry::Prefix(prefix)),
         Entry::Row(row) if row.version().is_some() => None,
@@ -269,7 +341,7 @@ fn own_entry(entry: Entry) -> Option<VersionEntry> {
     }
 }
 
-fn version_entry(entry: Entry) -> Option<VersionEntry> {
+pub(super) fn version_entry(entry: Entry) -> Option<VersionEntry> {
     let mut row = match entry {
         Entry::Prefix(prefix) => {
             return Some(VersionEntry::Prefix(prefix.strip_prefix('\0').unwrap_or(&prefix).to_owned()));
@@ -283,11 +355,7 @@ fn version_entry(entry: Entry) -> Option<VersionEntry> {
 }
 
 /// Says of each version whether it is the latest. `current`: what the container has at the names.
-fn mark_latest(
-    entries: &mut [VersionEntry],
-    current: &HashMap<String, Option<VersionId>>,
-    query: &VersionQuery,
-) {
+fn mark_latest(entries: &mut [VersionEntry], current: &HashMap<String, Head>, query: &VersionQuery) {
     // Names of which a newer version was listed before.
     let mut seen: HashSet<String> = HashSet::new();
     if let Some((name, VersionMarker::Id(_))) = query.marker.as_ref().filter(|_| !query.reverse) {
@@ -297,7 +365,7 @@ fn mark_latest(
         let VersionEntry::Version(version) = entry else { return };
         let first = seen.insert(version.row.name.clone());
         version.latest = match current.get(&version.row.name) {
-            Some(held) => *held == version.id,
+            Some(held) => *held == Head::Current(version.id),
             None => version.marker && first,
         };
     };
@@ -312,7 +380,6 @@ fn mark_latest(
 mod tests {
     use super::super::NULL;
     use super::*;
-    use kodiak_storage_api::Timestamp;
 
     fn id(at: u64) -> VersionId {
         VersionId(Timestamp::from_micros(at, 0))

@@ -1,31 +1,26 @@
 //! Versions of objects.
 //!
-//! **Where they are.** A container that keeps versions has a second one, which nobody can name:
-//! `NUL versions NUL container` in the same account. A version is an object of it, named `NUL object NUL
-//! inverted-id`, so that a name's newest version comes first; no such name is ever used twice. The name
-//! itself holds a *link* ([`Layout::Version`]) to the version that is current, or an object as in every
-//! other container: its version without an id, `null`. A delete marker is a version without bytes.
+//! A container that keeps versions has a hidden one, `NUL versions NUL container`. A version is an object in it, named
+//! `NUL key NUL inverted-id`, so the newest version of a key comes first. A delete marker is a version without bytes.
 //!
-//! **What is on stable storage when.** A write stores the version, then the link; it is answered when
-//! both are. A crash between them leaves the name as it was, and a version that nobody was told of. A
-//! deletion stores its marker and then removes the link. The removal of the current version moves or
-//! removes the link first. So a link never names a version that is not there, and nothing that was
-//! acknowledged depends on a step that comes later. All steps of a name's change are made under its lock.
-//!
-//! **Objects from before.** When a link is to replace an object without an id, the object gets a second
-//! record among the versions first, at its own time, with the same extents. That the link replaces the
-//! first record then queues these extents for deletion, as always; the worker asks
-//! [`Store::without_kept`] whether a version names them. To ask when they are to be deleted, and not to
-//! note it when they are replaced, is right too when a lost index is made anew from volumes that no
-//! longer hold every record between the two.
+//! The record under the key itself is its *head*: a link ([`Layout::Version`]) to the current version, an object
+//! without an id (`null`), or a tombstone. One compare-and-set of the head commits every change to the key or its
+//! versions. `journal` has the format, `change` the protocol, and `docs/design/versioning.md` the argument.
 
+mod change;
+#[cfg(test)]
+mod change_tests;
 mod containers;
 mod edit;
 mod expire;
 #[cfg(test)]
 mod expire_tests;
+mod fold;
+mod journal;
 mod legacy;
 mod list;
+mod list_pending;
+mod mixed;
 mod read;
 mod remove;
 mod write;
@@ -34,13 +29,12 @@ use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Row, VersionId};
 
 pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
 pub(crate) use expire::{MAX_RETAINED, Noncurrent};
+pub(super) use journal::{KeyState, is_versioned_head};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};
 pub use remove::Deletion;
 pub(crate) use remove::Removal;
 
-#[cfg(doc)]
-use super::Store;
 use super::object_lock::has_object_lock;
 #[cfg(doc)]
 use kodiak_storage_api::Layout;
@@ -148,6 +142,11 @@ pub(super) fn object_of(path: &ObjectPath) -> ObjectPath {
         Some((container, (object, _))) => ObjectPath::new(path.account(), container, object),
         None => path.clone(),
     }
+}
+
+/// Whether a path is that of a version record.
+pub(super) fn is_version(path: &ObjectPath) -> bool {
+    path.container().starts_with(&versions_container(""))
 }
 
 /// Where a version of an object is.

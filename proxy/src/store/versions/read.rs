@@ -1,11 +1,35 @@
-//! Reading versions.
+//! Reading versions. A read starts at the key's head, whose journal record overrides the version records.
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{Layout, ObjectPath, ObjectRecord, PolicyIndex, Timestamp, Version, VersionId};
+use bytes::Bytes;
+use kodiak_storage_api::{
+    Entry, Layout, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Row, StoredVersion, Timestamp, Version,
+    VersionId,
+};
 
-use super::version_path;
+use super::journal::{KeyState, Step};
+use super::{
+    WhichVersion, is_marker_row, is_null_row, parse_version, version_path, versions_container,
+    versions_prefix,
+};
+use crate::store::register::Register;
 use crate::store::{OpenObject, Store, StoreError};
+
+/// Times a read starts again because the version that it had selected was changed or deleted.
+const ATTEMPTS: usize = 32;
+/// Versions that are listed at once.
+const PAGE: usize = 1000;
+
+/// One version of a key.
+pub(in crate::store) struct Found {
+    pub(in crate::store) record: ObjectRecord,
+    inline: Option<Bytes>,
+    /// `None` for an object that is stored directly under its key.
+    id: Option<VersionId>,
+    /// Whether the version record was written after the head that led to it.
+    is_newer: bool,
+}
 
 impl Store {
     /// A version of an object, ready to be read; delete markers too.
@@ -15,12 +39,8 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<OpenObject, StoreError> {
-        let of = version_path(path, id);
-        let stored = self.newest(&of, policy, true).await?;
-        let (record, inline) = self.visible(stored)?;
-        let mut object = self.opened(path, policy, record, inline);
-        object.version = Some(id);
-        Ok(object)
+        let key = self.read_key(path, policy, true).await?;
+        self.open_found(key, WhichVersion::Id(id)).await
     }
 
     /// A version's record.
@@ -30,8 +50,18 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<ObjectRecord, StoreError> {
-        let of = version_path(path, id);
-        self.visible(self.newest(&of, policy, false).await?).map(|(record, _)| record)
+        self.head_of(path, policy, WhichVersion::Id(id)).await
+    }
+
+    /// The record of one version, which may be a delete marker. Symlinks are not followed.
+    pub(crate) async fn head_of(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        which: WhichVersion,
+    ) -> Result<ObjectRecord, StoreError> {
+        let key = self.read_key(path, policy, false).await?;
+        Ok(self.find(key, which, false).await?.record)
     }
 
     /// When a version was last written or deleted, if it ever was.
@@ -41,7 +71,12 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<Option<Timestamp>, StoreError> {
-        self.last_write(&version_path(path, id), policy).await
+        let key = self.read_key(path, policy, false).await?;
+        match key.steps.iter().find(|step| step.id() == id) {
+            Some(Step::Add(_, record) | Step::Edit(_, record)) => Ok(Some(record.timestamp)),
+            Some(Step::Erase(_)) => Ok(key.stamp.map(|stamp| stamp.origin)),
+            None => self.last_write(&version_path(path, id), policy).await,
+        }
     }
 
     /// The version without an id, current or not.
@@ -50,12 +85,8 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
-        match self.open_null(path, policy).await {
-            Err(StoreError::NoObject) => {}
-            opened => return opened,
-        }
-        let id = self.nulls(path).await?.into_iter().next().ok_or(StoreError::NoObject)?;
-        self.open_version(path, policy, id).await
+        let key = self.read_key(path, policy, true).await?;
+        self.open_found(key, WhichVersion::Null).await
     }
 
     /// The object itself if it has no id; [`StoreError::NoObject`] if a version is current.
@@ -64,76 +95,208 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
-        let stored = self.newest(path, policy, true).await?;
-        match self.visible(stored)? {
-            (record, _) if matches!(record.layout, Layout::Version(_)) => Err(StoreError::NoObject),
-            (record, inline) => Ok(self.opened(path, policy, record, inline)),
-        }
+        let key = self.read_key(path, policy, true).await?;
+        key.object().ok_or(StoreError::NoObject)?;
+        self.open_found(key, WhichVersion::Current).await
     }
 
-    /// Opens the version that a link names.
-    pub(in crate::store) async fn open_linked(
+    /// The marker that hides an object: its newest version if that is one.
+    pub async fn hiding_marker(&self, path: &ObjectPath) -> Result<Option<(VersionId, Row)>, StoreError> {
+        let policy = self.container_record(path.account(), path.container()).await?.policy;
+        let key = self.read_key(path, policy, false).await?;
+        Ok(self.newest_versions(&key, 1).await?.pop().filter(|(_, row)| is_marker_row(row)))
+    }
+
+    pub(in crate::store) async fn open_found(
         self: &Arc<Self>,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        mut link: ObjectRecord,
+        key: KeyState,
+        which: WhichVersion,
     ) -> Result<OpenObject, StoreError> {
-        while let Layout::Version(id) = link.layout {
-            match self.open_version(path, policy, id).await {
-                Ok(mut object) => {
-                    object.record.expires_at = link.expires_at;
-                    return Ok(object);
+        let (path, policy) = (key.path.clone(), key.policy);
+        let found = self.find(key, which, true).await?;
+        let mut object = self.opened(&path, policy, found.record, found.inline);
+        object.version = found.id;
+        Ok(object)
+    }
+
+    /// Reads one version atomically with selecting it. With `data`, `key` must have its inline bytes.
+    pub(in crate::store) async fn find(
+        &self,
+        mut key: KeyState,
+        which: WhichVersion,
+        data: bool,
+    ) -> Result<Found, StoreError> {
+        self.fold_abandoned(&key).await;
+        if let WhichVersion::Id(id) = which {
+            return self.read_version(&key, id, data).await?.ok_or(StoreError::NoObject);
+        }
+        for _ in 0..ATTEMPTS {
+            let found = match self.select(&key, which).await {
+                Ok(None) => {
+                    let (record, inline) = self.visible(key.into_stored())?;
+                    return Ok(Found { record, inline, id: None, is_newer: false });
                 }
-                Err(StoreError::NoObject) => link = self.relinked(path, policy, id).await?,
+                Ok(Some(id)) => self.read_version(&key, id, data).await?,
+                Err(StoreError::NoObject) if which == WhichVersion::Null => None,
                 Err(error) => return Err(error),
+            };
+            if found.as_ref().is_none_or(|found| found.is_newer) {
+                let again = self.read_key(&key.path, key.policy, data).await?;
+                if !again.is(&key) {
+                    key = again;
+                    continue;
+                }
+            }
+            let mut found = found.ok_or(StoreError::NoObject)?;
+            if which == WhichVersion::Current {
+                found.record.expires_at = key.head.live().and_then(|link| link.expires_at);
+            }
+            return Ok(found);
+        }
+        Err(StoreError::Overloaded)
+    }
+
+    /// The id under which a version is stored, or `None` if it is stored directly under its key.
+    pub(super) async fn select(
+        &self,
+        key: &KeyState,
+        which: WhichVersion,
+    ) -> Result<Option<VersionId>, StoreError> {
+        let exists = key.current(self.now()).is_some();
+        match which {
+            WhichVersion::Id(id) => Ok(Some(id)),
+            _ if exists && key.object().is_some() => Ok(None),
+            WhichVersion::Current if exists => Ok(key.linked()),
+            WhichVersion::Current => Err(StoreError::NoObject),
+            WhichVersion::Null => {
+                self.nulls(key).await?.first().copied().map(Some).ok_or(StoreError::NoObject)
             }
         }
-        self.open_null(path, policy).await
     }
 
-    /// The record of the version that a link names.
-    pub(in crate::store) async fn head_linked(
+    async fn read_version(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        mut link: ObjectRecord,
+        key: &KeyState,
+        id: VersionId,
+        data: bool,
+    ) -> Result<Option<Found>, StoreError> {
+        let edited = match key.steps.iter().find(|step| step.id() == id) {
+            Some(Step::Erase(_)) => return Ok(None),
+            Some(Step::Add(_, record)) => {
+                let inline = key.inline.first().cloned();
+                return Ok(Some(Found { record: record.clone(), inline, id: Some(id), is_newer: false }));
+            }
+            Some(Step::Edit(_, record)) => Some(record),
+            None => None,
+        };
+        let stored = self.newest(&version_path(&key.path, id), key.policy, data).await?;
+        let Some(StoredVersion { version: Version::Live(record), stamp, inline }) = stored else {
+            return Ok(None);
+        };
+        let is_newer = edited.is_none() && key.stamp.is_none_or(|head| stamp.ballot > head.ballot);
+        let inline = inline.filter(|_| record.layout == Layout::Inline);
+        let record = match edited {
+            Some(edited) => ObjectRecord { layout: record.layout, ..edited.clone() },
+            None => record,
+        };
+        Ok(Some(Found { record, inline, id: Some(id), is_newer }))
+    }
+
+    /// A version's record, for a plan.
+    pub(super) async fn version_record(
+        &self,
+        key: &KeyState,
+        id: VersionId,
     ) -> Result<ObjectRecord, StoreError> {
-        while let Layout::Version(id) = link.layout {
-            match self.head_version(path, policy, id).await {
-                Ok(record) => return Ok(ObjectRecord { expires_at: link.expires_at, ..record }),
-                Err(StoreError::NoObject) => link = self.relinked(path, policy, id).await?,
-                Err(error) => return Err(error),
+        self.read_version(key, id, false).await?.map(|found| found.record).ok_or(StoreError::NoObject)
+    }
+
+    /// The record of a version that is listed. If an interrupted delete has left only the entry, that is removed and
+    /// the client must retry.
+    pub(super) async fn listed_record(
+        &self,
+        key: &KeyState,
+        id: VersionId,
+    ) -> Result<ObjectRecord, StoreError> {
+        if let Some(found) = self.read_version(key, id, false).await? {
+            return Ok(found.record);
+        }
+        Register::of(self, &version_path(&key.path, id), key.policy)?.show().await?;
+        Err(StoreError::Overloaded)
+    }
+
+    /// The newest versions of a key, newest first.
+    pub(super) async fn newest_versions(
+        &self,
+        key: &KeyState,
+        limit: usize,
+    ) -> Result<Vec<(VersionId, Row)>, StoreError> {
+        self.version_rows(key, ListQuery { limit, ..ListQuery::default() }).await
+    }
+
+    /// The versions of an object that had no id when they were current, newest first.
+    pub(super) async fn nulls(&self, key: &KeyState) -> Result<Vec<VersionId>, StoreError> {
+        let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
+        let mut found = Vec::new();
+        loop {
+            let rows = self.version_rows(key, query.clone()).await?;
+            found.extend(rows.iter().filter(|(_, row)| is_null_row(row)).map(|(id, _)| *id));
+            match rows.get(PAGE - 1) {
+                Some((_, last)) => query.marker = Some(last.name.clone()),
+                None => return Ok(found),
             }
         }
-        Ok(link)
     }
 
-    /// What a name holds after the version that it linked to was removed: that was after its link had
-    /// gone, so it is something else or nothing.
-    async fn relinked(
+    /// The listing entries of a key's versions, with its pending steps applied. `query` gives the markers, the
+    /// direction and the limit.
+    pub(super) async fn version_rows(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        gone: VersionId,
-    ) -> Result<ObjectRecord, StoreError> {
-        let stored = self.newest(path, policy, false).await?;
-        let (record, _) = self.visible(stored)?;
-        if record.layout == Layout::Version(gone) {
-            return Err(StoreError::NoObject);
+        key: &KeyState,
+        query: ListQuery,
+    ) -> Result<Vec<(VersionId, Row)>, StoreError> {
+        let prefix = versions_prefix(key.path.object());
+        let wider = ListQuery { prefix, limit: query.limit + key.steps.len(), ..query.clone() };
+        let entries = self.list_version_entries(key.path.account(), key.path.container(), wider).await?;
+        let row = |entry| match entry {
+            Entry::Row(row) => Some((parse_version(&row.name)?.1, row)),
+            Entry::Prefix(_) => None,
+        };
+        let mut rows: Vec<_> = entries.into_iter().filter_map(row).collect();
+        for step in &key.steps {
+            rows.retain(|(id, _)| *id != step.id());
+            let (Step::Add(id, record) | Step::Edit(id, record)) = step else { continue };
+            let row = Version::Live(record.clone()).row(
+                &version_path(&key.path, *id),
+                key.policy,
+                record.timestamp,
+            );
+            let (low, high) = if query.reverse {
+                (&query.end_marker, &query.marker)
+            } else {
+                (&query.marker, &query.end_marker)
+            };
+            if low.as_ref().is_none_or(|low| row.name > *low)
+                && high.as_ref().is_none_or(|high| row.name < *high)
+            {
+                rows.push((*id, row));
+            }
         }
-        Ok(record)
+        rows.sort_by(|(a, _), (b, _)| if query.reverse { a.cmp(b) } else { b.cmp(a) });
+        rows.truncate(query.limit);
+        Ok(rows)
     }
 
-    /// The record at a name, whatever it is.
-    pub(super) async fn record_at(
+    /// A page of the hidden container of a container's versions, which may not exist.
+    pub(super) async fn list_version_entries(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-    ) -> Result<Option<ObjectRecord>, StoreError> {
-        let stored = self.newest(path, policy, false).await?;
-        match stored.map(|stored| stored.version) {
-            Some(Version::Live(record)) => Ok(Some(record)),
-            _ => Ok(None),
+        account: &str,
+        container: &str,
+        query: ListQuery,
+    ) -> Result<Vec<Entry>, StoreError> {
+        match self.list_stored(account, &versions_container(container), query).await {
+            Err(StoreError::NoContainer) => Ok(Vec::new()),
+            page => Ok(page?.entries),
         }
     }
 }

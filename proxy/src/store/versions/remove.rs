@@ -3,25 +3,23 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use kodiak_storage_api::{
-    DataId, Entry, Extent, Layout, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Row, Timestamp, Version,
-    VersionId,
-};
+use kodiak_storage_api::{DataId, Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, Version, VersionId};
 
-use super::edit::{ATTEMPTS, keep_modified};
+use super::change::{Plan, link_to};
+use super::edit::keep_modified;
 use super::expire::is_dated;
+use super::journal::{KeyState, Step};
 use super::{
-    DELETE_MARKER, Mode, NULL, Versioning, is_delete_marker, is_marker_row, is_null_row, parse_version,
-    version_path, versions_container, versions_prefix,
+    DELETE_MARKER, Mode, NULL, Versioning, is_delete_marker, is_marker_row, is_version, object_of,
+    version_path,
 };
-use crate::store::commit::{Change, new_record};
-use crate::store::register::{Draft, Register};
+use crate::store::commit::new_record;
+use crate::store::register::Register;
 use crate::store::{Bypass, NewObject, Precondition, Store, StoreError};
 
 /// MD5 of nothing.
 const EMPTY: &str = "d41d8cd98f00b204e9800998ecf8427e";
-/// Versions that are looked at in one go.
-const PAGE: usize = 1000;
+const NOTHING: Deletion = Deletion { existed: false, version: None, marker: false };
 
 /// What a deletion has done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +40,13 @@ pub(crate) struct Removal {
     pub(crate) bypass: Bypass,
 }
 
+#[derive(Clone, Copy)]
+enum Erase {
+    ById,
+    /// The listed versions without an id, and the object under the key.
+    Nulls,
+}
+
 impl Store {
     /// Deletes an object in the way of its container.
     pub async fn delete_as(
@@ -53,81 +58,110 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         if mode == Mode::Replace {
             return match self.delete_object(path, policy, condition).await {
-                Ok(_) => Ok(Deletion { existed: true, version: None, marker: false }),
-                Err(StoreError::NoObject) => Ok(Deletion { existed: false, version: None, marker: false }),
+                Ok(_) => Ok(Deletion::PLAIN),
+                Err(StoreError::NoObject) => Ok(NOTHING),
                 Err(error) => Err(error),
             };
         }
-        self.make_versions_container(path.account(), path.container(), policy).await?;
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let held = store.record_at(&path, policy).await?;
-            let current = held.as_ref().filter(|record| !record.expired(store.now()));
-            if condition != Precondition::None {
-                let current = current.ok_or(StoreError::NoObject)?;
-                if !condition.holds(Some(current), store.now()) {
-                    return Err(StoreError::PreconditionFailed);
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                if condition != Precondition::None {
+                    let current = key.current(store.now()).ok_or(StoreError::NoObject)?;
+                    if !condition.holds(Some(current), store.now()) {
+                        return Err(StoreError::PreconditionFailed);
+                    }
+                }
+                if mode == Mode::Keep && attempts.keep_null(&key).await? {
+                    continue;
+                }
+                let planned = store.plan_delete(&key, mode).await;
+                if let Some(deletion) = attempts.commit(&key, planned).await? {
+                    return Ok(deletion);
                 }
             }
-            let existed = current.is_some();
-            if mode == Mode::Keep {
-                store.keep_null(&path, policy).await?;
-            }
-            let id = VersionId(store.clock.now());
-            store.put_marker(&path, policy, id, mode == Mode::ReplaceNull).await?;
-            if held.is_some() {
-                store.write(Change::of(&path, policy), Version::Deleted(Timestamp::ZERO)).await?;
-            }
-            if mode == Mode::ReplaceNull {
-                store.remove_nulls(&path, policy, id.0).await?;
-            }
-            Ok(Deletion { existed, version: Some(id), marker: true })
         })
         .await
     }
 
-    /// Deletes what a key holds without leaving a delete marker, unless its current version is locked.
+    /// Plans to leave the key without a current version: behind a delete marker, unless `mode` is `Replace`.
+    pub(super) async fn plan_delete(
+        &self,
+        key: &KeyState,
+        mode: Mode,
+    ) -> Result<(Plan, Deletion), StoreError> {
+        let id = VersionId(self.clock.now());
+        let mut plan = Plan::head(Version::Deleted(id.0));
+        let existed = key.current(self.now()).is_some();
+        if mode == Mode::Replace {
+            return Ok((plan, Deletion { existed, ..NOTHING }));
+        }
+        let mut marker = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
+        if mode == Mode::ReplaceNull {
+            marker.listing.push((NULL.into(), "true".into()));
+            self.erase_nulls(key, &mut plan).await?;
+        }
+        let marker = ObjectRecord { timestamp: id.0, ..new_record(marker, EMPTY.into(), 0, Layout::Inline) };
+        plan.steps.push(Step::Add(id, marker));
+        Ok((plan, Deletion { existed, version: Some(id), marker: true }))
+    }
+
+    /// [`Store::delete_object`] for a key that has been versioned. Returns the head that it removed.
+    pub(in crate::store) async fn remove_head(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        condition: &Precondition,
+    ) -> Result<ObjectRecord, StoreError> {
+        let mut attempts = self.attempts(path, policy).await?;
+        loop {
+            let key = attempts.read().await?;
+            let removed = condition.removable(key.head.live(), self.now())?.clone();
+            let plan = Plan::head(Version::Deleted(self.clock.now()));
+            if let Some(removed) = attempts.commit(&key, Ok((plan, removed))).await? {
+                return Ok(removed);
+            }
+        }
+    }
+
+    /// Leaves a key without a current version and without a delete marker, unless its current version is locked.
+    /// An object from before versioning stays as a noncurrent version.
     pub(crate) async fn unlink(
         self: &Arc<Self>,
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<Deletion, StoreError> {
-        for _ in 0..ATTEMPTS {
-            let held = self.record_at(path, policy).await?.filter(|held| !held.expired(self.now()));
-            let Some(held) = held else {
-                // An interrupted delete may have left its listing entry.
-                Register::of(self, path, policy)?.show().await?;
-                return Err(StoreError::NoObject);
-            };
-            let unchanged = Precondition::Is(held.timestamp);
-            match self.head_linked(path, policy, held).await {
-                Ok(current) => self.require_unlocked(&current, Bypass::None)?,
-                Err(StoreError::NoObject) => {}
-                Err(error) => return Err(error),
+        let (store, path) = (self.clone(), path.clone());
+        self.finish_even_if_dropped(async move {
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                if key.current(store.now()).is_none() {
+                    // An interrupted delete may have left its listing entry.
+                    Register::of(&store, &path, policy)?.show().await?;
+                    return Err(StoreError::NoObject);
+                }
+                if attempts.keep_null(&key).await? {
+                    continue;
+                }
+                let planned = store.plan_unlink(&key).await;
+                if let Some(deletion) = attempts.commit(&key, planned).await? {
+                    return Ok(deletion);
+                }
             }
-            match self.delete_object(path, policy, unchanged).await {
-                Err(StoreError::PreconditionFailed) => {}
-                deleted => return deleted.map(|_| Deletion::PLAIN),
-            }
-        }
-        Err(StoreError::Overloaded)
+        })
+        .await
     }
 
-    pub(super) async fn put_marker(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
-        null: bool,
-    ) -> Result<(), StoreError> {
-        let mut object = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
-        if null {
-            object.listing.push((NULL.into(), "true".into()));
+    async fn plan_unlink(&self, key: &KeyState) -> Result<(Plan, Deletion), StoreError> {
+        match self.version_record(key, key.linked().ok_or(StoreError::NoObject)?).await {
+            Ok(current) => self.require_unlocked(&current, Bypass::None)?,
+            Err(StoreError::NoObject) => {}
+            Err(error) => return Err(error),
         }
-        let record = new_record(object, EMPTY.into(), 0, Layout::Inline);
-        let change = Change { at: Some(id.0), ..Change::of(&version_path(path, id), policy) };
-        self.put(change, record).await.map(drop)
+        self.plan_delete(key, Mode::Replace).await
     }
 
     /// Deletes a version. If it was the current one, nothing is current then, or with `promote` the
@@ -152,8 +186,14 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            store.remove_version(&path, policy, id, removal).await
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                let planned = store.plan_erase(&key, &[id], removal, Erase::ById).await;
+                if let Some(marker) = attempts.commit(&key, planned).await? {
+                    return Ok(Deletion { existed: true, version: Some(id), marker });
+                }
+            }
         })
         .await
     }
@@ -176,144 +216,102 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let mut gone = Deletion { existed: false, version: None, marker: false };
-            if let Some(record) = store.record_at(&path, policy).await?
-                && !matches!(record.layout, Layout::Version(_))
-            {
-                gone.existed = !record.expired(store.now());
-                store.step_back(&path, policy, (VersionId(record.timestamp), true), true).await?;
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                let (nulls, object) = (store.nulls(&key).await?, key.object());
+                let planned = match (&nulls[..], object) {
+                    ([], None) => Err(StoreError::NoObject),
+                    _ => {
+                        store.plan_erase(&key, &nulls, Removal { promote: true, bypass }, Erase::Nulls).await
+                    }
+                };
+                let visible = object.is_some_and(|object| !object.expired(store.now()));
+                match attempts.commit(&key, planned).await {
+                    Ok(None) => {}
+                    Ok(Some(marker)) => {
+                        let existed = visible || !nulls.is_empty();
+                        return Ok(Deletion { existed, version: None, marker: marker && !visible });
+                    }
+                    Err(StoreError::NoObject) => return Ok(NOTHING),
+                    Err(error) => return Err(error),
+                }
             }
-            for id in store.nulls(&path).await? {
-                let removed =
-                    store.remove_version(&path, policy, id, Removal { promote: true, bypass }).await?;
-                gone.marker |= !gone.existed && removed.marker;
-                gone.existed = true;
-            }
-            Ok(gone)
         })
         .await
     }
 
-    /// The caller holds the name's lock.
-    async fn remove_version(
+    /// Plans to erase versions. Returns whether the first one is a delete marker.
+    async fn plan_erase(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        id: VersionId,
+        key: &KeyState,
+        ids: &[VersionId],
         Removal { promote, bypass }: Removal,
-    ) -> Result<Deletion, StoreError> {
-        let record = self.record_at(&version_path(path, id), policy).await?.ok_or(StoreError::NoObject)?;
-        let marker = is_delete_marker(&record);
-        match self.record_at(path, policy).await?.map(|held| held.layout) {
-            Some(Layout::Version(current)) if current == id => {
-                self.begin_delete(path, policy, id, bypass).await?;
-                self.step_back(path, policy, (id, true), promote).await?;
-            }
-            None if marker && promote && self.newest_versions(path).await?.first().is_some_and(is(id)) => {
-                self.require_unlocked(&record, bypass)?;
-                self.step_back(path, policy, (id, false), promote).await?;
-            }
-            _ => {}
+        what: Erase,
+    ) -> Result<(Plan, bool), StoreError> {
+        let mut plan = Plan::default();
+        for id in ids {
+            let record = match what {
+                Erase::Nulls => self.listed_record(key, *id).await?,
+                // An interrupted write of an earlier release may have left a second record of the current object.
+                Erase::ById if key.object().is_some_and(|object| object.timestamp == id.0) => {
+                    return Err(StoreError::NoObject);
+                }
+                Erase::ById => self.version_record(key, *id).await?,
+            };
+            self.require_unlocked(&record, bypass)?;
+            plan.erase(*id, record);
         }
-        self.erase_version(path, policy, id, |record| self.require_unlocked(record, bypass)).await?;
-        Ok(Deletion { existed: true, version: Some(id), marker })
+        let marker = plan.seen.first().is_some_and(|(_, record)| is_delete_marker(record));
+        let and_object = matches!(what, Erase::Nulls) && key.object().is_some();
+        let was_current = and_object || key.linked().is_some_and(|id| ids.contains(&id));
+        if was_current {
+            plan.head = Some(Version::Deleted(self.clock.now()));
+        }
+        let may_uncover = marker && key.head.live().is_none();
+        if promote && (was_current || may_uncover) {
+            let newest = self.newest_versions(key, ids.len() + 1).await?;
+            let was_hiding = newest.first().is_some_and(|(id, _)| ids.contains(id));
+            let next = newest.iter().find(|(id, _)| !ids.contains(id)).filter(|(_, row)| !is_marker_row(row));
+            if let Some((id, _)) = next.filter(|_| was_current || was_hiding) {
+                self.plan_promotion(key, *id, &mut plan).await?;
+            }
+        }
+        Ok((plan, marker))
     }
 
-    /// Deletes a version's record if `check` allows it, atomically with the check.
-    pub(super) async fn erase_version(
+    pub(super) async fn plan_promotion(
         &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
+        key: &KeyState,
         id: VersionId,
-        check: impl Fn(&ObjectRecord) -> Result<(), StoreError>,
+        plan: &mut Plan,
     ) -> Result<(), StoreError> {
-        let register = Register::of(self, &version_path(path, id), policy)?;
-        let swapped = register.swap(false, |seen| {
-            seen.and_then(|stored| stored.version.live()).map_or(Ok(()), &check)?;
-            Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None })
-        });
-        swapped.await.map(drop)
-    }
-
-    /// Makes what was before a version the current one, in one write: the newest other version with
-    /// `promote` and if it is no marker, else nothing. `held`: there is a record at the name.
-    pub(super) async fn step_back(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        (leaving, held): (VersionId, bool),
-        promote: bool,
-    ) -> Result<(), StoreError> {
-        let newest = if promote { self.newest_versions(path).await? } else { Vec::new() };
-        let next = newest.iter().find(|row| !is(leaving)(row)).filter(|row| !is_marker_row(row));
-        if let Some((_, id)) = next.and_then(|row| parse_version(&row.name)) {
-            let mut record = self.head_version(path, policy, id).await?;
-            if is_dated(&record) {
-                self.note_restore(path, policy, id).await?;
-            }
-            // The listing shows when the version was written, not when it became current again.
-            keep_modified(&mut record);
-            return self.link((path, policy), &record, id, None).await;
+        let mut record = self.listed_record(key, id).await?;
+        self.clock.observe(id.0);
+        let now = self.clock.now();
+        if is_dated(&record) {
+            plan.note_restore(id, record.clone(), now);
         }
-        if held {
-            self.write(Change::of(path, policy), Version::Deleted(Timestamp::ZERO)).await?;
-        }
+        // The listing shows when the version was written, not when it became current again.
+        keep_modified(&mut record);
+        plan.head = Some(link_to(&record, id, now, None));
         Ok(())
     }
 
-    /// The marker that hides an object: its newest version if that is one.
-    pub async fn hiding_marker(&self, path: &ObjectPath) -> Result<Option<(VersionId, Row)>, StoreError> {
-        let newest = self.newest_versions(path).await?.into_iter().next().filter(is_marker_row);
-        Ok(newest.and_then(|row| parse_version(&row.name).map(|(_, id)| id).zip(Some(row))))
-    }
-
-    /// The two newest versions of an object.
-    pub(super) async fn newest_versions(&self, path: &ObjectPath) -> Result<Vec<Row>, StoreError> {
-        let query = ListQuery { prefix: versions_prefix(path.object()), limit: 2, ..ListQuery::default() };
-        let page = self.list_objects(path.account(), &versions_container(path.container()), query).await?;
-        Ok(page.entries.into_iter().filter_map(row).collect())
-    }
-
-    /// The versions of an object that had no id when they were current, newest first.
-    pub(super) async fn nulls(&self, path: &ObjectPath) -> Result<Vec<VersionId>, StoreError> {
-        let container = versions_container(path.container());
-        let mut query =
-            ListQuery { prefix: versions_prefix(path.object()), limit: PAGE, ..ListQuery::default() };
-        let mut found = Vec::new();
-        loop {
-            let page = self.list_objects(path.account(), &container, query.clone()).await?;
-            query.marker = page.entries.last().map(|entry| entry.name().to_owned());
-            let nulls = page.entries.into_iter().filter_map(row).filter(is_null_row);
-            found.extend(nulls.filter_map(|row| parse_version(&row.name).map(|(_, id)| id)));
-            if !page.truncated {
-                return Ok(found);
-            }
-        }
-    }
-
-    /// Deletes the versions without an id that are older than a new one.
-    pub(super) async fn remove_nulls(
-        &self,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        before: Timestamp,
-    ) -> Result<(), StoreError> {
-        for id in self.nulls(path).await?.into_iter().filter(|id| id.0 < before) {
-            match self
-                .erase_version(path, policy, id, |record| self.require_unlocked(record, Bypass::None))
-                .await
-            {
-                // The write began before the bucket had object lock. The locked version stays beside it.
-                Err(error) if error.is_locked() => {}
-                erased => erased?,
+    /// Plans to erase the versions without an id, which a new one replaces.
+    pub(super) async fn erase_nulls(&self, key: &KeyState, plan: &mut Plan) -> Result<(), StoreError> {
+        for id in self.nulls(key).await? {
+            let record = self.listed_record(key, id).await?;
+            // The write began before the bucket had object lock. The locked version stays beside it.
+            if self.require_unlocked(&record, Bypass::None).is_ok() {
+                plan.erase(id, record);
             }
         }
         Ok(())
     }
 
-    /// Of the extents that a record of this name has left behind, those that no other record names: an
-    /// object that has become a version shares its extents with that until it is replaced.
+    /// Of the extents that a record of this name has left behind, those that no other record names. Extents move
+    /// from a key's head to its versions, so the head is read first.
     pub(in crate::store) async fn without_kept(
         &self,
         path: &ObjectPath,
@@ -321,53 +319,39 @@ impl Store {
         mut extents: Vec<Extent>,
     ) -> Result<Vec<Extent>, StoreError> {
         let mut kept: HashSet<DataId> = HashSet::new();
-        let mut keep = |record: Option<ObjectRecord>| {
-            if let Some(Layout::Extents(named)) = record.map(|record| record.layout) {
+        let mut keep = |record: Option<&ObjectRecord>| {
+            if let Some(Layout::Extents(named)) = record.map(|record| &record.layout) {
                 kept.extend(named.iter().map(|extent| extent.data));
             }
         };
+        let object = object_of(path);
         // A replica that was behind leaves behind what the name holds now: the write came at another ballot.
-        let newest = self.newest_of_all(path, policy).await?;
-        keep(newest.and_then(|stored| stored.version.live().cloned()));
-        let object = self.versioned_object(path).await?;
-        if let Some(object) = object.as_ref().filter(|object| *object != path) {
-            keep(self.record_at(object, policy).await?);
-        }
-        for object in object.into_iter() {
-            for id in self.nulls(&object).await? {
-                keep(self.record_at(&version_path(&object, id), policy).await?);
+        let head = self.newest_of_all(&object, policy).await?;
+        keep(head.as_ref().and_then(|stored| stored.version.live()));
+        if self.may_have_versions(path).await? {
+            let nulls = self.nulls(&KeyState::decode(&object, policy, head)?).await?;
+            let records = nulls.into_iter().map(|id| version_path(&object, id));
+            for record in records.chain((*path != object).then(|| path.clone())) {
+                keep(
+                    self.newest(&record, policy, false)
+                        .await?
+                        .as_ref()
+                        .and_then(|stored| stored.version.live()),
+                );
             }
         }
         extents.retain(|extent| !kept.contains(&extent.data));
         Ok(extents)
     }
 
-    /// The object that a name is, or is a version of, if it may have versions.
-    async fn versioned_object(&self, path: &ObjectPath) -> Result<Option<ObjectPath>, StoreError> {
-        if path.account().starts_with('\0') {
-            return Ok(None);
-        }
-        if let Some(container) = path.container().strip_prefix(&versions_container("")) {
-            let object = parse_version(path.object());
-            return Ok(object.map(|(object, _)| ObjectPath::new(path.account(), container, object)));
+    async fn may_have_versions(&self, path: &ObjectPath) -> Result<bool, StoreError> {
+        if path.account().starts_with('\0') || is_version(path) {
+            return Ok(is_version(path));
         }
         match self.container(path.account(), path.container()).await {
-            Ok(info) if Versioning::of(&info.directory) == Versioning::Never => Ok(None),
-            Ok(_) => Ok(Some(path.clone())),
-            Err(StoreError::NoContainer) => Ok(None),
+            Ok(info) => Ok(Versioning::of(&info.directory) != Versioning::Never),
+            Err(StoreError::NoContainer) => Ok(false),
             Err(error) => Err(error),
         }
     }
-}
-
-fn row(entry: Entry) -> Option<Row> {
-    match entry {
-        Entry::Row(row) => Some(row),
-        Entry::Prefix(_) => None,
-    }
-}
-
-/// Whether a row of the versions' container is of this version.
-fn is(id: VersionId) -> impl Fn(&Row) -> bool {
-    move |row| parse_version(&row.name).is_some_and(|(_, found)| found == id)
 }

@@ -1,17 +1,18 @@
-//! Writes that keep versions.
+//! Writes to a container that keeps versions, or has kept some.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version, VersionId,
+    Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, Timestamp, Version, VersionId,
 };
 
-use super::edit::live_copy;
-use super::{Mode, NULL, Written, is_delete_marker, version_path};
-use crate::store::commit::{Change, new_record};
-use crate::store::register::{Draft, Register};
-use crate::store::{Bypass, NewObject, Precondition, Staged, Store, StoreError, refuse_marker_type};
+use super::change::{Plan, link_to};
+use super::journal::{KeyState, Step};
+use super::{Mode, Versioning, Written, is_delete_marker};
+use crate::store::commit::{Change, new_record, written_at};
+use crate::store::upload::Blocks;
+use crate::store::{NewObject, Precondition, Staged, Store, StoreError};
 
 impl Store {
     /// Stores an upload under its name in the way of its container.
@@ -22,31 +23,18 @@ impl Store {
         object: NewObject,
         condition: Precondition,
     ) -> Result<Written, StoreError> {
-        let (path, policy) = (staged.path.clone(), staged.blocks.policy);
-        if mode != Mode::Keep {
-            let record = self.commit(staged, object, condition).await?;
-            self.replaced(mode, &path, policy, &record).await?;
-            return Ok(Written { record, version: None });
+        if self.is_plain(mode, &staged.path).await? {
+            return Ok(Written { record: self.commit(staged, object, condition).await?, version: None });
         }
-        let mut record = staged.record(object);
-        self.lock_new_version(&path, &mut record).await?;
-        self.make_versions_container(path.account(), path.container(), policy).await?;
-        let store = self.clone();
-        self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            store.check(&Change { condition, ..Change::of(&path, policy) }).await?;
-            store.keep_null(&path, policy).await?;
-            // As in a plain commit: from here on the record may be stored, so the blocks stay.
-            staged.blocks.hand_over()?;
-            let inline = std::mem::take(&mut staged.inline);
-            let id = VersionId(store.clock.now());
-            store.put_version((&path, policy), id, record, inline, true).await
-        })
-        .await
+        let given = object.timestamp.filter(|_| mode != Mode::Keep);
+        let record = staged.record(object);
+        let inline = std::mem::take(&mut staged.inline);
+        let change = Change { inline, given, condition, ..Change::of(&staged.path, staged.blocks.policy) };
+        Box::pin(self.write_versioned(mode, change, record, Some(staged.blocks))).await
     }
 
-    /// Makes an object of other records' extents, at the given time (see [`Store::assemble`]). A version
-    /// that is older than what the name holds by then does not become the current one.
+    /// Makes an object of other records' extents, at the given time (see [`Store::assemble`]). Fails with
+    /// [`StoreError::Conflict`] if the key has changed at that time or later.
     pub async fn assemble_as(
         self: &Arc<Self>,
         mode: Mode,
@@ -55,169 +43,139 @@ impl Store {
         (object, at): (NewObject, Timestamp),
         condition: Precondition,
     ) -> Result<Written, StoreError> {
-        if mode != Mode::Keep {
+        if self.is_plain(mode, &path).await? {
             let object = NewObject { timestamp: Some(at), ..object };
-            let record = self.assemble(path.clone(), policy, extents, object, condition).await?;
-            self.replaced(mode, &path, policy, &record).await?;
+            let record = self.assemble(path, policy, extents, object, condition).await?;
             return Ok(Written { record, version: None });
         }
         let size = object.content_length(&extents);
         let etag = object.etag.clone().unwrap_or_default();
-        let mut record = new_record(object, etag, size, Layout::Extents(extents));
-        self.lock_new_version(&path, &mut record).await?;
-        self.make_versions_container(path.account(), path.container(), policy).await?;
-        let store = self.clone();
-        self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            store.check(&Change { condition, ..Change::of(&path, policy) }).await?;
-            let current = store.last_write(&path, policy).await?.is_none_or(|last| last < at);
-            if current {
-                store.keep_null(&path, policy).await?;
-            }
-            store.put_version((&path, policy), VersionId(at), record, Vec::new(), current).await
-        })
-        .await
+        let record = new_record(object, etag, size, Layout::Extents(extents));
+        let change = Change { given: Some(at), condition, ..Change::of(&path, policy) };
+        self.write_versioned(mode, change, record, None).await
     }
 
-    /// Makes a version that is there the current one.
+    /// Makes a version that is there the current one. It keeps its id, and so its place in listings.
     pub async fn restore(
         self: &Arc<Self>,
         path: &ObjectPath,
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<Written, StoreError> {
+        self.restore_if(path, policy, id, |_| true).await
+    }
+
+    /// Finishes a write that a node without journal records left between the version and the link. Fails with
+    /// [`StoreError::PreconditionFailed`] if the key has changed since the version was written.
+    pub(crate) async fn link_interrupted(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+    ) -> Result<Written, StoreError> {
+        self.restore_if(path, policy, id, move |key| key.head.live().map_or(key.time(), written_at) < id.0)
+            .await
+    }
+
+    async fn restore_if(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+        condition: impl Fn(&KeyState) -> bool + Send + 'static,
+    ) -> Result<Written, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let _lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
-            let record = store.head_version(&path, policy, id).await?;
-            if is_delete_marker(&record) {
-                return Err(StoreError::NoObject);
+            let mut attempts = store.attempts(&path, policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                if !condition(&key) {
+                    return Err(StoreError::PreconditionFailed);
+                }
+                let planned = store.plan_restore(&key, id).await;
+                if planned.is_ok() && attempts.keep_null(&key).await? {
+                    continue;
+                }
+                if let Some(record) = attempts.commit(&key, planned).await? {
+                    return Ok(Written { record, version: Some(id) });
+                }
             }
-            store.keep_null(&path, policy).await?;
-            store.note_restore(&path, policy, id).await?;
-            store.link((&path, policy), &record, id, None).await?;
-            Ok(Written { record, version: Some(id) })
         })
         .await
     }
 
-    /// What a write of a version without an id leaves of those before it: nothing, if S3 wrote it.
-    async fn replaced(
+    async fn plan_restore(&self, key: &KeyState, id: VersionId) -> Result<(Plan, ObjectRecord), StoreError> {
+        let record = self.version_record(key, id).await?;
+        if is_delete_marker(&record) {
+            return Err(StoreError::NoObject);
+        }
+        self.clock.observe(id.0);
+        let now = self.clock.now();
+        let mut plan = Plan::head(link_to(&record, id, now, None));
+        plan.note_restore(id, record.clone(), now);
+        Ok((plan, record))
+    }
+
+    /// Whether a change needs no journal, because the container has never had versions.
+    pub(super) async fn is_plain(&self, mode: Mode, path: &ObjectPath) -> Result<bool, StoreError> {
+        if mode != Mode::Replace {
+            return Ok(false);
+        }
+        let container = self.container_record(path.account(), path.container()).await?;
+        Ok(Versioning::of(&container) == Versioning::Never)
+    }
+
+    async fn write_versioned(
         self: &Arc<Self>,
         mode: Mode,
-        path: &ObjectPath,
-        policy: PolicyIndex,
-        by: &ObjectRecord,
-    ) -> Result<(), StoreError> {
-        match mode {
-            Mode::ReplaceNull => self.remove_nulls(path, policy, by.timestamp).await,
-            Mode::Replace | Mode::Keep => Ok(()),
+        change: Change,
+        mut record: ObjectRecord,
+        mut blocks: Option<Blocks>,
+    ) -> Result<Written, StoreError> {
+        if mode == Mode::Keep {
+            self.lock_new_version(&change.path, &mut record).await?;
         }
+        let store = self.clone();
+        self.finish_even_if_dropped(async move {
+            let mut attempts = store.attempts(&change.path, change.policy).await?;
+            loop {
+                let key = attempts.read().await?;
+                change.holds(key.stamp.map(|_| &key.head), store.now())?;
+                if mode == Mode::Keep && attempts.keep_null(&key).await? {
+                    continue;
+                }
+                record.timestamp = change.given.unwrap_or_else(|| store.clock.now());
+                store.clock.observe(record.timestamp);
+                let planned = store.plan_write(&key, mode, record.clone(), change.inline.clone()).await;
+                // From here on the record may be stored, so the blocks stay.
+                blocks.as_mut().map(Blocks::hand_over).transpose()?;
+                if let Some(written) = attempts.commit(&key, planned).await? {
+                    return Ok(written);
+                }
+            }
+        })
+        .await
     }
 
-    /// Writes a version and, with `current`, the link to it. The caller holds the name's lock.
-    pub(super) async fn put_version(
+    async fn plan_write(
         &self,
-        (path, policy): (&ObjectPath, PolicyIndex),
-        id: VersionId,
+        key: &KeyState,
+        mode: Mode,
         mut record: ObjectRecord,
         inline: Vec<Bytes>,
-        current: bool,
-    ) -> Result<Written, StoreError> {
-        // A version stays until it is deleted; what ends is that it is current.
-        let ends = record.expires_at.take();
-        let of = version_path(path, id);
-        let change = Change { inline, at: Some(id.0), ..Change::of(&of, policy) };
-        let record = self.put(change, record).await?;
-        if current {
-            match self.link((path, policy), &record, id, ends).await {
-                // The container is gone: its versions go too.
-                Err(StoreError::NoContainer) => {
-                    self.write(Change::of(&of, policy), Version::Deleted(Timestamp::ZERO)).await?;
-                    return Err(StoreError::NoContainer);
-                }
-                linked => linked?,
+    ) -> Result<(Plan, Written), StoreError> {
+        if mode != Mode::Keep {
+            let mut plan = Plan { inline, ..Plan::head(Version::Live(record.clone())) };
+            if mode == Mode::ReplaceNull {
+                self.erase_nulls(key, &mut plan).await?;
             }
+            return Ok((plan, Written { record, version: None }));
         }
-        Ok(Written { record, version: Some(id) })
-    }
-
-    /// Makes a name link to a version. The caller holds the name's lock.
-    pub(super) async fn link(
-        &self,
-        (path, policy): (&ObjectPath, PolicyIndex),
-        version: &ObjectRecord,
-        id: VersionId,
-        expires_at: Option<u64>,
-    ) -> Result<(), StoreError> {
-        self.put(Change::of(path, policy), link_to(version, id, expires_at)).await.map(drop)
-    }
-
-    /// Gives the object at a name a record among the versions, if it has none. The caller holds the
-    /// name's lock.
-    pub(super) async fn keep_null(&self, path: &ObjectPath, policy: PolicyIndex) -> Result<(), StoreError> {
-        let stored = self.newest(path, policy, true).await?;
-        let Some(StoredVersion { version: Version::Live(mut record), inline, .. }) = stored else {
-            return Ok(());
-        };
-        // Whatever is written next is to be newer.
-        self.clock.observe(record.timestamp);
-        if matches!(record.layout, Layout::Version(_)) || record.expired(self.now()) {
-            return Ok(());
-        }
-        record.expires_at = None;
-        record.listing.push((NULL.into(), "true".into()));
-        let at = record.timestamp;
-        let of = version_path(path, VersionId(at));
-        let change = Change { inline: inline.into_iter().collect(), at: Some(at), ..Change::of(&of, policy) };
-        match self.put(change, record).await {
-            // It has one since an earlier write, which came no further.
-            Ok(_) | Err(StoreError::Conflict(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Changes the metadata of the version that a link names, and what the link shows of it. The caller
-    /// holds the name's lock.
-    pub(in crate::store) async fn update_version<F>(
-        &self,
-        (path, policy): (&ObjectPath, PolicyIndex),
-        link: &ObjectRecord,
-        id: VersionId,
-        mut edit: F,
-    ) -> Result<ObjectRecord, StoreError>
-    where
-        F: FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    {
-        let register = Register::of(self, &version_path(path, id), policy)?;
-        let bucket = self.container_record(path.account(), path.container()).await?;
-        let mut ends = None;
-        // A compare-and-set, so that an edit on another node is not overwritten.
-        let swapped = register.swap(true, |seen| {
-            let (mut record, inline) = live_copy(seen)?;
-            self.require_unlocked(&record, Bypass::None)?;
-            record.expires_at = link.expires_at;
-            edit(&mut record)?;
-            refuse_marker_type(&bucket, &record.content_type)?;
-            ends = record.expires_at.take();
-            Ok(Draft { version: Version::Live(record), inline, at: None })
-        });
-        let record = swapped.await?.live().cloned().ok_or(StoreError::NoObject)?;
-        self.link((path, policy), &record, id, ends).await?;
-        Ok(ObjectRecord { expires_at: ends, ..record })
-    }
-}
-
-/// The record that makes a version the current one.
-pub(super) fn link_to(version: &ObjectRecord, id: VersionId, expires_at: Option<u64>) -> ObjectRecord {
-    ObjectRecord {
-        timestamp: Timestamp::ZERO,
-        size: version.size,
-        etag: version.etag.clone(),
-        content_type: version.content_type.clone(),
-        headers: Vec::new(),
-        listing: version.listing.iter().filter(|(name, _)| name != NULL).cloned().collect(),
-        expires_at,
-        layout: Layout::Version(id),
+        // A version stays until it is deleted. Only its link expires.
+        let expires_at = record.expires_at.take();
+        let id = VersionId(record.timestamp);
+        let mut plan = Plan { inline, ..Plan::head(link_to(&record, id, id.0, expires_at)) };
+        plan.steps.push(Step::Add(id, record.clone()));
+        Ok((plan, Written { record, version: Some(id) }))
     }
 }

@@ -10,7 +10,7 @@ use crate::store::{
     Versioning,
 };
 
-type IsDue = Box<dyn Fn(&ObjectRecord) -> bool + Send>;
+type IsDue = Box<dyn Fn(&ObjectRecord) -> bool + Send + Sync>;
 type IsNoncurrentDue = Box<dyn Fn(&ObjectRecord, Noncurrent) -> bool + Send + Sync>;
 
 /// What to remove of a key.

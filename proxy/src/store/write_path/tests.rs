@@ -3,7 +3,8 @@ use std::path::{Path, PathBuf};
 /// The store's functions that change an object without the steps of the write path.
 const LOW_LEVEL: &str = "archive assemble assemble_as commit commit_as delete_archived delete_as delete_null \
                          delete_null_with delete_object delete_version delete_version_with expire_current \
-                         expire_marker expire_noncurrent forget restore unlink update_object upload";
+                         expire_marker expire_noncurrent forget link_interrupted restore unlink \
+                         update_object upload";
 /// The code that changes users' objects, from the workspace's root.
 const HANDLERS: [&str; 4] =
     ["proxy/src/s3", "proxy/src/swift", "proxy/src/large", "kodiak/src/control_plane/containers.rs"];
@@ -12,7 +13,7 @@ const ALLOWED: [(&str, &str); 3] = [
     ("proxy/src/s3/multipart", "commit delete_object forget update_object upload"),
     ("proxy/src/s3/lifecycle/expire.rs", "delete_object update_object"),
     // After `Write::prepare`.
-    ("proxy/src/s3/multipart/complete.rs", "assemble_as restore"),
+    ("proxy/src/s3/multipart/complete.rs", "assemble_as link_interrupted"),
 ];
 
 fn files(path: PathBuf) -> Vec<PathBuf> {

@@ -11,7 +11,7 @@ use crate::store::encryption::DataKey;
 use crate::store::quota::Growth;
 use crate::store::{
     Announced, DELETE_MARKER, EventAction, Location, Mode, NewObject, Precondition, Staged, Store,
-    StoreError, Upload, Versioning, WhichVersion, Written, refuse_marker_type,
+    StoreError, Upload, Versioning, Written, refuse_marker_type,
 };
 
 /// One write of one key.
@@ -30,6 +30,8 @@ pub(crate) struct Write<'a> {
 pub(crate) struct Prepared {
     pub(crate) mode: Mode,
     pub(crate) event: Announced,
+    /// Whether the container has never had versions.
+    is_plain: bool,
 }
 
 impl Store {
@@ -83,8 +85,16 @@ impl Write<'_> {
         object: NewObject,
         condition: Precondition,
     ) -> Result<(Written, Mode), WriteError> {
-        let Prepared { mode, event } = self.prepare(action, staged.size(), &object, &condition).await?;
-        let written = self.store.commit_as(mode, staged, object, condition).await;
+        let Prepared { mode, event, is_plain } =
+            self.prepare(action, staged.size(), &object, &condition).await?;
+        let written = match is_plain {
+            true => self
+                .store
+                .commit(staged, object, condition)
+                .await
+                .map(|record| Written { record, version: None }),
+            false => Box::pin(self.store.commit_as(mode, staged, object, condition)).await,
+        };
         Ok((event.settle(written).await?, mode))
     }
 
@@ -107,7 +117,8 @@ impl Write<'_> {
                 return Err(event.fail(error).await);
             }
         }
-        Ok(Prepared { mode: self.actor.api().mode(&container), event })
+        let is_plain = Versioning::of(&container) == Versioning::Never;
+        Ok(Prepared { mode: self.actor.api().mode(&container), event, is_plain })
     }
 
     /// Makes an existing version the current one.
@@ -128,7 +139,7 @@ impl Write<'_> {
         self.check_metadata(&container, content_type.as_deref(), expires_at)?;
         if expires_at.is_some() && Versioning::of(&container) == Versioning::Enabled {
             // Expiry would destroy an object from before versioning. It only hides a version.
-            self.store.version_with_record(&self.path, container.policy, WhichVersion::Current).await?;
+            self.store.give_id(&self.path, container.policy).await?;
         }
         let update = move |record: &mut ObjectRecord| {
             edit(&mut record.headers);

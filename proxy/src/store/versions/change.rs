@@ -1,0 +1,199 @@
+//! The commit protocol of a versioned key: read the head, plan, and swap in a journal record.
+//!
+//! Version records change only through the journal. A plan may therefore read them: if the swap succeeds, the head
+//! has not changed since it was read, and neither have they.
+
+use bytes::Bytes;
+use kodiak_storage_api::{
+    Layout, ObjectPath, ObjectRecord, Pending, PolicyIndex, Timestamp, Version, VersionId,
+};
+use tokio::sync::MutexGuard;
+
+use super::NULL;
+use super::journal::{KeyState, Step};
+use crate::store::register::Register;
+use crate::store::{Store, StoreError};
+
+/// Conflicts with other nodes before a request gives up, which takes about four seconds.
+const ATTEMPTS: u32 = 64;
+
+/// A change to a key and its versions.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// `None` leaves the head as it is.
+    pub(super) head: Option<Version>,
+    pub(super) steps: Vec<Step>,
+    /// The inline bytes of the added version, or of a new head that is an object.
+    pub(super) inline: Vec<Bytes>,
+    /// The version records as the plan found them, for those that it edits or erases.
+    pub(super) seen: Vec<(VersionId, ObjectRecord)>,
+}
+
+impl Plan {
+    pub(super) fn head(head: Version) -> Plan {
+        Plan { head: Some(head), ..Plan::default() }
+    }
+
+    pub(super) fn edit(&mut self, id: VersionId, old: ObjectRecord, new: &ObjectRecord) {
+        self.steps.push(Step::Edit(id, ObjectRecord { layout: Layout::Inline, ..new.clone() }));
+        self.seen.push((id, old));
+    }
+
+    pub(super) fn erase(&mut self, id: VersionId, old: ObjectRecord) {
+        // First, because a full device accepts it.
+        self.steps.insert(0, Step::Erase(id));
+        self.seen.push((id, old));
+    }
+
+    pub(super) fn kind(&self) -> Pending {
+        let stores_object = self.head.as_ref().and_then(Version::live).map(|head| &head.layout);
+        match (self.steps.last(), stores_object) {
+            (Some(Step::Add(..)), _) => Pending::Add,
+            (_, Some(Layout::Inline | Layout::Extents(_))) => Pending::Write,
+            _ if matches!(self.steps.first(), Some(Step::Edit(..))) => Pending::Write,
+            _ => Pending::Delete,
+        }
+    }
+
+    /// The state of the key after the change.
+    pub(super) fn after(&self, key: &KeyState) -> KeyState {
+        let (head, inline) = match &self.head {
+            Some(head) => (head.clone(), self.inline.clone()),
+            None if key.object().is_some() => (key.head.clone(), key.inline.clone()),
+            None => (key.head.clone(), Vec::new()),
+        };
+        let (path, steps) = (key.path.clone(), self.steps.clone());
+        KeyState { path, policy: key.policy, stamp: None, head, pending: true, steps, inline }
+    }
+}
+
+/// One request's attempts to change a key. The caller loops over [`Attempts::read`] and [`Attempts::commit`].
+pub(super) struct Attempts<'a> {
+    store: &'a Store,
+    path: &'a ObjectPath,
+    policy: PolicyIndex,
+    has_journal: bool,
+    conflicts: u32,
+    _turn: MutexGuard<'a, ()>,
+}
+
+impl Store {
+    pub(super) async fn attempts<'a>(
+        &'a self,
+        path: &'a ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<Attempts<'a>, StoreError> {
+        let has_journal = self.has_journal().await?;
+        let hash = self.map().object(path, policy)?.hash;
+        let _turn = self.version_locks.lock(hash).await;
+        Ok(Attempts { store: self, path, policy, has_journal, conflicts: 0, _turn })
+    }
+}
+
+impl Attempts<'_> {
+    /// The key, with every committed change applied to its version records. From now on the clock is ahead of
+    /// every version's id.
+    pub(super) async fn read(&self) -> Result<KeyState, StoreError> {
+        let mut key = self.store.read_key(self.path, self.policy, true).await?;
+        self.store.clock.observe(key.stamp.unwrap_or_default().ballot.max(key.time()));
+        if key.pending {
+            Box::pin(self.store.apply_steps(&key)).await?;
+            key.steps.clear();
+        }
+        Ok(key)
+    }
+
+    /// Commits a plan that was made from `key`, or returns the error that planning ended with. `None` means that the
+    /// key has changed meanwhile, and the caller must start again.
+    pub(super) async fn commit<T>(
+        &mut self,
+        key: &KeyState,
+        planned: Result<(Plan, T), StoreError>,
+    ) -> Result<Option<T>, StoreError> {
+        match planned {
+            Ok((plan, result)) => {
+                if Box::pin(self.swap(key, plan)).await? {
+                    return Ok(Some(result));
+                }
+            }
+            // The plan may have read version records of a later state than that of `key`.
+            Err(
+                error @ (StoreError::NoObject
+                | StoreError::Refused(_)
+                | StoreError::Denied
+                | StoreError::Overloaded),
+            ) => {
+                if self.store.read_key(self.path, self.policy, false).await?.is(key) {
+                    // This may be the retry of a delete whose coordinator crashed. Its record must not stay.
+                    Box::pin(self.store.fold(key)).await?;
+                    return Err(error);
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        self.conflicts += 1;
+        if self.conflicts == ATTEMPTS {
+            return Err(StoreError::Overloaded);
+        }
+        Register::of(self.store, self.path, self.policy)?.pause(self.conflicts - 1).await;
+        Ok(None)
+    }
+
+    /// Moves an object without an id among the versions, in a change of its own, and links to it. Returns whether
+    /// there was such an object: the caller must then start again.
+    pub(super) async fn keep_null(&mut self, key: &KeyState) -> Result<bool, StoreError> {
+        let Some(object) = key.object().filter(|object| !object.expired(self.store.now())) else {
+            return Ok(false);
+        };
+        let id = VersionId(object.timestamp);
+        let mut version = ObjectRecord { expires_at: None, ..object.clone() };
+        version.listing.push((NULL.into(), "true".into()));
+        let mut plan = Plan::head(link_to(&version, id, id.0, object.expires_at));
+        plan.steps.push(Step::Add(id, version));
+        plan.inline.clone_from(&key.inline);
+        self.commit(key, Ok((plan, ()))).await.map(|_| true)
+    }
+
+    async fn swap(&self, key: &KeyState, plan: Plan) -> Result<bool, StoreError> {
+        if !self.has_journal {
+            return Box::pin(self.store.change_without_journal(key, plan, self.conflicts)).await;
+        }
+        let mut next = plan.after(key);
+        if next.time() == Timestamp::ZERO {
+            // The tombstone had been reclaimed.
+            next.head = Version::Deleted(self.store.clock.now());
+        }
+        let register = Register::of(self.store, self.path, self.policy)?;
+        next.stamp = register.replace(key.stamp, next.journal(plan.kind(), key)?, self.conflicts).await?;
+        if next.stamp.is_none() {
+            return Ok(false);
+        }
+        match self.store.fold(&next).await {
+            // The journal record is durable and readers honour it. It is folded when there is free space again.
+            Err(StoreError::Full) if next.is_listed(key) => Ok(true),
+            Err(StoreError::Full) => Err(StoreError::Full),
+            Ok(()) => Ok(true),
+            // Any other error would tell the client that nothing has happened.
+            Err(error) => Err(StoreError::Unavailable(error.to_string())),
+        }
+    }
+}
+
+/// The head that makes a version the current one at the time `at`.
+pub(super) fn link_to(
+    version: &ObjectRecord,
+    id: VersionId,
+    at: Timestamp,
+    expires_at: Option<u64>,
+) -> Version {
+    Version::Live(ObjectRecord {
+        timestamp: at,
+        size: version.size,
+        etag: version.etag.clone(),
+        content_type: version.content_type.clone(),
+        headers: Vec::new(),
+        listing: version.listing.iter().filter(|(name, _)| name != NULL).cloned().collect(),
+        expires_at,
+        layout: Layout::Version(id),
+    })
+}

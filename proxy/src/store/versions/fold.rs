@@ -1,0 +1,167 @@
+//! Applies the steps of a journal record to the version records, and replaces it with the plain head.
+//!
+//! Any coordinator may do this at any time, also long after another one has finished. No write here can undo a later
+//! change: each one is bound to a ballot from before that change, or erases an id that is never used again.
+
+use std::time::Duration;
+
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version};
+
+use super::journal::{KeyState, Step};
+use super::version_path;
+use crate::store::register::{Draft, Register};
+use crate::store::{Store, StoreError};
+
+const ATTEMPTS: u32 = 16;
+/// The age at which a reader assumes that the coordinator of a journal record has crashed.
+const ABANDONED: Duration = Duration::from_secs(2);
+
+impl Store {
+    /// Reads a key's head, with its inline bytes if `data`. Writes nothing but what a register read does.
+    pub(super) async fn read_key(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        data: bool,
+    ) -> Result<KeyState, StoreError> {
+        KeyState::decode(path, policy, Register::read_newest(self, path, policy, data).await?)
+    }
+
+    /// As [`Store::read_key`], for a reader that also cleans up after a crashed coordinator.
+    pub(super) async fn key_state(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        data: bool,
+    ) -> Result<KeyState, StoreError> {
+        let key = self.read_key(path, policy, data).await?;
+        self.fold_abandoned(&key).await;
+        Ok(key)
+    }
+
+    pub(super) async fn fold_abandoned(&self, key: &KeyState) {
+        let age = || self.clock.wall_micros().abs_diff(key.stamp.unwrap_or_default().origin.micros());
+        if !key.pending || Duration::from_micros(age()) < ABANDONED {
+            return;
+        }
+        let folded = Box::pin(async { self.fold(&self.read_key(&key.path, key.policy, true).await?).await });
+        if let Err(error) = folded.await {
+            tracing::debug!(path = %key.path, %error, "failed to fold a journal record; reads are not affected");
+        }
+    }
+
+    /// `key` must have been read with its inline bytes.
+    pub(super) async fn fold(&self, key: &KeyState) -> Result<(), StoreError> {
+        if !key.pending {
+            return Ok(());
+        }
+        self.apply_steps(key).await?;
+        // The change is complete. A journal record that stays only costs its readers time.
+        if let Err(error) = self.clear_journal(key).await {
+            tracing::debug!(path = %key.path, %error, "failed to clear a journal record");
+        }
+        Ok(())
+    }
+
+    async fn clear_journal(&self, key: &KeyState) -> Result<(), StoreError> {
+        let mut seen = key.stamp;
+        for attempt in 0..ATTEMPTS {
+            let register = Register::of(self, &key.path, key.policy)?;
+            if register.replace(seen, key.folded(), attempt).await?.is_some() {
+                return Ok(());
+            }
+            register.pause(attempt).await;
+            let now = self.read_key(&key.path, key.policy, false).await?;
+            if !now.is(key) {
+                return Ok(());
+            }
+            seen = now.stamp;
+        }
+        Err(StoreError::Overloaded)
+    }
+
+    /// When this returns, the version records and their listing entries show every step.
+    pub(super) async fn apply_steps(&self, key: &KeyState) -> Result<(), StoreError> {
+        // Readers tell by the ballot that a version record has changed since they read the head.
+        self.clock.observe(key.stamp.unwrap_or_default().ballot);
+        for step in &key.steps {
+            match (self.apply(key, step).await, step) {
+                (Err(StoreError::NoContainer), Step::Erase(_)) => {}
+                (Err(StoreError::NoContainer), _) => Box::pin(self.apply_in_new_container(key, step)).await?,
+                (applied, _) => applied?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A bucket deletion that was refused may have removed the container of the versions.
+    async fn apply_in_new_container(&self, key: &KeyState, step: &Step) -> Result<(), StoreError> {
+        let (account, container) = (key.path.account(), key.path.container());
+        self.container(account, container).await?;
+        self.make_versions_container(account, container, key.policy).await?;
+        self.apply(key, step).await
+    }
+
+    async fn apply(&self, key: &KeyState, step: &Step) -> Result<(), StoreError> {
+        let register = Register::of(self, &version_path(&key.path, step.id()), key.policy)?;
+        match step {
+            Step::Erase(_) => {
+                register.write(Version::Deleted(Timestamp::ZERO), Vec::new(), None).await.map(drop)
+            }
+            Step::Add(id, record) if register.offer_at(added(key, record), id.0).await? => Ok(()),
+            Step::Add(..) | Step::Edit(..) => Box::pin(self.rewrite(key, step)).await,
+        }
+    }
+
+    /// Applies a step by compare-and-set. The head is read after the version record: if the journal record is still
+    /// there, no later change had reached the version record when it was read.
+    async fn rewrite(&self, key: &KeyState, step: &Step) -> Result<(), StoreError> {
+        let mut failure = StoreError::Overloaded;
+        for attempt in 0..ATTEMPTS {
+            let register = Register::of(self, &version_path(&key.path, step.id()), key.policy)?;
+            let seen = register.read(matches!(step, Step::Edit(..))).await?;
+            if !self.read_key(&key.path, key.policy, false).await?.is(key) {
+                return confirm_applied(key, step, register.read(false).await?);
+            }
+            let stamp = seen.as_ref().map(|seen| seen.stamp);
+            let draft = match step {
+                // A tombstone here is not a delete. A register that was found empty gets one as a fence.
+                Step::Add(_, record) => Some(added(key, record)),
+                Step::Edit(_, record) => edited(seen, record),
+                Step::Erase(_) => None,
+            };
+            let Some(draft) = draft else { return Ok(()) };
+            match register.replace(stamp, draft, attempt).await {
+                Ok(Some(_)) => return Ok(()),
+                Ok(None) => {}
+                // The outcome is unknown, but a step can be repeated.
+                Err(error @ StoreError::Unavailable(_)) => failure = error,
+                Err(error) => return Err(error),
+            }
+            register.pause(attempt).await;
+        }
+        Err(failure)
+    }
+}
+
+/// A change that replaces a journal record applies it first. A write that began before the bucket was versioned does
+/// not, and the journal record's request must then not be acknowledged.
+fn confirm_applied(key: &KeyState, step: &Step, version: Option<StoredVersion>) -> Result<(), StoreError> {
+    let committed = key.stamp.unwrap_or_default().origin;
+    match version {
+        Some(version) if matches!(step, Step::Add(..)) || version.stamp.ballot > committed => Ok(()),
+        _ => Err(StoreError::Unavailable("an earlier write has replaced the change".into())),
+    }
+}
+
+pub(super) fn added(key: &KeyState, record: &ObjectRecord) -> Draft {
+    Draft { version: Version::Live(record.clone()), inline: key.inline.clone(), at: Some(record.timestamp) }
+}
+
+/// The stored version with new metadata, unless it is gone.
+pub(super) fn edited(stored: Option<StoredVersion>, new: &ObjectRecord) -> Option<Draft> {
+    let StoredVersion { version, inline, .. } = stored?;
+    let inline = inline.filter(|_| version.is_inline()).into_iter().collect();
+    let record = ObjectRecord { layout: version.live()?.layout.clone(), ..new.clone() };
+    Some(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })
+}
