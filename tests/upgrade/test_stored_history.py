@@ -7,7 +7,6 @@ from dataset.history import BUCKETS, KEYS, LEGACY, PENDING_KEY, PENDING_PART, TA
 
 pytestmark = pytest.mark.stores("history")
 READ_ONLY, CHANGED, SUSPENDED = BUCKETS
-CHANGED_KEYS = [key for key in KEYS if key not in ("null-only", "null-last")]
 
 
 def read(s3, bucket, key, **options):
@@ -73,7 +72,7 @@ def test_pending_upload_becomes_the_current_version(client, manifest):
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("key", CHANGED_KEYS)
+@pytest.mark.parametrize("key", KEYS)
 def test_a_conditional_write_adds_a_version_and_all_can_be_deleted(client, manifest, key):
     s3, name, stored = client.s3, {"Bucket": CHANGED, "Key": key}, manifest["history"][CHANGED]["keys"][key]
     exists = current(key, stored) is not None

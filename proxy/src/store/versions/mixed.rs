@@ -3,13 +3,12 @@
 //! The parts of a plan are written one by one, in an order that such a member can follow. A crash loses nothing that
 //! was acknowledged, and locks hold. Changes to one key through different nodes are not atomic.
 
-use kodiak_storage_api::{Pending, StoredVersion, Timestamp, Version, VersionId};
+use kodiak_storage_api::{ObjectRecord, Pending, StoredVersion, Timestamp, Version, VersionId};
 
 use super::change::Plan;
-use super::fold::edited;
+use super::fold::{added, edited};
 use super::journal::{KeyState, Step};
-use super::{is_marker_row, version_path};
-use crate::store::commit::Change;
+use super::{is_marker_row, is_null, version_path};
 use crate::store::object_lock::{DELETING, has_object_lock};
 use crate::store::register::{Draft, Register};
 use crate::store::{Store, StoreError};
@@ -93,18 +92,35 @@ impl Store {
         Box::pin(self.change_without_journal(&key, plan, 0)).await.map(drop)
     }
 
+    async fn add_version(
+        &self,
+        next: &KeyState,
+        id: VersionId,
+        record: &ObjectRecord,
+    ) -> Result<(), StoreError> {
+        self.make_versions_container(next.path.account(), next.path.container(), next.policy).await?;
+        let register = Register::of(self, &version_path(&next.path, id), next.policy)?;
+        if register.offer_at(added(next, record), id.0).await? {
+            return Ok(());
+        }
+        // A device that has restarted since the version's time rejects that ballot.
+        let swapped = register.swap(false, |seen| match seen.map(|seen| seen.version.live()) {
+            Some(Some(_)) => Err(StoreError::PreconditionFailed),
+            Some(None) if !is_null(record) => Err(StoreError::Overloaded),
+            _ => Ok(added(next, record)),
+        });
+        match swapped.await {
+            // An earlier attempt has stored it.
+            Err(StoreError::PreconditionFailed) => register.show().await,
+            swapped => swapped.map(drop),
+        }
+    }
+
     /// Returns `false` if the version record is no longer the one that the plan read.
     async fn write_step(&self, next: &KeyState, plan: &Plan, step: &Step) -> Result<bool, StoreError> {
         let path = version_path(&next.path, step.id());
         if let Step::Add(id, record) = step {
-            self.make_versions_container(next.path.account(), next.path.container(), next.policy).await?;
-            let change =
-                Change { inline: next.inline.clone(), at: Some(id.0), ..Change::of(&path, next.policy) };
-            return match self.put(change, record.clone()).await {
-                // An earlier attempt has stored it.
-                Ok(_) | Err(StoreError::Conflict(_)) => Ok(true),
-                Err(error) => Err(error),
-            };
+            return self.add_version(next, *id, record).await.map(|()| true);
         }
         let planned = plan.seen.iter().find(|(id, _)| *id == step.id()).map(|(_, record)| record);
         let decide = |seen: Option<&StoredVersion>| {
