@@ -79,7 +79,12 @@ impl Store {
         let several = self.map().container_replicas(key).len();
         let (info, created) = self.change(key, &path, change).await?;
         if created.somewhere {
-            let shown = self.show_container(account, container).await;
+            let mut shown = self.show_container(account, container).await;
+            // A concurrent or failed creation may have left the account on a minority of its replicas.
+            if shown == Err(StoreError::NoAccount) && self.life(account).await? == Life::Lives {
+                self.create_account(account, Vec::new()).await?;
+                shown = self.show_container(account, container).await;
+            }
             let own = account.starts_with('\0');
             let gone = shown == Err(StoreError::NoAccount)
                 || own && self.life(owner_of(account)).await? != Life::Lives;
