@@ -92,7 +92,7 @@ impl Store {
         Box::pin(self.change_without_journal(&key, plan, 0)).await.map(drop)
     }
 
-    async fn add_version(
+    async fn add_unjournaled(
         &self,
         next: &KeyState,
         id: VersionId,
@@ -120,7 +120,7 @@ impl Store {
     async fn write_step(&self, next: &KeyState, plan: &Plan, step: &Step) -> Result<bool, StoreError> {
         let path = version_path(&next.path, step.id());
         if let Step::Add(id, record) = step {
-            return self.add_version(next, *id, record).await.map(|()| true);
+            return self.add_unjournaled(next, *id, record).await.map(|()| true);
         }
         let planned = plan.seen.iter().find(|(id, _)| *id == step.id()).map(|(_, record)| record);
         let decide = |seen: Option<&StoredVersion>| {
