@@ -4,7 +4,7 @@ SHELL := /bin/sh
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
 	rustdoc public-api compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
-	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster bench bench-peers bench-scale bench-cluster bench-services bench-compute
+	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
@@ -74,7 +74,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster guest fuzz
+	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -175,6 +175,9 @@ scenarios: dev ## Run Tempest's scenario tests with real guests (needs root)
 cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
+
+histories: dev ## Check 100,000 S3 and Swift operations on three nodes with kills, pauses and partitions
+	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture histories::
 
 rolling-upgrade: dev ## Upgrade a loaded cluster of release 54fd64a, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) qemu-utils

@@ -117,7 +117,6 @@ fn number(variable: &str, default: u64) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "the store still loses concurrent completions and versioned writes"]
 fn histories_through_three_nodes_are_valid() -> Result<()> {
     let size = Size { lanes: 1, keys: 1, large_objects: true };
     let run = Run { nodes: Nodes::start(None)?, buckets: BUCKETS.to_vec(), size };

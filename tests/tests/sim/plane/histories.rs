@@ -157,19 +157,16 @@ fn check_seeds(versioned: bool) {
 }
 
 #[test]
-#[ignore = "the store still loses concurrent completions and versioned writes"]
 fn histories_of_plain_buckets_are_valid() {
     check_seeds(false);
 }
 
 #[test]
-#[ignore = "the store still loses concurrent completions and versioned writes"]
 fn histories_of_versioned_buckets_are_valid() {
     check_seeds(true);
 }
 
 #[test]
-#[ignore = "upload IDs are not seeded yet"]
 fn a_seed_repeats_its_histories_exactly() {
     for seed in [1, 5] {
         assert_eq!(run(seed, Mutation::default()), run(seed, Mutation::default()), "seed {seed}");
@@ -177,7 +174,6 @@ fn a_seed_repeats_its_histories_exactly() {
 }
 
 #[test]
-#[ignore = "the store still loses concurrent completions and versioned writes"]
 fn histories_show_a_broken_compare_and_set() {
     let mutation = Mutation { store: Weakness::NoPrepare, ..Mutation::default() };
     let caught = (0..2000).find(|seed| !run(*seed, mutation).violations.is_empty());
