@@ -59,6 +59,8 @@ pub(super) struct Ids {
     writes: HashMap<Id, u32>,
     /// IDs that only listings show. Each belongs to a write with an unknown outcome, or to a lifecycle rule.
     unclaimed: Vec<(Id, Option<Content>)>,
+    /// Likewise, IDs of objects whose content no response shows.
+    mentioned: Vec<Id>,
 }
 
 impl Ids {
@@ -86,6 +88,15 @@ impl Ids {
         for (id, entry) in named() {
             if !ids.writes.contains_key(&id) && !ids.unclaimed.contains(&(id, entry.content)) {
                 ids.unclaimed.push((id, entry.content));
+            }
+        }
+        for event in events {
+            if let Outcome::Done(Name::Id(id)) | Outcome::Tag(Name::Id(id), _) = event.outcome
+                && !ids.writes.contains_key(&id)
+                && ids.unclaimed.iter().all(|(listed, _)| *listed != id)
+                && !ids.mentioned.contains(&id)
+            {
+                ids.mentioned.push(id);
             }
         }
         ids
@@ -229,9 +240,10 @@ impl Key {
     }
 
     fn with_any_id(&self, version: Version, ids: &Ids) -> Vec<Key> {
-        let free =
-            |(id, content): &&(Id, Option<Content>)| *content == version.content && !self.used.contains(id);
-        let named = ids.unclaimed.iter().filter(free).map(|(id, _)| {
+        let listed =
+            ids.unclaimed.iter().filter(|(_, content)| *content == version.content).map(|(id, _)| id);
+        let mentioned = ids.mentioned.iter().filter(|_| version.content.is_some());
+        let named = listed.chain(mentioned).filter(|id| !self.used.contains(id)).map(|id| {
             let mut next = self.clone().with(Version { id: Some(*id), ..version });
             next.used.push(*id);
             next

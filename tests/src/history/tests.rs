@@ -264,6 +264,8 @@ fn a_tag_stays_with_its_version() {
     tagged.then(GetTag(Target::Version(v(1))), Outcome::Tag(v(1), 7)).valid();
     tagged.then(GetTag(Current), Outcome::Tag(v(3), 7)).invalid();
     tagged.then(Operation::Edit(Current, Edit::Tag(8)), Done(v(1))).invalid();
+    tagged.then(GetTag(Current), Outcome::Tag(v(9), 0)).invalid();
+    tagged.failed_put().then(GetTag(Current), Outcome::Tag(v(9), 0)).valid();
 }
 
 #[test]
