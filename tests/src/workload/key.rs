@@ -212,11 +212,11 @@ impl Key {
         sent
     }
 
-    /// Sends a request that does not change the key and may only fail with a 5xx. Each step uses another node.
+    /// Sends a request that does not change the key and may only fail with a 5xx or 409. Each step uses another node.
     async fn prepare(&self, session: &Session, event: &mut Event, call: &Call) -> Option<Answer> {
         let answer = first_to_accept(session, &mut event.node, call).await.ok()?;
         event.node = (event.node + 1) % session.transport.nodes();
-        if answer.status.is_client_error() {
+        if answer.status.is_client_error() && answer.status != 409 {
             event.outcome = Outcome::Invalid(super::session::describe(&answer));
         }
         answer.status.is_success().then_some(answer)

@@ -157,7 +157,6 @@ fn check_seeds(versioned: bool) {
 }
 
 #[test]
-#[ignore = "seed 22: the first uploads of an account can get 403 AccountProblem"]
 fn histories_of_plain_buckets_are_valid() {
     check_seeds(false);
 }
