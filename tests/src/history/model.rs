@@ -34,6 +34,8 @@ pub(super) struct Version {
     /// `None` for a null version, and for an ID that no client has seen.
     pub id: Option<Id>,
     pub null: bool,
+    /// It was the null version until Swift wrote another. No response to its write has shown its ID.
+    pub was_null: bool,
     /// `None` for a delete marker.
     pub content: Option<Content>,
     pub tag: u32,
@@ -111,9 +113,10 @@ impl Ids {
     fn names(&self, name: Name, api: Api, version: &Version) -> bool {
         match name {
             Name::Null => version.null,
-            Name::Id(id) if !version.null => self.identifies(id, version),
+            Name::Id(id) if !version.null && !version.was_null => self.identifies(id, version),
             Name::Id(id) => {
-                api == Api::Swift && self.writes.get(&id).is_none_or(|write| *write == version.write)
+                (api == Api::Swift || version.was_null)
+                    && self.writes.get(&id).is_none_or(|write| *write == version.write)
             }
         }
     }
@@ -253,8 +256,13 @@ impl Key {
 
     /// A write that keeps no version.
     fn replace(&self, event: &Event, version: Version) -> Vec<Key> {
-        let finish = |key: Key| match version.content {
-            Some(_) => key.with(version),
+        let finish = |mut key: Key| match version.content {
+            Some(_) => {
+                for old in key.versions.iter_mut().filter(|old| old.null) {
+                    (old.null, old.was_null) = (false, true);
+                }
+                key.with(version)
+            }
             None => Key { current: None, ..key },
         };
         match (event.versioning, event.api) {

@@ -243,7 +243,9 @@ fn s3_keeps_one_null_version_in_a_suspended_bucket() {
     let suspended = History { versioning: Versioning::Suspended, ..versioned }.put();
     suspended.lists(&[latest(null(3)), version(2)]).valid();
     suspended.lists(&[latest(null(3)), version(2), null(1)]).invalid();
-    suspended.by_swift().lists(&[latest(null(3)), version(2), null(1)]).valid();
+    let by_swift = suspended.by_swift();
+    by_swift.lists(&[latest(null(3)), version(2), version(1)]).valid();
+    by_swift.lists(&[latest(null(3)), version(2), null(1)]).invalid();
 }
 
 #[test]

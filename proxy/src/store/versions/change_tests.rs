@@ -317,3 +317,28 @@ async fn a_late_retry_of_a_completion_does_not_hide_a_newer_version() {
     let linked = store.link_interrupted(&path(), POLICY, first).await;
     assert_eq!(linked.unwrap_err(), StoreError::PreconditionFailed);
 }
+
+#[tokio::test]
+async fn a_key_lists_one_null_version_after_a_swift_write_that_keeps_the_earlier_one() {
+    for by_earlier_release in [false, true] {
+        let store = versioned().await.store;
+        put_as(&store, Mode::Replace, 1).await;
+        put(&store, 2).await;
+        if by_earlier_release {
+            store
+                .commit(stage(&store, path(), 3).await, NewObject::default(), Precondition::None)
+                .await
+                .unwrap();
+        } else {
+            put_as(&store, Mode::Replace, 3).await;
+        }
+        let query = VersionQuery { limit: 10, ..VersionQuery::default() };
+        let page = store.list_versions(("a", "c"), Versioning::Suspended, &query).await.unwrap();
+        let is_null = |entry: &VersionEntry| matches!(entry, VersionEntry::Version(version) if version.null);
+        assert_eq!(page.entries.iter().map(is_null).collect::<Vec<_>>(), [true, false, false]);
+        if !by_earlier_release {
+            store.delete_null(&path(), POLICY).await.unwrap();
+            assert_eq!(listed(&store).await, [(2, true), (1, false)]);
+        }
+    }
+}

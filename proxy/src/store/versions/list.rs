@@ -115,6 +115,9 @@ impl Store {
             let truncated = entries.len() > limit;
             let Some((name, is_cut)) = next.filter(|_| !truncated) else {
                 entries.truncate(limit);
+                if !query.reverse {
+                    name_older_nulls(&mut entries);
+                }
                 return Ok(VersionPage { entries, truncated });
             };
             // The page is short, because links or deleted versions took the place of entries.
@@ -211,6 +214,18 @@ impl Store {
                 return Ok(entries);
             }
         }
+    }
+}
+
+/// Earlier releases could leave a key with several `null` versions. Deleting `null` removes them all, so the older ones
+/// are listed by their ids.
+fn name_older_nulls(entries: &mut [VersionEntry]) {
+    for key in entries.chunk_by_mut(|a, b| a.name() == b.name()) {
+        let nulls = key.iter_mut().filter_map(|entry| match entry {
+            VersionEntry::Version(version) if version.null => Some(version),
+            _ => None,
+        });
+        nulls.skip(1).for_each(|version| version.null = false);
     }
 }
 
