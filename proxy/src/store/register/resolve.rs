@@ -63,6 +63,11 @@ impl Register<'_> {
                     self.listed(&chosen, rows).await?;
                     Ok(Fate::Done)
                 }
+                // The replica that refused is reachable, and will tell what it knows at a newer ballot.
+                Verdict::Unknown if promises.contested => {
+                    self.pause(attempt).await;
+                    continue;
+                }
                 Verdict::Unknown => Err(undecided()),
                 Verdict::Not => Ok(Fate::Open(Fence { ballot, promises })),
             };
@@ -260,7 +265,7 @@ mod tests {
             doubtful: false,
         };
         let answers = answers.iter().map(promise).enumerate().collect();
-        match judge(&Promises { ballot: at(100), replicas, answers }) {
+        match judge(&Promises { ballot: at(100), replicas, answers, contested: false }) {
             Verdict::Done(_) => "done",
             Verdict::Not => "not",
             Verdict::Unknown => "unknown",

@@ -84,6 +84,8 @@ pub(super) struct Promises {
     pub(super) replicas: usize,
     /// By replica.
     pub(super) answers: Vec<(usize, Promise)>,
+    /// Whether a replica has refused, because it has promised a newer ballot.
+    pub(super) contested: bool,
 }
 
 impl Promises {
@@ -309,7 +311,8 @@ impl Register<'_> {
             async move { (index, replica.node.prepare(replica.device, key, ballot, origin).await) }
         };
         let mut asked: FuturesUnordered<_> = self.replicas.iter().enumerate().map(ask).collect();
-        let mut promises = Promises { ballot, replicas: self.replicas.len(), answers: Vec::new() };
+        let mut promises =
+            Promises { ballot, replicas: self.replicas.len(), answers: Vec::new(), contested: false };
         let (mut refused, mut errors) = (0, Vec::new());
         let enough = |promises: &Promises| match self.is_weak(Weakness::SmallQuorum) {
             true => promises.answers.len() >= self.majority(),
@@ -329,7 +332,7 @@ impl Register<'_> {
             }
         }
         if enough(&promises) {
-            return Ok(Some(promises));
+            return Ok(Some(Promises { contested: refused > 0, ..promises }));
         }
         if refused > 0 { Ok(None) } else { Err(unanswered(errors)) }
     }
