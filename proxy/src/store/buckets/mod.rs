@@ -9,9 +9,9 @@ mod tests;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, ListQuery, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, ListQuery, ObjectPath, PolicyIndex, Replica};
 
-use super::{PARTS, Precondition, Store, StoreError, UPLOADS};
+use super::{PARTS, Precondition, Store, StoreError, UPLOADS, quorum};
 
 const PAGE: usize = 1000;
 const CONCURRENT_DELETES: usize = 32;
@@ -87,13 +87,37 @@ impl Store {
         name: &str,
         policy: PolicyIndex,
     ) -> Result<bool, StoreError> {
+        let on_majority = self.is_on_majority(account, name, policy).await;
+        if on_majority == Ok(true) {
+            return Ok(false);
+        }
         match self.own_directory(account, name).await {
-            Ok(info) if info.directory.policy == policy => return Ok(false),
+            // An `available` container needs no majority.
+            Ok(info) if info.directory.policy == policy && on_majority.is_err() => return Ok(false),
+            // A concurrent or failed creation has not reached enough replicas to take listing entries.
+            Ok(info) if info.directory.policy == policy => {}
             Ok(_) => self.remove_if_empty(account, name).await?,
             Err(StoreError::NoContainer) => {}
             Err(error) => return Err(error),
         }
         self.create_container(account, name, policy, Vec::new()).await.map(|_| true)
+    }
+
+    async fn is_on_majority(
+        &self,
+        account: &str,
+        name: &str,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        let key = self.map().container(&format!("{account}/{name}"));
+        let ask = |_, replica: Replica| async move { replica.node.read_directory(replica.device, key).await };
+        let read = || async {
+            let replicas = self.map().container_replicas(key);
+            Ok(quorum::read(&replicas, ask).await?)
+        };
+        let answers = self.by_newest_map(read).await?;
+        let mut records = answers.iter().map(|(_, info)| info.as_ref().map(|info| &info.directory));
+        Ok(records.all(|record| record.is_some_and(|record| record.exists() && record.policy == policy)))
     }
 
     async fn remove_if_empty(&self, account: &str, name: &str) -> Result<(), StoreError> {
