@@ -116,7 +116,7 @@ impl S3Front {
                         &begun.bucket,
                         &record,
                         checksum,
-                        versions::written(begun.mode, version),
+                        versions::stored(begun.mode, &record, version),
                     )
                 }
                 None => Err(S3Error::no_such_upload()),
@@ -135,7 +135,7 @@ impl S3Front {
         if self.finish_mark(&begun, at).await? {
             self.clean_up(call, &begun, Some(&written)).await?;
         }
-        let version = versions::written(begun.mode, written.version);
+        let version = versions::stored(begun.mode, &written.record, written.version);
         self.completed(call, &begun.bucket, &written.record, owned_checksum(&written.record), version)
     }
 
@@ -186,7 +186,7 @@ impl S3Front {
         match self.store.open(&call.path(), bucket.policy).await {
             Ok(object) if is_of(object.record(), call.query("uploadId").unwrap_or("")) => {
                 completion::check_object(call, object.record())?;
-                let version = versions::written(versions::mode(&bucket), object.version());
+                let version = versions::stored(versions::mode(&bucket), object.record(), object.version());
                 self.completed(call, &bucket, object.record(), owned_checksum(object.record()), version)
             }
             _ => Err(error),

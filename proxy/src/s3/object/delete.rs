@@ -62,7 +62,7 @@ impl S3Front {
         if deletion.marker {
             builder = builder.header(DELETE_MARKER, "true");
         }
-        let version = deleted_version(&bucket, target.version, &deletion);
+        let version = deleted_version(target.version, &deletion);
         Ok(with_version(builder, version.as_deref()).body(empty())?)
     }
 
@@ -86,7 +86,7 @@ impl S3Front {
                 Ok((requested, deletion)) => {
                     xml.open("Deleted");
                     xml.element("Key", &named.key);
-                    deleted(&mut xml, &bucket, requested, &deletion);
+                    deleted(&mut xml, requested, &deletion);
                     xml.close("Deleted");
                 }
                 Err(error) => {
@@ -129,13 +129,13 @@ impl S3Front {
 }
 
 /// What the answer to a batch says of a key's versions.
-fn deleted(xml: &mut Xml, bucket: &Directory, requested: Option<Requested>, deletion: &Deletion) {
+fn deleted(xml: &mut Xml, requested: Option<Requested>, deletion: &Deletion) {
     if let Some(requested) = requested {
         xml.element("VersionId", &requested.to_string());
     }
     if deletion.marker {
         xml.element("DeleteMarker", "true");
-        let marker = deleted_version(bucket, requested, deletion);
+        let marker = deleted_version(requested, deletion);
         xml.element("DeleteMarkerVersionId", marker.as_deref().unwrap_or("null"));
     }
 }

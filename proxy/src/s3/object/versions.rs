@@ -97,6 +97,14 @@ pub(in crate::s3) fn written(mode: Mode, version: Option<VersionId>) -> Option<S
     }
 }
 
+/// The name of a version that is stored, which an earlier request may have written in another mode.
+pub(in crate::s3) fn stored(mode: Mode, record: &ObjectRecord, version: Option<VersionId>) -> Option<String> {
+    match version.filter(|_| !is_null(record)) {
+        Some(id) => Some(id.to_string()),
+        None => (mode != Mode::Replace).then(|| "null".to_owned()),
+    }
+}
+
 /// Adds the version's name to an answer.
 pub(in crate::s3) fn with_version(builder: Builder, version: Option<&str>) -> Builder {
     match version {
@@ -247,13 +255,11 @@ impl S3Front {
 }
 
 /// The version that the answer to a deletion names: the one that is gone, or the marker.
-pub(in crate::s3) fn deleted_version(
-    bucket: &Directory,
-    requested: Option<Requested>,
-    deletion: &Deletion,
-) -> Option<String> {
+pub(in crate::s3) fn deleted_version(requested: Option<Requested>, deletion: &Deletion) -> Option<String> {
     match requested {
         Some(requested) => Some(requested.to_string()),
-        None => written(mode(bucket), deletion.version),
+        None => {
+            deletion.marker.then(|| deletion.version.map_or_else(|| "null".to_owned(), |id| id.to_string()))
+        }
     }
 }

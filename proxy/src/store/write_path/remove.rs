@@ -44,7 +44,7 @@ impl Remove {
 }
 
 impl Store {
-    /// Makes a removal that the handler has authorized.
+    /// Makes a removal that the handler has authorized. A `null` delete marker is returned without a version.
     pub(crate) async fn remove_object(
         self: &Arc<Self>,
         actor: &dyn Actor,
@@ -52,8 +52,11 @@ impl Store {
         what: Remove,
     ) -> Result<Deletion, WriteError> {
         let container = self.container_record(path.account(), path.container()).await?;
+        let adds_null =
+            actor.api().mode(&container) == Mode::ReplaceNull && matches!(what, Remove::Current(_));
         let event = self.announce(&container, path, what.action(), || actor.origin()).await?;
-        event.settle(self.remove_announced(actor, &container, path, what).await).await
+        let deletion = event.settle(self.remove_announced(actor, &container, path, what).await).await?;
+        Ok(Deletion { version: deletion.version.filter(|_| !adds_null), ..deletion })
     }
 
     async fn remove_announced(
