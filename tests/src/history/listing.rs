@@ -100,6 +100,20 @@ impl<'a> Listing<'a> {
                 }
             }
         }
+        // A null version that Swift has kept is listed by its ID from now on.
+        for named in after.versions.iter().filter(|version| version.was_null) {
+            let Some(null) = before.versions.iter().find(|old| old.null && old.write == named.write) else {
+                continue;
+            };
+            for (index, entry) in self.entries.iter().enumerate() {
+                let remains = || after.versions.iter().any(|other| self.shows(entry, other, ids));
+                if self.shows(entry, named, ids) {
+                    claims |= 1 << index;
+                } else if binding && self.shows(entry, null, ids) && !remains() {
+                    claims &= !(1 << index);
+                }
+            }
+        }
         let Some(added) = after.versions.last().filter(|version| lacks(before, version)) else {
             return Some(claims);
         };

@@ -154,6 +154,8 @@ async fn a_new_bucket_has_no_setting_that_raced_with_the_deletion() {
 #[tokio::test(start_paused = true)]
 async fn a_bucket_with_an_acknowledged_version_is_not_deleted() {
     let path = ObjectPath::new(ACCOUNT, BUCKET, "o");
+    // Another key, because changes of one key wait for each other.
+    let other = ObjectPath::new(ACCOUNT, BUCKET, "other");
     let mut written = 0;
     for seed in 0..SEEDS {
         let cluster = Cluster::new(seed, &[(ENABLED, "True"), (ACL, "other")]).await;
@@ -166,7 +168,7 @@ async fn a_bucket_with_an_acknowledged_version_is_not_deleted() {
         let (deleted, stored) = tokio::join!(
             cluster.one.delete_bucket(ACCOUNT, BUCKET),
             cluster.within(200, async {
-                let first = cluster.two.delete_as(Mode::Keep, &path, POLICY, Precondition::None);
+                let first = cluster.two.delete_as(Mode::Keep, &other, POLICY, Precondition::None);
                 tokio::join!(first, cluster.within(40, hidden_version)).1
             }),
         );
