@@ -168,12 +168,17 @@ impl Hashers {
         pieces: impl Iterator<Item = Bytes> + Send + 'static,
     ) -> Result<Md5Stream, StoreError> {
         let expected = stream.length + length;
-        let (done, hashed) = oneshot::channel();
         let gone = || StoreError::Unavailable("no hashing thread is running".into());
-        self.jobs
-            .send(Job { stream, data: Bytes::new(), more: Box::new(pieces), done })
-            .map_err(|_| gone())?;
-        let stream = hashed.await.map_err(|_| gone())?;
+        let stream = if length <= AT_ONCE as u64 {
+            // If the pieces are longer than announced, the check below fails.
+            stream.last(&pieces.collect::<Vec<_>>().concat().into()).unwrap_or_else(|unchanged| unchanged)
+        } else {
+            let (done, hashed) = oneshot::channel();
+            self.jobs
+                .send(Job { stream, data: Bytes::new(), more: Box::new(pieces), done })
+                .map_err(|_| gone())?;
+            hashed.await.map_err(|_| gone())?
+        };
         match stream.length == expected {
             true => Ok(stream),
             false => Err(StoreError::Corrupt("an uploaded block was damaged in memory".into())),
