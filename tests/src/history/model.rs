@@ -237,7 +237,7 @@ impl Key {
             }
         }
         if event.versioning != Versioning::Enabled && name.is_none_or(|name| name == Name::Null) {
-            next.extend(self.replace(event, Version { null: true, ..version }));
+            next.extend(self.replace(event, Version { null: true, ..version }, ids));
         }
         next
     }
@@ -254,24 +254,35 @@ impl Key {
         named.chain([self.clone().with(version)]).collect()
     }
 
+    /// The states in which the null version has become an ordinary one, with any ID that may be its own.
+    fn name_null(mut self, ids: &Ids) -> Vec<Key> {
+        let Some(index) = self.versions.iter().position(|version| version.null) else { return vec![self] };
+        (self.versions[index].null, self.versions[index].was_null) = (false, true);
+        let content = self.versions[index].content;
+        let listed = ids.unclaimed.iter().filter(|(_, listed)| *listed == content).map(|(id, _)| id);
+        let mentioned = ids.mentioned.iter().filter(|_| content.is_some());
+        let named = listed.chain(mentioned).filter(|id| !self.used.contains(id)).map(|id| {
+            let mut next = self.clone();
+            next.versions[index].id = Some(*id);
+            next.used.push(*id);
+            next
+        });
+        named.chain([self.clone()]).collect()
+    }
+
     /// A write that keeps no version.
-    fn replace(&self, event: &Event, version: Version) -> Vec<Key> {
-        let finish = |mut key: Key| match version.content {
-            Some(_) => {
-                for old in key.versions.iter_mut().filter(|old| old.null) {
-                    (old.null, old.was_null) = (false, true);
-                }
-                key.with(version)
-            }
-            None => Key { current: None, ..key },
+    fn replace(&self, event: &Event, version: Version, ids: &Ids) -> Vec<Key> {
+        let finish = |key: Key| match version.content {
+            Some(_) => key.name_null(ids).into_iter().map(|key| key.with(version)).collect(),
+            None => vec![Key { current: None, ..key }],
         };
         match (event.versioning, event.api) {
-            (Versioning::Never, _) => vec![finish(self.without(|_| true))],
+            (Versioning::Never, _) => finish(self.without(|_| true)),
             (_, Api::S3) => vec![self.without(|old| old.null).with(version)],
             // Swift replaces a current null version, unless an earlier change has moved it among the versions.
             (_, Api::Swift) => {
                 let replaced = self.without(|old| old.null && Some(old.write) == self.current);
-                vec![finish(replaced), finish(self.clone())]
+                [finish(replaced), finish(self.clone())].concat()
             }
         }
     }
