@@ -46,6 +46,7 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     (
         "kodiak-tests",
         &[
+            "kodiak-auth",
             "kodiak-cluster",
             "kodiak-proxy",
             "kodiak-ring",
