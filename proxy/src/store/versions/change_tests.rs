@@ -7,7 +7,9 @@ use kodiak_storage_api::{Entry, Layout, ListQuery, ObjectPath, ObjectRecord, Pen
 
 use super::change::{Plan, link_to};
 use super::journal::{KeyState, Step};
-use super::{ENABLED, Mode, VersionEntry, VersionQuery, Versioning, WhichVersion, version_path};
+use super::{
+    ENABLED, Mode, VersionEntry, VersionMarker, VersionQuery, Versioning, WhichVersion, version_path,
+};
 use crate::store::fixture::{Fixture, POLICY, content};
 use crate::store::register::Register;
 use crate::store::{NewObject, OpenObject, Peer, Precondition, SharedStore, Staged, StoreError};
@@ -83,7 +85,7 @@ async fn listed(store: &SharedStore) -> Vec<(u64, bool)> {
             for entry in page.entries {
                 let VersionEntry::Version(version) = entry else { panic!("the query has no delimiter") };
                 all.push((version.row.bytes, version.latest));
-                let at = version.id.map_or(super::VersionMarker::Null, super::VersionMarker::Id);
+                let at = version.id.map_or(VersionMarker::Null, VersionMarker::Id);
                 query.marker = Some((version.row.name, at));
             }
             if !page.truncated {
@@ -318,27 +320,76 @@ async fn a_late_retry_of_a_completion_does_not_hide_a_newer_version() {
     assert_eq!(linked.unwrap_err(), StoreError::PreconditionFailed);
 }
 
-#[tokio::test]
-async fn a_key_lists_one_null_version_after_a_swift_write_that_keeps_the_earlier_one() {
-    for by_earlier_release in [false, true] {
-        let store = versioned().await.store;
-        put_as(&store, Mode::Replace, 1).await;
-        put(&store, 2).await;
-        if by_earlier_release {
-            store
-                .commit(stage(&store, path(), 3).await, NewObject::default(), Precondition::None)
-                .await
-                .unwrap();
-        } else {
-            put_as(&store, Mode::Replace, 3).await;
-        }
-        let query = VersionQuery { limit: 10, ..VersionQuery::default() };
-        let page = store.list_versions(("a", "c"), Versioning::Suspended, &query).await.unwrap();
-        let is_null = |entry: &VersionEntry| matches!(entry, VersionEntry::Version(version) if version.null);
-        assert_eq!(page.entries.iter().map(is_null).collect::<Vec<_>>(), [true, false, false]);
-        if !by_earlier_release {
-            store.delete_null(&path(), POLICY).await.unwrap();
-            assert_eq!(listed(&store).await, [(2, true), (1, false)]);
-        }
+/// A key with the versions 3, 2 and 1, of which 3 and 1 were written without versioning.
+async fn written_twice_without_versioning(by_earlier_release: bool) -> SharedStore {
+    let store = versioned().await.store;
+    put_as(&store, Mode::Replace, 1).await;
+    put(&store, 2).await;
+    if by_earlier_release {
+        store.commit(stage(&store, path(), 3).await, NewObject::default(), Precondition::None).await.unwrap();
+    } else {
+        put_as(&store, Mode::Replace, 3).await;
     }
+    store
+}
+
+/// The size of each version after a marker, and whether it is listed as `null`.
+async fn page_after(store: &SharedStore, at: Option<VersionMarker>) -> Vec<(u64, bool)> {
+    let query = VersionQuery { limit: 10, marker: at.map(|at| ("k".into(), at)), ..VersionQuery::default() };
+    let page = store.list_versions(("a", "c"), Versioning::Suspended, &query).await.unwrap();
+    let shown = |entry| match entry {
+        VersionEntry::Version(version) => (version.row.bytes, version.null),
+        VersionEntry::Prefix(_) => panic!("the query has no delimiter"),
+    };
+    page.entries.into_iter().map(shown).collect()
+}
+
+#[tokio::test]
+async fn a_key_lists_one_null_version_wherever_a_page_ends() {
+    for by_earlier_release in [false, true] {
+        let store = written_twice_without_versioning(by_earlier_release).await;
+        assert_eq!(page_after(&store, None).await, [(3, true), (2, false), (1, false)]);
+        assert_eq!(page_after(&store, Some(VersionMarker::Null)).await, [(2, false), (1, false)]);
+        let newest = put(&store, 4).await;
+        assert_eq!(page_after(&store, Some(VersionMarker::Null)).await, [(2, false), (1, false)]);
+        assert_eq!(
+            page_after(&store, Some(VersionMarker::Id(newest))).await,
+            [(3, true), (2, false), (1, false)]
+        );
+    }
+}
+
+#[tokio::test]
+async fn deleting_or_replacing_null_keeps_a_version_that_is_listed_by_its_id() {
+    for by_earlier_release in [false, true] {
+        let store = written_twice_without_versioning(by_earlier_release).await;
+        store.delete_null(&path(), POLICY).await.unwrap();
+        assert!(!store.delete_null(&path(), POLICY).await.unwrap().existed);
+        assert_eq!(listed(&store).await, [(2, true), (1, false)]);
+
+        let store = written_twice_without_versioning(by_earlier_release).await;
+        put_as(&store, Mode::ReplaceNull, 4).await;
+        assert_eq!(page_after(&store, None).await, [(4, true), (2, false), (1, false)]);
+
+        let store = written_twice_without_versioning(by_earlier_release).await;
+        put(&store, 4).await;
+        store.delete_as(Mode::ReplaceNull, &path(), POLICY, Precondition::None).await.unwrap();
+        assert_eq!(page_after(&store, None).await, [(0, true), (4, false), (2, false), (1, false)]);
+    }
+}
+
+#[tokio::test]
+async fn a_former_null_version_keeps_the_blocks_that_it_shares_with_the_replaced_object() {
+    let store = versioned().await.store;
+    put_as(&store, Mode::Replace, LARGE).await;
+    let mut record = store.head(&path(), POLICY).await.unwrap();
+    let (id, extents) = (VersionId(record.timestamp), record.owned_extents().to_vec());
+    // An earlier release crashed after it had copied the record. An edit then advanced the object's timestamp.
+    record.listing.push((super::NULL.into(), "true".into()));
+    let copy = Register::of(&store, &version_path(&path(), id), POLICY).unwrap();
+    copy.write(Version::Live(record), Vec::new(), Some(id.0)).await.unwrap();
+    store.edit_version(&path(), POLICY, WhichVersion::Current, |_| Ok(())).await.unwrap();
+    put_as(&store, Mode::Replace, 1).await;
+    assert_eq!(page_after(&store, None).await, [(1, true), (LARGE as u64, false)]);
+    assert_eq!(store.without_kept(&path(), POLICY, extents).await, Ok(Vec::new()));
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::Peekable;
 
-use kodiak_storage_api::{Entry, ListQuery, Page, Pending, Row, Timestamp, VersionId};
+use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, Row, Timestamp, VersionId};
 
 use super::list_pending::restore_entry_time;
 use super::{Versioning, is_marker_row, is_null_row, parse_version, versions_container, versions_prefix};
@@ -95,8 +95,19 @@ impl Store {
             return Ok(VersionPage::default());
         }
         let (mut query, limit) = (query.clone(), query.limit);
+        let path = |name: &str| ObjectPath::new(account, container, name);
+        let continued = query.marker.as_ref().filter(|(_, at)| *at != VersionMarker::Name);
+        let continued = continued.map(|(name, _)| path(name));
         let mut entries = Vec::new();
         loop {
+            // The `null` version may have become noncurrent since the previous page.
+            if let Some((name, at @ VersionMarker::Null)) = &mut query.marker
+                && versioning != Versioning::Never
+                && !query.reverse
+                && let Some(id) = self.null_position(&path(name)).await?
+            {
+                *at = VersionMarker::Id(id);
+            }
             let Merged { entries: mut merged, heads, end } =
                 self.merged((account, container), versioning, &query).await?;
             // One entry beyond the page tells whether there is more.
@@ -116,7 +127,7 @@ impl Store {
             let Some((name, is_cut)) = next.filter(|_| !truncated) else {
                 entries.truncate(limit);
                 if !query.reverse {
-                    name_older_nulls(&mut entries);
+                    self.list_older_nulls_by_id(&mut entries, continued).await?;
                 }
                 return Ok(VersionPage { entries, truncated });
             };
@@ -214,18 +225,6 @@ impl Store {
                 return Ok(entries);
             }
         }
-    }
-}
-
-/// Earlier releases could leave a key with several `null` versions. Deleting `null` removes them all, so the older ones
-/// are listed by their ids.
-fn name_older_nulls(entries: &mut [VersionEntry]) {
-    for key in entries.chunk_by_mut(|a, b| a.name() == b.name()) {
-        let nulls = key.iter_mut().filter_map(|entry| match entry {
-            VersionEntry::Version(version) if version.null => Some(version),
-            _ => None,
-        });
-        nulls.skip(1).for_each(|version| version.null = false);
     }
 }
 

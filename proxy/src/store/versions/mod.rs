@@ -21,6 +21,7 @@ mod legacy;
 mod list;
 mod list_pending;
 mod mixed;
+mod null;
 mod read;
 mod remove;
 mod write;

@@ -9,17 +9,12 @@ use kodiak_storage_api::{
 };
 
 use super::journal::{KeyState, Step};
-use super::{
-    WhichVersion, is_marker_row, is_null_row, parse_version, version_path, versions_container,
-    versions_prefix,
-};
+use super::{WhichVersion, is_marker_row, parse_version, version_path, versions_container, versions_prefix};
 use crate::store::register::Register;
 use crate::store::{OpenObject, Store, StoreError};
 
 /// Times a read starts again because the version that it had selected was changed or deleted.
 const ATTEMPTS: usize = 32;
-/// Versions that are listed at once.
-const PAGE: usize = 1000;
 
 /// One version of a key.
 pub(in crate::store) struct Found {
@@ -232,20 +227,6 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<(VersionId, Row)>, StoreError> {
         self.version_rows(key, ListQuery { limit, ..ListQuery::default() }).await
-    }
-
-    /// The versions of an object that had no id when they were current, newest first.
-    pub(super) async fn nulls(&self, key: &KeyState) -> Result<Vec<VersionId>, StoreError> {
-        let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
-        let mut found = Vec::new();
-        loop {
-            let rows = self.version_rows(key, query.clone()).await?;
-            found.extend(rows.iter().filter(|(_, row)| is_null_row(row)).map(|(id, _)| *id));
-            match rows.get(PAGE - 1) {
-                Some((_, last)) => query.marker = Some(last.name.clone()),
-                None => return Ok(found),
-            }
-        }
     }
 
     /// The listing entries of a key's versions, with its pending steps applied. `query` gives the markers, the

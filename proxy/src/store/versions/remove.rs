@@ -101,7 +101,7 @@ impl Store {
         let mut marker = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
         if mode == Mode::ReplaceNull {
             marker.listing.push((NULL.into(), "true".into()));
-            self.erase_nulls(key, &mut plan).await?;
+            self.replace_null(key, true, &mut plan).await?;
         }
         let marker = ObjectRecord { timestamp: id.0, ..new_record(marker, EMPTY.into(), 0, Layout::Inline) };
         plan.steps.push(Step::Add(id, marker));
@@ -219,7 +219,13 @@ impl Store {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
-                let (nulls, object) = (store.nulls(&key).await?, key.object());
+                let mut renames = Plan::default();
+                let nulls = Vec::from_iter(store.name_older_nulls(&key, &mut renames).await?);
+                if !renames.steps.is_empty() {
+                    attempts.commit(&key, Ok((renames, ()))).await?;
+                    continue;
+                }
+                let object = key.object();
                 let planned = match (&nulls[..], object) {
                     ([], None) => Err(StoreError::NoObject),
                     _ => {
@@ -298,18 +304,6 @@ impl Store {
         Ok(())
     }
 
-    /// Plans to erase the versions without an id, which a new one replaces.
-    pub(super) async fn erase_nulls(&self, key: &KeyState, plan: &mut Plan) -> Result<(), StoreError> {
-        for id in self.nulls(key).await? {
-            let record = self.listed_record(key, id).await?;
-            // The write began before the bucket had object lock. The locked version stays beside it.
-            if self.require_unlocked(&record, Bypass::None).is_ok() {
-                plan.erase(id, record);
-            }
-        }
-        Ok(())
-    }
-
     /// Of the extents that a record of this name has left behind, those that no other record names. Extents move
     /// from a key's head to its versions, so the head is read first.
     pub(in crate::store) async fn without_kept(
@@ -329,8 +323,8 @@ impl Store {
         let head = self.newest_of_all(&object, policy).await?;
         keep(head.as_ref().and_then(|stored| stored.version.live()));
         if self.may_have_versions(path).await? {
-            let nulls = self.nulls(&KeyState::decode(&object, policy, head)?).await?;
-            let records = nulls.into_iter().map(|id| version_path(&object, id));
+            let moved = self.moved_versions(&KeyState::decode(&object, policy, head)?).await?;
+            let records = moved.into_iter().map(|id| version_path(&object, id));
             for record in records.chain((*path != object).then(|| path.clone())) {
                 keep(
                     self.newest(&record, policy, false)

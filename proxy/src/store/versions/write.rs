@@ -8,9 +8,8 @@ use kodiak_storage_api::{
 };
 
 use super::change::{Plan, link_to};
-use super::edit::keep_modified;
 use super::journal::{KeyState, Step};
-use super::{Mode, NULL, Versioning, Written, is_delete_marker};
+use super::{Mode, Versioning, Written, is_delete_marker};
 use crate::store::commit::{Change, new_record, written_at};
 use crate::store::upload::Blocks;
 use crate::store::{NewObject, Precondition, Staged, Store, StoreError};
@@ -167,10 +166,7 @@ impl Store {
     ) -> Result<(Plan, Written), StoreError> {
         if mode != Mode::Keep {
             let mut plan = Plan { inline, ..Plan::head(Version::Live(record.clone())) };
-            match mode {
-                Mode::ReplaceNull => self.erase_nulls(key, &mut plan).await?,
-                _ => self.name_nulls(key, &mut plan).await?,
-            }
+            self.replace_null(key, mode == Mode::ReplaceNull, &mut plan).await?;
             return Ok((plan, Written { record, version: None }));
         }
         // A version stays until it is deleted. Only its link expires.
@@ -179,22 +175,5 @@ impl Store {
         let mut plan = Plan { inline, ..Plan::head(link_to(&record, id, id.0, expires_at)) };
         plan.steps.push(Step::Add(id, record.clone()));
         Ok((plan, Written { record, version: Some(id) }))
-    }
-
-    /// Swift keeps the earlier `null` version, which it knows by its id. S3 must too, because a key has only one `null`.
-    async fn name_nulls(&self, key: &KeyState, plan: &mut Plan) -> Result<(), StoreError> {
-        for id in self.nulls(key).await? {
-            let old = self.listed_record(key, id).await?;
-            // An interrupted write of an earlier release may have left a second record of the replaced object.
-            if key.object().is_some_and(|object| object.timestamp == id.0) {
-                plan.erase(id, old);
-                continue;
-            }
-            let mut named = old.clone();
-            keep_modified(&mut named);
-            named.listing.retain(|(name, _)| name != NULL);
-            plan.edit(id, old, &named);
-        }
-        Ok(())
     }
 }
