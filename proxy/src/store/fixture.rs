@@ -14,16 +14,16 @@ use rand::{RngCore, SeedableRng};
 use super::upload::DataIds;
 use super::{Nodes, Placement, SharedStore, Store, Testing};
 
-pub(super) const POLICY: PolicyIndex = PolicyIndex(0);
+pub(crate) const POLICY: PolicyIndex = PolicyIndex(0);
 
 /// A store with the account `a` and its container `c`.
-pub(super) struct Fixture {
-    pub(super) store: SharedStore,
+pub(crate) struct Fixture {
+    pub(crate) store: SharedStore,
     pub(super) node: Arc<MemoryNode>,
 }
 
 impl Fixture {
-    pub(super) async fn with(configure: impl FnOnce(&mut Store)) -> Fixture {
+    pub(crate) async fn with(configure: impl FnOnce(&mut Store)) -> Fixture {
         let mut builder = RingBuilder::new(0, 1.0, 0, 1).unwrap();
         builder.add_device(NewDevice::new(1, 1, "n1", "d1")).unwrap();
         builder.rebalance(1).unwrap();

@@ -16,7 +16,7 @@ mod error;
 mod events;
 mod fence;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod garbage;
 mod handoff;
 mod hedge;

@@ -5,13 +5,15 @@ use http::{Method, Response, StatusCode};
 use kodiak_storage_api::ListQuery;
 use serde::Serialize;
 
-use super::{ACCOUNT, KeyLimits, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, id_prefix};
+use super::{
+    ACCOUNT, KeyLimits, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, id_prefix, is_limited,
+};
 use crate::http::{RequestBody, decode_text, full};
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::response::{gone, iso_millis};
-use crate::store::{BucketSetting, StoreError};
+use crate::store::{BucketSetting, Store, StoreError};
 
 /// The most keys of one account.
 const MAX_KEYS: usize = 1_000;
@@ -140,20 +142,32 @@ impl S3Front {
     }
 
     async fn revoke_key(&self, account: &str, access_key: &str) -> Answer {
-        if self.describe_key(account, access_key.to_owned()).await?.is_none() {
-            let message = format!("The account has no limited key {access_key:?}.");
-            return Err(S3Error::new(StatusCode::NOT_FOUND, "NoSuchEntity", message));
+        match revoke(&self.store, account, access_key).await {
+            Err(StoreError::NoContainer) => {
+                let message = format!("The account has no limited key {access_key:?}.");
+                Err(S3Error::new(StatusCode::NOT_FOUND, "NoSuchEntity", message))
+            }
+            revoked => revoked.map_err(S3Error::from).and_then(|()| gone()),
         }
-        // This needs only a quorum. Deleting the container can need every replica.
-        self.store
-            .update_container(ACCOUNT, access_key, vec![(StoredKey::HEADER.into(), String::new())])
-            .await?;
-        tracing::info!(access_key, "revoked a limited key");
-        if let Err(error) = self.store.delete_container(ACCOUNT, access_key).await {
-            tracing::warn!(access_key, %error, "failed to delete the empty record of a revoked key");
-        }
-        gone()
     }
+}
+
+/// Also repeats a revocation that appears to be done, because a failed one may have reached only one replica.
+async fn revoke(store: &Store, account: &str, access_key: &str) -> Result<(), StoreError> {
+    if !is_limited(access_key) || !access_key.starts_with(&id_prefix(account)) {
+        return Err(StoreError::NoContainer);
+    }
+    let key = store.setting::<StoredKey>(&*store.container_record(ACCOUNT, access_key).await?)?;
+    if key.is_some_and(|key| key.record.account != account) {
+        return Err(StoreError::NoContainer);
+    }
+    // This needs only a quorum. Deleting the container can need every replica.
+    store.update_container(ACCOUNT, access_key, vec![(StoredKey::HEADER.into(), String::new())]).await?;
+    tracing::info!(access_key, "revoked a limited key");
+    if let Err(error) = store.delete_container(ACCOUNT, access_key).await {
+        tracing::warn!(access_key, %error, "failed to delete the empty record of a revoked key");
+    }
+    Ok(())
 }
 
 fn json(value: &impl Serialize) -> Answer {
@@ -163,4 +177,21 @@ fn json(value: &impl Serialize) -> Answer {
         .header("cache-control", "no-store")
         .header("content-length", body.len());
     Ok(builder.body(full(body))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::fixture::{Fixture, POLICY};
+
+    #[tokio::test]
+    async fn a_revocation_that_failed_halfway_is_repeated() {
+        let store = Fixture::with(|_| {}).await.store;
+        let access_key = id_prefix("a") + &"0".repeat(2 * RANDOM_BYTES);
+        let removed = vec![(StoredKey::HEADER.into(), String::new())];
+        store.create_container(ACCOUNT, &access_key, POLICY, removed).await.unwrap();
+        assert_eq!(revoke(&store, "b", &access_key).await, Err(StoreError::NoContainer));
+        assert_eq!(revoke(&store, "a", &access_key).await, Ok(()));
+        assert_eq!(revoke(&store, "a", &access_key).await, Err(StoreError::NoContainer));
+    }
 }
