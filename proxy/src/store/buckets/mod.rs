@@ -7,14 +7,19 @@
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, ListQuery, ObjectPath, PolicyIndex, Replica};
+use tokio::time::timeout;
 
 use super::{PARTS, Precondition, Store, StoreError, UPLOADS, quorum};
 
 const PAGE: usize = 1000;
 const CONCURRENT_DELETES: usize = 32;
+/// How long the creation of a deleted bucket waits for a replica outside the quorum.
+const LATE_REPLICA: Duration = Duration::from_millis(500);
 
 impl Store {
     /// Creates a container that the caller found missing, and returns whether it is new. Fails with
@@ -30,7 +35,7 @@ impl Store {
         let reserved = self.reserve_policy(account, name, policy).await?;
         let mut record = self.record_or_tombstone(account, name).await?;
         if let Some(tombstone) = record.take_if(|record| !record.exists()) {
-            self.clear_late_headers(tombstone).await?;
+            self.clear_late_headers(account, name, tombstone).await?;
         }
         let (record, is_new) = match record {
             Some(record) if record.policy != policy => (record, false),
@@ -138,16 +143,32 @@ impl Store {
 
     /// A setting that raced with the deletion can be newer than it, and would apply to the next bucket. Its removal
     /// gets the next timestamp, and so cannot overwrite a setting of a bucket that another node has just created.
-    async fn clear_late_headers(&self, mut tombstone: Directory) -> Result<(), StoreError> {
+    async fn clear_late_headers(
+        &self,
+        account: &str,
+        name: &str,
+        mut tombstone: Directory,
+    ) -> Result<(), StoreError> {
+        let (key, path) = (self.map().container(&tombstone.name), tombstone.name.clone());
+        // A setting that failed may be on a single replica, which a quorum read can miss.
+        let replicas = self.map().container_replicas(key);
+        let reads =
+            replicas.iter().map(|one| timeout(LATE_REPLICA, one.node.read_directory(one.device, key)));
+        for info in join_all(reads).await.into_iter().filter_map(|read| read.ok()?.ok()?) {
+            tombstone = tombstone.merge(info.directory);
+        }
         tombstone.headers.retain(|name, held| name != BOUNDS && !held.value.is_empty());
-        if tombstone.headers.is_empty() {
+        if tombstone.exists() || tombstone.headers.is_empty() {
+            return Ok(());
+        }
+        // The settings may be those of a bucket that another node has created since.
+        if self.record_or_tombstone(account, name).await?.is_some_and(|bucket| bucket.exists()) {
             return Ok(());
         }
         for held in tombstone.headers.values_mut() {
             held.value.clear();
             held.timestamp = held.timestamp.just_after();
         }
-        let (key, path) = (self.map().container(&tombstone.name), tombstone.name.clone());
         self.change(key, &path, DirectoryChange::Merge(Box::new(tombstone))).await.map(drop)
     }
 

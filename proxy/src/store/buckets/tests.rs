@@ -6,8 +6,8 @@ use std::time::Duration;
 use kodiak_ring::{NewDevice, PlacementKey, RingBuilder};
 use kodiak_storage_api::memory::{Faults, MemoryNode};
 use kodiak_storage_api::{
-    Clock, DeviceIndex, ListQuery, ObjectPath, Policy, PolicyIndex, Protection, Row, RowDurability,
-    StorageNode,
+    Clock, DeviceIndex, DirectoryChange, DirectoryWrite, HeaderValue, ListQuery, ObjectPath, Policy,
+    PolicyIndex, Protection, Row, RowDurability, StorageNode,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -148,6 +148,25 @@ async fn a_new_bucket_has_no_setting_that_raced_with_the_deletion() {
         deleted.unwrap();
         cluster.one.create_bucket(ACCOUNT, BUCKET, POLICY, Vec::new()).await.unwrap();
         assert_eq!(cluster.header(ACL).await, None, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_bucket_has_no_setting_that_reached_one_replica_of_the_old_one() {
+    for replica in 0..3 {
+        let cluster = Cluster::new(1, &[]).await;
+        let name = format!("{ACCOUNT}/{BUCKET}");
+        let (key, node) = (cluster.one.map().container(&name), &cluster.nodes[replica]);
+        let mut late = node.read_directory(DeviceIndex(0), key).await.unwrap().unwrap().directory;
+        cluster.one.delete_bucket(ACCOUNT, BUCKET).await.unwrap();
+        let timestamp = cluster.one.clock().now();
+        late.headers.insert(ACL.into(), HeaderValue { value: ".r:*".into(), timestamp });
+        let change = DirectoryChange::Merge(Box::new(late));
+        node.write_directory(DeviceIndex(0), DirectoryWrite { key, name, timestamp, change }).await.unwrap();
+        cluster.two.create_bucket(ACCOUNT, BUCKET, POLICY, Vec::new()).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let held = node.read_directory(DeviceIndex(0), key).await.unwrap().unwrap();
+        assert_eq!(held.directory.header(ACL), None, "replica {replica}");
     }
 }
 
