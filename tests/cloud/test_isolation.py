@@ -5,6 +5,7 @@ import json
 import os
 import re
 import socket
+import socketserver
 import subprocess
 import sys
 import threading
@@ -29,14 +30,14 @@ def sh(script):
     subprocess.run(["sh", "-ec", script], check=True)
 
 
-def resolve_everything(server):
+class ResolveEverything(socketserver.BaseRequestHandler):
     """Responds to each DNS query with one A record for INTERNET."""
-    with contextlib.suppress(OSError):
-        while True:
-            query, client = server.recvfrom(512)
-            question = query[12:query.index(0, 12) + 5]
-            record = bytes.fromhex("c00c00010001000000000004") + socket.inet_aton(INTERNET)
-            server.sendto(query[:2] + bytes.fromhex("81800001000100000000") + question + record, client)
+
+    def handle(self):
+        query, server = self.request
+        question = query[12:query.index(0, 12) + 5]
+        record = bytes.fromhex("c00c00010001000000000004") + socket.inet_aton(INTERNET)
+        server.sendto(query[:2] + bytes.fromhex("81800001000100000000") + question + record, self.client_address)
 
 
 @contextlib.contextmanager
@@ -67,9 +68,10 @@ def surroundings(machine, tmp_path_factory):
                        ip address add {LINK_LOCAL} dev eth0; ip link set eth0 up'
                    mount --bind {folder}/resolv.conf /etc/resolv.conf""")
             stack.callback(sh, "umount /etc/resolv.conf; ip link delete internet")
-            resolver = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-            resolver.bind((RESOLVER, 53))
-            threading.Thread(target=resolve_everything, args=[resolver], daemon=True).start()
+            resolver = stack.enter_context(socketserver.UDPServer((RESOLVER, 53), ResolveEverything))
+            threading.Thread(target=resolver.serve_forever, daemon=True).start()
+            # A read that outlives its socket restarts after a signal, on whichever socket has the descriptor by then.
+            stack.callback(resolver.shutdown)
         yield
 
 
