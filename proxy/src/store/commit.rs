@@ -14,7 +14,7 @@ use kodiak_storage_api::{
 
 use super::register::{Draft, Register};
 use super::versions::is_versioned_head;
-use super::{NewObject, Precondition, Staged, Store, StoreError};
+use super::{Mode, NewObject, Precondition, Staged, Store, StoreError};
 
 /// Stored with an object whose metadata was changed: when it was written.
 pub(super) const WRITTEN: &str = "x-object-sysmeta-written";
@@ -135,11 +135,14 @@ impl Store {
     ) -> Result<ObjectRecord, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
+            let has_versions =
+                !path.account().starts_with('\0') && store.is_plain(Mode::Replace, &path).await == Ok(false);
             let lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
             let register = Register::of(&store, &path, policy)?;
             let (mut removed, mut versioned) = (None, false);
             let swapped = register.swap(false, |seen| {
-                versioned = is_versioned_head(seen);
+                let is_live = seen.is_some_and(|stored| stored.version.live().is_some());
+                versioned = is_versioned_head(seen) || has_versions && is_live;
                 let record = seen.filter(|_| !versioned).and_then(|stored| stored.version.live());
                 removed = Some(condition.removable(record, store.now())?.clone());
                 Ok(Draft { version: tombstone(Timestamp::ZERO), inline: Vec::new(), at: None })

@@ -27,6 +27,8 @@ pub(super) struct Plan {
     pub(super) inline: Vec<Bytes>,
     /// The version records as the plan found them, for those that it edits or erases.
     pub(super) seen: Vec<(VersionId, ObjectRecord)>,
+    /// Whether it unmarks the older `null` versions itself.
+    pub(super) names_nulls: bool,
 }
 
 impl Plan {
@@ -112,8 +114,15 @@ impl Attempts<'_> {
     ) -> Result<Option<T>, StoreError> {
         match planned {
             Ok((plan, result)) => {
+                // Otherwise an older `null` version could take the place of the one that the plan changes.
+                let mut renames = Plan::default();
+                if !plan.names_nulls && plan.changes_null(key) {
+                    Box::pin(self.store.name_older_nulls(key, &mut renames)).await?;
+                }
+                let (plan, result) =
+                    if renames.steps.is_empty() { (plan, Some(result)) } else { (renames, None) };
                 if Box::pin(self.swap(key, plan)).await? {
-                    return Ok(Some(result));
+                    return Ok(result);
                 }
             }
             // The plan may have read version records of a later state than that of `key`.

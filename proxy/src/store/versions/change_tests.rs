@@ -379,6 +379,28 @@ async fn deleting_or_replacing_null_keeps_a_version_that_is_listed_by_its_id() {
 }
 
 #[tokio::test]
+async fn an_older_null_version_keeps_its_id_however_the_newer_one_is_removed() {
+    for way in ["plain delete", "delete by id", "expiry"] {
+        let store = written_twice_without_versioning(true).await;
+        let key = store.read_key(&path(), POLICY, false).await.unwrap();
+        let (older, newer) = (store.nulls(&key).await.unwrap()[0], VersionId(key.time()));
+        assert!(!super::is_null(&store.head_version(&path(), POLICY, older).await.unwrap()));
+        match way {
+            "plain delete" => drop(store.delete_object(&path(), POLICY, Precondition::None).await.unwrap()),
+            "delete by id" => {
+                store.give_id(&path(), POLICY).await.unwrap();
+                store.delete_version(&path(), POLICY, newer, true).await.unwrap();
+            }
+            _ => {
+                assert!(store.expire_current(&path(), POLICY, Mode::Replace, |_| true).await.unwrap().existed)
+            }
+        }
+        put_as(&store, Mode::ReplaceNull, 4).await;
+        assert_eq!(page_after(&store, None).await, [(4, true), (2, false), (1, false)], "{way}");
+    }
+}
+
+#[tokio::test]
 async fn a_former_null_version_keeps_the_blocks_that_it_shares_with_the_replaced_object() {
     let store = versioned().await.store;
     put_as(&store, Mode::Replace, LARGE).await;

@@ -8,7 +8,7 @@ use kodiak_storage_api::{ListQuery, ObjectPath, ObjectRecord, Row, VersionId};
 use super::change::Plan;
 use super::edit::keep_modified;
 use super::journal::KeyState;
-use super::{NULL, VersionEntry, is_null_row};
+use super::{NULL, VersionEntry, is_null, is_null_row};
 use crate::store::{Bypass, Store, StoreError};
 
 /// Listing field of a version that was once the `null` version.
@@ -17,6 +17,10 @@ const WAS_NULL: &str = "-was-null";
 const PAGE: usize = 1000;
 
 impl Plan {
+    pub(super) fn changes_null(&self, key: &KeyState) -> bool {
+        self.head.is_some() && key.object().is_some() || self.seen.iter().any(|(_, record)| is_null(record))
+    }
+
     fn name(&mut self, id: VersionId, old: ObjectRecord) {
         let mut named = old.clone();
         keep_modified(&mut named);
@@ -26,7 +30,6 @@ impl Plan {
     }
 }
 
-/// The id that the `null` version has, or will have once it is among the versions.
 fn null_id(key: &KeyState, nulls: &[VersionId]) -> Option<VersionId> {
     key.object().map(|object| VersionId(object.timestamp)).or(nulls.first().copied())
 }
@@ -35,6 +38,11 @@ impl Store {
     /// The version records that are marked as `null`, newest first.
     pub(super) async fn nulls(&self, key: &KeyState) -> Result<Vec<VersionId>, StoreError> {
         self.versions_where(key, is_null_row).await
+    }
+
+    /// The id that the `null` version has, or will have once it is among the versions.
+    pub(super) async fn null_version(&self, key: &KeyState) -> Result<Option<VersionId>, StoreError> {
+        Ok(null_id(key, &self.nulls(key).await?))
     }
 
     /// The versions that were once stored under the key itself. After an interrupted write they can share extents
@@ -68,6 +76,7 @@ impl Store {
     ) -> Result<Option<VersionId>, StoreError> {
         let nulls = self.nulls(key).await?;
         let null = null_id(key, &nulls);
+        plan.names_nulls = true;
         for id in nulls.iter().filter(|id| Some(**id) != null) {
             plan.name(*id, self.listed_record(key, *id).await?);
         }
@@ -115,7 +124,7 @@ impl Store {
             nulls.for_each(|version| version.null = false);
             if let Some(path) = continued.as_ref().filter(|path| path.object() == first.row.name) {
                 let key = self.listed_key(path).await?;
-                first.null = first.id.is_none() || null_id(&key, &self.nulls(&key).await?) <= first.id;
+                first.null = first.id.is_none() || self.null_version(&key).await? <= first.id;
             }
         }
         Ok(())

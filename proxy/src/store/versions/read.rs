@@ -9,7 +9,10 @@ use kodiak_storage_api::{
 };
 
 use super::journal::{KeyState, Step};
-use super::{WhichVersion, is_marker_row, parse_version, version_path, versions_container, versions_prefix};
+use super::{
+    NULL, WhichVersion, is_marker_row, is_null, parse_version, version_path, versions_container,
+    versions_prefix,
+};
 use crate::store::register::Register;
 use crate::store::{OpenObject, Store, StoreError};
 
@@ -123,7 +126,11 @@ impl Store {
     ) -> Result<Found, StoreError> {
         self.fold_abandoned(&key).await;
         if let WhichVersion::Id(id) = which {
-            return self.read_version(&key, id, data).await?.ok_or(StoreError::NoObject);
+            let mut found = self.read_version(&key, id, data).await?.ok_or(StoreError::NoObject)?;
+            if is_null(&found.record) && Box::pin(self.null_version(&key)).await? > Some(id) {
+                found.record.listing.retain(|(name, _)| name != NULL);
+            }
+            return Ok(found);
         }
         for _ in 0..ATTEMPTS {
             let found = match self.select(&key, which).await {
@@ -163,6 +170,7 @@ impl Store {
             _ if exists && key.object().is_some() => Ok(None),
             WhichVersion::Current if exists => Ok(key.linked()),
             WhichVersion::Current => Err(StoreError::NoObject),
+            WhichVersion::Null if key.object().is_some() => Err(StoreError::NoObject),
             WhichVersion::Null => {
                 self.nulls(key).await?.first().copied().map(Some).ok_or(StoreError::NoObject)
             }

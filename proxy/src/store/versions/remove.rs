@@ -219,13 +219,8 @@ impl Store {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
-                let mut renames = Plan::default();
-                let nulls = Vec::from_iter(store.name_older_nulls(&key, &mut renames).await?);
-                if !renames.steps.is_empty() {
-                    attempts.commit(&key, Ok((renames, ()))).await?;
-                    continue;
-                }
-                let object = key.object();
+                // If there are several, the commit first unmarks the older ones.
+                let (nulls, object) = (store.nulls(&key).await?, key.object());
                 let planned = match (&nulls[..], object) {
                     ([], None) => Err(StoreError::NoObject),
                     _ => {

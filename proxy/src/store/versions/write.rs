@@ -117,7 +117,7 @@ impl Store {
     }
 
     /// Whether a change needs no journal, because the container has never had versions.
-    pub(super) async fn is_plain(&self, mode: Mode, path: &ObjectPath) -> Result<bool, StoreError> {
+    pub(in crate::store) async fn is_plain(&self, mode: Mode, path: &ObjectPath) -> Result<bool, StoreError> {
         if mode != Mode::Replace {
             return Ok(false);
         }
