@@ -22,6 +22,7 @@ const EMPTY_LOOKS: usize = 5;
 const EMPTY_PAUSE: Duration = Duration::from_millis(50);
 /// Times a record is changed again because another change has a newer time.
 const CHANGE_ATTEMPTS: usize = 8;
+const DISPUTED: &str = "too few replicas responded to confirm a deletion";
 
 impl Store {
     /// Creates an account or sets headers of it; whether it is new.
@@ -447,8 +448,8 @@ impl Store {
         Err(StoreError::Unavailable("too many concurrent updates".into()))
     }
 
-    /// What is known of a directory. Where it depends on replicas that do not answer whether it was deleted,
-    /// rows decide: it exists if a replica that has not deleted it has some.
+    /// What is known of a directory. If unreachable replicas decide whether it was deleted, an empty one counts as
+    /// deleted. Entries prove nothing either way, because their replica may have missed their deletion too.
     pub(super) async fn directory(
         &self,
         replicas: &[Replica],
@@ -456,8 +457,15 @@ impl Store {
     ) -> Result<Option<DirectoryInfo>, NodeError> {
         let (mut infos, deletion) = self.ask_directory(replicas, key).await?;
         let rows = infos.iter().any(|info| info.directory.exists() && info.stats.rows > 0);
-        if deletion == Deletion::Refused || deletion == Deletion::Disputed && rows {
-            infos.retain(|info| info.directory.exists());
+        // An `available` container is deleted only by all its replicas.
+        let needs_all = |info: &DirectoryInfo| self.map().mode(info.directory.policy) == Ok(Mode::Available);
+        match deletion {
+            Deletion::Refused => infos.retain(|info| info.directory.exists()),
+            Deletion::Disputed if rows && infos.iter().all(needs_all) => {
+                infos.retain(|info| info.directory.exists())
+            }
+            Deletion::Disputed if rows => return Err(NodeError::Unavailable(DISPUTED.into())),
+            Deletion::Disputed | Deletion::None => {}
         }
         Ok(merge(infos.into_iter()))
     }
@@ -472,11 +480,7 @@ impl Store {
         match deletion {
             Deletion::None => {}
             Deletion::Refused => infos.retain(|info| info.directory.exists()),
-            Deletion::Disputed => {
-                return Err(StoreError::Unavailable(
-                    "too few replicas responded to confirm a deletion".into(),
-                ));
-            }
+            Deletion::Disputed => return Err(StoreError::Unavailable(DISPUTED.into())),
         }
         match merge(infos.into_iter()) {
             Some(info) => self.with_shards(info).await.map(Some),

@@ -171,6 +171,20 @@ async fn a_new_bucket_has_no_setting_that_reached_one_replica_of_the_old_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stale_replica_does_not_bring_a_deleted_bucket_back() {
+    let cluster = Cluster::new(1, &[(ACL, ".r:*")]).await;
+    // The first replica has missed the deletion of an object, and so misses that of the bucket.
+    let key = cluster.one.map().container(&format!("{ACCOUNT}/{BUCKET}"));
+    let row = Row { deleted: false, objects: 1, ..Row::tombstone("o".into(), cluster.one.clock().now()) };
+    cluster.nodes[0].write_rows(DeviceIndex(0), key, vec![row], RowDurability::Synced).await.unwrap();
+    cluster.one.delete_bucket(ACCOUNT, BUCKET).await.unwrap();
+    assert_eq!(cluster.two.container_record(ACCOUNT, BUCKET).await, Err(StoreError::NoContainer));
+    cluster.nodes[1].lose_directories().await;
+    let read = cluster.two.container_record(ACCOUNT, BUCKET).await;
+    assert!(matches!(read, Err(StoreError::Unavailable(_))), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bucket_with_an_acknowledged_version_is_not_deleted() {
     let path = ObjectPath::new(ACCOUNT, BUCKET, "o");
     // Another key, because changes of one key wait for each other.
