@@ -322,3 +322,11 @@ def test_tags_of_any_version_change_without_moving_it(s3, bucket):
     assert code(s3.delete_object_tagging, Bucket=bucket, Key="k") == "NoSuchKey"
     assert code(s3.delete_object_tagging, Bucket=bucket, Key="k", VersionId=marker) == "MethodNotAllowed"
     assert code(s3.delete_object_tagging, Bucket=bucket, Key="k", VersionId="1000000000.00000") == "NoSuchVersion"
+
+
+def test_a_page_after_a_missing_null_version_starts_at_the_latest_one(s3, swift, versioned):
+    old, new, other = (put(s3, versioned, key, b"x") for key in "aab")
+    expected = [("a", new, True), ("a", old, False), ("b", other, True)]
+    _, page = swift.get_container(versioned, marker="a", query_string="versions&version_marker=null")
+    assert [(entry["name"], entry["version_id"], entry["is_latest"]) for entry in page] == expected
+    assert [entry[:3] for entry in listed(s3, versioned, KeyMarker="a", VersionIdMarker="null")] == sorted(expected)
