@@ -114,10 +114,13 @@ async fn a_write_that_began_before_versioning_spares_a_locked_null_version() {
             locked = store.change_lock(&path(), POLICY, WhichVersion::Current, HOLD).await.unwrap().version;
         }
     }
-    assert!(store.delete_null(&path(), POLICY).await.unwrap_err().is_locked());
+    // The locked version goes by its id from now on, and `null` is the newer object.
+    assert!(store.delete_version(&path(), POLICY, locked.unwrap(), true).await.unwrap_err().is_locked());
+    assert!(store.open_null(&path(), POLICY).await.is_ok(), "a refused delete removes nothing");
+    assert!(store.delete_null(&path(), POLICY).await.unwrap().existed);
+    assert!(!store.delete_null(&path(), POLICY).await.unwrap().existed);
     let record = store.head_version(&path(), POLICY, locked.unwrap()).await.unwrap();
     assert_eq!(ObjectLock::of(&record).legal_hold, Some(true));
-    assert!(store.open_null(&path(), POLICY).await.is_ok(), "a refused delete removes nothing");
 }
 
 #[tokio::test]
