@@ -76,9 +76,9 @@ class Machine:
         command = []
         for word in unit[setting].split():
             command += environment[word[1:]].split() if word.startswith("$") else [word]
-        assert (unit["ProtectSystem"], unit["NoNewPrivileges"]) == ("full", "yes")
+        assert unit["ProtectSystem"] == "full" and "NoNewPrivileges" not in unit
         protect = 'mount --bind -o ro /usr /usr && mount --bind -o ro /etc /etc && exec "$@"'
-        user = ["setpriv", "--reuid", unit["User"], "--regid", unit["Group"], "--init-groups", "--no-new-privs"]
+        user = ["setpriv", "--reuid", unit["User"], "--regid", unit["Group"], "--init-groups"]
         line = [*self._enter(), "unshare", "--mount", "sh", "-c", protect, name, *user, *command]
         with self.journal.open("ab") as journal:
             stdout = subprocess.DEVNULL if unit.get("StandardOutput") == "null" else journal
