@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
-	rustdoc public-api compatibility-all package operator-smoke operator hosts xen bench-hosts bench-projects keystone rolling-upgrade \
+	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -74,7 +74,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
+	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator server-test applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -116,6 +116,10 @@ operator-smoke: dev ## Test the operator's commands briefly, on loopback
 operator: dev ## Test installation, growth, roles and database failures (the package tests need root)
 	@scripts/packages $(OPERATOR_PACKAGES) $(INSTALL_PACKAGES) $(SERVER_PACKAGES)
 	@scripts/postgres scripts/pytest -n 2 --dist loadfile tests/operator
+
+server-test: dev ## Install the package on an emulated Debian server with systemd and KVM (needs root)
+	@scripts/packages qemu-system-x86 qemu-utils iproute2 openssh-client dpkg-dev
+	@tests/server/run tests/server
 
 cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@scripts/packages $(CLOUD_PACKAGES)
@@ -179,9 +183,10 @@ cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs
 histories: dev ## Check 100,000 S3 and Swift operations on three nodes with kills, pauses and partitions
 	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture histories::
 
-rolling-upgrade: dev ## Upgrade a loaded cluster of release 54fd64a, built from git history (needs root)
+rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) qemu-utils
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
+	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 
 guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
 	@scripts/packages $(GUEST_PACKAGES)

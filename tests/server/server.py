@@ -1,0 +1,80 @@
+"""An emulated Debian server with nested KVM. The test process is another computer on its LAN."""
+
+import os
+import shlex
+import subprocess
+import time
+from pathlib import Path
+
+ADDRESS = "192.168.77.10"
+CLIENT = "192.168.77.1"
+#: Seconds that any step may take on an emulated CPU.
+TIMEOUT = 900
+#: QEMU emulates AMD's SVM, which is enough for KVM. A richer model boots much more slowly.
+CPU = "qemu64,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq"
+BOOT = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off cryptomgr.notests no_timer_check nowatchdog"
+SSH = ["-F", "none", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null"]
+SSH += ["-oLogLevel=ERROR", "-oConnectTimeout=60", "-oServerAliveInterval=30"]
+
+
+def wait_until(what, condition):
+    """Polls rarely, because each attempt costs the server seconds. Returns the first true value."""
+    deadline = time.monotonic() + TIMEOUT
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(5)
+    return value
+
+
+def check(*command):
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, f"{command[-1]} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+class Server:
+    def __init__(self, image: Path, folder: Path):
+        assert os.environ.get("KODIAK_ISOLATED"), "run these tests with tests/server/run"
+        self.key, self.console = image / "key", folder / "console.log"
+        self.options = [*SSH, "-i", str(self.key)]
+        self.ssh = ["ssh", *self.options, f"admin@{ADDRESS}"]
+        check("ip", "tuntap", "add", "lan", "mode", "tap")
+        check("ip", "address", "add", f"{CLIENT}/24", "dev", "lan")
+        check("ip", "link", "set", "lan", "up")
+        check("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image / "disk", folder / "disk")
+        qemu = ["qemu-system-x86_64", "-accel", "tcg,tb-size=1024", "-machine", "q35", "-cpu", CPU, "-m", "4096"]
+        qemu += ["-nodefaults", "-display", "none", "-serial", f"file:{self.console}", "-device", "virtio-rng-pci"]
+        qemu += ["-kernel", image / "kernel", "-initrd", image / "initrd"]
+        qemu += ["-append", f"{BOOT} systemd.default_timeout_start_sec={TIMEOUT}"]
+        qemu += ["-drive", f"file={folder / 'disk'},if=virtio,cache=unsafe"]
+        qemu += ["-nic", "tap,ifname=lan,script=no,downscript=no,model=virtio-net-pci"]
+        self.qemu = subprocess.Popen(qemu)
+
+    def close(self):
+        self.qemu.kill()
+        self.qemu.wait()
+
+    def run(self, script):
+        """Runs shell commands as the account `admin`, and stops at the first that fails."""
+        return check(*self.ssh, f"set -e\n{script}")
+
+    def attempt(self, script):
+        """The output of a command, or None if it fails."""
+        command = [*self.ssh, script]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT)
+        return done.stdout if done.returncode == 0 else None
+
+    def write(self, path, text):
+        self.run(f"printf %s {shlex.quote(text)} | sudo tee {path}")
+
+    def copy(self, file: Path):
+        check("scp", *self.options, file, f"admin@{ADDRESS}:")
+
+    def boot_id(self):
+        assert self.qemu.poll() is None, self.console.read_text(errors="replace")[-4000:]
+        return self.attempt("cat /proc/sys/kernel/random/boot_id")
+
+    def reboot(self):
+        before = self.boot_id()
+        self.attempt("sudo systemctl reboot")
+        wait_until("the server has rebooted", lambda: self.boot_id() not in (None, before))

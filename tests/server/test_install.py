@@ -1,0 +1,155 @@
+"""Follows docs/install.md on a server with systemd, AppArmor and KVM. The tests are the steps of one installation."""
+
+import json
+import os
+import re
+import shlex
+from pathlib import Path
+
+import boto3
+import pytest
+import requests
+from botocore.config import Config
+from server import ADDRESS, SSH, TIMEOUT, Server, check, wait_until
+
+MANUAL = (Path(__file__).resolve().parents[2] / "docs/install.md").read_text().replace("192.0.2.10", ADDRESS)
+DATA = "/var/lib/kodiak"
+
+
+def commands(heading):
+    """The shell blocks in a section of the manual."""
+    section = re.search(rf"^#+ {heading}\n(.*?)^#+ ", MANUAL, re.M | re.S)[1]
+    return re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
+
+
+class Cloud:
+    """The APIs, as another computer uses them. It verifies the certificate."""
+
+    def __init__(self, server, folder):
+        self.endpoints = json.loads(server.run(f"sudo cat {DATA}/endpoints.json"))
+        self.authority = folder / "ca.crt"
+        self.authority.write_text(server.run(f"sudo cat {DATA}/tls/ca.crt"))
+        self.session = requests.Session()
+        self.session.trust_env, self.session.verify = False, str(self.authority)
+        login, domain = self.endpoints["identity"], {"id": "default"}
+        user = {"name": login["user"], "domain": domain, "password": login["password"]}
+        identity = {"methods": ["password"], "password": {"user": user}}
+        auth = {"identity": identity, "scope": {"project": {"name": "admin", "domain": domain}}}
+        response = self.session.post(f"{login['auth_url']}/auth/tokens", json={"auth": auth}, timeout=TIMEOUT)
+        self.session.headers["X-Auth-Token"] = response.headers["X-Subject-Token"]
+
+    def call(self, method, service, path, **options):
+        response = self.session.request(method, self.endpoints[service] + path, timeout=TIMEOUT, **options)
+        assert response.ok, f"{method} {response.url} returned {response.status_code}: {response.text}"
+        return response.json() if response.content else None
+
+    def create(self, service, path, **body):
+        [kind] = body
+        return self.call("POST", service, path, json=body)[kind]
+
+    def s3(self):
+        s3 = self.endpoints["s3"]
+        keys = {"aws_access_key_id": s3["access_key"], "aws_secret_access_key": s3["secret_key"]}
+        options = {"verify": str(self.authority), "config": Config(proxies={}, read_timeout=TIMEOUT)}
+        return boto3.client("s3", endpoint_url=s3["url"], region_name=s3["region"], **keys, **options)
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    server = Server(Path(os.environ["KODIAK_SERVER_IMAGE"]), tmp_path_factory.mktemp("server"))
+    try:
+        wait_until("the server has booted", server.boot_id)
+        yield server
+        print(server.attempt("sudo journalctl -n 60 -u kodiak -u kodiak-guests; sudo dmesg | grep DENIED"))
+    finally:
+        server.close()
+
+
+@pytest.fixture(scope="module")
+def cloud(server, tmp_path_factory):
+    server.copy(Path(os.environ["KODIAK_PACKAGE"]))
+    server.run(commands("Debian package")[-1])
+    assert re.search(r"^ok +KVM$", server.run(commands("Virtual machines")[0]), re.M)
+    start, options = commands("Start a standalone node")
+    server.write("/etc/default/kodiak", options)
+    printed = server.run(start)
+    cloud = Cloud(server, tmp_path_factory.mktemp("client"))
+    assert cloud.endpoints["dashboard"] in printed
+    return cloud
+
+
+@pytest.fixture(scope="module")
+def guest(server, cloud):
+    """Boots a guest, and returns a function that runs a command in it with ssh."""
+    formats = {"disk_format": "qcow2", "container_format": "bare"}
+    image = cloud.call("POST", "image", "/v2/images", json={"name": "guest", **formats})["id"]
+    disk, octets = Path(os.environ["KODIAK_GUEST_IMAGE"]).read_bytes(), {"Content-Type": "application/octet-stream"}
+    cloud.call("PUT", "image", f"/v2/images/{image}/file", data=disk, headers=octets)
+    key = {"name": "key", "public_key": server.key.with_suffix(".pub").read_text().strip()}
+    cloud.create("compute", "/v2.1/os-keypairs", keypair=key)
+    group = cloud.create("network", "/v2.0/security-groups", security_group={"name": "ssh"})["id"]
+    rule = {"direction": "ingress", "protocol": "tcp", "port_range_min": 22, "port_range_max": 22}
+    cloud.create("network", "/v2.0/security-group-rules", security_group_rule={"security_group_id": group, **rule})
+    networks = {found["name"]: found["id"] for found in cloud.call("GET", "network", "/v2.0/networks")["networks"]}
+    port = cloud.create("network", "/v2.0/ports", port={"network_id": networks["private"], "security_groups": [group]})
+    floating = {"floating_network_id": networks["public"], "port_id": port["id"]}
+    address = cloud.create("network", "/v2.0/floatingips", floatingip=floating)["floating_ip_address"]
+    flavor = cloud.create("compute", "/v2.1/flavors", flavor={"name": "test", "ram": 128, "vcpus": 1, "disk": 1})["id"]
+    order = {"imageRef": image, "flavorRef": flavor, "key_name": "key", "networks": [{"port": port["id"]}]}
+    created = cloud.create("compute", "/v2.1/servers", server={"name": "guest", **order})["id"]
+
+    def is_active():
+        state = cloud.call("GET", "compute", f"/v2.1/servers/{created}")["server"]
+        assert state["status"] != "ERROR", state["fault"]
+        return state["status"] == "ACTIVE"
+
+    def run(command):
+        proxy = shlex.join([*server.ssh, "sudo -u kodiak kodiak connect %h %p"])
+        return check("ssh", *SSH, "-i", server.key, f"-oProxyCommand={proxy}", f"root@{address}", command)
+
+    def is_reachable():
+        try:
+            return run("echo ready")
+        except AssertionError:
+            return False
+
+    def in_guest(command):
+        wait_until("the guest accepts ssh", is_reachable)
+        return run(command)
+
+    wait_until("the guest is active", is_active)
+    return in_guest
+
+
+def test_another_computer_uses_the_store_and_the_dashboard(server, cloud):
+    cloud.s3().create_bucket(Bucket="installed")
+    cloud.s3().put_object(Bucket="installed", Key="report", Body=b"kept" * 100_000)
+    assert "password" in cloud.session.get(cloud.endpoints["dashboard"], timeout=TIMEOUT).text
+    assert server.run("cat /sys/module/apparmor/parameters/enabled") == "Y\n"
+
+
+def test_a_guest_runs_under_kvm_without_root(server, guest):
+    assert "kvm-clock" in guest("cat /sys/devices/system/clocksource/*/available_clocksource")
+    assert "-accel kvm" in server.run("pgrep --list-full --uid kodiak qemu-system")
+    guest("echo synced >/root/note && sync")
+
+
+def test_an_upgrade_leaves_the_guest_running(server, guest):
+    boot = guest("cat /proc/sys/kernel/random/boot_id")
+    process = server.run("systemctl show --property MainPID kodiak")
+    server.run(commands("Upgrade")[0].replace("install", "install --reinstall"))
+    assert server.run("systemctl show --property MainPID kodiak") != process
+    assert guest("cat /proc/sys/kernel/random/boot_id") == boot
+
+
+def test_a_reboot_shuts_the_guest_down_and_starts_it_again(server, cloud, guest):
+    guest("echo unsynced >>/root/note")
+    server.reboot()
+    assert guest("cat /root/note") == "synced\nunsynced\n"
+    assert cloud.s3().get_object(Bucket="installed", Key="report")["Body"].read() == b"kept" * 100_000
+
+
+def test_removal_ends_every_process_and_keeps_the_data(server, guest):
+    server.run("sudo apt-get purge kodiak")
+    assert server.attempt("pgrep --list-name --uid kodiak") is None
+    server.run(f"sudo test -s {DATA}/kodiak.toml")
