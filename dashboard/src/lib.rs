@@ -15,6 +15,7 @@ mod context;
 mod error;
 mod i18n;
 mod navigation;
+mod node;
 mod pages;
 mod resource;
 mod s3;
@@ -24,5 +25,6 @@ mod settings;
 pub mod status;
 mod ui;
 
-pub use server::{Upstream, https_router, router};
+pub use node::Node;
+pub use server::{Upstream, https_router, node_router, router};
 pub use settings::Settings;

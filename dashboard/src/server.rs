@@ -16,6 +16,7 @@ use crate::api::header;
 use crate::context::{Context, to_login};
 use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
+use crate::node::{CONSOLE, Node};
 use crate::pages::{
     access, health, images, login, multipart, objects, overview, servers, topology, transfer,
 };
@@ -53,6 +54,7 @@ pub struct Upstream {
 pub struct App {
     pub settings: Settings,
     pub upstream: Upstream,
+    pub node: Node,
     pub client: reqwest::Client,
     pub sessions: Sessions,
     pub cookie_name: String,
@@ -78,9 +80,7 @@ impl App {
 
 /// Builds the dashboard. `settings.listen` must have the port that the listener is bound to.
 pub fn router(settings: Settings, upstream: Upstream) -> Result<Router, String> {
-    let client = kodiak_service::client::client(upstream.ca_file.as_deref())
-        .map_err(|error| format!("cannot create the HTTP client: {error:?}"))?;
-    build(settings, upstream, client, false)
+    node_router(settings, upstream, Node::default())
 }
 
 /// Like [`router`], for a listener with TLS. It calls the APIs with `client`, and does not read `upstream.ca_file`.
@@ -89,15 +89,15 @@ pub fn https_router(
     upstream: Upstream,
     client: reqwest::Client,
 ) -> Result<Router, String> {
-    build(settings, upstream, client, true)
+    node_router(settings, upstream, Node { https_client: Some(client), ..Node::default() })
 }
 
-fn build(
-    settings: Settings,
-    upstream: Upstream,
-    client: reqwest::Client,
-    has_tls: bool,
-) -> Result<Router, String> {
+/// Like [`router`], for a process that runs other services too.
+pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result<Router, String> {
+    let has_tls = node.https_client.is_some();
+    let client = node.https_client.clone();
+    let client = client.map_or_else(|| kodiak_service::client::client(upstream.ca_file.as_deref()), Ok);
+    let client = client.map_err(|error| format!("cannot create the HTTP client: {error:?}"))?;
     settings.check()?;
     let public_origin = settings.public_origin();
     let is_https = has_tls || public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"));
@@ -109,6 +109,7 @@ fn build(
     let app = Arc::new(App {
         settings,
         upstream,
+        node,
         client,
         sessions: Sessions::default(),
         cookie_name,
@@ -138,7 +139,12 @@ fn build(
         .route("/{kind}", page(handler!(resource::list_page)))
         .route("/{kind}/{id}", page(handler!(resource::detail_page)))
         .fallback(async || Error::not_found());
-    Ok(routes.layer(body_limit).layer(middleware::from_fn_with_state(app.clone(), protect)).with_state(app))
+    let mut routes = routes.layer(body_limit).layer(middleware::from_fn_with_state(app.clone(), protect));
+    // The console has its own headers, and its token is its only credential.
+    if let Some((_, console)) = &app.node.console {
+        routes = routes.nest_service(CONSOLE, console.clone());
+    }
+    Ok(routes.with_state(app))
 }
 
 async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {

@@ -203,6 +203,7 @@ pub fn settings(
     users: Vec<FixedUser>,
 ) -> Settings {
     Settings {
+        name: None,
         roles: Default::default(),
         cluster,
         proxy: ProxySettings {

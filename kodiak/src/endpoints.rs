@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::control_plane::dashboard;
 use crate::control_plane::descriptor::{Descriptor, SERVICES};
 use crate::control_plane::identity::Login;
+use crate::{account, public_name};
 
 /// Name of the file in the data folder.
 pub const FILE: &str = "endpoints.json";
@@ -42,6 +43,9 @@ pub struct Endpoints {
     /// Where it serves the other members of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<SocketAddr>,
+    /// The bound address of each listener whose URL has the node's name instead, by section.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub listen: BTreeMap<String, SocketAddr>,
     /// The process.
     pub pid: u32,
     /// The data folder, for the commands that are printed.
@@ -103,11 +107,32 @@ impl Endpoints {
         urls.next().is_some_and(|url| url.starts_with("https://"))
     }
 
+    /// A published URL of a section's listener, as this machine reaches it.
+    pub fn local_url(&self, section: &str, url: &str) -> String {
+        match (self.listen.get(section), url.split('/').nth(2)) {
+            (Some(bound), Some(host)) => {
+                url.replacen(&format!("//{host}"), &format!("//{}", public_name::local(*bound)), 1)
+            }
+            _ => url.to_owned(),
+        }
+    }
+
+    /// The URL of the metrics, as this machine reaches it.
+    pub fn local_metrics(&self) -> Option<String> {
+        self.metrics.as_ref().map(|url| self.local_url("metrics", url))
+    }
+
+    /// The user who owns the data folder, if that is not the operator's own account.
+    pub fn other_owner(&self) -> Option<String> {
+        account::other_owner(self.data.as_ref()?)
+    }
+
     /// What a person pastes.
     pub fn describe(&self) -> String {
         let Endpoints { identity, services, metrics, control_plane, .. } = self;
+        let owner = self.other_owner();
         let identity = match (identity, services.get(IDENTITY_URL)) {
-            (Some(login), _) => login.describe() + "\n\n",
+            (Some(login), _) => login.describe(owner.is_none()) + "\n\n",
             (None, Some(url)) => format!("Identity  {url}\n\n"),
             (None, None) => String::new(),
         };
@@ -115,8 +140,9 @@ impl Endpoints {
         let first = hint(&dashboard::SERVICE).unwrap_or_default();
         let others = SERVICES.iter().filter(|service| service.name != dashboard::SERVICE.name);
         let hints: String = others.filter_map(|service| hint(service)).collect();
-        let ca_file = self.ca_file.as_deref().map(shell_word);
-        let trust = ca_file.as_deref().map(describe_trust).unwrap_or_default();
+        let trust = self.ca_file.as_deref().map(|file| describe_trust(&shell_word(file), owner.as_deref()));
+        let (trust, ca_file) = trust.unzip();
+        let trust = trust.unwrap_or_default();
         let store = self.describe_store(ca_file.as_deref());
         let metrics = metrics.as_deref().unwrap_or("off");
         let warning = control_plane.as_ref().map(|problem| {
@@ -156,9 +182,13 @@ S3     {url}
     }
 }
 
-fn describe_trust(ca_file: &str) -> String {
-    format!(
-        "HTTPS  Clients must trust the certificate authority {ca_file}
+/// The paragraph, and the file that the other commands name. Another user's file has to be copied first.
+fn describe_trust(original: &str, owner: Option<&str>) -> (String, String) {
+    let ca_file = if owner.is_some() { "\"$HOME/kodiak-ca.crt\"" } else { original };
+    let copy =
+        owner.map(|owner| format!("\n  sudo -u {owner} cat {original} > {ca_file}")).unwrap_or_default();
+    let text = format!(
+        "HTTPS  Clients must trust the certificate authority {original}{copy}
   export AWS_CA_BUNDLE={ca_file} OS_CACERT={ca_file}
   curl --cacert {ca_file} URL
   For the whole system (Debian, Ubuntu):
@@ -166,12 +196,13 @@ fn describe_trust(ca_file: &str) -> String {
   For a browser, import the file as an authority in its certificate settings.
 
 "
-    )
+    );
+    (text, ca_file.to_owned())
 }
 
 /// Quotes a path for a POSIX shell, if it needs quotes.
-pub fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
+pub fn shell_word(path: impl AsRef<Path>) -> String {
+    let text = path.as_ref().to_string_lossy();
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
     if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

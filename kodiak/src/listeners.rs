@@ -12,6 +12,7 @@ use crate::control_plane::listeners::{IDENTITY, Listeners};
 use crate::endpoints::{Endpoints, IDENTITY_URL};
 use crate::https;
 use crate::object_plane::proxy;
+use crate::public_name::published;
 use crate::roles::Role;
 use crate::settings::Settings;
 
@@ -47,15 +48,23 @@ impl ClientListeners {
         }
         let identity = self.control_plane.url(IDENTITY);
         services.extend(identity.map(|url| (IDENTITY_URL.to_owned(), format!("{url}/v3"))));
+        let mut listen = self.control_plane.renamed();
+        for (section, listener) in [("proxy", &self.proxy), ("metrics", &self.metrics)] {
+            let bound = listener.as_ref().map(Listener::local_addr).transpose()?;
+            let renamed = bound.filter(|bound| published(settings, *bound) != bound.to_string());
+            listen.extend(renamed.map(|bound| (section.to_owned(), bound)));
+        }
+        let metrics = self.metrics.as_ref().map(Listener::local_addr).transpose()?;
         Ok(Endpoints {
             swift,
             s3,
             control_plane: None,
             identity: folder.zip(identity).and_then(|(folder, url)| Login::stored(settings, folder, url)),
             services,
-            metrics: self.metrics.as_ref().map(Listener::url).transpose()?.map(|url| url + "/metrics"),
+            metrics: metrics.map(|bound| settings.url(bound) + "/metrics"),
             ca_file: settings.ca_file().map(Path::to_owned),
             cluster: None,
+            listen,
             pid: std::process::id(),
             data: folder.map(Path::to_owned),
         })

@@ -3,6 +3,7 @@
 // They panic where nobody reads: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod account;
 mod admin;
 mod commands;
 mod control_plane;
@@ -16,6 +17,7 @@ mod operator;
 mod output;
 mod process;
 mod progress;
+mod public_name;
 mod roles;
 mod running;
 mod s3_client;

@@ -43,13 +43,14 @@ impl Target {
                 folder.display()
             )
         })?;
-        let s3 = endpoints.s3.with_context(|| {
+        let s3 = endpoints.s3.clone().with_context(|| {
             format!(
                 "the node in {} does not have the proxy role: use a node that has, or pass --endpoint",
                 folder.display()
             )
         })?;
-        let endpoint = s3.url.parse().with_context(|| format!("invalid S3 URL {}", s3.url))?;
+        let endpoint = endpoints.local_url("proxy", &s3.url).parse();
+        let endpoint = endpoint.with_context(|| format!("invalid S3 URL {}", s3.url))?;
         let secret_key = Secret::new(s3.secret_key);
         Ok(AdminClient { endpoint, region: s3.region, access_key: s3.access_key, secret_key })
     }

@@ -35,6 +35,9 @@ pub mod units;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
+    /// The host name or IP address by which clients reach this node, for its URLs and its certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// What this process runs. Default: all roles. A section whose role is off starts nothing.
     #[serde(default, skip_serializing_if = "Roles::is_all")]
     pub roles: Roles,
@@ -300,6 +303,16 @@ impl Settings {
         self.runs_services() || (self.roles.has(Role::Proxy) && has_own_users)
     }
 
+    /// The scheme of the listeners.
+    pub fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// The URL that clients are given for a listener without a `public_url`.
+    pub fn url(&self, bound: SocketAddr) -> String {
+        format!("{}://{}", self.scheme(), crate::public_name::published(self, bound))
+    }
+
     /// The scheme of the proxy's URL.
     pub fn proxy_scheme(&self) -> &str {
         if self.tls.is_some() { "https" } else { &self.proxy.swift.scheme }
@@ -313,6 +326,7 @@ impl Settings {
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
         roles::check(self)?;
+        self.name.as_deref().map(crate::public_name::parse).transpose().context("invalid name")?;
         let LifecycleSettings { day, rate } = self.proxy.lifecycle;
         ensure!(day > 0 && rate > 0, "proxy.lifecycle.day and proxy.lifecycle.rate must be positive");
         let (rings, policies) = (self.cluster.object_rings.len(), self.proxy.swift.policies.len());

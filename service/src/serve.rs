@@ -1,6 +1,7 @@
 //! Accepts connections, bounds them, and ends gracefully.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
@@ -77,13 +78,16 @@ pub fn run_on(
         drain: Duration::from_secs(settings.drain),
     };
     let header_timeout = Duration::from_secs(settings.header_timeout);
-    Box::pin(listener.run(limits, stop, move |accepted| connection(router.clone(), accepted, header_timeout)))
+    Box::pin(listener.run(limits, stop.clone(), move |accepted| {
+        connection(router.clone(), accepted, header_timeout, stop.clone())
+    }))
 }
 
 async fn connection(
     router: Router,
     Connection { stream, peer, shutdown }: Connection,
     header_timeout: Duration,
+    mut stop: watch::Receiver<bool>,
 ) {
     let address = peer.address();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -110,8 +114,18 @@ async fn connection(
         .timer(TokioTimer::new())
         .header_read_timeout(header_timeout)
         .max_buf_size(HEAD)
-        .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = shutdown.watch(connection).await {
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
+    // The watcher cannot stop a connection that allows upgrades. Holding it still makes the listener wait.
+    let (_shutdown, mut connection) = (shutdown, pin!(connection));
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        _ = stop.changed() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
         tracing::debug!(peer = %address, %error, "connection ended");
     }
 }

@@ -17,8 +17,8 @@ function socketUrl() {
 async function connect() {
   const novnc = await import(new URL("novnc/core/rfb.js", location.href).href).catch(() => null);
   if (novnc === null) {
-    status.textContent = "noVNC is not installed. Run `make up`, or unpack the npm package @novnc/novnc " +
-      "into the folder that compute.console.novnc names.";
+    status.textContent = "noVNC is not installed. On the server, run `sudo apt-get install novnc`, " +
+      "or unpack the npm package @novnc/novnc into the folder that compute.console.novnc names.";
     return;
   }
   const client = new novnc.default(document.getElementById("screen"), socketUrl());

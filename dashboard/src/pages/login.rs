@@ -234,10 +234,10 @@ async fn endpoints(app: &App, catalog: &[CatalogEntry], region: &str) -> HashMap
                 entry.endpoints.iter().filter(in_region).find(|found| found.interface == interface)?;
             Some(format!("{}{version}", found.url.trim_end_matches('/').trim_end_matches(version)))
         };
-        let public = url("public")?;
+        let public = app.node.published_url(&url("public")?);
         let internal = match service {
             Service::Identity => app.upstream.identity.clone(),
-            _ => url("internal").unwrap_or(public.clone()),
+            _ => app.node.local_url(&url("internal").unwrap_or(public.clone())),
         };
         let probe = app.client.head(&internal).timeout(PROBE_TIMEOUT).send().await;
         (!probe.is_err_and(|error| error.is_connect())).then_some((service, Endpoint { internal, public }))

@@ -266,11 +266,13 @@ async fn history(cx: Context) -> Result<Vec<Html>> {
     Ok(vec![Html::of(&table.rows(actions.into_iter().map(row)))])
 }
 
-/// The compute service's noVNC page. It runs in a frame of its own origin, without access to the session.
+/// The compute service's noVNC page. It runs in a frame of another origin, without access to the session.
 #[derive(Template)]
 #[template(path = "console.html")]
 struct Console {
     url: String,
+    /// The page is on the dashboard's own port, so only the sandbox gives it another origin.
+    is_local: bool,
 }
 
 #[derive(Deserialize)]
@@ -282,9 +284,11 @@ pub async fn console(cx: Context) -> Result<Page> {
     let mut page = detail_frame(&cx, &SERVERS, &SERVERS.view_of(&cx, &cx.id()).await?);
     let call = Nova.post(format!("/servers/{}/remote-consoles", cx.id()));
     let call = call.json(json!({ "remote_console": { "protocol": "vnc", "type": "novnc" } }));
-    let url =
+    let (path, url) =
         match cx.fetch::<RemoteConsole>(call, "remote_console").await {
-            Ok(console) => reqwest::Url::parse(&console.url).map_err(Error::unexpected)?,
+            Ok(RemoteConsole { url }) => {
+                (cx.app.node.console_path(&url), reqwest::Url::parse(&url).map_err(Error::unexpected)?)
+            }
             Err(error) => {
                 return Ok(page.block(&error.explain(
                     StatusCode::CONFLICT,
@@ -292,8 +296,9 @@ pub async fn console(cx: Context) -> Result<Page> {
                 )));
             }
         };
-    page.frame_origin = Some(url.origin().ascii_serialization());
-    Ok(page.block(&Console { url: url.into() }))
+    let is_local = path.is_some();
+    page.frame_origin = Some(if is_local { "'self'".into() } else { url.origin().ascii_serialization() });
+    Ok(page.block(&Console { url: path.unwrap_or_else(|| url.into()), is_local }))
 }
 
 #[cfg(test)]

@@ -19,13 +19,14 @@ use crate::data::{self, Shape};
 use crate::endpoints::Endpoints;
 use crate::output::{complain, say, tell};
 use crate::running::{self, Registration};
-use crate::serve;
 use crate::settings::{Settings, units};
+use crate::{public_name, serve};
 
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
   kodiak up -d                                     in the background
   kodiak up --tls                                  with HTTPS and a local certificate authority
+  kodiak up --listen 0.0.0.0:8080 --name HOST      for other machines, which reach this one as HOST
   kodiak up --data /srv/kodiak --devices 4 --replicas 2
   kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json
 The first start saves the addresses in kodiak.toml. Later, they override it for one run.
@@ -47,6 +48,10 @@ pub struct Up {
     /// kodiak.toml.
     #[arg(long, value_parser = units::resolve)]
     listen: Option<SocketAddr>,
+    /// Host name or IP address by which clients reach this node. Every published URL and the certificate use it. It
+    /// is saved in kodiak.toml. Default: the listen address, or for 0.0.0.0 the machine's main address.
+    #[arg(long, value_name = "HOST", value_parser = public_name::parse)]
+    name: Option<String>,
     /// Listen address for metrics. Default: the --listen address with its port plus 1, unless that is the
     /// cluster port.
     #[arg(long, value_parser = units::resolve)]
@@ -119,7 +124,8 @@ impl Up {
         folder: &Path,
     ) -> Result<()> {
         let first_start = ignored::first_start_options(self, settings)?;
-        for warning in first_start.into_iter().chain(ignored::addresses(self, settings, running, folder)) {
+        let addresses = ignored::addresses(self, settings, running, folder);
+        for warning in first_start.into_iter().chain(addresses).chain(ignored::name(self, settings, folder)) {
             complain(format_args!("Warning: {warning}"));
         }
         Ok(())
@@ -147,17 +153,23 @@ pub fn run(arguments: Up) -> Result<()> {
             shape.replicas
         );
     }
+    if let Some(name) = &arguments.name {
+        public_name::save(&folder, name)?;
+    }
     if arguments.tls {
         crate::https::enable(&folder)?;
     }
     let mut settings = Settings::load(&folder.join(data::CONFIG))?;
     arguments.warn_about_ignored(&settings, None, &folder)?;
     let registration = Registration::new(&folder, lock, &settings);
+    arguments.override_addresses(&mut settings);
+    if let Some(warning) = public_name::warning(&settings) {
+        complain(format_args!("Warning: {warning}"));
+    }
     if arguments.detach {
         drop(registration);
         return detach(&folder, &arguments);
     }
-    arguments.override_addresses(&mut settings);
     let mut announced = false;
     serve::serve(settings, Some(&folder), |endpoints| {
         registration.publish(endpoints)?;
@@ -172,6 +184,7 @@ fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
     let others = [
         ("devices", arguments.devices.is_some()),
         ("replicas", arguments.replicas.is_some()),
+        ("name", arguments.name.is_some()),
         ("tls", arguments.tls),
     ];
     let others = others.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));

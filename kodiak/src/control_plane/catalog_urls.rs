@@ -2,37 +2,36 @@
 
 use std::net::SocketAddr;
 
+use crate::public_name::published;
 use crate::settings::Settings;
 
 /// For a service that every member runs on the same port. `$(host)s` is the host at which the client logged in, so the
 /// catalog never sends a client to another member that has failed.
 pub fn on_every_member(settings: &Settings, url: &str) -> String {
-    let (Some(cluster), Some((scheme, address))) = (settings.cluster.listen, parse(url)) else {
-        return url.to_owned();
-    };
+    let Some((scheme, address)) = parse(url) else { return url.to_owned() };
     // Members on one machine have ports of their own. Members on other machines must not hand out this one's loopback.
     let logs_in_locally = settings.identity.as_ref().is_some_and(|own| own.listen.ip().is_loopback());
-    if address.ip().is_loopback() && (cluster.ip().is_loopback() || !logs_in_locally) {
-        return url.to_owned();
+    let is_private = |cluster: SocketAddr| {
+        settings.name.is_none()
+            && address.ip().is_loopback()
+            && (cluster.ip().is_loopback() || !logs_in_locally)
+    };
+    match settings.cluster.listen {
+        Some(cluster) if !is_private(cluster) => format!("{scheme}://$(host)s:{}", address.port()),
+        _ => format!("{scheme}://{}", published(settings, address)),
     }
-    format!("{scheme}://$(host)s:{}", address.port())
 }
 
 /// For a service that only this node runs. The other members hand out this URL too.
 pub fn on_this_node(settings: &Settings, section: &str, url: &str) -> String {
-    let (Some(cluster), Some((scheme, address))) = (settings.cluster.listen, parse(url)) else {
-        return url.to_owned();
-    };
-    if address.ip().is_unspecified() {
-        return format!("{scheme}://{}", SocketAddr::new(cluster.ip(), address.port()));
-    }
-    if address.ip().is_loopback() && !cluster.ip().is_loopback() {
+    let Some((scheme, address)) = parse(url) else { return url.to_owned() };
+    if address.ip().is_loopback() && settings.cluster.listen.is_some_and(|own| !own.ip().is_loopback()) {
         tracing::warn!(
             url,
             "clients of other nodes cannot reach {section}: change {section}.listen or set {section}.public_url"
         );
     }
-    url.to_owned()
+    format!("{scheme}://{}", published(settings, address))
 }
 
 fn parse(url: &str) -> Option<(&str, SocketAddr)> {
@@ -62,6 +61,18 @@ mod tests {
         ] {
             let url = on_every_member(&member(cluster, listen), &format!("http://{listen}:9292"));
             assert_eq!(url, format!("http://{expected}:9292"));
+        }
+    }
+
+    #[test]
+    fn a_members_name_is_used_only_for_the_services_of_that_node() {
+        for (name, host) in [("n1.example", "n1.example"), ("2001:db8::1", "[2001:db8::1]")] {
+            let settings = Settings { name: Some(name.into()), ..member("192.0.2.1", "0.0.0.0") };
+            assert_eq!(on_every_member(&settings, "http://0.0.0.0:9292"), "http://$(host)s:9292");
+            assert_eq!(
+                on_this_node(&settings, "compute", "http://0.0.0.0:8774"),
+                format!("http://{host}:8774")
+            );
         }
     }
 

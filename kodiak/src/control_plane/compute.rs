@@ -16,7 +16,7 @@ use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor, Entry, NewService, port_or_free};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{image, network, volume};
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, shell_word};
 use crate::operator;
 use crate::settings::Settings;
 
@@ -78,9 +78,11 @@ fn resolve_paths(settings: &mut Settings, folder: &Path) {
 }
 
 fn hint(url: &str, endpoints: &Endpoints) -> String {
-    let program = std::env::current_exe().map_or("kodiak".into(), |path| path.display().to_string());
+    let sudo = endpoints.other_owner().map(|owner| format!("sudo -u {owner} ")).unwrap_or_default();
+    let program = sudo + &std::env::current_exe().map_or("kodiak".into(), shell_word);
     let data =
-        endpoints.data.as_ref().map(|folder| format!(" --data {}", folder.display())).unwrap_or_default();
+        endpoints.data.as_ref().map(|folder| format!(" --data {}", shell_word(folder))).unwrap_or_default();
+    let proxy = shell_word(format!("{program} connect{data} %h %p"));
     let missing = match kodiak_host::prerequisites().iter().all(|check| check.ok) {
         true => String::new(),
         false => format!("\n  Servers cannot start on this machine yet. To see why: {program} doctor"),
@@ -91,7 +93,7 @@ fn hint(url: &str, endpoints: &Endpoints) -> String {
   openstack security group rule create --protocol tcp --dst-port 22 default
   openstack server create --image disk --flavor m1.tiny --network private --key-name me --wait web
   openstack server add floating ip web FLOATING_IP
-  ssh -o ProxyCommand='{program} connect{data} %h %p' USER@FLOATING_IP"
+  ssh -o ProxyCommand={proxy} USER@FLOATING_IP"
     )
 }
 
@@ -133,12 +135,9 @@ fn section(settings: &Settings) -> Result<kodiak_compute::Settings> {
 async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let own = section(wiring.settings)?;
     let server = own.server.clone();
-    let console = Bound::new(
-        "compute.console",
-        Address::new(own.console.listen, &own.console.public_url),
-        &wiring.transport,
-    )
-    .await?;
+    let console =
+        Bound::new("compute.console", Address::new(own.console.listen, &own.console.public_url), wiring)
+            .await?;
     wiring.endpoints.services.insert("console".into(), console.url.clone());
     let compute = run(own, console.url, wiring).await?;
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());

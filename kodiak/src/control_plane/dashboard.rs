@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result};
 use axum::routing::any_service;
-use kodiak_dashboard::Upstream;
+use kodiak_dashboard::{Node, Upstream};
 use kodiak_service::serve;
 
-use crate::admin;
 use crate::control_plane::descriptor::{Address, Descriptor};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::endpoints::Endpoints;
+use crate::{admin, public_name};
 
 /// The web dashboard.
 pub const SERVICE: Descriptor = Descriptor {
@@ -44,14 +44,24 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         (Some(external), _) => (external.url.trim_end_matches('/').to_owned(), external.ca_file.clone()),
         (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
     };
-    let admin = format!("{}{}", bound.listener.url()?, admin::PREFIX);
+    let local = public_name::local(own.listen);
+    let admin = format!("{}://{local}{}", wiring.settings.scheme(), admin::PREFIX);
     let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
     let server = own.server.clone();
-    let pages = match wiring.https_client.clone() {
-        Some(client) => kodiak_dashboard::https_router(own, upstream, client),
-        None => kodiak_dashboard::router(own, upstream),
-    };
-    let pages = pages.map_err(anyhow::Error::msg)?;
+    let mut node = Node::default();
+    node.https_client.clone_from(&wiring.https_client);
+    for bound in wiring.endpoints.listen.values() {
+        let published = public_name::published(wiring.settings, *bound);
+        node.listeners.push((published, public_name::local(*bound).to_string()));
+    }
+    // A `public_url` for consoles names a reverse proxy that passes WebSockets. The dashboard's may not.
+    let has_own_url = wiring.settings.compute.as_ref().is_some_and(|own| own.console.public_url.is_some());
+    if let (Some(compute), Some(url), false) =
+        (&wiring.compute, wiring.endpoints.services.get("console"), has_own_url)
+    {
+        node.console = Some((url.clone(), compute.console_router(wiring.stopped.clone())));
+    }
+    let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
     let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
     let stop = wiring.stopped.clone();
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });

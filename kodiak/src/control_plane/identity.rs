@@ -23,6 +23,7 @@ use crate::control_plane::services::Environment;
 use crate::control_plane::wiring::Bound;
 use crate::data::{random_text, write_secret};
 use crate::endpoints::shell_word;
+use crate::public_name::published;
 use crate::roles::Role;
 use crate::settings::Settings;
 
@@ -77,12 +78,11 @@ impl Serving {
         &mut self,
         environment: &Environment<'_>,
         Bound { listener, url }: Bound,
-        local_urls: &BTreeMap<&str, String>,
+        urls: Urls,
         stopped: &watch::Receiver<bool>,
     ) -> Result<Option<Login>> {
         let settings = environment.settings;
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
-        let urls = Urls::listening(settings, local_urls.get(IDENTITY).unwrap_or(&url), local_urls);
         let mut login = None;
         if let Some(folder) = environment.folder {
             login = self.administrator(settings, folder, &url, &urls).await?;
@@ -143,25 +143,35 @@ pub struct Urls {
 
 impl Urls {
     /// Those of the services that listen here already.
-    fn listening(settings: &Settings, identity: &str, others: &BTreeMap<&str, String>) -> Urls {
+    pub fn listening(
+        settings: &Settings,
+        local_urls: &BTreeMap<&str, String>,
+        renamed: &BTreeMap<String, SocketAddr>,
+    ) -> Urls {
         let shown = |public: Option<&String>, own: &str| match public {
             Some(public) => public.clone(),
             None => on_every_member(settings, own),
         };
         let Settings { identity: own, proxy, .. } = settings;
-        let local = |section| others.get(section).map_or("", String::as_str);
+        let bound = |section: &str| {
+            let url = local_urls.get(section).cloned().unwrap_or_default();
+            match (url.split_once("://"), renamed.get(section)) {
+                (Some((scheme, _)), Some(address)) => format!("{scheme}://{address}"),
+                _ => url,
+            }
+        };
         let services = descriptor::served(settings).map(|(service, address)| {
             let url = match address.public_url {
                 None if !service.runs_on_every_member() => {
-                    on_this_node(settings, service.name, local(service.name))
+                    on_this_node(settings, service.name, &bound(service.name))
                 }
-                public => shown(public.as_ref(), local(service.name)),
+                public => shown(public.as_ref(), &bound(service.name)),
             };
             (service, url)
         });
         Urls {
-            identity: shown(own.as_ref().and_then(|own| own.public_url.as_ref()), identity),
-            store: shown(proxy.public_url.as_ref(), local("proxy")),
+            identity: shown(own.as_ref().and_then(|own| own.public_url.as_ref()), &bound(IDENTITY)),
+            store: shown(proxy.public_url.as_ref(), &bound("proxy")),
             services: services.collect(),
         }
     }
@@ -170,29 +180,36 @@ impl Urls {
     pub fn of(settings: &Settings) -> Result<Urls> {
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
         let (proxy, scheme) = (&settings.proxy, settings.proxy_scheme());
-        let own_scheme = if settings.tls.is_some() { "https" } else { "http" };
+        let own_scheme = settings.scheme();
         let mut services = Vec::new();
         for (service, address) in descriptor::served(settings) {
             if !service.catalog.is_empty() {
-                services
-                    .push((service, url(&address.public_url, address.listen, (own_scheme, service.name))?));
+                services.push((
+                    service,
+                    url(settings, &address.public_url, address.listen, (own_scheme, service.name))?,
+                ));
             }
         }
         Ok(Urls {
             services,
-            identity: url(&own.public_url, own.listen, (own_scheme, "identity"))?,
-            store: url(&proxy.public_url, proxy.listen, (scheme, "proxy"))?,
+            identity: url(settings, &own.public_url, own.listen, (own_scheme, "identity"))?,
+            store: url(settings, &proxy.public_url, proxy.listen, (scheme, "proxy"))?,
         })
     }
 }
 
-fn url(public: &Option<String>, listen: SocketAddr, (scheme, section): (&str, &str)) -> Result<String> {
+fn url(
+    settings: &Settings,
+    public: &Option<String>,
+    listen: SocketAddr,
+    (scheme, section): (&str, &str),
+) -> Result<String> {
     if let Some(url) = public {
         return Ok(url.clone());
     }
     let is_known = listen.port() != 0;
     ensure!(is_known, "{section}.listen uses port 0: set a fixed port or {section}.public_url");
-    Ok(format!("{scheme}://{listen}"))
+    Ok(format!("{scheme}://{}", published(settings, listen)))
 }
 
 /// Opens the control plane's database.
@@ -331,13 +348,22 @@ clouds:
         )
     }
 
-    /// What a person pastes.
-    pub fn describe(&self) -> String {
+    /// What a person pastes. Only the owner of the data folder can read `clouds.yaml`.
+    pub fn describe(&self, is_for_owner: bool) -> String {
+        let Login { auth_url, user, password, project, clouds } = self;
+        let variables = match is_for_owner {
+            true => format!("OS_CLIENT_CONFIG_FILE={} OS_CLOUD=kodiak", shell_word(clouds)),
+            false => format!(
+                "OS_AUTH_URL={auth_url} OS_USERNAME={user} OS_PASSWORD={} OS_PROJECT_NAME={}
+  export OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default OS_IDENTITY_API_VERSION=3",
+                shell_word(password),
+                shell_word(project)
+            ),
+        };
         format!(
-            "Identity  {}
-  export OS_CLIENT_CONFIG_FILE={} OS_CLOUD=kodiak
-  openstack user list && openstack container create photos",
-            self.auth_url, self.clouds
+            "Identity  {auth_url}
+  export {variables}
+  openstack user list && openstack container create photos"
         )
     }
 }

@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Address, Descriptor, Entry};
 use crate::control_plane::wiring::{Bound, Wiring};
+use crate::public_name::published;
 
 /// Glance.
 pub const SERVICE: Descriptor = Descriptor {
@@ -67,7 +68,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| format!("cannot listen on {address} (image.nbd)"))?;
         let address = listener.local_addr()?;
-        wiring.endpoints.services.insert("nbd".into(), address.to_string());
+        wiring.endpoints.services.insert("nbd".into(), published(wiring.settings, address));
         tracing::info!(%address, "image NBD server started");
         let serving = images.clone().serve_nbd(listener, wiring.verifier.clone(), wiring.stopped.clone());
         wiring.tasks.spawn(async move {

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::control_plane::descriptor::{self, Address};
 use crate::control_plane::image;
 use crate::control_plane::wiring::Bound;
+use crate::public_name;
 use crate::roles::Role;
 use crate::settings::Settings;
 
@@ -29,7 +30,9 @@ const NOT_RUNNING: &str =
 
 struct Socket {
     socket: std::net::TcpListener,
-    /// The bound address as a URL.
+    /// The bound address, if `url` has the node's name instead.
+    renamed: Option<SocketAddr>,
+    /// The URL at which this machine reaches it.
     local_url: String,
     /// The URL that clients use.
     url: String,
@@ -74,13 +77,15 @@ impl Listeners {
         for (key, address) in secondary_addresses(settings) {
             reserved.push(bind(key, address).await?);
         }
-        let scheme = if transport.tls.is_some() { "https" } else { "http" };
         let mut sockets = BTreeMap::new();
         for (section, Address { listen, public_url }) in addresses(settings) {
             let socket = bind(&format!("{section}.listen"), listen).await?.into_std()?;
-            let local_url = format!("{scheme}://{}", socket.local_addr()?);
-            let url = public_url.unwrap_or_else(|| local_url.clone());
-            sockets.insert(section, Socket { socket, local_url, url });
+            let bound = socket.local_addr()?;
+            let local_url = format!("{}://{}", settings.scheme(), public_name::local(bound));
+            let is_renamed =
+                public_url.is_none() && public_name::published(settings, bound) != bound.to_string();
+            let url = public_url.unwrap_or_else(|| settings.url(bound));
+            sockets.insert(section, Socket { socket, renamed: is_renamed.then_some(bound), local_url, url });
         }
         Ok(Listeners { sockets, transport: transport.clone() })
     }
@@ -90,7 +95,13 @@ impl Listeners {
         self.sockets.get(section).map(|socket| socket.url.as_str())
     }
 
-    /// The bound addresses as URLs, by section.
+    /// The bound addresses of the sections whose URL has the node's name instead.
+    pub fn renamed(&self) -> BTreeMap<String, SocketAddr> {
+        let renamed = |(section, socket): (&&str, &Socket)| Some(((*section).to_owned(), socket.renamed?));
+        self.sockets.iter().filter_map(renamed).collect()
+    }
+
+    /// The URLs at which this machine reaches the listeners, by section.
     pub fn local_urls(&self) -> BTreeMap<&'static str, String> {
         self.sockets.iter().map(|(section, socket)| (*section, socket.local_url.clone())).collect()
     }

@@ -102,10 +102,11 @@ impl Environment<'_> {
     ) -> Result<Services> {
         let settings = self.settings;
         let mut local_urls = listeners.local_urls();
-        local_urls.extend(endpoints.s3.as_ref().map(|s3| ("proxy", s3.url.clone())));
+        local_urls.extend(endpoints.s3.as_ref().map(|s3| ("proxy", endpoints.local_url("proxy", &s3.url))));
         let mut identity = identity::Serving::open(settings, backend.database().clone()).await?;
         if let (Some(identity), Some(bound)) = (&mut identity, listeners.open(IDENTITY)?) {
-            endpoints.identity = identity.serve(self, bound, &local_urls, stopped).await?;
+            let urls = identity::Urls::listening(settings, &local_urls, &endpoints.listen);
+            endpoints.identity = identity.serve(self, bound, urls, stopped).await?;
         }
         let external = self.keystone.clone().map(|keystone| keystone as Arc<dyn Verifier>);
         let verifier = external.or(identity.as_ref().map(identity::Serving::verifier));

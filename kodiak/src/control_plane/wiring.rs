@@ -32,10 +32,10 @@ impl Bound {
     pub async fn new(
         section: &str,
         Address { listen, public_url }: Address,
-        transport: &Transport,
+        wiring: &Wiring<'_>,
     ) -> Result<Bound> {
-        let listener = crate::https::bind(section, listen, transport).await?;
-        let url = public_url.unwrap_or(listener.url()?);
+        let listener = crate::https::bind(section, listen, &wiring.transport).await?;
+        let url = public_url.unwrap_or(wiring.settings.url(listener.local_addr()?));
         Ok(Bound { listener, url })
     }
 }

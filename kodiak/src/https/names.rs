@@ -7,6 +7,7 @@ use hyper::Uri;
 
 use super::settings::is_valid_name;
 use crate::control_plane::descriptor::{self, Address};
+use crate::public_name;
 use crate::settings::Settings;
 
 /// The addresses of all client listeners.
@@ -24,6 +25,7 @@ pub fn addresses(settings: &Settings) -> Vec<Address> {
 pub fn wanted(settings: &Settings) -> BTreeSet<String> {
     let mut names: Vec<String> = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(Into::into).into();
     names.extend(settings.tls.iter().flat_map(|tls| tls.names.clone()));
+    names.extend(settings.name.clone());
     let proxy = &settings.proxy;
     for domain in proxy.s3.domains.iter().chain(&proxy.swift.storage_domains).chain(&proxy.website.domains) {
         let domain = domain.trim_matches('.');
@@ -37,6 +39,7 @@ pub fn wanted(settings: &Settings) -> BTreeSet<String> {
     }
     if addresses.iter().any(|address| address.listen.ip().is_unspecified()) {
         names.extend(machine_names());
+        names.extend(settings.cluster.listen.map(|listen| listen.ip().to_string()));
     }
     let canonical =
         |name: String| name.parse::<IpAddr>().map_or_else(|_| name.to_lowercase(), |ip| ip.to_string());
@@ -45,16 +48,7 @@ pub fn wanted(settings: &Settings) -> BTreeSet<String> {
 
 /// The host name and the IPv4 addresses of this machine.
 fn machine_names() -> Vec<String> {
-    let read = |file| std::fs::read_to_string(file).unwrap_or_default();
-    let mut names = vec![read("/proc/sys/kernel/hostname").trim().to_owned()];
-    // The routing trie lists each address as "|-- 10.0.0.1", followed by a line for each route to it.
-    let (trie, mut address) = (read("/proc/net/fib_trie"), "");
-    for line in trie.lines().map(str::trim) {
-        match line.strip_prefix("|-- ") {
-            Some(next) => address = next,
-            None if line == "/32 host LOCAL" => names.push(address.to_owned()),
-            None => {}
-        }
-    }
-    names
+    let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let addresses = public_name::own_addresses().into_iter().map(|address| address.to_string());
+    addresses.chain([host_name.trim().to_owned()]).collect()
 }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::endpoints::{S3, Swift};
 use crate::object_plane::placement::key_bytes;
 use crate::object_plane::users::{Users, admin_account};
+use crate::public_name::published;
 use crate::settings::Settings;
 
 /// A proxy that is ready to accept connections.
@@ -57,7 +58,7 @@ impl Proxy {
 /// How the first configured user reaches the proxy on `listener`.
 pub fn logins(settings: &Settings, listener: &Listener) -> Result<(Swift, S3)> {
     let user = settings.users.first().context("the configuration has no [[user]] entry")?;
-    let url = format!("{}://{}", settings.proxy_scheme(), listener.local_addr()?);
+    let url = format!("{}://{}", settings.proxy_scheme(), published(settings, listener.local_addr()?));
     let name = format!("{}:{}", user.account, user.name);
     let key = user.key.expose().to_owned();
     let swift = Swift { auth_url: format!("{url}/auth/v1.0"), user: name.clone(), key: key.clone() };

@@ -30,7 +30,8 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     let ring = &placement.objects.first().context("no object ring")?.ring;
     text += &format!("\n{} replicas, {} partitions", ring.replicas(), ring.partitions());
     let metrics = running.as_ref().and_then(|endpoints| endpoints.metrics.as_deref());
-    let readiness = metrics.map(|url| fetch_readiness(settings, url)).transpose().unwrap_or_else(|error| {
+    let local = running.as_ref().and_then(|endpoints| endpoints.local_metrics());
+    let readiness = local.map(|url| fetch_readiness(settings, &url)).transpose().unwrap_or_else(|error| {
         text += &format!("\ncannot get the device states from the server: {error:#}");
         None
     });

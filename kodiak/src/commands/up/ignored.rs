@@ -53,13 +53,25 @@ pub fn addresses(
                 if bound(name, endpoints).or(configured).is_some_and(is_wanted) {
                     return None;
                 }
-                let folder = shell_word(folder);
-                format!("Kodiak is already running. Stop it first: kodiak down --keep-guests --data {folder}")
+                stop_first(folder)
             }
         };
         Some(format!("--{name} has no effect, because {why}"))
     };
     arguments.addresses().into_iter().filter_map(warning).collect()
+}
+
+/// `--name`, if it has not been saved. A start saves it before this check.
+pub fn name(arguments: &Up, settings: &Settings, folder: &Path) -> Option<String> {
+    (arguments.name.is_some() && arguments.name != settings.name)
+        .then(|| format!("--name has no effect, because {}", stop_first(folder)))
+}
+
+fn stop_first(folder: &Path) -> String {
+    format!(
+        "Kodiak is already running. Stop it first: kodiak down --keep-guests --data {}",
+        shell_word(folder)
+    )
 }
 
 /// The configured address of the listener that an option sets, or why there is no such listener.
@@ -80,8 +92,11 @@ fn configured(option: &str, settings: &Settings) -> Result<Option<SocketAddr>, S
     }
 }
 
-/// The address in a listener's published URL. A `public_url` with a host name gives none.
+/// A listener's bound address. It is recorded only if the published URL does not have it.
 fn bound(option: &str, endpoints: &Endpoints) -> Option<SocketAddr> {
+    if let Some(address) = endpoints.listen.get(if option == "listen" { "proxy" } else { option }) {
+        return Some(*address);
+    }
     let url = match option {
         "metrics" => endpoints.metrics.as_ref()?,
         "listen" => &endpoints.s3.as_ref()?.url,

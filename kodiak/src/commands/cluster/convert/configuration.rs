@@ -63,6 +63,10 @@ fn add_shared_backend(document: &mut DocumentMut, name: &str) {
 
 /// A member's catalog sends clients to the node where they logged in, but no other node serves these two.
 fn pin_single_node_services(document: &mut DocumentMut, settings: &Settings, node_ip: IpAddr) {
+    if settings.name.is_some() {
+        // The catalog has the name for them.
+        return;
+    }
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     for (service, Address { mut listen, public_url }) in descriptor::enabled(settings) {
         let is_local = listen.port() == 0 || listen.ip().is_loopback();

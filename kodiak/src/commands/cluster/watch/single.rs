@@ -21,7 +21,7 @@ pub fn observe(folder: &Path, settings: &Settings) -> Result<Observation> {
         seen.lacks_report("the node is down. Start it with `kodiak up`".into());
         return Ok(seen);
     };
-    let metrics = endpoints.metrics.context(
+    let metrics = endpoints.local_metrics().context(
         "a standalone node reports its progress on the metrics listener: set metrics.listen and restart the node",
     )?;
     match running::rings_have_changed(folder, settings) {
