@@ -85,3 +85,26 @@ async fn a_suspended_database_is_unavailable_through_all_handles() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_servers_default_isolation_level_is_not_used() {
+    on_each_kind(async |settings| {
+        if settings.url.is_none() {
+            return;
+        }
+        let operator = Database::open(&settings).await.unwrap();
+        let alter = "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_isolation = serializable', \
+                     current_database()); END $$";
+        execute(&mut operator.read().await.unwrap(), alter, values![]).await.unwrap();
+        let database = Database::open(&settings).await.unwrap();
+        let level = async |db: &mut super::Connection| {
+            let sql = "SELECT current_setting('transaction_isolation') AS level";
+            super::row(db, sql, values![]).await.unwrap().unwrap().get::<String>("level").unwrap()
+        };
+        assert_eq!(level(&mut database.read().await.unwrap()).await, "read committed");
+        let mut db = database.write().await.unwrap();
+        assert_eq!(level(&mut db).await, "read committed");
+        db.commit().await.unwrap();
+    })
+    .await;
+}

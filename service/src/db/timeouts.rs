@@ -55,7 +55,8 @@ pub(super) fn session_settings() -> String {
     format!(
         "SET idle_in_transaction_session_timeout = {}; SET lock_timeout = {}; SET statement_timeout = {}; \
          SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; \
-         SET tcp_user_timeout = 11000; SET client_min_messages = warning",
+         SET tcp_user_timeout = 11000; SET client_min_messages = warning; \
+         SET default_transaction_isolation = 'read committed'",
         IDLE_TRANSACTION.as_millis(),
         LOCK.as_millis(),
         STATEMENT.as_millis(),
@@ -63,10 +64,14 @@ pub(super) fn session_settings() -> String {
 }
 
 /// Statements that begin a transaction and take an advisory lock, in one round trip.
+///
+/// A stricter isolation level would take its snapshot before the wait for the lock, and miss the previous writer's rows.
+/// The level is named here too, because a pooler may run the transaction in another session.
 pub(super) fn begin_locked(lock: i64) -> String {
     let unlimited = "SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL lock_timeout = 0; \
                      SET LOCAL statement_timeout = 0; ";
-    format!("BEGIN; {}SELECT pg_advisory_xact_lock({lock})", if is_unlimited() { unlimited } else { "" })
+    let limits = if is_unlimited() { unlimited } else { "" };
+    format!("BEGIN ISOLATION LEVEL READ COMMITTED; {limits}SELECT pg_advisory_xact_lock({lock})")
 }
 
 /// When a statement that starts now on this connection has to be complete.
