@@ -252,6 +252,9 @@ pub async fn update<R: Managed + Viewed>(
 ) -> Result<Json<Value>> {
     let actor = Actor::of(&caller, &service.settings)?;
     let mut attributes = unwrap(without_nul(body)?, R::NAMES.singular)?;
+    if attributes.is_empty() {
+        attributes.extend(R::CLEARED_BY_EMPTY_UPDATE.map(|name| (name.to_owned(), Value::Null)));
+    }
     let mut db = service.db.write().await?;
     let before: R = writable(&mut db, &caller, &id, &headers).await?;
     let mut resource = before.clone();

@@ -451,7 +451,7 @@ impl Viewed for SecurityRule {
             protocol: rule.protocol,
             port_range_min: rule.port_range_min,
             port_range_max: rule.port_range_max,
-            remote_ip_prefix: rule.remote_ip_prefix,
+            remote_ip_prefix: rule.remote_ip_prefix.map(AddressOrCidr::with_length),
             remote_group_id: rule.remote_group_id,
         };
         Ok(items.into_iter().map(view).collect())

@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::admit;
 use crate::model::{
-    FLOATING_IP, FixedIp, Ip, Mac, Meta, NetworkId, Port, ROUTER_INTERFACE, Segment, Status, Subnet,
-    SubnetId, bad_request, conflict, invalid, ipam,
+    FLOATING_IP, FixedIp, Ip, Mac, Meta, NetworkId, Port, ROUTER_GATEWAY, ROUTER_INTERFACE, Segment, Status,
+    Subnet, SubnetId, bad_request, conflict, invalid, ipam,
 };
 use crate::store::{self, ports};
 
@@ -188,6 +188,18 @@ pub async fn add_slaac_subnet(db: &mut Write, subnet: &Subnet) -> Result<()> {
     Ok(())
 }
 
+/// Gives an address of this IP version to a gateway port that has none.
+pub async fn complete_gateway(
+    db: &mut Write,
+    segment: &Segment,
+    port: &mut Port,
+    version: i64,
+) -> Result<()> {
+    assign_any(db, segment, port, version).await?;
+    add_slaac_addresses(db, segment, port).await?;
+    store::save(db, port).await
+}
+
 /// The router or floating IP that a managed port belongs to.
 pub struct Device<'a> {
     pub owner: &'static str,
@@ -212,7 +224,8 @@ pub async fn create_managed_port(
     } else {
         assign(db, segment, &mut port, requests).await?;
     }
-    if port.fixed_ips.is_empty() {
+    // A gateway gets its address when the network gets a subnet.
+    if port.fixed_ips.is_empty() && device.owner != ROUTER_GATEWAY {
         let message =
             format!("Network {} has no subnet that is suitable for a {}.", network.id, device.owner);
         return Err(bad_request("BadRequest", message));

@@ -38,6 +38,7 @@ impl Managed for FloatingIp {
     type Update = Association;
     const NEEDS: Option<Feature> = Some(Feature::Routers);
     const HAS_NAME: bool = false;
+    const CLEARED_BY_EMPTY_UPDATE: Option<&'static str> = Some("port_id");
 
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewFloatingIp) -> Result<FloatingIp> {
         let network: Network = actor.find(db, &request.floating_network_id).await?;

@@ -93,6 +93,8 @@ pub trait Managed: Persistent {
     const HAS_NAME: bool = true;
     /// The feature without which no such resource can be created.
     const NEEDS: Option<Feature> = None;
+    /// The attribute that an update without any attributes sets to `null`.
+    const CLEARED_BY_EMPTY_UPDATE: Option<&'static str> = None;
 
     /// Validates and stores a new resource.
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: Self::Create) -> Result<Self>;

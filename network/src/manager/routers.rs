@@ -135,6 +135,20 @@ async fn set_gateway(
     actor.require_if(chooses_ips, "create_router:external_gateway_info:external_fixed_ips", router.project())
 }
 
+/// Connects the gateways on a network to its new subnet, unless they have an address of that IP version.
+pub async fn add_external_subnet(db: &mut Write, subnet: &Subnet) -> Result<()> {
+    let segment = store::segment(db, &subnet.network_id).await?;
+    for mut port in store::ports::owned_by(db, &subnet.network_id, ROUTER_GATEWAY).await? {
+        if !port.addresses().any(|address| address.version() == subnet.ip_version) {
+            addresses::complete_gateway(db, &segment, &mut port, subnet.ip_version).await?;
+            let router = RouterId::from(port.device_id);
+            check_overlaps(&store::links(db, &router).await?)?;
+            store::touch::<Router>(db, &router).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn remove_gateway(db: &mut Write, router: &mut Router) -> Result<()> {
     let Some(id) = router.gateway_port_id.take() else { return Ok(()) };
     if !store::floating_ips_of_router(db, &router.id).await?.is_empty() {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::input::{check_list, clearable, nullable, set, set_flag};
 use super::networks::MIN_IPV6_MTU;
 use super::support::require;
-use super::{Actor, Managed, addresses, admit, subnet_pools};
+use super::{Actor, Managed, addresses, admit, routers, subnet_pools};
 use crate::Settings;
 use crate::model::ipam::{self, Range};
 use crate::model::{
@@ -95,6 +95,9 @@ impl Managed for Subnet {
         store::save(db, &mut network).await?;
         if subnet.uses_slaac() {
             addresses::add_slaac_subnet(db, &subnet).await?;
+        }
+        if network.is_external {
+            routers::add_external_subnet(db, &subnet).await?;
         }
         Ok(subnet)
     }

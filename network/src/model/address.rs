@@ -123,6 +123,14 @@ impl AddressOrCidr {
         }
     }
 
+    /// An address as a prefix of full length.
+    pub fn with_length(self) -> AddressOrCidr {
+        match self {
+            AddressOrCidr::Address(address) => AddressOrCidr::Cidr(address, self.cidr()),
+            AddressOrCidr::Cidr(..) => self,
+        }
+    }
+
     /// The same addresses, without host bits.
     pub fn normalized(self) -> AddressOrCidr {
         match self {

@@ -28,6 +28,8 @@ enum Syntax {
     Integer,
     /// Text that is compared in canonical form.
     Address,
+    /// The same, where an address stands for a prefix of full length.
+    Prefix,
 }
 
 /// An attribute to filter by. It is also a sort key if `sql` is a column.
@@ -126,7 +128,7 @@ impl Listed for SecurityGroup {
 impl Listed for SecurityRule {
     const FIELDS: &'static [Field] = fields![
         Text "security_group_id", Text "direction", Text "ethertype", Text "protocol", Integer "port_range_min",
-        Integer "port_range_max", Address "remote_ip_prefix", Text "remote_group_id",
+        Integer "port_range_max", Text "remote_group_id", Prefix "remote_ip_prefix",
     ];
 }
 
@@ -173,6 +175,10 @@ impl Field {
         let value = match self.syntax {
             Syntax::Text => Some(text.bind()),
             Syntax::Address => Some(canonical(text).bind()),
+            Syntax::Prefix => {
+                let prefix = text.parse::<AddressOrCidr>().map(|it| it.with_length().to_string());
+                Some(prefix.as_deref().unwrap_or(text).bind())
+            }
             Syntax::Flag => flag(&text.to_lowercase()).map(|flag| flag.bind()),
             Syntax::Integer => text.parse::<i64>().ok().map(|number| number.bind()),
         };
@@ -183,7 +189,7 @@ impl Field {
 
     fn sort_key(&self) -> Filter {
         match self.syntax {
-            Syntax::Text | Syntax::Address => Filter::text(self.name).column(self.sql),
+            Syntax::Text | Syntax::Address | Syntax::Prefix => Filter::text(self.name).column(self.sql),
             Syntax::Flag | Syntax::Integer => Filter::integer(self.name).column(self.sql),
         }
     }
@@ -221,6 +227,10 @@ fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>
                     Syntax::Flag if given.iter().any(|text| flag(&text.to_lowercase()) == Some(false)) => {
                         format!("{} + 0", field.sql)
                     }
+                    Syntax::Prefix => format!(
+                        "{0} || CASE WHEN {0} LIKE '%/%' THEN '' WHEN {0} LIKE '%:%' THEN '/128' ELSE '/32' END",
+                        field.sql
+                    ),
                     _ => field.sql.to_owned(),
                 };
                 select.and(&any_of(&format!("{column} = ?"), values.len()), values)

@@ -271,3 +271,62 @@ async fn quota_usage_follows_direct_and_cascading_changes() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_gateway_gets_its_addresses_when_the_network_gets_subnets() {
+    on_each_cloud(async |cloud| {
+        let outside = cloud.post(ADMIN, "networks", json!({"router:external": true})).await.ok();
+        let gateway = json!({"external_gateway_info": {"network_id": id(&outside)}});
+        let router = cloud.post(ALICE, "routers", gateway).await.ok();
+        assert_eq!(router["external_gateway_info"]["external_fixed_ips"], json!([]));
+        let inside = cloud.post(ALICE, "networks", json!({})).await.ok();
+        let subnet = |network: &Value, cidr: &str| json!({"network_id": id(network), "cidr": cidr});
+        let own = cloud.post(ALICE, "subnets", subnet(&inside, "10.5.0.0/24")).await.ok();
+        cloud.interface(ALICE, "add", &router, json!({"subnet_id": id(&own)})).await.ok();
+        cloud.post(ADMIN, "subnets", subnet(&outside, "10.5.0.0/16")).await.fails("400");
+        for (cidr, count) in [("192.0.2.0/24", 1), ("198.51.100.0/24", 1), ("2001:db8::/64", 2)] {
+            cloud.post(ADMIN, "subnets", subnet(&outside, cidr)).await.ok();
+            let shown = cloud.get(ALICE, &format!("routers/{}", id(&router))).await.ok();
+            assert_eq!(shown["external_gateway_info"]["external_fixed_ips"].as_array().unwrap().len(), count);
+        }
+        let port = cloud.port(ALICE, &inside, json!({})).await.ok();
+        let floating = json!({"floating_network_id": id(&outside), "port_id": id(&port)});
+        assert_eq!(cloud.post(ALICE, "floatingips", floating).await.ok()["router_id"], id(&router));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_an_empty_update_of_a_floating_ip_implies_a_disassociation() {
+    on_each_cloud(async |cloud| {
+        let private = cloud.list(ADMIN, "networks?name=private").await.remove(0);
+        let port = cloud.port(ADMIN, &private, json!({})).await.ok();
+        let new = json!({"floating_network_id": id(&cloud.public().await), "port_id": id(&port)});
+        let floating = cloud.post(ADMIN, "floatingips", new).await.ok();
+        let update = async |fields| cloud.put(ADMIN, "floatingips", &floating, fields).await.ok();
+        assert_eq!(update(json!({"description": "web"})).await["port_id"], id(&port));
+        assert_eq!(update(json!({})).await["port_id"], Value::Null);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rule_shows_and_matches_an_address_as_a_prefix() {
+    on_each_cloud(async |cloud| {
+        let group = cloud.post(ALICE, "security-groups", json!({})).await.ok();
+        for (ethertype, address, prefix) in [("IPv4", "192.0.2.9", "192.0.2.9/32"), ("IPv6", "fd00::9", "fd00::9/128")] {
+            let mut rules = Vec::new();
+            for (direction, given) in [("ingress", address), ("egress", prefix)] {
+                let rule = json!({"security_group_id": id(&group), "direction": direction, "ethertype": ethertype,
+                    "remote_ip_prefix": given});
+                rules.push(cloud.post(ALICE, "security-group-rules", rule).await.ok());
+            }
+            assert!(rules.iter().all(|rule| rule["remote_ip_prefix"] == prefix), "{rules:?}");
+            for filter in [address, prefix] {
+                let path = format!("security-group-rules?remote_ip_prefix={filter}&sort_key=direction&sort_dir=desc");
+                assert_eq!(cloud.list(ALICE, &path).await, rules);
+            }
+        }
+    })
+    .await;
+}
