@@ -63,8 +63,9 @@ impl Microversions {
     fn asked(&self, headers: &HeaderMap) -> Result<Microversion> {
         let texts = headers.get_all(API_VERSION).iter().filter_map(|value| value.to_str().ok());
         let words = texts.flat_map(|text| text.split(',')).map(str::trim);
-        let Some(asked) =
-            words.filter_map(|words| words.split_once(' ')).find(|(name, _)| *name == self.service)
+        let Some(asked) = words
+            .filter_map(|words| words.split_once(' '))
+            .find(|(name, _)| name.eq_ignore_ascii_case(self.service))
         else {
             return Ok(self.least);
         };
@@ -123,6 +124,7 @@ mod tests {
         assert_eq!(asked(&["volume 3.5"]), Ok("3.5".into()));
         assert_eq!(asked(&["compute 2.96, volume 3.71"]), Ok("3.71".into()));
         assert_eq!(asked(&["compute 2.96", "volume latest"]), Ok("3.71".into()));
+        assert_eq!(asked(&["Volume 3.5"]), Ok("3.5".into()));
         assert_eq!(asked(&["compute 2.96"]), Ok("3.0".into()));
         for outside in ["volume 3.72", "volume 2.9", "volume 4.0"] {
             assert_eq!(asked(&[outside]), Err(406));

@@ -88,7 +88,8 @@ impl Volumes {
             .fallback_service(routes)
             .layer(middleware::from_fn(api::call::without_project))
             .layer(middleware::from_fn_with_state(verifier, api::service_token::verify))
-            .layer(middleware::from_fn_with_state(api::call::VERSIONS, negotiate));
+            .layer(middleware::from_fn_with_state(api::call::VERSIONS, negotiate))
+            .layer(middleware::map_request(api::call::resolve_version_alias));
         Ok(framed(router, frame))
     }
 }

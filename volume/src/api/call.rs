@@ -12,7 +12,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::context::Context;
 use kodiak_service::db::{Record, Select};
 use kodiak_service::frame::LastSlash;
-use kodiak_service::microversion::{Microversion, Microversions};
+use kodiak_service::microversion::{API_VERSION, Microversion, Microversions};
 use kodiak_service::{Error, Result};
 use serde_json::{Value, json};
 
@@ -24,6 +24,21 @@ use crate::model::Owned;
 /// What is served.
 pub const VERSIONS: Microversions =
     Microversions { service: "volume", least: Microversion(3, 0), most: Microversion(3, 71) };
+
+/// The other catalog types of this service. Go clients put the type that they looked up into the version header.
+const ALIASES: [&str; 4] = ["volumev3", "volumev2", "block-storage", "block-store"];
+
+/// Repeats a version that was requested under an alias, under the name `volume`.
+pub async fn resolve_version_alias(mut request: Request) -> Request {
+    let values = request.headers().get_all(API_VERSION).iter().filter_map(|value| value.to_str().ok());
+    let mut entries =
+        values.flat_map(|value| value.split(',')).filter_map(|entry| entry.trim().split_once(' '));
+    let asked = entries.find(|(name, _)| ALIASES.iter().any(|alias| name.eq_ignore_ascii_case(alias)));
+    if let Some(Ok(value)) = asked.map(|(_, version)| format!("volume {version}").parse()) {
+        request.headers_mut().append(API_VERSION, value);
+    }
+    request
+}
 
 /// `/v3/PROJECT/volumes` is `/v3/volumes`, as it has been since 3.67: the project says nothing that the token does not.
 pub async fn without_project(mut request: Request, next: Next) -> Response {
