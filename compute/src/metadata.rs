@@ -124,24 +124,16 @@ fn openstack(server: &Server, path: &[&str]) -> Option<Vec<u8>> {
 }
 
 fn ec2(server: &Server, path: &[&str]) -> Option<String> {
-    let (details, key) = (&server.details, server.details.key.as_ref());
-    let ports = details.nics.iter().filter_map(NicMapping::plugged);
-    let mut addresses = ports.flat_map(|port| &port.addresses).map(|address| address.ip);
+    let key = server.details.key.as_ref();
     Some(match path {
         [] => "meta-data/\nuser-data".into(),
         ["meta-data"] => format!("{EC2_KEYS}{}", key.map_or("", |_| "\npublic-keys/")),
-        ["meta-data", "ami-launch-index"] => server.launch_index.to_string(),
-        ["meta-data", "hostname" | "local-hostname"] => server.hostname.clone(),
-        ["meta-data", "instance-id"] => format!("i-{}", server.id.replace('-', "").get(..17)?),
-        ["meta-data", "instance-type"] => details.flavor.name.clone(),
-        ["meta-data", "local-ipv4"] => {
-            addresses.find(|ip| ip.is_ipv4()).map(|ip| ip.to_string()).unwrap_or_default()
-        }
         ["meta-data", "placement"] => "availability-zone".into(),
         ["meta-data", "placement", "availability-zone"] => server.zone.clone()?,
         ["meta-data", "public-keys"] => format!("0={}", key?.name),
         ["meta-data", "public-keys", "0"] => key.map(|_| "openssh-key".into())?,
         ["meta-data", "public-keys", "0", "openssh-key"] => key?.data.clone(),
+        ["meta-data", name] => instance_data::ec2_values(server).remove(name)?,
         _ => return None,
     })
 }

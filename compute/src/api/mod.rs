@@ -9,6 +9,7 @@ mod certificates;
 mod discovery;
 mod fields;
 mod flavors;
+mod floating_ips;
 mod groups;
 mod hypervisors;
 mod images;
@@ -34,6 +35,7 @@ pub fn routes() -> Routes<Compute> {
         .and(aggregates::routes())
         .and(certificates::routes())
         .and(flavors::routes())
+        .and(floating_ips::routes())
         .and(groups::routes())
         .and(hypervisors::routes())
         .and(images::routes())

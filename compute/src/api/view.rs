@@ -1,12 +1,12 @@
 //! The parts that responses are made of.
 
-use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
+use http::header::CONTENT_TYPE;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::{Error, Result};
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Defines a response struct. Each field after `optional` becomes an `Option` that is left out when it is `None`.
 macro_rules! view {
@@ -30,22 +30,19 @@ pub struct Link {
     pub href: String,
 }
 
-/// A JSON object under construction.
+/// The members of a JSON object under construction. They are text, because a `Value` would sort the keys of each.
 #[derive(Default)]
-pub struct Envelope(Map<String, Value>);
+pub struct Envelope(Vec<String>);
 
 impl Envelope {
     pub fn with(mut self, name: &str, member: impl Serialize) -> Result<Envelope> {
-        self.0.insert(name.into(), serde_json::to_value(member).map_err(Error::internal)?);
+        let member = serde_json::to_string(&member).map_err(Error::internal)?;
+        self.0.push(format!("{}:{member}", Value::from(name)));
         Ok(self)
     }
 
-    pub fn json(self) -> Json<Value> {
-        Json(self.0.into())
-    }
-
     pub fn ok(self) -> Result<Response> {
-        Ok(self.json().into_response())
+        Ok(([(CONTENT_TYPE, "application/json")], format!("{{{}}}", self.0.join(","))).into_response())
     }
 }
 
@@ -55,7 +52,7 @@ pub fn wrap(name: &str, view: impl Serialize) -> Result<Response> {
 }
 
 pub fn wrap_as(status: StatusCode, name: &str, view: impl Serialize) -> Result<Response> {
-    Ok((status, Envelope::default().with(name, view)?.json()).into_response())
+    Ok((status, Envelope::default().with(name, view)?.ok()?).into_response())
 }
 
 pub fn empty(status: StatusCode) -> Result<Response> {

@@ -9,6 +9,7 @@ use http::Method;
 use kodiak_service::body::Attributes;
 use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Acting, unwrap};
@@ -80,6 +81,15 @@ impl Images {
 
     pub async fn get(&self, acting: Acting<'_>, id: &str) -> Result<Option<Image>> {
         found(acting.sign(self.image(Method::GET, id, "")).receive().await)
+    }
+
+    /// One page, by Glance's query parameters.
+    pub async fn list(&self, acting: Acting<'_>, filters: &[(String, String)]) -> Result<Vec<Image>> {
+        let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
+        let query: Vec<String> =
+            filters.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value))).collect();
+        unwrap(acting.sign(self.0.request(Method::GET, format!("/v2/images?{}", query.join("&")))), "images")
+            .await
     }
 
     /// Creates the image unless it exists.

@@ -33,6 +33,14 @@ impl Clients {
     }
 }
 
+/// A project's limit and usage of one resource.
+#[derive(serde::Deserialize)]
+pub struct Quota {
+    pub limit: i64,
+    #[serde(alias = "in_use")]
+    pub used: i64,
+}
+
 /// The permissions that a call is made with.
 #[derive(Clone, Copy)]
 pub enum Acting<'a> {

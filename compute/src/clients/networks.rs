@@ -9,11 +9,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Acting, unwrap};
+use super::{Acting, Quota, unwrap};
+use crate::model::devices::{HostRoute, parse_prefix};
 use crate::model::guest::{NetworkId, PortId};
 
 /// The values of one filter in one request, which keeps its URL short.
 const VALUES_PER_REQUEST: usize = 100;
+/// How often a change of a port is tried. Each conflict means that another change has succeeded.
+const PORT_ATTEMPTS: usize = 100;
 
 #[derive(Clone)]
 pub struct Networks(pub(super) Peer);
@@ -31,6 +34,9 @@ pub struct Network {
     pub project_id: String,
     pub mtu: u32,
     pub shared: bool,
+    /// Absent if the network service has no security groups.
+    #[serde(default)]
+    pub port_security_enabled: bool,
     pub subnets: Vec<String>,
 }
 
@@ -41,7 +47,45 @@ pub struct Subnet {
     pub gateway_ip: Option<IpAddr>,
     pub enable_dhcp: bool,
     pub dns_nameservers: Vec<String>,
+    pub host_routes: Vec<HostRoute>,
+    pub allocation_pools: Vec<AllocationPool>,
     pub ipv6_address_mode: Option<String>,
+    pub ipv6_ra_mode: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct AllocationPool {
+    pub start: IpAddr,
+    pub end: IpAddr,
+}
+
+impl Subnet {
+    pub fn is_ipv4(&self) -> bool {
+        !self.cidr.contains(':')
+    }
+
+    /// Whether addresses follow from MAC addresses.
+    pub fn uses_slaac(&self) -> bool {
+        self.ipv6_address_mode
+            .as_ref()
+            .or(self.ipv6_ra_mode.as_ref())
+            .is_some_and(|it| it != "dhcpv6-stateful")
+    }
+
+    /// Whether a port can be given this address by choice.
+    pub fn offers(&self, address: IpAddr) -> bool {
+        let Some((first, length)) = parse_prefix(&self.cidr) else { return false };
+        let (first, wanted, bits) = match (first, address) {
+            (IpAddr::V4(first), IpAddr::V4(wanted)) => {
+                (first.to_bits().into(), wanted.to_bits().into(), 32_u32)
+            }
+            (IpAddr::V6(first), IpAddr::V6(wanted)) => (first.to_bits(), wanted.to_bits(), 128),
+            _ => return false,
+        };
+        let span = !u128::MAX.checked_shl(bits.saturating_sub(length.into())).unwrap_or(0);
+        let is_reserved = span > 1 && (wanted == first || (bits == 32 && wanted == first | span));
+        wanted & !span == first && (!is_reserved || self.gateway_ip == Some(address)) && !self.uses_slaac()
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -66,7 +110,10 @@ pub struct FixedIp {
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct FloatingIp {
+    pub id: String,
+    pub floating_network_id: NetworkId,
     pub floating_ip_address: IpAddr,
+    pub fixed_ip_address: Option<IpAddr>,
     pub port_id: Option<PortId>,
 }
 
@@ -168,17 +215,32 @@ impl Networks {
             .await
     }
 
-    /// Changes a port unless it has changed since it was read.
-    pub async fn update_port(&self, acting: Acting<'_>, port: &Port, fields: Value) -> Result<Port> {
-        let request =
-            self.request::<Port>(acting, Method::PUT, Some(&port.id)).json(json!({ "port": fields }));
-        let request = request.header("if-match", format!("revision_number={}", port.revision_number));
-        unwrap(request, "port").await.map_err(|error| match error.status() {
-            StatusCode::PRECONDITION_FAILED => {
-                Error::Unavailable(format!("Port {} changed. Try again.", port.id))
+    /// Sets the fields that `change` derives from the port, if any. If the port has changed since it was read, this
+    /// reads it again and starts over.
+    pub async fn change_port(
+        &self,
+        acting: Acting<'_>,
+        mut port: Port,
+        change: impl Fn(&Port) -> Result<Option<Value>>,
+    ) -> Result<Port> {
+        for _ in 0..PORT_ATTEMPTS {
+            let Some(fields) = change(&port)? else { return Ok(port) };
+            let request =
+                self.request::<Port>(acting, Method::PUT, Some(&port.id)).json(json!({ "port": fields }));
+            let request = request.header("if-match", format!("revision_number={}", port.revision_number));
+            match unwrap(request, "port").await {
+                Err(error) if error.status() == StatusCode::PRECONDITION_FAILED => {}
+                changed => return changed,
             }
-            _ => error,
-        })
+            let now = self.get(acting, &port.id).await?;
+            port = now.ok_or_else(|| Error::not_found("port", &*port.id))?;
+        }
+        Err(Error::Unavailable(format!("Port {} keeps changing. Try again.", port.id)))
+    }
+
+    pub async fn port_quota(&self, project: &str) -> Result<Quota> {
+        let request = self.0.request(Method::GET, format!("/v2.0/quotas/{}/details", segment(project)));
+        Quota::deserialize(&unwrap::<Value>(request, "quota").await?["port"]).map_err(Error::internal)
     }
 
     pub async fn delete<R: Resource>(&self, acting: Acting<'_>, id: &str) -> Result<()> {

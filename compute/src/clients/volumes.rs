@@ -1,5 +1,6 @@
 //! The volume service.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use http::Method;
@@ -8,7 +9,7 @@ use kodiak_service::{Error, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Acting, unwrap};
+use super::{Acting, Quota, unwrap};
 use crate::model::devices::{NewVolume, VolumeConnection};
 use crate::model::guest::{ImageId, VolumeId};
 use crate::model::server::Server;
@@ -80,6 +81,24 @@ impl Volumes {
             unwrap(self.request(acting, Method::GET, &format!("snapshots/{}", segment(id))), "snapshot")
                 .await,
         )
+    }
+
+    /// The project's quotas, by name.
+    pub async fn quotas(&self, project: &str) -> Result<BTreeMap<String, Quota>> {
+        let request =
+            self.request(Acting::Service, Method::GET, &format!("os-quota-sets/{}", segment(project)));
+        let set: BTreeMap<String, Value> = unwrap(request.query("usage", "true"), "quota_set").await?;
+        Ok(set
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, Quota::deserialize(value).ok()?)))
+            .collect())
+    }
+
+    /// The name of the type with this id or name, if the server's project may use it. `default` is the project's default.
+    pub async fn type_name(&self, server: &Server, kind: &str) -> Result<Option<String>> {
+        let request = self.owned(server, Method::GET, &format!("types/{}", segment(kind)));
+        let kind = found(unwrap::<Value>(request, "volume_type").await)?;
+        Ok(kind.and_then(|kind| kind["name"].as_str().map(Into::into)))
     }
 
     /// Creates the volume of a mapping, once.

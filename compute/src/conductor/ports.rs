@@ -27,19 +27,31 @@ fn binding(server: &Server) -> Value {
     json!({ "device_id": server.id, "device_owner": owner, "binding:host_id": server.host })
 }
 
+/// A change that is skipped once the port has left the server.
+fn while_bound(server: &Server, fields: &Value) -> impl Fn(&Port) -> Result<Option<Value>> {
+    |port| Ok((port.device_id == *server.id).then(|| fields.clone()))
+}
+
 fn address(fixed: &FixedIp, subnet: &Subnet) -> Address {
-    let method = match (subnet.ipv6_address_mode.as_deref(), fixed.ip_address.is_ipv4(), subnet.enable_dhcp) {
-        (Some(mode), _, _) => format!("ipv6_{mode}"),
-        (None, true, true) => "ipv4_dhcp".into(),
-        (None, true, false) => "ipv4".into(),
-        (None, false, true) => "ipv6_dhcp".into(),
-        (None, false, false) => "ipv6".into(),
-    };
+    let method: String =
+        match (subnet.ipv6_address_mode.as_deref(), fixed.ip_address.is_ipv4(), subnet.enable_dhcp) {
+            (Some(mode), _, _) => format!("ipv6_{mode}"),
+            (None, true, true) => "ipv4_dhcp".into(),
+            (None, true, false) => "ipv4".into(),
+            (None, false, true) => "ipv6_dhcp".into(),
+            (None, false, false) => "ipv6".into(),
+        };
+    let mut dns = subnet.dns_nameservers.clone();
+    if dns.is_empty() && method == "ipv4" {
+        // The resolver that DHCP would have offered.
+        dns.push(kodiak_host::EXTERNAL_DNS.to_string());
+    }
     Address {
         ip: fixed.ip_address,
         prefix_length: subnet.cidr.rsplit('/').next().and_then(|length| length.parse().ok()).unwrap_or(0),
         gateway: subnet.gateway_ip,
-        dns: subnet.dns_nameservers.clone(),
+        dns,
+        routes: subnet.host_routes.clone(),
         method,
     }
 }
@@ -73,10 +85,11 @@ impl Conductor {
         let networks = self.clients.networks()?;
         let port = networks.get::<Port>(Acting::Service, id).await?;
         let port = port.ok_or_else(|| Error::not_found("port", &**id))?;
-        if !port.device_id.is_empty() && port.device_id != *server.id {
-            return Err(Error::Conflict(format!("Port {id} is still in use.")));
-        }
-        networks.update_port(Acting::Service, &port, binding(server)).await
+        let claim = |port: &Port| match port.device_id.is_empty() || port.device_id == *server.id {
+            true => Ok(Some(binding(server))),
+            false => Err(Error::Conflict(format!("Port {id} is still in use."))),
+        };
+        networks.change_port(Acting::Service, port, claim).await
     }
 
     async fn describe(&self, port: Port) -> Result<BoundPort> {
@@ -112,8 +125,8 @@ impl Conductor {
         for bound in server.details.nics.iter().filter_map(|nic| nic.port.as_ref()) {
             let networks = self.clients.networks()?;
             let port = networks.get::<Port>(Acting::Service, &bound.nic.port).await?;
-            if let Some(port) = port.filter(|port| port.device_id == *server.id) {
-                found(networks.update_port(Acting::Service, &port, fields.clone()).await)?;
+            if let Some(port) = port {
+                found(networks.change_port(Acting::Service, port, while_bound(server, &fields)).await)?;
             }
         }
         Ok(())
@@ -143,9 +156,10 @@ impl Conductor {
             let unbound = json!({ "device_id": "", "device_owner": "", "binding:host_id": "" });
             found(match nic.source {
                 PortSource::New(_) => networks.delete::<Port>(Acting::Service, &port.id).await,
-                PortSource::Existing(_) => {
-                    networks.update_port(Acting::Service, port, unbound).await.map(drop)
-                }
+                PortSource::Existing(_) => networks
+                    .change_port(Acting::Service, port.clone(), while_bound(server, &unbound))
+                    .await
+                    .map(drop),
             })?;
         }
         Ok(vec![Change::Removed(id.clone())])

@@ -123,8 +123,23 @@ pub struct Address {
     pub prefix_length: u8,
     pub gateway: Option<IpAddr>,
     pub dns: Vec<String>,
+    #[serde(default)]
+    pub routes: Vec<HostRoute>,
     /// How the guest gets it, in the terms of `network_data.json`: `ipv4_dhcp`, `ipv6_slaac`, or `ipv4` for a static one.
     pub method: String,
+}
+
+/// A host route of a subnet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HostRoute {
+    pub destination: String,
+    pub nexthop: IpAddr,
+}
+
+/// The address and the length of a prefix in CIDR notation.
+pub fn parse_prefix(cidr: &str) -> Option<(IpAddr, u8)> {
+    let (address, length) = cidr.split_once('/')?;
+    Some((address.parse().ok()?, length.parse().ok()?))
 }
 
 /// A NIC of a server.

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
 use super::Metadata;
-use super::devices::{Address, BoundPort, NicMapping};
+use super::devices::{Address, BoundPort, NicMapping, parse_prefix};
 use super::guest::{NetworkId, PortId, ServerId};
 use super::project::PublicKey;
 use super::server::Server;
@@ -92,6 +92,29 @@ pub fn files(server: &Server) -> BTreeMap<&'static str, Vec<u8>> {
     files
 }
 
+/// The files of a config drive, by path.
+pub fn config_drive(server: &Server) -> impl Iterator<Item = (String, Vec<u8>)> {
+    let ec2 = serde_json::to_vec(&ec2_values(server)).unwrap_or_default();
+    let files = files(server).into_iter().map(|(name, data)| (format!("openstack/latest/{name}"), data));
+    // Afterburn, the agent of Fedora CoreOS, reads the addresses only from here.
+    files.chain([("ec2/latest/meta-data.json".to_owned(), ec2)])
+}
+
+/// The top-level values of EC2's metadata. A floating IP can change at any time, so it is left empty.
+pub fn ec2_values(server: &Server) -> BTreeMap<&'static str, String> {
+    let ports = server.details.nics.iter().filter_map(NicMapping::plugged);
+    let local = ports.flat_map(|port| &port.addresses).map(|address| address.ip).find(IpAddr::is_ipv4);
+    BTreeMap::from([
+        ("ami-launch-index", server.launch_index.to_string()),
+        ("hostname", server.hostname.clone()),
+        ("instance-id", format!("i-{:.17}", server.id.replace('-', ""))),
+        ("instance-type", server.details.flavor.name.clone()),
+        ("local-hostname", server.hostname.clone()),
+        ("local-ipv4", local.map(|ip| ip.to_string()).unwrap_or_default()),
+        ("public-ipv4", String::new()),
+    ])
+}
+
 pub fn user_data(server: &Server) -> Option<Vec<u8>> {
     decode_user_data(server.details.user_data.as_deref()?)
 }
@@ -158,10 +181,16 @@ fn static_address(address: &Address) -> StaticAddress {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from(!u32::MAX.checked_shr(length.into()).unwrap_or(0))),
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::from(!u128::MAX.checked_shr(length.into()).unwrap_or(0))),
     };
-    let default_route = address.gateway.map(|gateway| Route { network: mask(0), netmask: mask(0), gateway });
+    let host_routes = address.routes.iter().filter_map(|route| {
+        let (network, length) = parse_prefix(&route.destination)?;
+        Some(Route { network, netmask: mask(length), gateway: route.nexthop })
+    });
+    // As with DHCP, a host route can replace the default route.
+    let gateway = address.gateway.filter(|_| host_routes.clone().all(|route| route.netmask != mask(0)));
+    let default_route = gateway.map(|gateway| Route { network: mask(0), netmask: mask(0), gateway });
     StaticAddress {
         ip_address: address.ip,
         netmask: mask(address.prefix_length),
-        routes: default_route.into_iter().collect(),
+        routes: default_route.into_iter().chain(host_routes).collect(),
     }
 }

@@ -343,10 +343,8 @@ impl Server {
         let properties = details.rescue.as_ref().and(details.rescue_properties.as_ref());
         let properties = properties.unwrap_or(&details.image_properties);
         let hardware = properties.iter().filter(|(name, _)| name.starts_with("hw_"));
-        let config_drive = || {
-            let files = instance_data::files(self).into_iter();
-            files.map(|(name, data)| (format!("openstack/latest/{name}"), STANDARD.encode(data))).collect()
-        };
+        let config_drive =
+            || instance_data::config_drive(self).map(|(path, data)| (path, STANDARD.encode(data))).collect();
         Guest {
             id: self.id.clone(),
             epoch: self.epoch(),

@@ -7,7 +7,7 @@ use super::cloud::{ADMIN, ALICE, BOB, Cloud, OF_DOMAIN, PUBLIC_KEY, READER, on_c
 
 const OPEN: [&str; 3] = ["GET /", "GET /v2", "GET /v2.1"];
 /// What a member of any project may call: it is about the cloud, or about the caller's own project.
-const FOR_ANY_MEMBER: [&str; 22] = [
+const FOR_ANY_MEMBER: [&str; 25] = [
     "GET /v2.1/extensions",
     "GET /v2.1/extensions/{alias}",
     "GET /v2.1/flavors",
@@ -15,9 +15,11 @@ const FOR_ANY_MEMBER: [&str; 22] = [
     "GET /v2.1/flavors/{id}",
     "GET /v2.1/flavors/{id}/os-extra_specs",
     "GET /v2.1/flavors/{id}/os-extra_specs/{key}",
+    "GET /v2.1/images/detail",
     "GET /v2.1/limits",
     "GET /v2.1/os-availability-zone",
     "GET /v2.1/os-certificates/{id}",
+    "GET /v2.1/os-floating-ips",
     "GET /v2.1/os-keypairs",
     "GET /v2.1/os-quota-sets/{project}/defaults",
     "GET /v2.1/os-security-groups",
@@ -28,6 +30,7 @@ const FOR_ANY_MEMBER: [&str; 22] = [
     "POST /v2.1/os-keypairs",
     "POST /v2.1/os-security-groups",
     "POST /v2.1/os-server-groups",
+    "POST /v2.1/os-volumes_boot",
     "POST /v2.1/servers",
     "POST /v2.1/servers/{id}/action",
 ];
@@ -85,7 +88,7 @@ fn request(route: &Route, cloud: &Cloud, owned: &Owned) -> (String, Value) {
         .fold(path, |path, name| path.replace(name, "k"));
     let body = match route.path.replace("/v2.1/", "").replace("servers/{id}", "").as_str() {
         "" => json!({ "server": { "name": "n" } }),
-        "servers" => cloud.order(json!({})),
+        "servers" | "os-volumes_boot" => cloud.order(json!({})),
         "/action" => json!({ "os-stop": null }),
         "/metadata" => json!({ "metadata": {} }),
         "/metadata/{key}" => json!({ "meta": { "k": "w" } }),

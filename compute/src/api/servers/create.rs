@@ -1,5 +1,6 @@
 //! `POST /servers`
 
+use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header::LOCATION;
@@ -11,11 +12,11 @@ use kodiak_service::once::{Answer, IDEMPOTENCY_KEY, Idempotent};
 use kodiak_service::peer::found;
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::boot::{self, BlockDevice};
 use super::nics::{self, GroupReference, RequestedNetworks};
-use super::{Basics, view};
+use super::{Basics, capacity, view};
 use crate::agent::ADMIN_PASSWORD;
 use crate::api::call::Call;
 use crate::api::fields::{
@@ -23,7 +24,7 @@ use crate::api::fields::{
 };
 use crate::api::flavors;
 use crate::api::versions::{REQUESTED_HOST, TAGS_AT_CREATE};
-use crate::api::view::{Envelope, Link};
+use crate::api::view::Link;
 use crate::manager::create::Order;
 use crate::model::GroupId;
 use crate::model::action::Failure;
@@ -171,7 +172,12 @@ pub async fn create(
         )));
     }
     let wants_reservation = new.return_reservation_id.unwrap_or_default().0;
-    let template = match template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await {
+    let checked = async {
+        let template = template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await?;
+        let max_count = capacity::count(&compute, &template, min_count, max_count.min(MAX_COUNT)).await?;
+        Result::Ok((template, max_count))
+    };
+    let (template, max_count) = match checked.await {
         // A repeated request finds its own ports and volumes in use, and must still get the first response.
         Err(error) if headers.contains_key(IDEMPOTENCY_KEY) => {
             let failure = Failure::unless_transient(error)?;
@@ -179,19 +185,17 @@ pub async fn create(
                 request.once.run(&compute.db, failure, |it, _| Box::pin(async { Err(it.clone().into()) }));
             return Ok(respond(&call, first.await?));
         }
-        template => template?,
+        checked => checked?,
     };
     let body = match wants_reservation {
-        true => Envelope::default().with("reservation_id", &template.reservation_id)?,
+        true => json!({ "reservation_id": template.reservation_id }),
         false => {
             let (id, disk_config) = (&template.id, view::disk_config(&template));
-            Envelope::default()
-                .with("server", CreatedView { id, links: call.links("servers", id), disk_config })?
+            json!({ "server": CreatedView { id, links: call.links("servers", id), disk_config } })
         }
     };
-    let max_count = max_count.min(MAX_COUNT);
     let order = Order { actor: call.actor(), queue: compute.queue.clone(), template, min_count, max_count };
-    let placed = request.once.run(&compute.db, (order, body.json()), |(order, body), db| {
+    let placed = request.once.run(&compute.db, (order, Json(body)), |(order, body), db| {
         Box::pin(async move { order.place(db).await.map(|()| (StatusCode::ACCEPTED, body.clone())) })
     });
     Ok(respond(&call, placed.await?))

@@ -190,7 +190,7 @@ async fn show_addresses(
     call: Call,
     Path(path): Path<NetworkPath>,
 ) -> Result<Response> {
-    let found = addresses(&compute, &call, &path.id).await?.remove(&path.network);
+    let found = addresses(&compute, &call, &path.id).await?.on(&path.network);
     wrap(&path.network, found.ok_or_else(|| Error::not_found("network of the server", &path.network))?)
 }
 
@@ -199,8 +199,17 @@ async fn unlocked_ports(request: &Request) -> Result<Vec<Port>> {
     live_ports(&request.compute, &request.server).await
 }
 
-async fn change_port(Request { compute, call, .. }: &Request, port: &Port, fields: Value) -> Result<()> {
-    compute.clients.networks()?.update::<Port>(call.acting(), &port.id, fields).await.map(drop)
+/// Changes a port, as long as it belongs to the server.
+async fn change_port(
+    Request { compute, call, server, .. }: &Request,
+    port: Port,
+    change: impl Fn(&Port) -> Value,
+) -> Result<()> {
+    let change = |port: &Port| match port.device_id == *server.id {
+        true => Ok(Some(change(port))),
+        false => Err(Error::Conflict(format!("Port {} has been detached from the server.", port.id))),
+    };
+    compute.clients.networks()?.change_port(call.acting(), port, change).await.map(drop)
 }
 
 /// Adds the group to every port of the server, or removes it from them.
@@ -219,14 +228,12 @@ pub async fn set_security_group(request: &Request, is_member: bool) -> Result<Re
     if !is_member && ports.is_empty() {
         return Err(Error::not_found("security group of the server", name));
     }
-    for port in &ports {
+    let change = |port: &Port| {
         let others = port.security_groups.iter().filter(|id| **id != group.id);
-        let groups: Vec<&String> = others.chain(is_member.then_some(&group.id)).collect();
-        compute
-            .clients
-            .networks()?
-            .update_port(call.acting(), port, json!({ "security_groups": groups }))
-            .await?;
+        json!({ "security_groups": others.chain(is_member.then_some(&group.id)).collect::<Vec<_>>() })
+    };
+    for port in ports {
+        change_port(request, port, &change).await?;
     }
     empty(StatusCode::ACCEPTED)
 }
@@ -250,9 +257,11 @@ pub async fn add_fixed_ip(request: &Request) -> Result<Response> {
     let found = request.compute.clients.networks()?.get::<Network>(request.call.acting(), &network).await?;
     let subnet = port.fixed_ips.first().map(|fixed| fixed.subnet_id.clone());
     let subnet = subnet.or(found.and_then(|mut network| network.subnets.pop())).ok_or_else(absent)?;
-    let addresses: Vec<Value> =
-        port.fixed_ips.iter().map(|it| json!(it)).chain([json!({ "subnet_id": subnet })]).collect();
-    change_port(request, &port, json!({ "fixed_ips": addresses })).await?;
+    let add = |port: &Port| {
+        let addresses = port.fixed_ips.iter().map(|it| json!(it)).chain([json!({ "subnet_id": subnet })]);
+        json!({ "fixed_ips": addresses.collect::<Vec<_>>() })
+    };
+    change_port(request, port, add).await?;
     empty(StatusCode::ACCEPTED)
 }
 
@@ -269,7 +278,10 @@ pub async fn remove_fixed_ip(request: &Request) -> Result<Response> {
     let port = unlocked_ports(request).await?.into_iter().find(has_it);
     let port =
         port.ok_or_else(|| Error::invalid(format!("The server does not have the fixed IP {address}.")))?;
-    let others: Vec<&FixedIp> = port.fixed_ips.iter().filter(|fixed| fixed.ip_address != address).collect();
-    change_port(request, &port, json!({ "fixed_ips": others })).await?;
+    let remove = |port: &Port| {
+        let others = port.fixed_ips.iter().filter(|fixed| fixed.ip_address != address);
+        json!({ "fixed_ips": others.collect::<Vec<_>>() })
+    };
+    change_port(request, port, remove).await?;
     empty(StatusCode::ACCEPTED)
 }

@@ -2,6 +2,7 @@
 
 mod actions;
 mod boot;
+mod capacity;
 mod consoles;
 mod create;
 mod diagnostics;
@@ -46,6 +47,8 @@ pub fn routes() -> Routes<Compute> {
         .get("/v2.1/servers", "os_compute_api:servers:index", list::brief)
         .get("/v2.1/servers/detail", "os_compute_api:servers:index", list::detailed)
         .post("/v2.1/servers", "os_compute_api:servers:create", create::create)
+        // Older versions of gophercloud, as in Rancher, send servers with block device mappings here.
+        .post("/v2.1/os-volumes_boot", "os_compute_api:servers:create", create::create)
         .get("/v2.1/servers/{id}", "os_compute_api:servers:show", show)
         .put("/v2.1/servers/{id}", "os_compute_api:servers:update", update)
         .delete("/v2.1/servers/{id}", "os_compute_api:servers:delete", delete)

@@ -1,5 +1,6 @@
 //! The networks, ports and security groups that a request asks for.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kodiak_service::{Error, Result};
@@ -10,7 +11,7 @@ use crate::api::call::Call;
 use crate::api::fields::{Tag, referenced};
 use crate::api::versions::{AUTO_NETWORK, DEVICE_TAGS};
 use crate::clients::Acting;
-use crate::clients::networks::{Network, Networks, Port};
+use crate::clients::networks::{Network, Networks, Port, Subnet};
 use crate::model::devices::{MAX_NICS, NewPort, NicMapping, PortSource};
 use crate::model::guest::{NetworkId, PortId};
 
@@ -66,8 +67,13 @@ pub async fn resolve(compute: &Compute, call: &Call, request: Request) -> Result
     for group in request.groups.iter().filter(|group| has_networks || group.name != "default") {
         let found =
             compute.clients.networks()?.find_security_group(call.acting(), project, &group.name).await;
-        groups.push(referenced(found)?.id);
+        groups.push(referenced(found)?);
     }
+    // A port with port security gets the default group by itself, and any other port cannot have it.
+    if groups.iter().all(|group| group.name == "default") {
+        groups.clear();
+    }
+    let mut groups: Vec<String> = groups.into_iter().map(|group| group.id).collect();
     groups.sort();
     groups.dedup();
     let requested = match request.networks {
@@ -95,10 +101,16 @@ pub async fn resolve(compute: &Compute, call: &Call, request: Request) -> Result
     }
     let networks = compute.clients.networks()?;
     let mut nics: Vec<NicMapping> = Vec::new();
+    let mut chosen = BTreeSet::new();
     for nic in requested {
         call.accepts(DEVICE_TAGS, "tag", &nic.tag)?;
         if request.is_many && (nic.port.is_some() || nic.fixed_ip.is_some()) {
             return Err(Error::invalid("A port or fixed_ip cannot be given to more than one server."));
+        }
+        if let Some(address) = nic.fixed_ip
+            && !chosen.insert((nic.uuid.clone(), address))
+        {
+            return Err(Error::invalid(format!("Fixed IP address {address} is listed twice.")));
         }
         let nic = referenced(check(networks, call, project, nic, &groups).await)?;
         if let Some(port) =
@@ -168,7 +180,19 @@ pub async fn check(
     if network.subnets.is_empty() {
         return Err(Error::invalid(format!("Network {id} requires a subnet in order to boot instances on.")));
     }
+    if !groups.is_empty() && !network.port_security_enabled {
+        return Err(Error::invalid(format!(
+            "Network {id} has no port security, so its ports cannot have security groups. Leave them out, or \
+             create the ports yourself."
+        )));
+    }
     if let Some(address) = nic.fixed_ip {
+        let subnets: Vec<Subnet> = networks.having("network_id", &[&id]).await?;
+        if !subnets.iter().any(|subnet| subnet.offers(address)) {
+            return Err(Error::invalid(format!(
+                "Fixed IP address {address} is not a host address that can be chosen on network {id}."
+            )));
+        }
         let conditions = [("network_id", &*id), ("fixed_ips", &format!("ip_address={address}"))];
         if !networks.list::<Port>(Acting::Service, &conditions).await?.is_empty() {
             return Err(Error::invalid(format!("Fixed IP address {address} is already in use.")));

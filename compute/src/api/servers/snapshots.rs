@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::actions::Request;
 use super::labels::check_metadata;
-use crate::api::fields::Name;
+use crate::api::fields::{Description, Name};
 use crate::api::versions::IMAGE_ID_IN_BODY;
 use crate::api::view::wrap_as;
 use crate::model::Metadata;
@@ -44,7 +44,7 @@ struct CreateImage {
 #[serde(deny_unknown_fields)]
 struct CreateBackup {
     name: Name,
-    backup_type: Name,
+    backup_type: Description,
     rotation: Whole,
     metadata: Option<Pairs>,
 }
@@ -85,7 +85,8 @@ pub async fn create_image(request: &Request) -> Result<Response> {
 }
 
 pub async fn create_backup(request: &Request) -> Result<Response> {
-    let CreateBackup { name, backup_type: Name(backup_type), rotation, metadata } = request.parameters()?;
+    let CreateBackup { name, backup_type: Description(backup_type), rotation, metadata } =
+        request.parameters()?;
     let keep = usize::try_from(rotation.0).map_err(|_| Error::invalid("rotation must be at least 0."))?;
     if request.server.details.root.is_none() {
         return Err(Error::invalid("A volume-backed server has no backups of its own. Back up its volumes."));

@@ -1,10 +1,10 @@
 //! A server as each microversion shows it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use kodiak_service::Result;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::api::call::Call;
 use crate::api::versions::*;
@@ -175,8 +175,28 @@ pub struct GroupName {
     pub name: String,
 }
 
-/// By the name of the network.
-pub type Addresses = BTreeMap<String, Vec<AddressView>>;
+/// By the name of the network, in the order of the interfaces. Scripts take the first address for the main one.
+#[derive(Default)]
+pub struct Addresses(Vec<(String, Vec<AddressView>)>);
+
+impl Addresses {
+    fn extend(&mut self, network: &str, addresses: impl Iterator<Item = AddressView>) {
+        match self.0.iter_mut().find(|(name, _)| name == network) {
+            Some((_, earlier)) => earlier.extend(addresses),
+            None => self.0.push((network.into(), addresses.collect())),
+        }
+    }
+
+    pub fn on(self, network: &str) -> Option<Vec<AddressView>> {
+        self.0.into_iter().find(|(name, _)| name == network).map(|(_, addresses)| addresses)
+    }
+}
+
+impl Serialize for Addresses {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(self.0.iter().map(|(network, addresses)| (network, addresses)))
+    }
+}
 
 view! {
     pub struct AddressView {
@@ -251,7 +271,7 @@ impl Surroundings {
     }
 
     pub fn addresses(&self, server: &Server, extended: bool) -> Addresses {
-        let mut addresses = Addresses::new();
+        let mut addresses = Addresses::default();
         for bound in bound_ports(server) {
             let fixed: Vec<IpAddr> = match self.port(server, bound) {
                 Some(port) => port.fixed_ips.iter().map(|fixed| fixed.ip_address).collect(),
@@ -263,14 +283,15 @@ impl Surroundings {
                 .into_iter()
                 .map(|ip| (ip, "fixed"))
                 .chain(floating.map(|ip| (ip.floating_ip_address, "floating")));
-            addresses.entry(bound.network_name.clone()).or_default().extend(all.map(|(addr, kind)| {
-                AddressView {
+            addresses.extend(
+                &bound.network_name,
+                all.map(|(addr, kind)| AddressView {
                     version: if addr.is_ipv4() { 4 } else { 6 },
                     addr,
                     kind: extended.then_some(kind),
                     mac: extended.then(|| bound.nic.mac.clone()),
-                }
-            }));
+                }),
+            );
         }
         addresses
     }
