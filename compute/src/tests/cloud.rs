@@ -227,6 +227,12 @@ impl Cloud {
         self.send(token, &format!("GET {path}"), Value::Null).await
     }
 
+    /// A response of the compute service, with its keys in their order.
+    pub async fn text(&self, token: &str, path: &str) -> String {
+        let request = self.http.get(format!("{}{path}", self.urls["v2.1"])).header("x-auth-token", token);
+        request.send().await.unwrap().text().await.unwrap()
+    }
+
     pub async fn post(&self, token: &str, path: &str, body: Value) -> Reply {
         self.send(token, &format!("POST {path}"), body).await
     }

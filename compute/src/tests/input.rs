@@ -60,21 +60,27 @@ async fn a_bad_server_is_refused_before_anything_is_created() {
 
 #[tokio::test]
 async fn a_full_subnet_fails_the_server_and_frees_what_it_had() {
-    on_cloud(async |cloud| {
-        let (tiny, volume) = (cloud.new_network(ALICE, "10.3.0.0/30").await, cloud.new_volume().await);
-        let own = json!({ "source_type": "volume", "uuid": volume, "delete_on_termination": true });
-        let fields =
-            json!({ "networks": [{ "uuid": tiny }, { "uuid": tiny }], "block_device_mapping_v2": [own] });
-        let server = cloud.settled(&cloud.post(ALICE, "/v2.1/servers", cloud.order(fields)).await.id()).await;
-        assert_eq!((server.vm_state, &server.host), (VmState::Error, &None));
-        assert!(
-            server.details.fault.as_ref().unwrap().failure.message.contains("No more IP addresses"),
-            "{server:?}"
-        );
-        assert_eq!(cloud.list(ALICE, "/v2.0/ports").await, [] as [Value; 0]);
-        assert_eq!(cloud.list(ALICE, "/v3/volumes/detail").await[0]["status"], "available");
-    })
-    .await;
+    let (_folder, db) = super::cloud::sqlite().await;
+    let mut cloud = super::cloud::Cloud::without_workers(db, crate::Settings::default()).await;
+    let (tiny, volume) = (cloud.new_network(ALICE, "10.3.0.0/29").await, cloud.new_volume().await);
+    let own = json!({ "source_type": "volume", "uuid": volume, "delete_on_termination": true });
+    let fields =
+        json!({ "networks": [{ "uuid": tiny }, { "uuid": tiny }], "block_device_mapping_v2": [own] });
+    let id = cloud.post(ALICE, "/v2.1/servers", cloud.order(fields)).await.id();
+    // The addresses run out between the request and the build.
+    let subnet = cloud.list(ALICE, &format!("/v2.0/subnets?network_id={tiny}")).await.remove(0);
+    let pool = json!({ "subnet": { "allocation_pools": [{ "start": "10.3.0.2", "end": "10.3.0.2" }] } });
+    cloud.send(ALICE, &format!("PUT /v2.0/subnets/{}", subnet["id"].as_str().unwrap()), pool).await.ok();
+    cloud.spawn(cloud.compute.clone().background(cloud.stopped.clone()));
+    let server = cloud.settled(&id).await;
+    assert_eq!((server.vm_state, &server.host), (VmState::Error, &None));
+    assert!(
+        server.details.fault.as_ref().unwrap().failure.message.contains("No more IP addresses"),
+        "{server:?}"
+    );
+    assert_eq!(cloud.list(ALICE, "/v2.0/ports").await, [] as [Value; 0]);
+    assert_eq!(cloud.list(ALICE, "/v3/volumes/detail").await[0]["status"], "available");
+    cloud.end().await;
 }
 
 #[tokio::test]

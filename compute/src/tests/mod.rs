@@ -14,4 +14,5 @@ mod roles;
 mod round_trips;
 mod servers;
 mod sessions;
+mod tools;
 mod tunnels;

@@ -290,3 +290,23 @@ async fn each_version_brings_what_it_says() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_version_header_may_have_any_catalog_type_of_the_service() {
+    on_each_cloud(async |cloud| {
+        for (header, status, served) in [
+            ("volumev3 3.42", 200, "3.42"),
+            ("compute 2.60, block-storage 3.50", 200, "3.50"),
+            ("volumev3 3.42, volume 3.5", 200, "3.5"),
+            ("block-store 3.99", 406, "3.71"),
+            ("compute 2.60", 200, "3.0"),
+        ] {
+            let request = http::Request::get("/v3/volumes").header("x-auth-token", ALICE);
+            let request = request.header("openstack-api-version", header).body(axum::body::Body::empty());
+            let response = tower::ServiceExt::oneshot(cloud.router.clone(), request.unwrap()).await.unwrap();
+            assert_eq!(response.status(), status, "{header}");
+            assert_eq!(response.headers()["openstack-api-version"], format!("volume {served}"), "{header}");
+        }
+    })
+    .await;
+}
