@@ -397,7 +397,13 @@ mod tests {
             listeners.iter().all(|listener| listener.local_addr().unwrap() == (METADATA_ADDRESS, 80).into())
         );
 
+        fs::write(first.memory_folder().await.unwrap().join("kept"), "1").unwrap();
+        let kept = second.memory_folder().await.unwrap().join("kept");
+        assert_eq!(fs::read(&kept).unwrap(), b"1");
+        assert!(!folder.path().join("host/live/memory/files").exists(), "it is on the disk");
+
         host(folder.path(), true).stop().await.unwrap();
+        assert!(!kept.exists());
         assert!(started.into_iter().all(|pid| process::Process::find(pid).is_none()));
         first.supervise(watch::channel(true).1).await;
         assert_eq!(first.instance(), None);

@@ -19,6 +19,7 @@ mod firewall;
 mod folder;
 mod host;
 mod layout;
+mod memory;
 mod namespace;
 pub mod openflow;
 mod ports;

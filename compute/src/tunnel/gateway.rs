@@ -97,8 +97,9 @@ impl Compute {
         let access = Access { db: self.db.clone(), host: host.to_owned() };
         match tunnel {
             Tunnel::Images => Ok(images::serve(access, Arc::new(self.base_images.clone()))),
-            Tunnel::Volume { server, volume, epoch } => {
-                self.open_volume(access, Writer { host: host.to_owned(), server, volume }, epoch).await
+            Tunnel::Volume { server, volume, epoch, protects_writes } => {
+                let writer = Writer { host: host.to_owned(), server, volume };
+                self.open_volume(access, writer, epoch, protects_writes).await
             }
             Tunnel::Metadata { network, address } => {
                 self.clients.networks().map_err(|_| lacks("network"))?;
@@ -129,7 +130,13 @@ impl Compute {
         Ok(relay_until(stream, refused))
     }
 
-    async fn open_volume(&self, access: Access, writer: Writer, epoch: i64) -> Result<ByteStream> {
+    async fn open_volume(
+        &self,
+        access: Access,
+        writer: Writer,
+        epoch: i64,
+        host_protects_writes: bool,
+    ) -> Result<ByteStream> {
         let connection = access.volume(&writer.server, &writer.volume, epoch).await?;
         let checked = writer.clone();
         let refused = until_refused(move || {
@@ -143,7 +150,7 @@ impl Compute {
             return Ok(relay_until(read_only::serve(Arc::new(export)), refused));
         }
         let turn = self.tunnels.writers.take_turn(&writer).await?;
-        Ok(turn.relay(connect(connection).await?, refused))
+        Ok(turn.relay(connect(connection).await?, host_protects_writes, refused))
     }
 }
 

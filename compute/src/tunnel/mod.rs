@@ -6,6 +6,7 @@
 
 mod access;
 mod callback;
+mod durable;
 mod frames;
 mod gateway;
 mod images;
@@ -15,6 +16,7 @@ mod read_only;
 mod requests;
 mod snapshots;
 mod sockets;
+mod volume_relay;
 mod volume_sockets;
 mod writers;
 
@@ -58,7 +60,14 @@ pub enum Tunnel {
     /// NBD, read-only. The export names are those of the base images of the host's servers.
     Images,
     /// NBD, to a volume that is attached to a server. `epoch` is the guest's placement epoch.
-    Volume { server: ServerId, volume: VolumeId, epoch: i64 },
+    Volume {
+        server: ServerId,
+        volume: VolumeId,
+        epoch: i64,
+        /// Whether the host keeps acknowledged writes from being lost. If not, the gateway makes each write durable.
+        #[serde(default)]
+        protects_writes: bool,
+    },
     /// One request to the metadata service, from the guest with this fixed address.
     Metadata { network: NetworkId, address: IpAddr },
     /// The data of a snapshot that the host has been ordered to take.

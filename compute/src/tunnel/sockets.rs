@@ -14,14 +14,14 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{Dial, Tunnel, splice};
+use super::{ByteStream, Dial, Tunnel, splice};
 
-/// Connections of one socket. QEMU opens one for each volume, and a few for a migration.
+/// Connections of one socket. QEMU opens a few for a migration.
 const MAX_CONNECTIONS: usize = 64;
 /// How long a connection waits for a gateway or an export that is restarting.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) fn file_error(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     let what = format!("cannot {verb} {}", path.display());
@@ -49,23 +49,19 @@ pub fn serve_socket(
     dial: Arc<dyn Dial>,
     tunnel: Tunnel,
 ) -> Result<impl Future<Output = Infallible> + Send + use<>> {
-    Ok(accept(bind(path)?, dial, move || tunnel.clone()))
+    Ok(accept(bind(path)?, dial, tunnel))
 }
 
-pub(super) async fn accept(
-    listener: UnixListener,
-    dial: Arc<dyn Dial>,
-    tunnel: impl Fn() -> Tunnel,
-) -> Infallible {
+async fn accept(listener: UnixListener, dial: Arc<dyn Dial>, tunnel: Tunnel) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
-                connections.spawn(relay(stream, dial.clone(), tunnel()));
+                connections.spawn(relay(stream, dial.clone(), tunnel.clone()));
             }
-            Ok(_) => tracing::warn!(tunnel = ?tunnel(), "refused a connection: the socket has too many"),
+            Ok(_) => tracing::warn!(?tunnel, "refused a connection: the socket has too many"),
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection for a tunnel");
                 sleep(RETRY_PAUSE).await;
@@ -75,15 +71,23 @@ pub(super) async fn accept(
 }
 
 async fn relay(local: UnixStream, dial: Arc<dyn Dial>, tunnel: Tunnel) {
+    if let Some(remote) = open_tunnel(&*dial, &tunnel).await {
+        splice(local, remote).await;
+    }
+}
+
+/// Dials for a local client, whose connection the caller closes after a failure.
+pub(super) async fn open_tunnel(dial: &dyn Dial, tunnel: &Tunnel) -> Option<ByteStream> {
     let (deadline, mut pause) = (Instant::now() + DIAL_TIMEOUT, FIRST_PAUSE);
     loop {
         match dial.dial(tunnel.clone()).await {
-            Ok(remote) => return splice(local, remote).await,
+            Ok(remote) => return Some(remote),
             Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
             Err(error) => {
                 tracing::warn!(?tunnel, %error, "failed to open a tunnel");
                 // The client reconnects as soon as this closes.
-                return sleep(RETRY_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
+                return None;
             }
         }
         sleep(pause).await;

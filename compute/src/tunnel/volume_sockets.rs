@@ -9,16 +9,16 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kodiak_host::{Host, SharedSocket};
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::AbortHandle;
 
-use super::sockets::{accept, bind, file_error, remove};
+use super::sockets::{bind, file_error, remove};
+use super::volume_relay::{self, JournalFile, MARKER};
 use super::{Dial, Tunnel};
 use crate::model::guest::{Guest, ServerId, VolumeDisk, VolumeId};
 
@@ -45,6 +45,9 @@ struct Saved {
     server: ServerId,
     volume: VolumeId,
     epoch: i64,
+    /// Whether the guest is the volume's only writer, which makes a replay safe. An earlier release did not record it.
+    #[serde(default)]
+    is_only_writer: bool,
 }
 
 impl Saved {
@@ -57,8 +60,8 @@ impl Saved {
 
 /// Dropping it closes the socket and its connections.
 struct Served {
-    /// What the next connection presents.
-    epoch: Arc<AtomicI64>,
+    /// What applies to the next connection.
+    saved: watch::Sender<Saved>,
     task: AbortHandle,
 }
 
@@ -108,7 +111,13 @@ impl VolumeSockets {
             if sockets.has_exports && disk.socket.symlink_metadata().is_ok() {
                 continue;
             }
-            let saved = Saved { server: guest.id.clone(), volume: disk.id.clone(), epoch: guest.epoch };
+            let is_only_writer = !disk.shareable && !disk.read_only;
+            let saved = Saved {
+                server: guest.id.clone(),
+                volume: disk.id.clone(),
+                epoch: guest.epoch,
+                is_only_writer,
+            };
             sockets.save(&saved)?;
             disk.socket = sockets.serve(&mut served, saved)?;
         }
@@ -123,6 +132,7 @@ impl VolumeSockets {
             if saved.server == *server && keep.iter().all(|disk| disk.id != saved.volume) {
                 served.remove(&saved.name());
                 remove(&sockets.socket(&saved)?.outside)?;
+                sockets.journal(&saved).remove().await?;
                 remove(&sockets.folder.join(saved.name()))?;
             }
         }
@@ -146,22 +156,27 @@ impl Sockets {
         self.host.shared_socket(&format!("{}.sock", saved.name())).map_err(Error::internal)
     }
 
+    fn journal(&self, saved: &Saved) -> JournalFile {
+        let name = saved.name();
+        JournalFile { host: self.host.clone(), marker: self.folder.join(&name).with_extension(MARKER), name }
+    }
+
     /// Returns the socket's path as QEMU sees it. Open connections continue when the epoch changes.
     fn serve(&self, served: &mut BTreeMap<String, Served>, saved: Saved) -> Result<PathBuf> {
         let (name, socket) = (saved.name(), self.socket(&saved)?);
         if let Some(known) = served.get(&name).filter(|_| socket.outside.exists()) {
-            known.epoch.store(saved.epoch, Ordering::Relaxed);
+            known.saved.send_replace(saved);
             return Ok(socket.inside);
         }
-        let epoch = Arc::new(AtomicI64::new(saved.epoch));
-        let current = epoch.clone();
-        let tunnel = move || Tunnel::Volume {
-            server: saved.server.clone(),
-            volume: saved.volume.clone(),
-            epoch: current.load(Ordering::Relaxed),
+        let journal = self.journal(&saved);
+        let (saved, current) = watch::channel(saved);
+        let next = move || {
+            let Saved { server, volume, epoch, is_only_writer } = current.borrow().clone();
+            let tunnel = Tunnel::Volume { server, volume, epoch, protects_writes: true };
+            (tunnel, is_only_writer.then(|| journal.clone()))
         };
-        let task = tokio::spawn(accept(bind(&socket.outside)?, self.dial.clone(), tunnel)).abort_handle();
-        served.insert(name, Served { epoch, task });
+        let task = tokio::spawn(volume_relay::serve(bind(&socket.outside)?, self.dial.clone(), next));
+        served.insert(name, Served { saved, task: task.abort_handle() });
         Ok(socket.inside)
     }
 
@@ -187,6 +202,9 @@ impl Sockets {
         let mut all = Vec::new();
         for entry in entries {
             let path = entry.map_err(file_error("list", &self.folder))?.path();
+            if path.extension().is_some_and(|extension| extension == MARKER) {
+                continue;
+            }
             let content = fs::read(&path).map_err(file_error("read", &path))?;
             match serde_json::from_slice::<Saved>(&content) {
                 Ok(saved) if path.ends_with(saved.name()) => all.push(saved),

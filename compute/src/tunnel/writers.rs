@@ -11,6 +11,7 @@ use kodiak_service::{Error, Result};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
+use super::durable::write_through;
 use super::{ByteStream, served_by, splice};
 use crate::model::guest::{ServerId, VolumeId};
 
@@ -65,15 +66,23 @@ impl Writers {
 }
 
 impl Turn {
-    /// Relays to an export until either side closes, `refused` returns, or a newer tunnel arrives.
+    /// Relays to an export until either side closes, `refused` returns, or a newer tunnel arrives. Unless the host
+    /// protects its guest's writes, each is durable before it is acknowledged.
     pub fn relay(
         mut self,
         mut export: ByteStream,
+        host_protects_writes: bool,
         refused: impl Future<Output = ()> + Send + 'static,
     ) -> ByteStream {
         served_by(|near| async move {
+            let copy = async {
+                match host_protects_writes {
+                    true => splice(near, &mut export).await,
+                    false => write_through(near, &mut export).await,
+                }
+            };
             tokio::select! {
-                () = splice(near, &mut export) => {}
+                () = copy => {}
                 () = refused => {}
                 _ = self.replaced.changed() => {}
             }
@@ -97,8 +106,11 @@ mod tests {
         let writers = Writers::default();
         let writer = Writer { host: "a".into(), server: "s".into(), volume: "v".into() };
         let (connection, mut export) = tokio::io::duplex(64);
-        let mut old =
-            writers.take_turn(&writer).await.unwrap().relay(Box::new(connection), std::future::pending());
+        let mut old = writers.take_turn(&writer).await.unwrap().relay(
+            Box::new(connection),
+            true,
+            std::future::pending(),
+        );
         writers.take_turn(&Writer { host: "b".into(), ..writer.clone() }).await.unwrap();
         old.write_u8(1).await.unwrap();
         assert_eq!(export.read_u8().await.unwrap(), 1);

@@ -101,7 +101,7 @@ impl Scene {
     }
 
     fn volume(&self, epoch: i64) -> Tunnel {
-        Tunnel::Volume { server: self.server.id.clone(), volume: "v".into(), epoch }
+        Tunnel::Volume { server: self.server.id.clone(), volume: "v".into(), epoch, protects_writes: true }
     }
 
     async fn is_admitted(&self, host: &'static str, tunnel: Tunnel) -> bool {
@@ -225,8 +225,18 @@ async fn a_host_gets_only_the_tunnels_of_its_own_servers() {
         scene.set(|it| (it.details.root, it.details.rescue) = (None, Some(image.clone()))).await;
         assert_eq!(scene.readers_of(&image.id).await, "a");
         for unknown in [
-            Tunnel::Volume { server: scene.server.id.clone(), volume: "other".into(), epoch: EPOCH },
-            Tunnel::Volume { server: ServerId::random(), volume: "v".into(), epoch: EPOCH },
+            Tunnel::Volume {
+                server: scene.server.id.clone(),
+                volume: "other".into(),
+                epoch: EPOCH,
+                protects_writes: true,
+            },
+            Tunnel::Volume {
+                server: ServerId::random(),
+                volume: "v".into(),
+                epoch: EPOCH,
+                protects_writes: true,
+            },
             Tunnel::Snapshot { image: scene.cloud.image.as_str().into() },
             Tunnel::Callback { gateway: String::new(), ticket: String::new() },
         ] {

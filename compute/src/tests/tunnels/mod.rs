@@ -2,6 +2,7 @@
 
 mod access;
 mod guests;
+mod power_loss;
 mod volumes;
 
 use std::sync::Arc;

@@ -16,13 +16,18 @@ use crate::tests::cloud::{ADMIN, ALICE, Cloud};
 use crate::tests::hosts::{on_each_hosts, on_hosts};
 use crate::tunnel::{Tunnel, VolumeSockets};
 
-async fn boot_with(cloud: &Cloud, volume: &str) -> Server {
+pub async fn boot_with(cloud: &Cloud, volume: &str) -> Server {
     let disks = json!([{ "source_type": "volume", "destination_type": "volume", "uuid": volume }]);
     cloud.settled(&cloud.boot_on("h1", json!({ "block_device_mapping_v2": disks })).await).await
 }
 
 fn tunnel(server: &Server, volume: &str) -> Tunnel {
-    Tunnel::Volume { server: server.id.clone(), volume: volume.into(), epoch: server.epoch() }
+    Tunnel::Volume {
+        server: server.id.clone(),
+        volume: volume.into(),
+        epoch: server.epoch(),
+        protects_writes: true,
+    }
 }
 
 async fn write(client: &Client, text: &'static str) -> bool {
