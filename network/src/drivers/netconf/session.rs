@@ -105,8 +105,9 @@ impl Session {
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?><hello xmlns=\"{BASE}\"><capabilities>\
              <capability>{VERSION_1_0}</capability><capability>{VERSION_1_1}</capability></capabilities></hello>"
         );
-        let theirs = self.receive("connection").await?;
+        // RFC 6241, section 8.1: neither peer may wait for the other's hello.
         self.send("connection", &hello).await?;
+        let theirs = self.receive("connection").await?;
         let theirs: Hello = quick_xml::de::from_str(&theirs).map_err(|error| failed("hello", error))?;
         let has = |wanted: &str| theirs.capabilities.capability.iter().any(|found| found.trim() == wanted);
         self.is_chunked = has(VERSION_1_1);
@@ -236,6 +237,20 @@ async fn read_message(stream: &mut (impl AsyncBufRead + Unpin), is_chunked: bool
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_hello_is_sent_to_a_switch_that_waits_for_it() {
+        let hello = format!(
+            "<hello><capabilities><capability>{CANDIDATE}</capability></capabilities></hello>{END_OF_MESSAGE}"
+        );
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"head -c1 > /dev/null; echo "$0"; exec sleep 600"#, &hello]).kill_on_drop(true);
+        let mut ssh = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (input, output) = (ssh.stdin.take().unwrap(), BufReader::new(ssh.stdout.take().unwrap()));
+        let mut session = Session { ssh, input, output, is_chunked: false, target: "running", last_id: 0 };
+        session.greet().await.unwrap();
+        assert_eq!(session.target, "candidate");
+    }
 
     #[tokio::test]
     async fn both_framings_are_read_and_broken_ones_are_refused() {
