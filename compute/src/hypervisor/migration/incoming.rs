@@ -14,6 +14,7 @@ use super::super::libvirt::Connection;
 use super::super::power::{Action, DomainState};
 use super::super::records::{LastPower, Record};
 use super::super::{Inner, blocking, console, libvirt_mode};
+use super::cpu::HostCpu;
 use super::files::{self, Part, SMALL_FILE_BYTES};
 use super::rpc::Arrival;
 use super::wire::{Offer, Peer};
@@ -22,17 +23,6 @@ use crate::model::guest::{Guest, PowerState, ServerId};
 
 /// The files that QEMU needs at its start, and that libvirt does not copy.
 pub const PARTS: [Part; 2] = [Part::ConfigDrive, Part::Nvram];
-
-/// The name of this machine's CPU, with a digest of its model and features.
-pub fn host_cpu() -> Result<String> {
-    let text = std::fs::read_to_string("/proc/cpuinfo").map_err(Error::internal)?;
-    let field = |name: &str| {
-        let mut fields = text.lines().filter_map(|line| line.split_once(':'));
-        fields.find(|(key, _)| key.trim() == name).map_or("", |(_, value)| value.trim())
-    };
-    let digest = blake3::hash(["vendor_id", "cpu family", "model", "flags"].map(field).join("\n").as_bytes());
-    Ok(format!("{} ({})", field("model name"), &digest.to_hex()[..8]))
-}
 
 impl Operation<'_> {
     pub async fn prepare_incoming(&self) -> Result<()> {
@@ -120,10 +110,12 @@ impl Operation<'_> {
         if !self.hypervisor.is_real() {
             return Ok(None);
         }
-        let (layout, own_cpu) = (Layout::parse(&offer.domain_xml)?, host_cpu()?);
-        if layout.needs_identical_cpu() && offer.host_cpu != own_cpu {
+        let layout = Layout::parse(&offer.domain_xml)?;
+        if layout.needs_identical_cpu()
+            && let Some(objection) = HostCpu::read()?.objection(offer.cpu.as_ref(), &offer.host_cpu)
+        {
             return Err(Error::Conflict(format!(
-                "The guest uses its host's CPU, {}, and the target has {own_cpu}. Migrate the server cold, or set \
+                "The guest uses its host's CPU, {}, and the target {objection}. Migrate the server cold, or set \
                  the hypervisor's cpu_model to one that all hosts provide and hard-reboot the server.",
                 offer.host_cpu
             )));

@@ -7,6 +7,7 @@
 //! [`Transit::Left`]. Until then, the source may always resume its own copy.
 
 mod cold;
+mod cpu;
 mod files;
 mod incoming;
 mod outgoing;

@@ -13,6 +13,7 @@ use super::super::libvirt::Connection;
 use super::super::power::{self, Action, DomainState, POLL};
 use super::super::records::{LastPower, Record};
 use super::super::{Inner, blocking, console};
+use super::cpu::HostCpu;
 use super::wire::{Offer, Opening, Peer};
 use super::{Channel, Signal, Transit, aborted, files, incoming};
 use crate::model::guest::{Guest, PowerState, ServerId};
@@ -132,9 +133,11 @@ impl Operation<'_> {
         let (hypervisor, id) = (self.hypervisor, &self.guest.id);
         let tunnel = Tunnel::Host { host: target.into(), endpoint: Endpoint::Disks(id.clone()) };
         let mut peer = Peer::new(hypervisor.dial.dial(tunnel).await?);
+        let cpu = HostCpu::read()?;
         let offer = Offer {
             driver: hypervisor.driver,
-            host_cpu: incoming::host_cpu()?,
+            host_cpu: cpu.summary(),
+            cpu: Some(cpu),
             domain_xml: match hypervisor.is_real() {
                 true => self.libvirt.migratable_xml(id).await?,
                 false => String::new(),

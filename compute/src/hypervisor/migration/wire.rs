@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::super::Driver;
 use super::super::error::fault;
+use super::cpu::HostCpu;
 use super::files::Part;
 use crate::tunnel::ByteStream;
 
@@ -47,6 +48,8 @@ pub struct Offer {
     pub driver: Driver,
     /// Identifies the model and the features of the source's CPU.
     pub host_cpu: String,
+    /// The same in full. An earlier release does not send it.
+    pub cpu: Option<HostCpu>,
     pub domain_xml: String,
     pub paused: bool,
     pub console_log: String,
