@@ -7,6 +7,7 @@ use ipnet::Ipv4Net;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
+use crate::switch::OVERLAY_MTU;
 use crate::tunnel::{GENEVE_PORT, VXLAN_PORT};
 use crate::{Backend, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, process};
 
@@ -140,6 +141,8 @@ fn ruleset(denied: &Denied) -> String {
         ),
         false => String::new(),
     };
+    // Keeps TCP segments for guests on the provider network within the MTU of its route.
+    let mss = OVERLAY_MTU - 40;
     let routed = format!(r#"{{ "lo", "br-ex", "{UPLINK_DEVICE}", "outside" }}"#);
     format!(
         r#"table inet kodiak; delete table inet kodiak
@@ -181,6 +184,7 @@ fn ruleset(denied: &Denied) -> String {
             chain forward {{
                 type filter hook forward priority 0; policy drop
                 {tunnels}
+                tcp flags syn / syn,rst tcp option maxseg size set {mss}
                 ct state established,related accept
                 iifname "outside" oifname "br-ex" accept
                 iifname "br-ex" oifname "{UPLINK_DEVICE}" ct status dnat accept

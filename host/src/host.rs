@@ -159,6 +159,7 @@ impl Host {
     pub async fn supervise(&self, stop: watch::Receiver<bool>) {
         tokio::select! {
             () = self.keep_running(stop) => {}
+            never = self.watch_ovn_version() => match never {},
             () = openflow::serve(self), if self.0.settings.backend == Backend::Openflow && !self.is_idle() => {}
         }
     }
@@ -255,7 +256,8 @@ impl Host {
         let applied = self.0.configured.lock().clone();
         let rules = self.apply_firewall(applied.as_deref()).await?;
         *self.0.configured.lock() = Some(rules);
-        Ok(())
+        // The system's switch restarts without notice.
+        if self.is_system() { self.match_fragments().await } else { Ok(()) }
     }
 
     /// Every step can be repeated, so this also completes the work of a process that was killed. Needs the lock.

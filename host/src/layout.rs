@@ -84,6 +84,7 @@ impl Host {
             Some(system) => self.configure_system_switch(system).await?,
             None => self.configure_private_switch().await?,
         }
+        self.match_fragments().await?;
         if !self.is_system() {
             self.configure_tunnel().await?;
         }
@@ -125,16 +126,22 @@ impl Host {
             }
             Daemon::Tunnel => settings.tunnel_address.map(tunnel::arguments).unwrap_or_default(),
             Daemon::Controller if !self.runs_central_daemons() => {
-                let mut arguments = vec!["-n".to_owned(), self.chassis().to_owned()];
-                if let Some(files) = settings.ovn.as_ref().and_then(|ovn| ovn.tls_files().ok()) {
-                    arguments.push(format!("--ca-cert={}", files.authority.display()));
-                    arguments.push(format!("--certificate={}", files.certificate.display()));
-                    arguments.push(format!("--private-key={}", files.key.display()));
-                }
-                arguments
+                [vec!["-n".to_owned(), self.chassis().to_owned()], self.ovn_tls_arguments()].concat()
             }
             _ => Vec::new(),
         }
+    }
+
+    /// The arguments with which OVN's programs reach an external southbound database.
+    pub(crate) fn ovn_tls_arguments(&self) -> Vec<String> {
+        let Some(files) = self.settings().ovn.as_ref().and_then(|ovn| ovn.tls_files().ok()) else {
+            return Vec::new();
+        };
+        vec![
+            format!("--ca-cert={}", files.authority.display()),
+            format!("--certificate={}", files.certificate.display()),
+            format!("--private-key={}", files.key.display()),
+        ]
     }
 }
 

@@ -22,6 +22,7 @@ mod layout;
 mod memory;
 mod namespace;
 pub mod openflow;
+mod ovn_version;
 mod ports;
 mod prerequisites;
 mod process;

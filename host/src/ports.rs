@@ -23,7 +23,7 @@ const UNPLUG: &str = r#"
     ip link delete dev "$1" 2> /dev/null || ! ip link show dev "$1" > /dev/null 2>&1
     exec ovs-vsctl --timeout=60 --if-exists del-port br-int "$1""#;
 const WAIT_UNTIL_INSTALLED: &str =
-    r#"exec ovs-vsctl --timeout=60 wait-until interface "$1" external_ids:ovn-installed=true"#;
+    r#"exec ovs-vsctl --timeout="$2" wait-until interface "$1" external_ids:ovn-installed=true"#;
 /// Runs in the listener's own namespace. The userspace datapath does not complete offloaded checksums.
 const CONFIGURE_METADATA: &str = r#"
     if [ -d /proc/sys/net/ipv6 ]; then echo 1 > /proc/sys/net/ipv6/conf/default/disable_ipv6; fi
@@ -85,8 +85,14 @@ impl Host {
             Backend::Openflow => return openflow::wait_until_installed(self, port).await,
             Backend::Ovn => {}
         }
+        // A port that was installed earlier keeps working on a host whose OVN is too old.
         let name = format!("waiting for OVN to activate port {port}");
-        self.namespace()?.script(&name, WAIT_UNTIL_INSTALLED, &[&tap_name(port)]).await.map(drop)
+        let (tap, version) = (tap_name(port), self.require_ovn_version());
+        let seconds = if version.is_ok() { "60" } else { "2" };
+        match self.namespace()?.script(&name, WAIT_UNTIL_INSTALLED, &[&tap, seconds]).await {
+            Ok(_) => Ok(()),
+            Err(error) => self.require_ovn_version().and(Err(error)),
+        }
     }
 
     /// Removes the tap of a logical port, if there is one.

@@ -3,7 +3,9 @@
 use crate::error::Result;
 use crate::ports::quoted;
 use crate::southbound::RELAY_SOCKET;
-use crate::{Backend, EXTERNAL_CIDR, EXTERNAL_GATEWAY, Host, PHYSICAL_NETWORK, chassis_hostname, process};
+use crate::{
+    Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_GATEWAY, Host, PHYSICAL_NETWORK, chassis_hostname, process,
+};
 
 /// `ovs-vsctl` waits for a restarted ovs-vswitchd only if something changes, so this always writes the time.
 const CREATE_INTEGRATION_BRIDGE: &str = r#"
@@ -14,6 +16,8 @@ const CREATE_INTEGRATION_BRIDGE: &str = r#"
 ///
 /// The userspace datapath decapsulates a packet for the tunnel address `$2` on any bridge that has an address. With
 /// tunnels the bridge therefore drops such packets, and forwards nothing after a restart until that flow is back.
+///
+/// OVN never fragments a packet, and the uplink ignores ICMP errors. So the route to the routers has the MTU `$4`.
 const CREATE_PROVIDER_BRIDGE: &str = r#"
     if [ -n "$2" ]; then mode=secure; else mode='[]'; fi
     ovs-vsctl --timeout=60 --may-exist add-br br-ex \
@@ -22,7 +26,12 @@ const CREATE_PROVIDER_BRIDGE: &str = r#"
         printf '%s\n' "priority=1,ip,nw_dst=$2,actions=drop" priority=0,actions=NORMAL | ovs-ofctl replace-flows br-ex -
     fi
     ip address replace "$1" dev br-ex
-    ip link set br-ex up"#;
+    ip link set br-ex up
+    ip route replace "$3" dev br-ex mtu "$4""#;
+/// By default the switch hides the ports of a first fragment from flows. It forgets this setting when it restarts.
+const MATCH_FRAGMENTS: &str = "exec ovs-ofctl --timeout=60 set-frags br-int nx-match";
+/// The default and largest MTU of a project network.
+pub(crate) const OVERLAY_MTU: u16 = 1442;
 
 impl Host {
     /// Creates the bridges of the private Open vSwitch.
@@ -33,7 +42,8 @@ impl Host {
             let gateway = format!("{EXTERNAL_GATEWAY}/{}", EXTERNAL_CIDR.prefix_len());
             let tunnel =
                 self.settings().tunnel_address.map(|address| address.to_string()).unwrap_or_default();
-            namespace.script("ovs-vsctl", CREATE_PROVIDER_BRIDGE, &[&gateway, &tunnel]).await?;
+            let (route, mtu) = (EXTERNAL_CIDR.to_string(), OVERLAY_MTU.to_string());
+            namespace.script("ovs-vsctl", CREATE_PROVIDER_BRIDGE, &[&gateway, &tunnel, &route, &mtu]).await?;
         }
         if self.settings().backend == Backend::Ovn {
             self.configure_chassis().await?;
@@ -41,10 +51,25 @@ impl Host {
         Ok(())
     }
 
-    /// Writes the settings of ovn-controller. On the system's switch each key ends in the chassis name, which leaves
-    /// the system's own keys as they are.
+    /// Lets security groups match fragmented packets. The kernel datapath reassembles them instead.
+    pub(crate) async fn match_fragments(&self) -> Result<()> {
+        let settings = self.settings();
+        let is_userspace = settings.system.as_ref().is_none_or(|system| system.datapath == Datapath::Netdev);
+        if settings.backend == Backend::Ovn && is_userspace {
+            self.namespace()?.script("ovs-ofctl", MATCH_FRAGMENTS, &[]).await?;
+        }
+        Ok(())
+    }
+
+    /// On the system's switch each key of ovn-controller ends in the chassis name, which leaves the system's own keys
+    /// as they are.
+    pub(crate) fn key_suffix(&self) -> String {
+        if self.is_system() { format!("-{}", self.chassis()) } else { String::new() }
+    }
+
+    /// Writes the settings of ovn-controller.
     pub(crate) async fn configure_chassis(&self) -> Result<()> {
-        let suffix = if self.is_system() { format!("-{}", self.chassis()) } else { String::new() };
+        let suffix = self.key_suffix();
         let mut command = self.namespace()?.command("ovs-vsctl");
         command.args(["--timeout=60", "set", "open_vswitch", "."]);
         for (key, value) in self.chassis_settings() {
@@ -95,9 +120,25 @@ impl Host {
             // A Unix socket has no probe by default, but this one may lead to another machine.
             keys.push(("ovn-remote-probe-interval", "30000".into()));
         }
-        if !self.is_system() {
-            keys.push(("system-id", self.chassis().into()));
+        match &settings.system {
+            Some(system) => {
+                let pairs = system
+                    .bridge_mappings
+                    .keys()
+                    .map(|network| format!("{network}:{}", self.chassis_mac(network)));
+                keys.push(("ovn-chassis-mac-mappings", pairs.collect::<Vec<_>>().join(",")));
+            }
+            None => keys.push(("system-id", self.chassis().into())),
         }
         keys
+    }
+
+    /// The source of the frames that this host routes onto a physical network. Routers run on every host, so switches
+    /// would see a router's own address move between their ports.
+    fn chassis_mac(&self, network: &str) -> String {
+        let tunnel = self.settings().tunnel_address.map(|address| address.to_string()).unwrap_or_default();
+        let digest = blake3::hash(format!("{} {tunnel} {network}", self.chassis()).as_bytes());
+        // The first byte makes it a locally administered unicast address.
+        digest.as_bytes()[..5].iter().fold("0a".to_owned(), |mac, byte| format!("{mac}:{byte:02x}"))
     }
 }

@@ -53,7 +53,8 @@ pub fn run(arguments: Doctor) -> Result<()> {
     let data = arguments.data.unwrap_or_else(data::default_folder);
     if folder::is_host(&data) {
         let role = Role::Joined(HostClient::open(&data.join(folder::CREDENTIALS))?.name().into());
-        checks.extend(Host::with_role(folder::load(&data)?.host, role).prerequisites());
+        let host = Host::with_role(folder::load(&data)?.host, role);
+        checks.extend(host.prerequisites().into_iter().chain([host.check_ovn_version()]));
     } else {
         checks.extend(kodiak_host::prerequisites());
     }

@@ -27,7 +27,7 @@ impl Mechanism for Openflow {
 
     async fn apply(&mut self, units: &[Unit], _deleted: &[Key]) -> Result<Vec<Key>> {
         for unit in units {
-            if let Unit::Port(port, _) = unit {
+            if let Unit::Port(port, ..) = unit {
                 self.link_states.insert(port.id.clone(), !port.host_id.is_empty());
             }
         }

@@ -199,13 +199,22 @@ pub struct Link {
     pub subnet: Subnet,
 }
 
+/// What a port's configuration takes from other resources.
+#[derive(Clone, Debug, Default)]
+pub struct PortContext {
+    /// Set if the port only reserves an address, which other ports have as an allowed address pair.
+    pub virtual_ip: Option<(Ip, Vec<PortId>)>,
+    /// For a router's gateway, the MTUs of the router's networks.
+    pub router_mtus: Vec<i64>,
+}
+
 /// A resource with everything that a mechanism driver needs to apply it.
 #[derive(Clone, Debug)]
 pub enum Unit {
     Network(std::sync::Arc<Segment>),
     SecurityGroup(SecurityGroup, Vec<SecurityRule>),
     Router(Router, Vec<Link>),
-    Port(Port, std::sync::Arc<Segment>),
+    Port(Port, std::sync::Arc<Segment>, PortContext),
     FloatingIp(FloatingIp),
 }
 
@@ -215,7 +224,7 @@ impl Unit {
             Unit::Network(segment) => Key::new(Kind::Network, &segment.network.id),
             Unit::SecurityGroup(group, _) => Key::new(Kind::SecurityGroup, &group.id),
             Unit::Router(router, _) => Key::new(Kind::Router, &router.id),
-            Unit::Port(port, _) => Key::new(Kind::Port, &port.id),
+            Unit::Port(port, ..) => Key::new(Kind::Port, &port.id),
             Unit::FloatingIp(floating) => Key::new(Kind::FloatingIp, &floating.id),
         }
     }

@@ -247,6 +247,12 @@ impl Port {
         self.is_on_router() || self.device_owner == FLOATING_IP
     }
 
+    /// The allowed address pairs that name a single address.
+    pub fn paired_addresses(&self) -> impl Iterator<Item = Ip> {
+        let prefixes = self.allowed_address_pairs.iter().map(|pair| pair.ip_address.cidr());
+        prefixes.filter(|prefix| prefix.host_bits() == 0).map(Cidr::first)
+    }
+
     pub fn is_on_server(&self) -> bool {
         self.device_owner.starts_with("compute:")
     }

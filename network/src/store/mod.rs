@@ -42,6 +42,11 @@ pub trait Persistent: Resource {
     async fn index(&self, _db: &mut Connection, _is_new: bool) -> Result<()> {
         Ok(())
     }
+
+    /// Logs the other units that a change affects. It runs before the row is written.
+    async fn record_dependents(&self, _db: &mut Connection, _is_new: bool) -> Result<()> {
+        Ok(())
+    }
 }
 
 impl Persistent for Network {
@@ -87,6 +92,10 @@ impl Persistent for Port {
 
     async fn index(&self, db: &mut Connection, is_new: bool) -> Result<()> {
         ports::index(db, self, is_new).await
+    }
+
+    async fn record_dependents(&self, db: &mut Connection, is_new: bool) -> Result<()> {
+        ports::record_virtual_ips(db, self, is_new).await
     }
 }
 
@@ -135,6 +144,7 @@ pub async fn get<R: Persistent>(db: &mut Connection, id: &str) -> Result<R> {
 }
 
 pub async fn insert<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
+    resource.record_dependents(db, true).await?;
     resource.insert(db).await?;
     resource.index(db, true).await?;
     quotas::count(db, resource.project(), R::NAMES.singular, 1).await?;
@@ -146,6 +156,7 @@ pub async fn save<R: Persistent>(db: &mut Connection, resource: &mut R) -> Resul
     let meta = resource.meta_mut();
     meta.revision_number += 1;
     meta.updated_at = Timestamp::now();
+    resource.record_dependents(db, false).await?;
     resource.update(db).await?;
     resource.index(db, false).await?;
     changes::record(db, resource.unit()).await
@@ -158,6 +169,7 @@ pub async fn touch<R: Persistent>(db: &mut Connection, id: &str) -> Result<()> {
 }
 
 pub async fn remove<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
+    resource.record_dependents(db, false).await?;
     if R::delete(db, resource.id()).await? {
         quotas::count(db, resource.project(), R::NAMES.singular, -1).await?;
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kodiak_service::db::{AssertSqlSafe, Bind, Connection, Select, execute, row, rows};
+use kodiak_service::db::{AssertSqlSafe, Bind, Connection, Record, Select, execute, row, rows};
 use kodiak_service::{Result, values};
 
+use super::changes;
 use crate::model::{
-    FLOATING_IP, Ip, Mac, Network, NetworkId, Port, PortId, SecurityGroupId, Status, SubnetId,
+    FLOATING_IP, Ip, Key, Kind, Mac, Network, NetworkId, Port, PortId, SecurityGroupId, Status, SubnetId,
 };
 
 pub(super) async fn index(db: &mut Connection, port: &Port, is_new: bool) -> Result<()> {
@@ -23,6 +24,33 @@ pub(super) async fn index(db: &mut Connection, port: &Port, is_new: bool) -> Res
         execute(db, sql, values![port.id, group]).await?;
     }
     Ok(())
+}
+
+/// Logs a change of each port that reserves one of this port's old or new allowed address pairs.
+pub(super) async fn record_virtual_ips(db: &mut Connection, port: &Port, is_new: bool) -> Result<()> {
+    let old = if is_new { None } else { Port::get(db, &port.id).await? };
+    let addresses: BTreeSet<Ip> = old.iter().chain([port]).flat_map(Port::paired_addresses).collect();
+    for address in addresses {
+        let sql = "SELECT port_id FROM network_addresses
+            WHERE ip_address = $1 AND subnet_id IN (SELECT id FROM network_subnets WHERE network_id = $2)";
+        if let Some(found) = row(db, sql, values![address, port.network_id]).await? {
+            changes::record(db, Some(Key { kind: Kind::Port, id: found.get("port_id")? })).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The ports of a network that have allowed address pairs.
+pub async fn with_pairs(db: &mut Connection, network: &NetworkId) -> Result<Vec<Port>> {
+    Ok(on(network).and("allowed_address_pairs <> ?", values!["[]"]).all(db).await?)
+}
+
+/// The MTUs of the networks that a router has ports on.
+pub async fn router_mtus(db: &mut Connection, router: &str) -> Result<Vec<i64>> {
+    let sql =
+        "SELECT mtu FROM networks WHERE id IN (SELECT network_id FROM network_ports WHERE device_id = $1
+        AND device_owner IN ('network:router_interface', 'network:router_gateway'))";
+    Ok(rows(db, sql, values![router]).await?.iter().map(|row| row.get("mtu")).collect::<Result<_, _>>()?)
 }
 
 /// The port that has this address.

@@ -1,16 +1,19 @@
 //! Loads resources in the form that a mechanism driver applies.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use kodiak_service::Result;
 use kodiak_service::db::{Connection, Record, Select};
 
-use super::{having, links, rules_of, subnets_of, with_subnets};
-use crate::model::{FloatingIp, Key, Kind, Network, Port, Router, SecurityGroup, Segment, Unit};
+use super::{having, links, ports, rules_of, subnets_of, with_subnets};
+use crate::model::{
+    FloatingIp, Ip, Key, Kind, Network, NetworkId, Port, PortContext, PortId, ROUTER_GATEWAY, Router,
+    SecurityGroup, Segment, Unit,
+};
 
-/// The units with these keys that exist, or all units. They are ordered by kind.
+/// The units with these keys that exist and the gateways of their routers, or all units. They are ordered by kind.
 pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>> {
     let mut units = Vec::new();
     let mut segments = HashMap::new();
@@ -23,11 +26,17 @@ pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>
         let rules = rules_of(db, &[&group.id]).await?;
         units.push(Unit::SecurityGroup(group, rules));
     }
+    let mut port_keys = keys.map(<[Key]>::to_vec);
     for router in of_kind::<Router>(db, keys, Kind::Router).await? {
+        if let Some((keys, gateway)) = port_keys.as_mut().zip(router.gateway_port_id.as_ref()) {
+            let key = Key::new(Kind::Port, gateway);
+            keys.extend((!keys.contains(&key)).then_some(key));
+        }
         let links = links(db, &router.id).await?;
         units.push(Unit::Router(router, links));
     }
-    for port in of_kind::<Port>(db, keys, Kind::Port).await? {
+    let mut pairs = Pairs::new();
+    for port in of_kind::<Port>(db, port_keys.as_deref(), Kind::Port).await? {
         let segment = match segments.entry(port.network_id.clone()) {
             Entry::Occupied(known) => known.get().clone(),
             Entry::Vacant(entry) => {
@@ -37,10 +46,42 @@ pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>
                 entry.insert(Arc::new(Segment { network, subnets })).clone()
             }
         };
-        units.push(Unit::Port(port, segment));
+        let context = context(db, &port, &mut pairs).await?;
+        units.push(Unit::Port(port, segment, context));
     }
     units.extend(of_kind::<FloatingIp>(db, keys, Kind::FloatingIp).await?.into_iter().map(Unit::FloatingIp));
     Ok(units)
+}
+
+/// For each network that was read, the ports that have an address as an allowed address pair.
+type Pairs = HashMap<NetworkId, BTreeMap<Ip, BTreeSet<PortId>>>;
+
+async fn context(db: &mut Connection, port: &Port, pairs: &mut Pairs) -> Result<PortContext> {
+    let mut context = PortContext::default();
+    if port.device_owner == ROUTER_GATEWAY {
+        context.router_mtus = ports::router_mtus(db, &port.device_id).await?;
+    }
+    if port.is_managed() || port.is_on_server() || !port.host_id.is_empty() {
+        return Ok(context);
+    }
+    let users = match pairs.entry(port.network_id.clone()) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(entry) => {
+            let users = entry.insert(BTreeMap::new());
+            for other in ports::with_pairs(db, &port.network_id).await? {
+                for address in other.paired_addresses() {
+                    users.entry(address).or_default().insert(other.id.clone());
+                }
+            }
+            users
+        }
+    };
+    context.virtual_ip = port.addresses().find_map(|address| {
+        let parents: Vec<PortId> =
+            users.get(&address)?.iter().filter(|id| **id != port.id).cloned().collect();
+        (!parents.is_empty()).then_some((address, parents))
+    });
+    Ok(context)
 }
 
 async fn of_kind<R: Record>(db: &mut Connection, keys: Option<&[Key]>, kind: Kind) -> Result<Vec<R>> {

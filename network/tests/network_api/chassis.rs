@@ -44,9 +44,10 @@ impl Hosts {
         let listener = UnixListener::bind(joined.southbound_socket().unwrap().unwrap()).unwrap();
         let (control, mut relay) = (cloud.host.clone(), JoinSet::new());
         relay.spawn(async move {
+            let mut connections = JoinSet::new();
             while let Ok((mut near, _)) = listener.accept().await {
                 let mut far = control.connect_southbound(JOINED).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+                connections.spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
             }
         });
         joined.start().await.unwrap();
@@ -268,4 +269,59 @@ async fn a_host_with_the_systems_switch_joins_the_built_in_ovn() {
     let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
     let port = cloud.port(COMPUTE, &network, json!({"binding:host_id": JOINED})).await.ok();
     Guest::boot_on(cloud, &hosts.joined, port).await.eventually(&ping("10.1.0.1")).await;
+}
+
+#[tokio::test]
+async fn a_host_keeps_its_flows_and_refuses_new_ports_while_its_ovn_is_too_old() {
+    if !machine::enter("chassis::a_host_keeps_its_flows_and_refuses_new_ports_while_its_ovn_is_too_old").await
+    {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let _router = wire(folder.path()).await;
+    let hosts = Hosts::start(folder.path(), None, |_| {}).await;
+    let (cloud, joined, _driver) = (&hosts.cloud, &hosts.joined, hosts.cloud.driver());
+    let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
+    let port = async || cloud.port(COMPUTE, &network, json!({"binding:host_id": JOINED})).await.ok();
+    let (old, new) = (Guest::boot_on(cloud, joined, port().await).await, port().await);
+    cloud.installed().await;
+    // A supervisor compares the versions when it starts.
+    let supervise_until = async |is_matching: &str, is_ok: bool| {
+        let (_stop, stopped) = tokio::sync::watch::channel(false);
+        let key = "ovs-vsctl --if-exists get open . external_ids:ovn-match-northd-version";
+        let look =
+            async || (cloud.shell_on(joined, key).output().await.unwrap().stdout, joined.check_ovn_version());
+        tokio::select! {
+            () = joined.supervise(stopped) => unreachable!(),
+            _ = until(look, |(key, check)| String::from_utf8_lossy(key).contains(is_matching) && check.ok == is_ok) => {}
+        }
+    };
+    supervise_until("true", true).await;
+
+    // A newer ovn-northd writes its version, and flows that this controller cannot parse.
+    let sbctl = "ovn-sbctl --db=unix:$OVS_RUNDIR/sb.sock";
+    let set_version =
+        |version: &str| format!("{sbctl} set SB_Global . options:northd_internal_version={version}");
+    cloud.run("kill -STOP $(head -n1 host/pids/ovn-northd | cut -d' ' -f1)").await;
+    let flows = format!("$({sbctl} --bare --columns=_uuid find Logical_Flow 'actions=\"output;\"')");
+    let each = |actions: &str| {
+        format!("$(for flow in $flows; do echo -- set Logical_Flow $flow 'actions={actions}'; done)")
+    };
+    let upgrade =
+        format!("flows={flows}; echo $flows > flows; {} {}", set_version("99.03.0-1-1"), each("\"new;\""));
+    cloud.run(&upgrade).await;
+    supervise_until("true", false).await;
+    assert!(joined.check_ovn_version().problem.contains("the cloud's OVN 99.03.0"));
+    let new = Guest::plug(cloud, joined, new).await;
+    let error = joined.wait_until_installed(id(&new.port)).await.unwrap_err();
+    assert!(!error.is_transient() && error.to_string().contains("upgrade the package ovn-host"), "{error}");
+    joined.wait_until_installed(id(&old.port)).await.unwrap();
+    old.eventually(&ping("10.1.0.1")).await;
+
+    // A controller may be newer than ovn-northd.
+    cloud.run(&format!("flows=$(cat flows); {} {}", set_version("20.03.0-1-1"), each("\"output;\""))).await;
+    supervise_until("false", true).await;
+    joined.wait_until_installed(id(&new.port)).await.unwrap();
+    new.eventually(&format!("ip address add {}/24 dev eth0", address(&new.port))).await;
+    assert_eq!(new.eventually(&fetch(address(&old.port))).await, "hello\n");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use kodiak_host::{Host, OvnSettings, Role, SystemSettings};
 use kodiak_network::Settings;
 use kodiak_service::testing::until;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cloud::*;
@@ -108,6 +108,36 @@ async fn assert_tls_is_verified(folder: &Path) {
     assert_eq!(echo(OvnSettings { ca_file, ..control(folder, "control") }).await, None);
 }
 
+/// Every host runs the router, so its own MAC address must not be the source of routed frames on a physical network.
+async fn assert_routes_with_the_hosts_mac(
+    cloud: &Cloud,
+    folder: &Path,
+    (router, vlan): (&Value, &Value),
+    guest: &Guest<'_>,
+    neighbour: u32,
+) {
+    let port = json!({"project_id": router["project_id"], "fixed_ips": [{"ip_address": "198.18.1.254"}]});
+    let port = cloud.port(ADMIN, vlan, port).await.ok();
+    cloud.interface(ADMIN, "add", router, json!({"port_id": id(&port)})).await.ok();
+    let inside = format!("nsenter -t {neighbour} -n");
+    let record = "table inet test { set seen { type ether_addr; flags dynamic; };
+        chain input { type filter hook input priority 0; ip saddr 10.1.0.0/24 add @seen { ether saddr }; }; }";
+    run(folder, &format!("{inside} nft '{record}'; {inside} ip route add 10.1.0.0/24 via 198.18.1.254"))
+        .await;
+    assert_eq!(guest.eventually(&fetch("198.18.1.1")).await, "outside\n");
+    let seen = run(folder, &format!("{inside} nft list set inet test seen")).await;
+    assert!(seen.contains("{ 0a:") && !seen.contains(port["mac_address"].as_str().unwrap()), "{seen}");
+}
+
+async fn assert_watches_the_ovn_version(folder: &Path, host: &Host) {
+    let (_stop, stopped) = tokio::sync::watch::channel(false);
+    let key = "ovs-vsctl --if-exists get open . external_ids:ovn-match-northd-version-system";
+    tokio::select! {
+        () = host.supervise(stopped) => unreachable!(),
+        _ = until(async || run(folder, key).await, |value| value.contains("true")) => {}
+    }
+}
+
 #[tokio::test]
 async fn provider_networks_reach_the_wire_through_the_systems_switch() {
     if !machine::enter("external_ovn::provider_networks_reach_the_wire_through_the_systems_switch").await {
@@ -115,7 +145,7 @@ async fn provider_networks_reach_the_wire_through_the_systems_switch() {
     }
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let _tagged = machine::neighbour(folder, "tagged", &["198.18.1.1/24"]).await;
+    let on_vlan = machine::neighbour(folder, "tagged", &["198.18.1.1/24"]).await;
     let _untagged = machine::neighbour(folder, "untagged", &["203.0.113.1/24"]).await;
     run(folder, CENTRAL).await;
     let system = machine::start_switch(folder).await;
@@ -125,7 +155,7 @@ async fn provider_networks_reach_the_wire_through_the_systems_switch() {
     let cloud = &Cloud::with(machine::database(folder).await, Settings::default(), adjust).await;
     let _driver = cloud.driver();
     // The router exists before its gateway chassis does.
-    let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
+    let Tenant { network, router, .. } = cloud.tenant(ALICE, "10.1.0.0/24").await;
     cloud.applied().await;
     let (system, private) = (start_system_host(folder, system).await, joined(folder, "private", 2, None));
     private.start().await.unwrap();
@@ -149,6 +179,8 @@ async fn provider_networks_reach_the_wire_through_the_systems_switch() {
     cloud.post(ADMIN, "subnets", json!({"network_id": id(&vlan), "cidr": "198.18.1.0/24"})).await.ok();
     let tagged = Guest::boot_on(cloud, &system, bound(&vlan, "system").await).await;
     assert_eq!(tagged.eventually(&fetch("198.18.1.1")).await, "outside\n");
+    assert_routes_with_the_hosts_mac(cloud, folder, (&router, &vlan), &guest, on_vlan.id().unwrap()).await;
+    assert_watches_the_ovn_version(folder, &system).await;
 
     let instance = system.instance();
     system.stop().await.unwrap();

@@ -6,6 +6,7 @@ mod backends;
 mod chassis;
 mod cloud;
 mod contract;
+mod datagrams;
 mod external_ovn;
 mod inputs;
 mod linuxbridge;

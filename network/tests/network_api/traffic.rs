@@ -71,7 +71,7 @@ impl<'a> Guest<'a> {
         until(async || self.cloud.get(ADMIN, &path).await.ok(), |port| port["status"] == status).await;
     }
 
-    fn inside(&self, command: &str) -> String {
+    pub fn inside(&self, command: &str) -> String {
         format!("exec nsenter -t {} -n {command}", self.pid())
     }
 
@@ -125,7 +125,7 @@ pub async fn serve_metadata(host: &Host, network: &Value) -> JoinSet<()> {
     }])
 }
 
-async fn with_guests(test: impl AsyncFnOnce(&Cloud)) {
+pub async fn with_guests(test: impl AsyncFnOnce(&Cloud)) {
     if !can_run_guests() {
         return;
     }

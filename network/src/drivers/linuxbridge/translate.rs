@@ -31,7 +31,7 @@ impl Cloud {
                 Unit::SecurityGroup(group, rules) => {
                     cloud.rules.insert(group.id.to_string(), rules.iter().filter_map(rule).collect());
                 }
-                Unit::Port(port, segment) => cloud.add_port(Arc::new(port), segment),
+                Unit::Port(port, segment, _) => cloud.add_port(Arc::new(port), segment),
                 Unit::Network(_) | Unit::Router(..) | Unit::FloatingIp(_) => {}
             }
         }

@@ -72,17 +72,22 @@ fn condition(rule: &SecurityRule) -> String {
         rule.remote_group_id.iter().map(|group| format!("{remote} == ${}_ip{version}", group_name(group))),
     );
     if let Some(protocol) = rule.protocol {
-        terms.push(format!("ip.proto == {}", protocol.number(rule.ethertype)));
+        let mut transport = vec![format!("ip.proto == {}", protocol.number(rule.ethertype))];
         match (protocol.with_ports(), rule.port_range_min, rule.port_range_max) {
-            (Some(name), Some(min), Some(max)) if min == max => terms.push(format!("{name}.dst == {min}")),
+            (Some(name), Some(min), Some(max)) if min == max => {
+                transport.push(format!("{name}.dst == {min}"))
+            }
             (Some(name), Some(min), Some(max)) => {
-                terms.push(format!("{name}.dst >= {min} && {name}.dst <= {max}"))
+                transport.push(format!("{name}.dst >= {min} && {name}.dst <= {max}"))
             }
             (_, kind, code) => {
-                terms.extend(kind.map(|kind| format!("icmp{version}.type == {kind}")));
-                terms.extend(code.map(|code| format!("icmp{version}.code == {code}")));
+                transport.extend(kind.map(|kind| format!("icmp{version}.type == {kind}")));
+                transport.extend(code.map(|code| format!("icmp{version}.code == {code}")));
             }
         }
+        // The userspace datapath matches each fragment alone. Later ones have no ports, and in IPv6 no protocol.
+        // Connection tracking holds them until the first has passed too.
+        terms.push(format!("(({}) || ip.later_frag)", transport.join(" && ")));
     }
     terms.join(" && ")
 }

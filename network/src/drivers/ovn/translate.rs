@@ -8,8 +8,8 @@ use super::chassis::Gateways;
 use super::rows::{Options, Row, Table};
 use super::{dhcp, firewall};
 use crate::model::{
-    FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, ROUTER_GATEWAY, Router, Segment, Subnet,
-    Unit,
+    FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, PortContext, ROUTER_GATEWAY, Router,
+    Segment, Subnet, Unit,
 };
 
 pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
@@ -18,9 +18,11 @@ pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
         Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
         Unit::Router(resource, links) => router(resource, links),
         // This port only reserves the address.
-        Unit::Port(port, _) if port.device_owner == FLOATING_IP => Vec::new(),
-        Unit::Port(port, segment) if port.is_on_router() => router_port(port, segment, gateways),
-        Unit::Port(port, segment) => guest_port(port, segment),
+        Unit::Port(port, ..) if port.device_owner == FLOATING_IP => Vec::new(),
+        Unit::Port(port, segment, context) if port.is_on_router() => {
+            router_port(port, segment, context, gateways)
+        }
+        Unit::Port(port, segment, context) => guest_port(port, segment, context),
         Unit::FloatingIp(floating) => floating_ip(floating).into_iter().collect(),
     }
 }
@@ -53,8 +55,14 @@ fn switch_port(port: &Port, segment: &Segment) -> Row {
         .under(Table::Switch.of(&port.network_id))
 }
 
-fn guest_port(port: &Port, segment: &Segment) -> Vec<Row> {
+fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row> {
     let mut row = switch_port(port, segment).map("options", binding(port));
+    if let Some((address, parents)) = &context.virtual_ip {
+        // OVN then leaves ARP to the parents, and routes to the one that last announced the address.
+        let parents = parents.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let options = [("virtual-ip", address.to_string()), ("virtual-parents", parents)];
+        row = row.with("type", "virtual").map("options", options.into());
+    }
     let own: String = port.addresses().map(|address| format!(" {address}")).collect();
     let mut addresses = vec![format!("{}{own}", port.mac_address)];
     if port.port_security_enabled {
@@ -103,7 +111,7 @@ fn subnets<'a>(port: &'a Port, segment: &'a Segment) -> impl Iterator<Item = &'a
     port.fixed_ips.iter().filter_map(|fixed| segment.subnet(&fixed.subnet_id))
 }
 
-fn router_port(port: &Port, segment: &Segment, gateways: &Gateways) -> Vec<Row> {
+fn router_port(port: &Port, segment: &Segment, context: &PortContext, gateways: &Gateways) -> Vec<Row> {
     let with_length = |fixed: &FixedIp| {
         Some(format!("{}/{}", fixed.ip_address, segment.subnet(&fixed.subnet_id)?.cidr.length()))
     };
@@ -113,6 +121,7 @@ fn router_port(port: &Port, segment: &Segment, gateways: &Gateways) -> Vec<Row> 
     }
     let (id, name) = (Table::RouterPort.derived(&port.id, ""), format!("lrp-{}", port.id));
     let mut inner = Row::new(id)
+        .map("options", mtu_check(&name, segment.network.mtu, &context.router_mtus))
         .with("name", &*name)
         .with("mac", port.mac_address.to_string())
         .with("enabled", port.admin_state_up && segment.network.admin_state_up)
@@ -136,6 +145,18 @@ fn router_port(port: &Port, segment: &Segment, gateways: &Gateways) -> Vec<Row> 
     let outer = switch_port(port, segment).with("type", "router").with("addresses", "router");
     rows.extend([inner, outer.map("options", options)]);
     rows
+}
+
+/// Makes a router port reject large packets with an ICMP error. A gateway checks inbound packets for all the router's
+/// networks: after NAT, the error would quote an address that the sender does not know.
+fn mtu_check(port: &str, own: i64, behind: &[i64]) -> Options {
+    let smallest = behind.iter().copied().fold(own, i64::min);
+    let mut options = Options::from([("gateway_mtu", smallest.to_string())]);
+    if behind.iter().max().is_some_and(|largest| *largest <= own) {
+        // Every outbound packet fits.
+        options.insert("gateway_mtu_bypass", format!("outport == \"{port}\""));
+    }
+    options
 }
 
 fn advertisements(subnet: &Subnet, segment: &Segment) -> Option<Options> {
