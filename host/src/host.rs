@@ -159,6 +159,7 @@ impl Host {
     pub async fn supervise(&self, stop: watch::Receiver<bool>) {
         tokio::select! {
             () = self.keep_running(stop) => {}
+            never = self.watch_ovn_version() => match never {},
             () = openflow::serve(self), if self.0.settings.backend == Backend::Openflow && !self.is_idle() => {}
         }
     }
@@ -255,7 +256,8 @@ impl Host {
         let applied = self.0.configured.lock().clone();
         let rules = self.apply_firewall(applied.as_deref()).await?;
         *self.0.configured.lock() = Some(rules);
-        Ok(())
+        // The system's switch restarts without notice.
+        if self.is_system() { self.match_fragments().await } else { Ok(()) }
     }
 
     /// Every step can be repeated, so this also completes the work of a process that was killed. Needs the lock.
@@ -397,7 +399,13 @@ mod tests {
             listeners.iter().all(|listener| listener.local_addr().unwrap() == (METADATA_ADDRESS, 80).into())
         );
 
+        fs::write(first.memory_folder().await.unwrap().join("kept"), "1").unwrap();
+        let kept = second.memory_folder().await.unwrap().join("kept");
+        assert_eq!(fs::read(&kept).unwrap(), b"1");
+        assert!(!folder.path().join("host/live/memory/files").exists(), "it is on the disk");
+
         host(folder.path(), true).stop().await.unwrap();
+        assert!(!kept.exists());
         assert!(started.into_iter().all(|pid| process::Process::find(pid).is_none()));
         first.supervise(watch::channel(true).1).await;
         assert_eq!(first.instance(), None);
