@@ -12,7 +12,7 @@ import requests
 from botocore.config import Config
 from server import ADDRESS, SSH, TIMEOUT, Server, check, wait_until
 
-MANUAL = (Path(__file__).resolve().parents[2] / "docs/install.md").read_text().replace("192.0.2.10", ADDRESS)
+MANUAL = (Path(__file__).resolve().parents[2] / "docs/install.md").read_text().replace("cloud.example.net", ADDRESS)
 DATA = "/var/lib/kodiak"
 
 

@@ -12,7 +12,7 @@ use kodiak_tests::{Endpoints, program};
 /// How long a guest may take to boot and its store to become healthy, on a busy machine without KVM.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// Where the store listens inside of the guest.
-const INSIDE: &str = "0.0.0.0:8080";
+const INSIDE: &str = "guest:8080";
 /// Bytes of the disk.
 const DISK: u64 = 4 << 30;
 
