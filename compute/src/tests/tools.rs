@@ -52,7 +52,8 @@ async fn images_are_listed_by_novas_filters() {
             assert_eq!(column(&list(READER, query).await["images"], "id"), expected, "{query}");
         }
         let page = list(ALICE, "limit=1&status=ACTIVE").await;
-        assert!(page["images_links"][0]["href"].as_str().unwrap().contains(&image), "{page}");
+        let (_, next) = page["images_links"][0]["href"].as_str().unwrap().split_once('?').unwrap();
+        assert_eq!(column(&list(ALICE, next).await["images"], "id"), json!([other]), "{page}");
         assert_eq!(page["images"][0], old_list(cloud, ALICE, &format!("images/{image}")).await["image"]);
         assert_eq!(list(BOB, "").await, json!({ "images": [] }));
         cloud.get(ALICE, "/v2.1/images/detail?colour=red 2.1").await.refused("colour");
