@@ -88,6 +88,10 @@ class Fixture:
             if self.is_cluster:
                 database = stack.enter_context(postgres.scratch_database())
                 postgres.execute(database, b"BEGIN;\n" + self._read("database.sql.xz") + b"COMMIT;\n")
+                # The job queue goes by PostgreSQL's clock, which is not set back.
+                ahead = f"(extract(epoch FROM now()) - {clock.now().timestamp()}) * 1000000"
+                shifts = ", ".join(f"{column} = {column} + {ahead}" for column in ("due", "made", "deadline"))
+                postgres.execute(database, f"UPDATE jobs SET {shifts}".encode())
                 _replace_in_configs(deployment, DATABASE_PLACEHOLDER, database)
             yield stack.enter_context(closing(deployment))
 
