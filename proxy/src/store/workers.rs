@@ -211,7 +211,10 @@ impl Store {
             Work::Row { path, policy, .. } | Work::Listed { path, policy } => {
                 self.list_object(&path, policy).await.map(|()| true)
             }
-            Work::Container { path } => self.confirm_totals(&path).await.map(|()| true),
+            Work::Container { path } => {
+                self.confirm_totals(&path).await?;
+                Box::pin(self.resume_deletion_of_owner(&path)).await.map(|()| true)
+            }
             Work::Expire { path, timestamp } => {
                 let container = match self.container(path.account(), path.container()).await {
                     Ok(info) => info.directory,

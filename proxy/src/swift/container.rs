@@ -129,7 +129,11 @@ impl SwiftFront {
         let is_public = makes_public(&changes);
         let (account, name) = (call.account(), call.container());
         let created = match existing {
-            Some(_) => self.store.create_container(account, name, policy, changes).await?.1,
+            Some(info) => match self.store.update_found_container(info.directory, changes).await {
+                // It was deleted during this request.
+                Err(StoreError::NoContainer) => return Err(SwiftError::status(StatusCode::CONFLICT)),
+                updated => updated.map(|()| false)?,
+            },
             None => self.store.create_bucket(account, name, policy, changes).await?,
         };
         self.claim_if_public(call, is_public).await;

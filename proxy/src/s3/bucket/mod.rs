@@ -167,9 +167,10 @@ impl S3Front {
         headers.extend(self.lock_new_bucket(call, policy).await?);
         let conflict = |error| match error {
             StoreError::Conflict(_) => {
-                let message = "Another request is creating this bucket with another storage policy.";
+                let message = "Another request is creating or deleting this bucket. Try again.";
                 S3Error::new(StatusCode::CONFLICT, "OperationAborted", message).with("BucketName", bucket)
             }
+            StoreError::NotEmpty => S3Error::bucket_exists().with("BucketName", bucket),
             other => other.into(),
         };
         self.store.create_bucket(account, bucket, policy, headers).await.map_err(conflict)?;

@@ -11,9 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, ListQuery, ObjectPath, PolicyIndex, Replica};
+use kodiak_storage_api::{
+    BOUNDS, Directory, DirectoryChange, HeaderValue, ListQuery, ObjectPath, PolicyIndex, Replica, Timestamp,
+};
 use tokio::time::timeout;
 
+use super::fence::INTENT;
 use super::{PARTS, Precondition, Store, StoreError, UPLOADS, quorum};
 
 const PAGE: usize = 1000;
@@ -23,7 +26,8 @@ const LATE_REPLICA: Duration = Duration::from_millis(500);
 
 impl Store {
     /// Creates a container that the caller found missing, and returns whether it is new. Fails with
-    /// [`StoreError::Conflict`] if another request creates it with another storage policy.
+    /// [`StoreError::Conflict`] if another request creates it with another storage policy, and with
+    /// [`StoreError::NotEmpty`] if an interrupted deletion of it was rolled back.
     pub(crate) async fn create_bucket(
         self: &Arc<Self>,
         account: &str,
@@ -31,6 +35,7 @@ impl Store {
         policy: PolicyIndex,
         headers: Vec<(String, String)>,
     ) -> Result<bool, StoreError> {
+        Box::pin(self.resume_deletion(account, name)).await?;
         self.discard_uploads(account, name).await?;
         let reserved = self.reserve_policy(account, name, policy).await?;
         let mut record = self.record_or_tombstone(account, name).await?;
@@ -39,7 +44,11 @@ impl Store {
         }
         let (record, is_new) = match record {
             Some(record) if record.policy != policy => (record, false),
-            _ => {
+            Some(record) => match self.update_found_container(record.clone(), headers).await {
+                Err(StoreError::NoContainer) => return Err(StoreError::Conflict(record.created)),
+                updated => updated.map(|()| (record, false))?,
+            },
+            None => {
                 let (info, is_new) = self.create_container(account, name, policy, headers).await?;
                 (info.directory, is_new)
             }
@@ -132,7 +141,11 @@ impl Store {
         }
     }
 
-    async fn record_or_tombstone(&self, account: &str, name: &str) -> Result<Option<Directory>, StoreError> {
+    pub(super) async fn record_or_tombstone(
+        &self,
+        account: &str,
+        name: &str,
+    ) -> Result<Option<Directory>, StoreError> {
         let key = self.map().container(&format!("{account}/{name}"));
         let read = || async {
             let replicas = self.map().container_replicas(key);
@@ -150,24 +163,29 @@ impl Store {
         mut tombstone: Directory,
     ) -> Result<(), StoreError> {
         let (key, path) = (self.map().container(&tombstone.name), tombstone.name.clone());
-        // A setting that failed may be on a single replica, which a quorum read can miss.
+        // Older releases write no intents, and a quorum read can miss a setting that is on a single replica.
         let replicas = self.map().container_replicas(key);
         let reads =
             replicas.iter().map(|one| timeout(LATE_REPLICA, one.node.read_directory(one.device, key)));
         for info in join_all(reads).await.into_iter().filter_map(|read| read.ok()?.ok()?) {
             tombstone = tombstone.merge(info.directory);
         }
-        tombstone.headers.retain(|name, held| name != BOUNDS && !held.value.is_empty());
+        for (header, held) in std::mem::take(&mut tombstone.headers) {
+            let header = match header.strip_prefix(INTENT) {
+                Some(intended) => intended.to_owned(),
+                None if header == BOUNDS || held.value.is_empty() => continue,
+                None => header,
+            };
+            let empty = HeaderValue { value: String::new(), timestamp: Timestamp::ZERO };
+            let removal = tombstone.headers.entry(header).or_insert(empty);
+            removal.timestamp = removal.timestamp.max(held.timestamp.just_after());
+        }
         if tombstone.exists() || tombstone.headers.is_empty() {
             return Ok(());
         }
         // The settings may be those of a bucket that another node has created since.
         if self.record_or_tombstone(account, name).await?.is_some_and(|bucket| bucket.exists()) {
             return Ok(());
-        }
-        for held in tombstone.headers.values_mut() {
-            held.value.clear();
-            held.timestamp = held.timestamp.just_after();
         }
         self.change(key, &path, DirectoryChange::Merge(Box::new(tombstone))).await.map(drop)
     }

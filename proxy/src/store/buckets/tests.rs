@@ -14,7 +14,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
+use crate::store::fence::UNDO;
 use crate::store::fixture::POLICY;
+use crate::store::versions::versions_container;
 use crate::store::{
     ENABLED, EncryptionSettings, Mode, NewObject, Nodes, Placement, Precondition, SharedStore, Store,
     StoreError, Testing, UPLOADS,
@@ -168,6 +170,114 @@ async fn a_new_bucket_has_no_setting_that_reached_one_replica_of_the_old_one() {
         let held = node.read_directory(DeviceIndex(0), key).await.unwrap().unwrap();
         assert_eq!(held.directory.header(ACL), None, "replica {replica}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_bucket_has_no_setting_whose_only_replica_is_down_at_its_creation() {
+    let name = format!("{ACCOUNT}/{BUCKET}");
+    let mut stranded = 0;
+    for seed in 0..SEEDS * 3 {
+        let cluster = Cluster::new(seed, &[]).await;
+        // A stale entry makes the last replica miss the deletion.
+        let (key, lagging) = (cluster.one.map().container(&name), &cluster.nodes[2]);
+        let row = Row { deleted: false, objects: 1, ..Row::tombstone("o".into(), cluster.one.clock().now()) };
+        lagging.write_rows(DeviceIndex(0), key, vec![row], RowDurability::Synced).await.unwrap();
+        let (deleted, updated) = tokio::join!(
+            cluster.one.delete_bucket(ACCOUNT, BUCKET),
+            cluster.within(20, cluster.two.update_container(ACCOUNT, BUCKET, owned(&[(ACL, ".r:*")]))),
+        );
+        deleted.unwrap();
+        let late = lagging.read_directory(DeviceIndex(0), key).await.unwrap().unwrap().directory;
+        stranded += usize::from(updated.is_err() && late.header(ACL).is_some());
+        lagging.lose_directories().await;
+        cluster.one.create_bucket(ACCOUNT, BUCKET, POLICY, Vec::new()).await.unwrap();
+        // The replica returns, and repair spreads its record.
+        cluster.one.change(key, &name, DirectoryChange::Merge(Box::new(late))).await.unwrap();
+        assert_eq!(cluster.header(ACL).await, None, "seed {seed}");
+    }
+    assert!(stranded > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_updates_of_different_settings_all_apply() {
+    for seed in 0..SEEDS {
+        let cluster = Cluster::new(seed, &[]).await;
+        let names: Vec<String> = (0..12).map(|number| format!("x-container-meta-{number}")).collect();
+        let updates =
+            names.iter().zip([&cluster.one, &cluster.two].into_iter().cycle()).map(|(name, store)| {
+                cluster.within(10, store.update_container(ACCOUNT, BUCKET, owned(&[(name, "set")])))
+            });
+        futures_util::future::try_join_all(updates).await.unwrap();
+        for name in &names {
+            assert_eq!(cluster.header(name).await.as_deref(), Some("set"), "{name}, seed {seed}");
+        }
+    }
+}
+
+/// Leaves what a proxy leaves that crashes after the replicas have deleted a versioned bucket.
+async fn interrupted_deletion(has_versions: bool) -> Cluster {
+    let cluster = Cluster::new(1, &[(ENABLED, "True"), (ACL, "other")]).await;
+    cluster.one.prepare_versions(ACCOUNT, BUCKET, POLICY).await.unwrap();
+    if has_versions {
+        let path = ObjectPath::new(ACCOUNT, BUCKET, "o");
+        put(&cluster.two, Mode::Keep, &path, POLICY).await.unwrap();
+        cluster.two.delete_as(Mode::Keep, &path, POLICY, Precondition::None).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+    cluster.one.remove_container(ACCOUNT, BUCKET).await.unwrap();
+    assert_eq!(cluster.two.container(ACCOUNT, BUCKET).await, Err(StoreError::NoContainer));
+    cluster
+}
+
+async fn assert_is_back(cluster: &Cluster) {
+    assert_eq!(cluster.header(ENABLED).await.as_deref(), Some("True"));
+    assert_eq!(cluster.header(ACL).await.as_deref(), Some("other"));
+    assert_eq!(cluster.header(UNDO).await, None);
+    let all = ListQuery { limit: 10, ..ListQuery::default() };
+    let versions = cluster.one.list_objects(ACCOUNT, &versions_container(BUCKET), all.clone()).await.unwrap();
+    assert_eq!(versions.entries.len(), 2);
+    let buckets = cluster.one.list_all_containers(ACCOUNT, all).await.unwrap();
+    assert!(buckets.entries.iter().any(|entry| entry.name() == BUCKET));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_bucket_does_not_get_the_versions_of_an_interrupted_deletion() {
+    let cluster = interrupted_deletion(true).await;
+    let created = cluster.two.create_bucket(ACCOUNT, BUCKET, POLICY, owned(&[(ACL, ".r:*")])).await;
+    assert_eq!(created, Err(StoreError::NotEmpty));
+    assert_is_back(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_rolls_back_an_interrupted_deletion_that_left_versions() {
+    let cluster = interrupted_deletion(true).await;
+    let versions = format!("{ACCOUNT}/{}", versions_container(BUCKET));
+    let resumed = tokio::join!(
+        cluster.one.resume_deletion_of_owner(&versions),
+        cluster.two.resume_deletion_of_owner(&versions)
+    );
+    assert_eq!(resumed, (Ok(()), Ok(())));
+    assert_is_back(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_deletion_without_versions_stands() {
+    let cluster = interrupted_deletion(false).await;
+    assert_eq!(cluster.two.create_bucket(ACCOUNT, BUCKET, POLICY, Vec::new()).await, Ok(true));
+    for name in [ENABLED, ACL, UNDO] {
+        assert_eq!(cluster.header(name).await, None, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_of_a_bucket_that_was_found_does_not_bring_it_back() {
+    let cluster = Cluster::new(1, &[]).await;
+    let found = cluster.two.container(ACCOUNT, BUCKET).await.unwrap().directory;
+    cluster.one.delete_bucket(ACCOUNT, BUCKET).await.unwrap();
+    let updated = cluster.two.update_found_container(found, owned(&[(ACL, ".r:*")])).await;
+    assert_eq!(updated, Err(StoreError::NoContainer));
+    let tombstone = cluster.one.record_or_tombstone(ACCOUNT, BUCKET).await.unwrap().unwrap();
+    assert!(!tombstone.exists() && tombstone.header(UNDO).is_none(), "{tombstone:?}");
 }
 
 #[tokio::test(start_paused = true)]

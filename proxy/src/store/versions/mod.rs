@@ -122,7 +122,7 @@ fn is_marker_row(row: &Row) -> bool {
 }
 
 /// The container of a container's versions.
-fn versions_container(container: &str) -> String {
+pub(super) fn versions_container(container: &str) -> String {
     format!("\0versions\0{container}")
 }
 
