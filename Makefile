@@ -195,8 +195,9 @@ guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
 	@$(ENV) tests/guest/nfs "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) tests/volume/reflink "$$(scripts/test-binary kodiak_volume)"
 
-backends: dev ## Test volumes on Ceph, through Cinder drivers and over iSCSI (needs root)
-	@scripts/packages tgt qemu-system-common qemu-block-extra
+backends: dev ## Test volumes on Ceph and GlusterFS, through Cinder drivers and over iSCSI (needs root)
+	@scripts/packages tgt qemu-system-common qemu-block-extra glusterfs-server
+	@$(ENV) scripts/isolated tests/volume/gluster "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) tests/volume/backends "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) scripts/postgres cargo test --workspace --locked --quiet --test api -- --ignored by_iscsi
 

@@ -2,14 +2,20 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::{SeekFrom, copy_file_range, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
+use super::holes::{Next, next_data};
+
 /// Bytes from one look at whether anybody still waits to the next.
 const STEP: u64 = 16 << 20;
+/// The smallest run of zeros that [`copy_by_reading`] turns into a hole.
+const BLOCK: usize = 64 << 10;
 
 /// Whether anybody still waits for work on another thread. Work that nobody waits for must not show its result any more:
 /// somebody else may have taken back what it was for.
@@ -56,11 +62,10 @@ pub fn copy(from: &File, to: &File, wanted: &Wanted) -> io::Result<()> {
     to.set_len(length)?;
     let mut at = 0;
     while at < length {
-        let begin = match seek(from, SeekFrom::Data(at)) {
-            Ok(begin) => begin,
-            // Only a hole follows.
-            Err(Errno::NXIO) => return Ok(()),
-            Err(error) => return Err(error.into()),
+        let begin = match next_data(from, at)? {
+            Next::Data(begin) => begin,
+            Next::End => return Ok(()),
+            Next::Unknown => return copy_by_reading(from, to, at..length, wanted),
         };
         let end = seek(from, SeekFrom::Hole(begin))?;
         at = begin;
@@ -76,4 +81,47 @@ pub fn copy(from: &File, to: &File, wanted: &Wanted) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Reads a whole range, and leaves holes in the copy where it has zeros.
+fn copy_by_reading(from: &File, to: &File, range: Range<u64>, wanted: &Wanted) -> io::Result<()> {
+    static ZEROS: [u8; BLOCK] = [0; BLOCK];
+    let mut buffer = vec![0; 16 * BLOCK];
+    for start in range.clone().step_by(buffer.len()) {
+        wanted.check()?;
+        buffer.truncate(usize::try_from(range.end - start).unwrap_or(usize::MAX));
+        from.read_exact_at(&mut buffer, start)?;
+        for (at, block) in (start..).step_by(BLOCK).zip(buffer.chunks(BLOCK)) {
+            if *block != ZEROS[..block.len()] {
+                to.write_all_at(block, at)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_by_reading_is_equal_and_sparse() {
+        let (from, mut to) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
+        let mut bytes = vec![0; (8 << 20) + 5];
+        for at in [0, (1 << 20) - 1, 1 << 20, bytes.len() - 1] {
+            bytes[at] = 7;
+        }
+        from.write_all_at(&bytes, 0).unwrap();
+        let (range, (wanted, waiting)) = (0..bytes.len() as u64, Wanted::new());
+        copy_by_reading(&from, &to, range.clone(), &wanted).unwrap();
+        let mut copied = Vec::new();
+        to.read_to_end(&mut copied).unwrap();
+        assert!(copied == bytes);
+        assert!(to.metadata().unwrap().blocks() * 512 < 1 << 20);
+        drop(waiting);
+        assert!(copy_by_reading(&from, &to, range, &wanted).is_err());
+    }
 }

@@ -13,8 +13,10 @@ use bytes::Bytes;
 use kodiak_service::nbd::{Device, Known};
 use kodiak_service::{Error, Result};
 use rustix::buffer::spare_capacity;
-use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, pread};
+
+use super::holes::{self, Next};
 
 /// Bytes of zeros that are written at once where holes cannot be made.
 const ZEROS: usize = 1 << 20;
@@ -140,14 +142,10 @@ impl Device for FileDevice {
     }
 
     async fn next_data(&self, at: u64) -> Result<u64> {
-        let size = self.size;
-        let next = move |file: &File| match seek(file, SeekFrom::Data(at)) {
-            Ok(next) => Ok(next),
-            Err(Errno::NXIO) => Ok(size),
-            // Devices do not say where they have none.
-            Err(Errno::INVAL) => Ok(at),
-            Err(error) => Err(error.into()),
-        };
-        self.work(next).await
+        Ok(match self.work(move |file| holes::next_data(file, at)).await? {
+            Next::Data(next) => next,
+            Next::End => self.size,
+            Next::Unknown => at,
+        })
     }
 }

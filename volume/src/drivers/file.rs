@@ -274,6 +274,25 @@ mod tests {
         assert!(file.is_symlink());
     }
 
+    /// `tests/volume/gluster` runs this where writes wait in a cache, which makes it a race.
+    #[tokio::test]
+    async fn an_unflushed_write_is_not_taken_for_a_hole() {
+        let folder = tempfile::tempdir().unwrap();
+        let driver = FileDriver::open(folder.path()).unwrap();
+        driver.create(&disk("a"), 16 * MIB).await.unwrap();
+        let device = driver.open(&disk("a")).await.unwrap();
+        for round in 1..=250 {
+            let at = u64::from(round) << 16;
+            device.write(at, vec![round; 5].into()).await.unwrap();
+            if round % 25 == 0 {
+                driver.copy(&disk("a"), &disk("b"), 16 * MIB).await.unwrap();
+                let copy = driver.open(&disk("b")).await.unwrap();
+                assert_eq!(copy.read(at..at + 5).await.unwrap().concat(), [round; 5]);
+            }
+            assert!(device.next_data(at - 4096).await.unwrap() <= at, "round {round}");
+        }
+    }
+
     #[tokio::test]
     async fn it_is_a_driver() {
         let folder = tempfile::tempdir().unwrap();

@@ -9,6 +9,7 @@ mod device;
 mod exports;
 mod extents;
 mod file;
+mod holes;
 mod iscsi;
 mod kept;
 mod late;
