@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kodiak_host::Host;
@@ -17,14 +18,15 @@ use super::{Dial, Tunnel};
 
 /// The extension of a [`JournalFile::marker`].
 pub const MARKER: &str = "journal";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Where the journal of a volume socket is.
 #[derive(Clone)]
 pub struct JournalFile {
     pub host: Host,
     pub name: String,
-    /// An empty file, without which the journal is void. A release without journals deletes it, so a journal that went
-    /// stale during a downgrade is not replayed.
+    /// A file with the machine's boot id, without which the journal is void. No guest outlives a reboot. A release without
+    /// journals deletes the file, so a journal that went stale during a downgrade is not replayed.
     pub marker: PathBuf,
 }
 
@@ -34,14 +36,21 @@ impl JournalFile {
     }
 
     fn exists(&self) -> Result<bool> {
-        self.marker.try_exists().map_err(file_error("find", &self.marker))
+        match fs::read(&self.marker) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            marker => Ok(marker.map_err(file_error("read", &self.marker))? == boot_id()?),
+        }
     }
 
     /// `None` if there is no journal and none can be created.
     async fn open(&self) -> Result<Option<Journal>> {
         if self.exists()? {
             let path = self.path().await?;
-            return Journal::open(&path).map(Some).map_err(file_error("open", &path));
+            match Journal::open(&path) {
+                // Only a missing or empty file needs space, so there is nothing to replay.
+                Err(error) if error.kind() == ErrorKind::StorageFull => remove(&self.marker)?,
+                opened => return opened.map(Some).map_err(file_error("open", &path)),
+            }
         }
         let created = self.create().await.inspect_err(|error| {
             tracing::warn!(
@@ -56,20 +65,23 @@ impl JournalFile {
         let path = self.path().await?;
         remove(&path)?;
         let journal = Journal::open(&path).map_err(file_error("create", &path))?;
-        fs::write(&self.marker, "").map_err(file_error("create", &self.marker))?;
+        fs::write(&self.marker, boot_id()?).map_err(file_error("create", &self.marker))?;
         Ok(journal)
     }
 
     pub async fn remove(&self) -> Result<()> {
-        if !self.exists()? {
-            return Ok(());
-        }
         // The memory folder ends with the host.
-        if let Ok(path) = self.path().await {
+        if self.exists()?
+            && let Ok(path) = self.path().await
+        {
             remove(&path)?;
         }
         remove(&self.marker)
     }
+}
+
+fn boot_id() -> Result<Vec<u8>> {
+    fs::read(BOOT_ID).map_err(file_error("read", Path::new(BOOT_ID)))
 }
 
 /// Serves one connection at a time: a new one ends the old. `next` gives its tunnel, and its journal if replay is safe.
@@ -111,5 +123,50 @@ async fn relay(client: UnixStream, dial: Arc<dyn Dial>, tunnel: Tunnel, file: Op
     match journal {
         Some(journal) => durable::relay(client, pid, export, journal).await,
         None => durable::write_through(client, export).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_host::{Settings, SystemSettings};
+
+    use super::*;
+
+    fn journal_file(folder: &Path, system: Option<SystemSettings>) -> JournalFile {
+        let host = Host::new(Settings { folder: folder.into(), system, ..Settings::default() });
+        JournalFile { host, name: "volume".into(), marker: folder.join("volume.journal") }
+    }
+
+    #[tokio::test]
+    async fn only_a_journal_of_this_boot_is_waited_for() {
+        let folder = tempfile::tempdir().unwrap();
+        // A private host that is not running has no memory folder.
+        let file = journal_file(folder.path(), None);
+        fs::write(&file.marker, boot_id().unwrap()).unwrap();
+        assert!(file.open().await.is_err());
+        // The marker is not synced, so a power failure can leave it empty.
+        for marker in ["an earlier boot", ""] {
+            fs::write(&file.marker, marker).unwrap();
+            assert!(file.open().await.unwrap().is_none());
+            file.remove().await.unwrap();
+            assert!(!file.marker.exists());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_damaged_journal_pauses_the_guest_and_one_that_had_no_space_does_not() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = journal_file(folder.path(), Some(SystemSettings::default()));
+        assert!(file.open().await.unwrap().is_some());
+        let path = file.path().await.unwrap();
+        fs::write(&path, [0; 4096]).unwrap();
+        assert!(file.open().await.is_err());
+
+        // This device is empty, and each write to it fails as on a full file system.
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink("/dev/full", &path).unwrap();
+        assert!(file.open().await.is_ok());
+        file.remove().await.unwrap();
+        fs::remove_dir(path.parent().unwrap()).unwrap();
     }
 }
