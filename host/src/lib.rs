@@ -43,6 +43,7 @@ pub use crate::folder::SharedSocket;
 pub use crate::host::Host;
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
+pub use crate::process::process_start_time;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 
 /// The name of the OVN chassis of the control node that runs the built-in OVN.

@@ -2,10 +2,12 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::Command;
 
@@ -20,6 +22,17 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a process has to exit after each signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// When a process started, in clock ticks since boot. This tells it from a later process with the same pid.
+/// `None` means that it has exited, and never that it could not be examined.
+pub fn process_start_time(pid: u32) -> io::Result<Option<u64>> {
+    match fs::read(format!("/proc/{pid}/stat")) {
+        Ok(stat) => Ok(Process::parse(&String::from_utf8_lossy(&stat)).map(|process| process.start_time)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 /// One process. Unlike a bare pid, this never refers to a later process with the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
@@ -31,7 +44,7 @@ pub(crate) struct Process {
 impl Process {
     /// The live process with this pid.
     pub fn find(pid: i32) -> Option<Process> {
-        Process::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+        Some(Process { pid, start_time: process_start_time(pid.cast_unsigned()).ok()?? })
     }
 
     /// The process that wrote this record, if it is alive.

@@ -3,11 +3,16 @@
 //! The file is a [`Header`] and a ring of NBD requests. It is never synced, and belongs on a memory file system: its guest
 //! does not outlive the machine, and it holds the plain text of encrypted volumes. A record counts once the header
 //! includes it, and a process cannot be killed in the middle of that small write.
+//!
+//! The I/O runs on the relay's own task. It only copies memory, and cancelling the task must end it before the next
+//! connection opens the file, which a blocking thread would not.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+
+use kodiak_host::process_start_time;
 
 use super::wire::Request;
 
@@ -29,21 +34,7 @@ impl Process {
 
     /// `None` if the process has exited. Any other failure must not pass for that.
     fn find(pid: u64) -> io::Result<Option<Process>> {
-        let is_gone = |error: &io::Error| {
-            error.kind() == ErrorKind::NotFound
-                || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::SRCH)
-        };
-        let stat = match fs::read(format!("/proc/{pid}/stat")) {
-            Err(error) if is_gone(&error) => return Ok(None),
-            stat => String::from_utf8_lossy(&stat?).into_owned(),
-        };
-        // The program's name is in parentheses, and may contain any character.
-        let mut fields = stat.rsplit_once(") ").unwrap_or_default().1.split(' ');
-        if matches!(fields.next(), Some("Z" | "X")) {
-            return Ok(None);
-        }
-        let start_time = fields.nth(18).unwrap_or_default().parse().map_err(io::Error::other)?;
-        Ok(Some(Process { pid, start_time }))
+        Ok(process_start_time(pid as u32)?.map(|start_time| Process { pid, start_time }))
     }
 }
 
