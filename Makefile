@@ -13,9 +13,10 @@ TEST_PACKAGES := $(BUILD_PACKAGES) procps postgresql slapd python3-venv python3-
 TEST_PACKAGES += libarchive-tools
 # The tests of the network back ends.
 NETWORK_PACKAGES := busybox-static dnsmasq-base netconfd openssh-client openssh-server python3-os-ken
-# What servers need at run time. ovmf is only for images that boot with UEFI.
+# What servers need at run time. ovmf and swtpm are only for images that ask for UEFI or a TPM.
 SERVER_PACKAGES := iproute2 nftables ethtool slirp4netns openvswitch-switch ovn-central ovn-host libvirt-daemon \
 	libvirt-daemon-driver-qemu qemu-system-x86 ovmf qemu-utils genisoimage e2fsprogs curl ca-certificates
+SERVER_PACKAGES += swtpm swtpm-tools
 CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client libvirt-clients
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
@@ -126,7 +127,7 @@ cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@tests/cloud/run tests/cloud/test_demo.py
 
 hypervisor: dev ## Test the host's daemons and every hypervisor command with real guests
-	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system
+	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system mtools
 	@$(ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test network_api -- --ignored linuxbridge::
 	@scripts/isolated "$$(scripts/test-binary kodiak_host)" --ignored
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Acting, Quota, unwrap};
-use crate::model::devices::{HostRoute, parse_prefix};
+use crate::model::devices::{HostRoute, NewPort, parse_prefix};
 use crate::model::guest::{NetworkId, PortId};
+use crate::model::server::Server;
 
 /// The values of one filter in one request, which keeps its URL short.
 const VALUES_PER_REQUEST: usize = 100;
@@ -48,22 +49,11 @@ pub struct Subnet {
     pub enable_dhcp: bool,
     pub dns_nameservers: Vec<String>,
     pub host_routes: Vec<HostRoute>,
-    pub allocation_pools: Vec<AllocationPool>,
     pub ipv6_address_mode: Option<String>,
     pub ipv6_ra_mode: Option<String>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-pub struct AllocationPool {
-    pub start: IpAddr,
-    pub end: IpAddr,
-}
-
 impl Subnet {
-    pub fn is_ipv4(&self) -> bool {
-        !self.cidr.contains(':')
-    }
-
     /// Whether addresses follow from MAC addresses.
     pub fn uses_slaac(&self) -> bool {
         self.ipv6_address_mode
@@ -155,6 +145,18 @@ resources! {
     SecurityGroupRule: "security_group_rule",
 }
 
+/// What a user's request decides of a new port.
+pub fn port_fields(new: &NewPort) -> Value {
+    let mut fields = json!({ "network_id": new.network });
+    if let Some(address) = new.address {
+        fields["fixed_ips"] = json!([{ "ip_address": address }]);
+    }
+    if !new.security_groups.is_empty() {
+        fields["security_groups"] = json!(new.security_groups);
+    }
+    fields
+}
+
 /// A query parameter and its value.
 pub type Condition<'a> = (&'static str, &'a str);
 
@@ -236,6 +238,23 @@ impl Networks {
             port = now.ok_or_else(|| Error::not_found("port", &*port.id))?;
         }
         Err(Error::Unavailable(format!("Port {} keeps changing. Try again.", port.id)))
+    }
+
+    /// For how many copies of the server, from `least` to `most`, these ports could be created now.
+    pub async fn check_ports(
+        &self,
+        server: &Server,
+        ports: &[&NewPort],
+        (least, most): (i64, i64),
+    ) -> Result<i64> {
+        let acting =
+            if ports.iter().any(|port| port.privileged) { Acting::Service } else { Acting::OwnerOf(server) };
+        let ports: Vec<Value> = ports.iter().map(|port| port_fields(port)).collect();
+        let body =
+            json!({ "project_id": server.project_id, "ports": ports, "min_count": least, "max_count": most });
+        let request = acting.sign(self.0.request(Method::POST, "/v2.0/port-checks")).json(body);
+        // A network service of an earlier release lacks the route.
+        Ok(found(unwrap(request, "count").await)?.unwrap_or(most))
     }
 
     pub async fn port_quota(&self, project: &str) -> Result<Quota> {

@@ -185,7 +185,7 @@ impl Conductor {
         for mapping in &server.details.volumes {
             let Some(volume) = &mapping.volume else { continue };
             let snapshot = self.clients.volumes()?.create_snapshot(server, volume, image).await?;
-            mappings.push(json!({
+            let mut entry = json!({
                 "source_type": "snapshot",
                 "destination_type": "volume",
                 "snapshot_id": snapshot.id,
@@ -194,7 +194,12 @@ impl Conductor {
                 "boot_index": (mapping.device == ROOT_DEVICE).then_some(0),
                 "delete_on_termination": mapping.delete_on_termination,
                 "tag": mapping.tag,
-            }));
+            });
+            if let Some(disc) = mapping.disc {
+                (entry["device_type"], entry["disk_bus"]) = (json!("cdrom"), json!(disc.bus));
+                entry["boot_index"] = json!(disc.boot_index);
+            }
+            mappings.push(entry);
             taken.push(snapshot);
         }
         for snapshot in &taken {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Conductor;
 use crate::clients::Acting;
-use crate::clients::networks::{FixedIp, Network, Port, Subnet};
+use crate::clients::networks::{FixedIp, Network, Port, Subnet, port_fields};
 use crate::model::DeviceId;
 use crate::model::devices::{Address, BoundPort, NewPort, NicMapping, PortSource};
 use crate::model::guest::{Nic, PortId};
@@ -67,16 +67,12 @@ impl Conductor {
     }
 
     async fn create_port(&self, server: &Server, id: &DeviceId, new: &NewPort) -> Result<Port> {
-        let mut fields = binding(server);
-        fields["network_id"] = json!(new.network);
+        let mut fields = port_fields(new);
+        for (name, value) in binding(server).as_object().into_iter().flatten() {
+            fields[name] = value.clone();
+        }
         fields["project_id"] = json!(server.project_id);
         fields["description"] = mark(id).into();
-        if let Some(address) = new.address {
-            fields["fixed_ips"] = json!([{ "ip_address": address }]);
-        }
-        if !new.security_groups.is_empty() {
-            fields["security_groups"] = json!(new.security_groups);
-        }
         let acting = if new.privileged { Acting::Service } else { Acting::OwnerOf(server) };
         self.clients.networks()?.create(acting, fields, Some(id)).await
     }

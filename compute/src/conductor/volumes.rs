@@ -10,6 +10,7 @@ use crate::clients::Acting;
 use crate::clients::volumes::{Snapshot, Volume};
 use crate::model::devices::VolumeMapping;
 use crate::model::guest::{ImageId, VolumeId};
+use crate::model::hardware::Features;
 use crate::model::host::{Role, Service};
 use crate::model::plan::Change;
 use crate::model::requirements::{check_image, check_memory};
@@ -91,7 +92,8 @@ impl Conductor {
         let mut changes = vec![Change::VolumeCreated(id.clone(), volume.id.clone())];
         if mapping.has_snapshot_properties {
             let properties = self.usable_volume(server, &volume.id).await?.volume_image_metadata;
-            check_image(&properties, &server.details.flavor)?;
+            check_image(&properties)?;
+            Features::check(server.details.hardware_version, &properties, &server.details.flavor)?;
             check_memory(&properties, &server.details.flavor)?;
             // A volume without properties has those of the request's imageRef.
             if !properties.is_empty() || server.image_id.is_none() {

@@ -12,6 +12,7 @@ use super::error::{from_host, remove};
 use super::layout::Layout;
 use super::libvirt::Connection;
 use super::power::{self, Action, DomainState};
+use super::quiesce::LONGEST_FREEZE;
 use super::records::LastPower;
 use super::{Driver, Inner, blocking, config_drive, console, image_server, migration, xen};
 use crate::model::guest::{Command, Guest, PowerState};
@@ -28,6 +29,9 @@ pub struct Operation<'a> {
 impl Operation<'_> {
     pub async fn execute(&self, command: &Command) -> Result<PowerState> {
         self.check_transit(command).await?;
+        if !matches!(command, Command::Thaw | Command::Destroy) {
+            self.hypervisor.thaw(&self.guest.id).await?;
+        }
         match command {
             Command::Prepare => {
                 // Invalid input must not stop a guest that runs.
@@ -57,6 +61,9 @@ impl Operation<'_> {
             Command::DropKeptDisks => self.on_files(disks::drop_kept).await?,
             Command::CheckDisks { fetched } => self.check_disks(*fetched).await?,
             Command::Snapshot { image } => self.snapshot(image).await?,
+            Command::Freeze => self.freeze(LONGEST_FREEZE).await?,
+            Command::Thaw => self.end_freeze().await?,
+            Command::GrowVolume { volume, size } => self.grow_volume(volume, *size).await?,
             Command::Destroy => self.destroy().await?,
             Command::FetchDisks { from } => self.fetch_disks(from).await?,
             Command::PrepareIncoming => self.prepare_incoming().await?,
@@ -118,6 +125,7 @@ impl Operation<'_> {
             vnc_socket: socket(&console::socket_name(&self.guest.id))?,
             has_config_drive: files.config_drive().exists(),
             cpu_model: hypervisor.cpu_model.clone(),
+            direct_io: hypervisor.direct_io,
             layout,
             files,
         };

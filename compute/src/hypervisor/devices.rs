@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use kodiak_service::{Error, Result};
 use serde::Deserialize;
 
@@ -11,11 +12,14 @@ use super::commands::Operation;
 use super::domain::{NIC_ALIAS, VOLUME_ALIAS};
 use super::error::{fault, from_host};
 use super::power::{DomainState, POLL};
-use crate::model::guest::Capability;
+use crate::model::guest::{Capability, VolumeId};
 
 /// How long a guest has to release a device. It may still be booting.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
 const DETACH_RETRY: Duration = Duration::from_secs(6);
+/// How long QEMU has to reconnect to a volume that has grown.
+const GROW_TIMEOUT: Duration = Duration::from_secs(60);
+const GROW_RETRY: Duration = Duration::from_millis(250);
 
 /// The devices in a domain's XML.
 #[derive(Debug, Default, Deserialize)]
@@ -24,9 +28,16 @@ pub struct Devices {
     pub disks: Vec<Disk>,
     #[serde(default, rename = "interface")]
     pub interfaces: Vec<Interface>,
+    #[serde(default, rename = "channel")]
+    channels: Vec<Channel>,
 }
 
 impl Devices {
+    /// Whether a program in the guest has the agent's port open.
+    pub fn has_running_agent(&self) -> bool {
+        self.channels.iter().any(|channel| channel.target.state.as_deref() == Some("connected"))
+    }
+
     pub fn mac_addresses(&self) -> BTreeSet<String> {
         self.interfaces.iter().map(|nic| nic.mac.address.to_lowercase()).collect()
     }
@@ -39,7 +50,26 @@ impl Devices {
 #[derive(Debug, Deserialize)]
 pub struct Disk {
     pub target: Target,
+    source: Option<Source>,
     alias: Option<Alias>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Source {
+    /// The number in the names of a running disk's block nodes.
+    #[serde(rename = "@index")]
+    index: Option<u32>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Channel {
+    target: ChannelTarget,
+}
+
+#[derive(Debug, Deserialize)]
+struct ChannelTarget {
+    #[serde(rename = "@state")]
+    state: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -122,6 +152,34 @@ impl Operation<'_> {
         self.plug_nics().await?;
         for (_, device) in wanted.into_iter().filter(|(alias, _)| !attached.contains(alias)) {
             self.libvirt.attach(&self.guest.id, device.to_string()).await?;
+        }
+        Ok(())
+    }
+
+    /// QEMU cannot resize an NBD export, but it accepts a size up to the one that the export had at the last connect.
+    /// The volume service has restarted the export. QEMU reconnects only for a request, so each attempt reads a sector.
+    pub async fn grow_volume(&self, volume: &VolumeId, size: u64) -> Result<()> {
+        let (id, alias, started) = (&self.guest.id, format!("{VOLUME_ALIAS}{volume}"), Instant::now());
+        while self.hypervisor.is_real() && self.state().await?.is_on() {
+            let mut disks = parse(&self.libvirt.xml(id).await?)?.disks.into_iter();
+            let Some(disk) = disks.find(|disk| disk.alias.as_ref().is_some_and(|it| it.name == alias)) else {
+                break;
+            };
+            match self.libvirt.grow_disk(id, disk.target.dev, size).await {
+                Ok(()) => break,
+                Err(error) if started.elapsed() > GROW_TIMEOUT => {
+                    return Err(fault(format!(
+                        "Failed to show the guest the new size of volume {volume}: {error}. Hard-reboot the server."
+                    )));
+                }
+                Err(error) => {
+                    tracing::debug!(server = %id, %volume, %error, "QEMU has the volume's old size")
+                }
+            }
+            if let Some(index) = disk.source.and_then(|source| source.index) {
+                self.libvirt.read_first_sector(id, index).await?;
+            }
+            self.unless_abandoned(tokio::time::sleep(GROW_RETRY).map(Ok)).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use kodiak_service::nbd::Exports;
 use kodiak_service::{Error, Result};
+use rustix::fs::{Mode, OFlags};
 
 use super::error::{fault, from_io, remove, run};
 use super::records::create_folder;
@@ -100,7 +101,7 @@ pub fn image_format(image: &BaseImage) -> Result<&str> {
 
 /// Refuses a qcow2 image that would make QEMU open another file.
 pub async fn check_image(images: &dyn Exports, image: &BaseImage) -> Result<()> {
-    if image_format(image)? != "qcow2" {
+    if image.is_iso() || image_format(image)? != "qcow2" {
         return Ok(());
     }
     let device = images.open(&image.id).await?;
@@ -168,6 +169,10 @@ pub fn prepare_empty(files: &Files, guest: &Guest) -> Result<()> {
 
 /// Creates the disks that are missing, grows those that are too small, and removes those of other generations.
 pub fn prepare(files: &Files, guest: &Guest) -> Result<()> {
+    // A new root disk gets new UEFI variables. The old ones may lack the keys for Secure Boot.
+    if guest.root.is_some() && !exists(&files.root(guest))? {
+        remove(&files.nvram())?;
+    }
     prepare_overlays(files, guest)?;
     prepare_others(files, guest)
 }
@@ -278,6 +283,15 @@ pub fn create(files: &Files, path: &Path, build: impl FnOnce(&Path) -> Result<()
 fn rename(from: &Path, to: &Path) -> Result<()> {
     let sync_parent = |()| to.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all());
     fs::rename(from, to).and_then(sync_parent).map_err(from_io("create", to))
+}
+
+/// Whether files in `folder` can bypass the page cache.
+pub fn allows_direct_io(folder: &Path) -> bool {
+    let (probe, flags) = (folder.join("direct-io"), OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC);
+    let is_allowed = rustix::fs::open(&probe, flags | OFlags::DIRECT, Mode::WUSR).is_ok();
+    // A failed open can create the file too. One that stays does no harm.
+    let _ = fs::remove_file(probe);
+    is_allowed
 }
 
 /// Unlike `Path::exists`, this does not take a read error for a missing disk.

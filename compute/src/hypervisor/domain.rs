@@ -6,16 +6,24 @@ use kodiak_service::{Error, Result};
 
 use super::Driver;
 use super::disks::{self, Files};
+use super::drives::{Drives, Medium};
 use super::hardware::Hardware;
 use super::layout::Layout;
 use super::xml::{Element, element};
 use crate::model::guest::{BaseImage, Guest, Nic, VolumeDisk};
+use crate::model::hardware::{Bus, Features};
 
 /// Aliases name the devices that can be hot-plugged. libvirt requires the `ua-`.
 pub const VOLUME_ALIAS: &str = "ua-volume-";
 pub const NIC_ALIAS: &str = "ua-port-";
 /// Each hot-plugged device on a q35 machine needs a port that exists at boot.
 const PCIE_PORTS: usize = 24;
+/// With QEMU's basic CPU, these make an x86-64-v2 and then an x86-64-v3, which RHEL 10 requires.
+const X86_64_V2: &[&str] = &["ssse3", "sse4.1", "sse4.2", "popcnt"];
+const X86_64_V3: &[&str] = &["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"];
+/// The Hyper-V enlightenments that need no particular CPU and allow live migration.
+const HYPERV: [&str; 8] = ["relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "tlbflush", "ipi"];
+const BALLOON_STATISTICS_SECONDS: u32 = 10;
 const IO_LIMITS: [&str; 13] = [
     "total_bytes_sec",
     "read_bytes_sec",
@@ -40,6 +48,8 @@ pub struct Placement {
     pub vnc_socket: PathBuf,
     pub has_config_drive: bool,
     pub cpu_model: Option<String>,
+    /// Whether local disks can bypass the host's page cache.
+    pub direct_io: bool,
     /// What an incoming guest must keep from its last host.
     pub layout: Option<Layout>,
 }
@@ -47,12 +57,23 @@ pub struct Placement {
 pub struct Definition<'a> {
     guest: &'a Guest,
     hardware: Hardware<'a>,
+    features: Features,
+    drives: Drives<'a>,
     placement: Placement,
 }
 
 impl<'a> Definition<'a> {
     pub fn new(guest: &'a Guest, placement: Placement) -> Result<Definition<'a>> {
-        Ok(Definition { guest, hardware: Hardware::new(&guest.hardware)?, placement })
+        let hardware = Hardware::new(&guest.hardware)?;
+        // A guest without a balloon was started with hardware version 0, perhaps by a host that had no other.
+        let is_version_0 = placement.layout.as_ref().is_some_and(|layout| layout.balloon_address().is_none());
+        let features = if is_version_0 { Features::default() } else { guest.features()? };
+        let mut disks = vec![0, disk_index(guest, "vda")?];
+        for blank in &guest.blank_disks {
+            disks.push(disk_index(guest, &blank.device)?);
+        }
+        let drives = Drives::new(guest, (&hardware, &features), placement.has_config_drive, &disks);
+        Ok(Definition { guest, hardware, features, drives, placement })
     }
 
     pub fn domain(&self) -> Result<Element> {
@@ -80,9 +101,9 @@ impl<'a> Definition<'a> {
             .child(element("vcpu").text(guest.vcpus))
             .child(element("sysinfo").with("type", "smbios").child(system))
             .child(self.os())
-            .child(element("features").children([element("acpi"), element("apic")]))
-            .children(self.cpu())
-            .child(element("clock").with("offset", "utc"))
+            .child(self.machine_features())
+            .children(self.cpu().map(|cpu| cpu.children(self.topology())))
+            .child(self.clock())
             .child(element("pm").children(["suspend-to-mem", "suspend-to-disk"].map(disabled)))
             .child(
                 element("devices")
@@ -90,6 +111,9 @@ impl<'a> Definition<'a> {
                     .children(guest.nics.iter().map(|nic| self.nic(nic)))
                     .children(self.controllers())
                     .children(self.peripherals())
+                    .child(self.balloon())
+                    .children(self.agent_channel())
+                    .children(self.tpm())
                     .children(self.watchdog()),
             ))
     }
@@ -108,13 +132,53 @@ impl<'a> Definition<'a> {
             return os;
         }
         let nvram = element("nvram").text(self.placement.files.nvram().display());
+        let is_secure = self.features.secure_boot;
+        let loader = if is_secure { element("loader").with("secure", "yes") } else { element("loader") };
         if let Some(layout) = layout {
             // libvirt selects firmware only for a guest that boots.
-            return os.children(layout.firmware(nvram));
+            return os.children(layout.firmware(loader, nvram));
         }
-        os.with("firmware", "efi")
-            .child(nvram)
-            .child(element("firmware").child(disabled("feature").with("name", "secure-boot")))
+        let enabled = |name| element("feature").with("enabled", "yes").with("name", name);
+        let firmware = match is_secure {
+            true => element("firmware").children(["secure-boot", "enrolled-keys"].map(enabled)),
+            false => element("firmware").child(disabled("feature").with("name", "secure-boot")),
+        };
+        os.with("firmware", "efi").children(is_secure.then_some(loader)).child(nvram).child(firmware)
+    }
+
+    /// Only KVM implements Hyper-V's interfaces.
+    fn has_hyperv(&self) -> bool {
+        self.features.windows && self.placement.driver == Driver::Kvm
+    }
+
+    fn machine_features(&self) -> Element {
+        let on = |name| element(name).with("state", "on");
+        let hyperv = element("hyperv").children(HYPERV.map(on)).child(on("spinlocks").with("retries", 8191));
+        element("features")
+            .children([element("acpi"), element("apic")])
+            .children(self.has_hyperv().then_some(hyperv))
+            .children(self.features.secure_boot.then(|| on("smm")))
+    }
+
+    fn clock(&self) -> Element {
+        if !self.features.windows {
+            return element("clock").with("offset", "utc");
+        }
+        let timer = |name| element("timer").with("name", name);
+        element("clock")
+            .with("offset", "localtime")
+            .children([timer("pit").with("tickpolicy", "delay"), timer("rtc").with("tickpolicy", "catchup")])
+            .children(self.has_hyperv().then(|| timer("hypervclock").with("present", "yes")))
+    }
+
+    fn topology(&self) -> Option<Element> {
+        let it = self.features.topology?;
+        Some(
+            element("topology")
+                .with("sockets", it.sockets)
+                .with("cores", it.cores)
+                .with("threads", it.threads),
+        )
     }
 
     fn cpu(&self) -> Option<Element> {
@@ -129,9 +193,8 @@ impl<'a> Definition<'a> {
             }
             None => {}
         }
-        // These features make QEMU's basic CPU an x86-64-v2, which current distributions require.
-        let features = ["ssse3", "sse4.1", "sse4.2", "popcnt"]
-            .map(|name| element("feature").with("policy", "require").with("name", name));
+        let features = X86_64_V2.iter().chain(X86_64_V3.iter().filter(|_| self.features.is_current));
+        let features = features.map(|name| element("feature").with("policy", "require").with("name", name));
         let cpu = element("cpu").with("check", "none");
         match self.placement.driver {
             Driver::Qemu => {
@@ -145,7 +208,7 @@ impl<'a> Definition<'a> {
     fn disks(&self) -> Result<Vec<Element>> {
         let (guest, files, bus) = (self.guest, &self.placement.files, self.hardware.disk_bus);
         let mut disks = Vec::new();
-        if let Some(image) = &guest.rescue {
+        if let Some(image) = rescue_disk(guest) {
             disks.push(self.overlay(&files.rescue(), image)?.children(self.position(0, bus)));
         }
         if let Some(root) = &guest.root {
@@ -155,24 +218,20 @@ impl<'a> Definition<'a> {
             );
         }
         for blank in &guest.blank_disks {
-            let disk = file_disk(&files.blank(guest, blank), "raw");
+            let disk = self.local_disk(&files.blank(guest, blank), "raw");
             disks.push(disk.children(self.position(self.index(&blank.device)?, bus)));
         }
-        for volume in &guest.volumes {
+        for volume in guest.volumes.iter().filter(|volume| !guest.discs.contains_key(&volume.id)) {
             disks.push(self.volume(volume)?);
         }
-        if self.placement.has_config_drive {
-            // As a SCSI CD it takes no vdX name. Debian's cloud kernel has no SATA driver.
-            let drive = file_disk(&files.config_drive(), "raw").with("device", "cdrom").children([
-                element("target").with("dev", "sdzz").with("bus", "scsi"),
-                element("address")
-                    .with("type", "drive")
-                    .with("controller", 0)
-                    .with("target", 1)
-                    .with("unit", 0),
-                element("readonly"),
-            ]);
-            disks.push(drive);
+        for (medium, position) in self.drives.placed() {
+            let place = |disk: Element| disk.children(position.clone()).child(element("readonly"));
+            let drive = match medium {
+                Medium::ConfigDrive => place(file_disk(&files.config_drive(), disk_driver("raw"))),
+                Medium::Image(image) => place(nbd_disk(&self.placement.image_socket, &image.id)),
+                Medium::Volume(volume) => volume_disk(volume, position, true)?,
+            };
+            disks.push(drive.with("device", "cdrom"));
         }
         Ok(disks)
     }
@@ -185,7 +244,7 @@ impl<'a> Definition<'a> {
     /// libvirt's names for the disks that the guest writes to and that are files of this host.
     pub fn local_targets(&self) -> Result<Vec<String>> {
         let guest = self.guest;
-        let mut indexes = Vec::from_iter(guest.rescue.as_ref().map(|_| 0));
+        let mut indexes = Vec::from_iter(rescue_disk(guest).map(|_| 0));
         let blanks = guest.blank_disks.iter().map(|blank| blank.device.as_str());
         for device in guest.root.iter().map(|_| "vda").chain(blanks) {
             indexes.push(self.index(device)?);
@@ -193,9 +252,8 @@ impl<'a> Definition<'a> {
         Ok(indexes.into_iter().map(|index| target(index, self.hardware.disk_bus)).collect())
     }
 
-    /// A rescue disk moves the others up by one.
     fn index(&self, device: &str) -> Result<u32> {
-        Ok(device_index(device)? + u32::from(self.guest.rescue.is_some()))
+        disk_index(self.guest, device)
     }
 
     /// The PCI address that a device had on the guest's last host.
@@ -204,19 +262,27 @@ impl<'a> Definition<'a> {
     }
 
     fn position(&self, index: u32, bus: &str) -> impl Iterator<Item = Element> {
-        position(index, bus)
+        position(index, bus, self.drives.first_disk_order())
             .into_iter()
             .chain(self.address(|layout| layout.disk_address(&target(index, bus))))
     }
 
+    fn local_disk(&self, path: &Path, format: &str) -> Element {
+        let (driver, is_direct) = (disk_driver(format), self.placement.direct_io && self.features.is_current);
+        file_disk(path, if is_direct { driver.with("cache", "none") } else { driver })
+    }
+
     fn overlay(&self, path: &Path, image: &BaseImage) -> Result<Element> {
+        if image.is_iso() {
+            return Ok(self.local_disk(path, "qcow2").child(element("backingStore")));
+        }
         // The empty backingStore ends the chain, whatever the image's header says.
         let backing = element("backingStore").with("type", "network").children([
             element("format").with("type", disks::image_format(image)?),
             nbd_source(&self.placement.image_socket, &image.id),
             element("backingStore"),
         ]);
-        Ok(file_disk(path, "qcow2").child(backing))
+        Ok(self.local_disk(path, "qcow2").child(backing))
     }
 
     pub fn volume(&self, volume: &VolumeDisk) -> Result<Element> {
@@ -225,24 +291,7 @@ impl<'a> Definition<'a> {
             "sata" | "ide" if volume.device != "vda" => "virtio",
             bus => bus,
         };
-        let mut limits = Vec::new();
-        for (name, value) in &volume.limits {
-            let limit = IO_LIMITS.into_iter().find(|known| known == name).zip(value.parse::<u64>().ok());
-            let invalid =
-                || Error::invalid(format!("The QoS spec {name}={value:?} is not a valid I/O limit."));
-            let (name, value) = limit.ok_or_else(invalid)?;
-            limits.push(element(name).text(value));
-        }
-        Ok(element("disk")
-            .with("type", "network")
-            .child(disk_driver("raw"))
-            .child(nbd_source(&volume.socket, &volume.export))
-            .children(self.position(self.index(&volume.device)?, bus))
-            .child(element("serial").text(&volume.id))
-            .child(element("alias").with("name", format!("{VOLUME_ALIAS}{}", volume.id)))
-            .children(volume.read_only.then(|| element("readonly")))
-            .children(volume.shareable.then(|| element("shareable")))
-            .children((!limits.is_empty()).then(|| element("iotune").children(limits))))
+        volume_disk(volume, self.position(self.index(&volume.device)?, bus).collect(), volume.read_only)
     }
 
     pub fn nic(&self, nic: &Nic) -> Element {
@@ -267,17 +316,19 @@ impl<'a> Definition<'a> {
         }
         let controller = |kind, model| element("controller").with("type", kind).with("model", model);
         let mut controllers = vec![controller("usb", "none")];
-        if self.placement.has_config_drive || self.hardware.disk_bus == "scsi" {
+        if self.hardware.disk_bus == "scsi" || self.drives.0.iter().any(|drive| drive.bus == Bus::Scsi) {
             controllers.push(controller("scsi", "virtio-scsi").with("index", 0));
         }
         if self.hardware.is_q35() {
             controllers.push(controller("pci", "pcie-root"));
-            controllers.extend(vec![controller("pci", "pcie-root-port"); PCIE_PORTS]);
+            // The balloon and the agent's controller take one each.
+            let ports = if self.features.is_current { PCIE_PORTS + 2 } else { PCIE_PORTS };
+            controllers.extend(vec![controller("pci", "pcie-root-port"); ports]);
         }
         controllers
     }
 
-    fn peripherals(&self) -> [Element; 6] {
+    fn peripherals(&self) -> [Element; 5] {
         let log =
             element("log").with("file", self.placement.files.console_log().display()).with("append", "on");
         let listen =
@@ -294,8 +345,29 @@ impl<'a> Definition<'a> {
                 .with("bus", "virtio")
                 .children(self.address(Layout::tablet_address)),
             element("rng").with("model", "virtio").child(entropy).children(self.address(Layout::rng_address)),
-            element("memballoon").with("model", "none"),
         ]
+    }
+
+    fn balloon(&self) -> Element {
+        if !self.features.is_current {
+            return element("memballoon").with("model", "none");
+        }
+        let statistics = element("stats").with("period", BALLOON_STATISTICS_SECONDS);
+        let balloon = element("memballoon").with("model", "virtio").child(statistics);
+        balloon.children(self.address(Layout::balloon_address))
+    }
+
+    /// libvirt chooses the socket, in its folder for the domain.
+    fn agent_channel(&self) -> Option<Element> {
+        let target = element("target").with("type", "virtio").with("name", "org.qemu.guest_agent.0");
+        self.features.agent.then(|| element("channel").with("type", "unix").child(target))
+    }
+
+    /// libvirt runs swtpm, and keeps its state until the domain is undefined.
+    fn tpm(&self) -> Option<Element> {
+        let tpm = self.features.tpm?;
+        let backend = element("backend").with("type", "emulator").with("version", tpm.version);
+        Some(element("tpm").with("model", tpm.model).child(backend))
     }
 
     fn watchdog(&self) -> Option<Element> {
@@ -313,6 +385,16 @@ pub fn device_index(device: &str) -> Result<u32> {
     Ok(letters.bytes().fold(0, |number, letter| number * 26 + u32::from(letter - b'a') + 1) - 1)
 }
 
+/// An ISO image rescues a guest from a CD instead.
+fn rescue_disk(guest: &Guest) -> Option<&BaseImage> {
+    guest.rescue.as_ref().filter(|image| !image.is_iso())
+}
+
+/// A rescue disk moves the others up by one.
+fn disk_index(guest: &Guest, device: &str) -> Result<u32> {
+    Ok(device_index(device)? + u32::from(rescue_disk(guest).is_some()))
+}
+
 fn disabled(name: &'static str) -> Element {
     element(name).with("enabled", "no")
 }
@@ -323,11 +405,29 @@ fn disk_driver(format: &str) -> Element {
     driver.with("error_policy", "stop").with("rerror_policy", "stop")
 }
 
-fn file_disk(path: &Path, format: &str) -> Element {
-    element("disk")
-        .with("type", "file")
-        .child(disk_driver(format))
-        .child(element("source").with("file", path.display()))
+fn file_disk(path: &Path, driver: Element) -> Element {
+    element("disk").with("type", "file").child(driver).child(element("source").with("file", path.display()))
+}
+
+fn nbd_disk(socket: &Path, export: &str) -> Element {
+    element("disk").with("type", "network").child(disk_driver("raw")).child(nbd_source(socket, export))
+}
+
+fn volume_disk(volume: &VolumeDisk, position: Vec<Element>, read_only: bool) -> Result<Element> {
+    let mut limits = Vec::new();
+    for (name, value) in &volume.limits {
+        let limit = IO_LIMITS.into_iter().find(|known| known == name).zip(value.parse::<u64>().ok());
+        let invalid = || Error::invalid(format!("The QoS spec {name}={value:?} is not a valid I/O limit."));
+        let (name, value) = limit.ok_or_else(invalid)?;
+        limits.push(element(name).text(value));
+    }
+    Ok(nbd_disk(&volume.socket, &volume.export)
+        .children(position)
+        .child(element("serial").text(&volume.id))
+        .child(element("alias").with("name", format!("{VOLUME_ALIAS}{}", volume.id)))
+        .children(read_only.then(|| element("readonly")))
+        .children(volume.shareable.then(|| element("shareable")))
+        .children((!limits.is_empty()).then(|| element("iotune").children(limits))))
 }
 
 fn nbd_source(socket: &Path, export: &str) -> Element {
@@ -346,14 +446,14 @@ fn target(index: u32, bus: &str) -> String {
     prefix.chars().chain((index / 26).checked_sub(1).into_iter().chain([index]).map(letter)).collect()
 }
 
-/// Places a disk on its bus. The guest boots from the first disk.
-fn position(index: u32, bus: &str) -> Vec<Element> {
+/// Places a disk on its bus. Only the first disk can boot.
+fn position(index: u32, bus: &str, boot_order: usize) -> Vec<Element> {
     let mut elements = vec![element("target").with("dev", target(index, bus)).with("bus", bus)];
     if bus == "scsi" {
         elements.push(element("address").with("type", "drive").with("controller", 0).with("unit", index));
     }
     if index == 0 {
-        elements.push(element("boot").with("order", 1));
+        elements.push(element("boot").with("order", boot_order));
     }
     elements
 }

@@ -33,11 +33,6 @@ impl<'a> Hardware<'a> {
         choose("hw_architecture", &["x86_64", "i686"])?;
         choose("hw_scsi_model", &["virtio-scsi"])?;
         choose("hw_mem_encryption", &["false", "False"])?;
-        if let Some(version) = properties.get("hw_tpm_version") {
-            return Err(Error::invalid(format!(
-                "The image asks for TPM {version:?}, which is not supported."
-            )));
-        }
         let machine = properties.get("hw_machine_type").map_or("pc", String::as_str);
         let version = machine.strip_prefix("pc-i440fx-").or(machine.strip_prefix("pc-q35-"));
         let is_versioned =

@@ -14,7 +14,7 @@ use super::error::fault;
 use super::xml::{Element, element};
 
 const FIRMWARE_FOLDER: &str = "/usr/share";
-const CONTROLLER_TYPES: [&str; 5] = ["usb", "scsi", "sata", "ide", "pci"];
+const CONTROLLER_TYPES: [&str; 6] = ["usb", "scsi", "sata", "ide", "pci", "virtio-serial"];
 
 #[derive(Debug, Deserialize)]
 pub struct Layout {
@@ -79,6 +79,7 @@ struct Devices {
     video: Vec<Device>,
     rng: Vec<Device>,
     watchdog: Vec<Device>,
+    memballoon: Vec<Device>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -202,11 +203,11 @@ impl Layout {
         self.cpu.as_ref().is_some_and(|cpu| cpu.mode.as_deref() == Some("host-passthrough"))
     }
 
-    /// The loader, and `nvram` with the template for its file.
-    pub fn firmware(&self, nvram: Element) -> Vec<Element> {
-        let Some(loader) = &self.os.loader else { return Vec::new() };
+    /// `loader` with its file, and `nvram` with the template for its file.
+    pub fn firmware(&self, loader: Element, nvram: Element) -> Vec<Element> {
+        let Some(file) = &self.os.loader else { return Vec::new() };
         let template = self.os.nvram.as_ref().and_then(|nvram| nvram.template.as_ref());
-        let loader = element("loader").with("readonly", "yes").with("type", "pflash").text(&loader.text);
+        let loader = loader.with("readonly", "yes").with("type", "pflash").text(&file.text);
         vec![loader, nvram.with_optional("template", template)]
     }
 
@@ -268,6 +269,10 @@ impl Layout {
 
     pub fn watchdog_address(&self) -> Option<Element> {
         first_pci(&self.devices.watchdog)
+    }
+
+    pub fn balloon_address(&self) -> Option<Element> {
+        first_pci(&self.devices.memballoon)
     }
 
     pub fn rng_address(&self) -> Option<Element> {

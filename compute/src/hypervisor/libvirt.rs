@@ -17,6 +17,7 @@ use super::devices::Devices;
 use super::error::fault;
 use super::migration::MigrationCall;
 use super::power::{Action, DomainState};
+use super::quiesce::AgentCall;
 use super::records::is_server_id;
 use super::xen::Machine;
 use crate::model::guest::{Diagnostics, DiskCounters, NicCounters, ServerId};
@@ -193,10 +194,15 @@ impl Connection {
     }
 
     pub async fn act(&self, id: &ServerId, action: Action) -> Result<()> {
+        let handle = self.0.clone();
         self.on_domain(id, move |domain| match action {
             Action::Start => domain.create().map(drop),
             Action::Pause => domain.suspend().map(drop),
             Action::Resume => domain.resume().map(drop),
+            // By default libvirt would ask the guest agent, and wait for it.
+            Action::PressPowerButton if handle.0.get_type()? == "QEMU" => {
+                domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN).map(drop)
+            }
             Action::PressPowerButton => domain.shutdown().map(drop),
             Action::PowerOff => domain.destroy(),
             Action::Save => domain.managed_save(0).map(drop),
@@ -253,15 +259,51 @@ impl Connection {
         .await
     }
 
+    #[expect(unsafe_code, reason = "the virt crate lacks these calls")]
+    pub async fn call_agent(&self, id: &ServerId, call: AgentCall) -> Result<()> {
+        let function = if call == AgentCall::Freeze { sys::virDomainFSFreeze } else { sys::virDomainFSThaw };
+        self.on_domain(id, move |domain| {
+            // SAFETY: the domain outlives the call.
+            checked(unsafe {
+                sys::virDomainAgentSetResponseTimeout(domain.as_ptr(), call.timeout_seconds(), 0)
+            })?;
+            // SAFETY: the domain outlives the call, and a null list of mount points means all of them.
+            checked(unsafe { function(domain.as_ptr(), ptr::null_mut(), 0, 0) })
+        })
+        .await
+    }
+
+    /// Tells the guest that a disk has `size` bytes. It never shrinks the disk.
+    pub async fn grow_disk(&self, id: &ServerId, target: String, size: u64) -> Result<()> {
+        self.on_domain(id, move |domain| {
+            let size = size.max(domain.get_block_info(&target, 0)?.capacity);
+            domain.block_resize(&target, size, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES).map(drop)
+        })
+        .await
+    }
+
+    /// Has QEMU read from the disk source with this index. A failed read is no error.
+    pub async fn read_first_sector(&self, id: &ServerId, index: u32) -> Result<()> {
+        let command = format!("qemu-io libvirt-{index}-storage \"read -q 0 512\"");
+        self.on_domain(id, move |domain| {
+            domain.qemu_monitor_command(&command, sys::VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP).map(drop)
+        })
+        .await
+    }
+
     pub async fn diagnostics(&self, id: &ServerId, devices: Devices) -> Result<Diagnostics> {
         // libvirt reports -1 for a counter that it lacks.
         let count = |value: i64| u64::try_from(value).unwrap_or(0);
         self.on_domain(id, move |domain| {
             let memory = domain.memory_stats(0)?;
-            let resident = memory.iter().find(|stat| stat.tag == sys::VIR_DOMAIN_MEMORY_STAT_RSS);
+            let kib = |tag| memory.iter().find(|stat| stat.tag == tag).map(|stat| stat.val);
+            // The balloon's numbers come from the guest.
+            let free = kib(sys::VIR_DOMAIN_MEMORY_STAT_USABLE).or(kib(sys::VIR_DOMAIN_MEMORY_STAT_UNUSED));
+            let total = kib(sys::VIR_DOMAIN_MEMORY_STAT_ACTUAL_BALLOON);
+            let used = total.zip(free).map(|(total, free)| total.saturating_sub(free));
             let mut diagnostics = Diagnostics {
                 cpu_time: cpu_times(domain)?,
-                memory_used_mib: resident.map(|stat| stat.val >> 10),
+                memory_used_mib: used.or(kib(sys::VIR_DOMAIN_MEMORY_STAT_RSS)).map(|kib| kib >> 10),
                 ..Diagnostics::default()
             };
             for disk in &devices.disks {

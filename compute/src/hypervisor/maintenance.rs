@@ -42,6 +42,7 @@ impl Hypervisor {
             never = inner.volumes.run() => match never {},
             never = inner.epochs.keep_pruning(&inner.records) => match never {},
             never = inner.keep_resuming() => match never {},
+            never = inner.keep_thawing() => match never {},
             never = inner.keep_repairing() => match never {},
         }
         inner.networking.close_listeners().await;
@@ -81,6 +82,7 @@ impl Inner {
         if libvirt.state(id).await? == DomainState::Paused {
             libvirt.act(id, Action::Resume).await?;
         }
+        self.thaw(id).await?;
         power::shut_down(libvirt, id, SHUTDOWN_TIMEOUT).await?;
         power::power_off(libvirt, id).await
     }

@@ -8,6 +8,7 @@ mod console;
 mod devices;
 mod disks;
 mod domain;
+mod drives;
 mod epochs;
 mod error;
 mod hardware;
@@ -19,6 +20,7 @@ mod maintenance;
 mod migration;
 mod networking;
 mod power;
+mod quiesce;
 mod records;
 mod snapshot;
 #[cfg(test)]
@@ -52,6 +54,7 @@ use self::records::Records;
 use crate::model::guest::{
     Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,
 };
+use crate::model::hardware::CURRENT;
 use crate::tunnel::{Dial, VolumeSockets};
 
 /// How guests are run.
@@ -138,6 +141,8 @@ pub struct Hypervisor(Arc<Inner>);
 struct Inner {
     driver: Driver,
     cpu_model: Option<String>,
+    /// Whether the file system of the guests' folders allows `O_DIRECT`.
+    direct_io: bool,
     host: Host,
     images: Arc<dyn Exports>,
     snapshots: Arc<dyn SnapshotUpload>,
@@ -179,6 +184,7 @@ impl Hypervisor {
             libvirt: Libvirt::new(uri)?,
             networking: Networking::new(host.clone(), metadata, settings.driver),
             cpu_model: settings.cpu_model,
+            direct_io: disks::allows_direct_io(records.root()),
             access: Access::default(),
             epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
             transfers: Transfers::default(),
@@ -217,7 +223,10 @@ impl Hypervisor {
                         inner.release_volumes(&guest.id, &[]).await?;
                         return inner.records.remove(&guest.id).await.map(|()| PowerState::Unknown);
                     }
-                    Command::Stop { .. } | Command::SyncDevices | Command::DropKeptDisks => {
+                    Command::Stop { .. }
+                    | Command::SyncDevices
+                    | Command::DropKeptDisks
+                    | Command::GrowVolume { .. } => {
                         return Ok(PowerState::Unknown);
                     }
                     _ => {}
@@ -260,6 +269,8 @@ impl Hypervisor {
             hypervisor_version: inner.version.load(Ordering::Relaxed),
             architecture: "x86_64".into(),
             unsupported: inner.driver.unsupported().to_vec(),
+            hardware_version: if inner.driver == Driver::Xen { 0 } else { CURRENT },
+            has_tpm: !inner.is_real() || ["swtpm", "swtpm_setup"].into_iter().all(is_installed),
             ..resources
         })
     }
@@ -343,6 +354,11 @@ pub fn check_hardware(properties: &BTreeMap<String, String>) -> Result<()> {
 /// Runs file or libvirt calls off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
+}
+
+fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
 }
 
 fn uri_path(path: &std::path::Path) -> String {

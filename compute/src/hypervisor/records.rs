@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{from_io, remove};
 use super::migration::Transit;
+use super::quiesce::Freeze;
 use super::{Hypervisor, blocking};
 use crate::model::guest::{Nic, ServerId};
 
@@ -30,6 +31,8 @@ pub struct Record {
     /// The last live migration that failed or was aborted here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_migration: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<Freeze>,
 }
 
 /// The last known power state. libvirt forgets why a domain is off when it restarts.

@@ -18,7 +18,7 @@ use super::error::{fault, from_host, from_io, remove};
 use super::libvirt::Connection;
 use super::xml::element;
 use super::{Inner, image_server};
-use crate::model::guest::{ImageId, RootDisk, ServerId};
+use crate::model::guest::{BaseImage, ImageId, RootDisk, ServerId};
 
 const EXPORT: &str = "root";
 const READ_BYTES: u64 = 1 << 20;
@@ -45,6 +45,7 @@ impl Operation<'_> {
         let (hypervisor, guest) = (self.hypervisor, self.guest);
         let root = guest.root.as_ref().ok_or_else(|| Error::invalid("The server has no local root disk."))?;
         if !hypervisor.is_real() {
+            self.freeze(Duration::ZERO).await?;
             // A test guest has no disk. Its id stands for the content.
             let content = Bytes::from(guest.id.to_string());
             return hypervisor.snapshots.upload(image, stream::iter([Ok(content)]).boxed()).await;
@@ -54,7 +55,9 @@ impl Operation<'_> {
         remove(&socket.outside)?;
         // Dropping the process ends it.
         let _server = if self.state().await?.is_on() {
-            self.export_running(&socket.inside).await?;
+            self.freeze(Duration::ZERO).await?;
+            let exported = self.export_running(&socket.inside).await;
+            exported.and(hypervisor.thaw(&guest.id).await)?;
             None
         } else {
             Some(self.export_stopped(root, &socket.outside).await?)
@@ -82,18 +85,10 @@ impl Operation<'_> {
 
     async fn export_stopped(&self, root: &RootDisk, socket: &Path) -> Result<tokio::process::Child> {
         let images = self.hypervisor.host.shared_socket(image_server::SOCKET).map_err(from_host)?.outside;
-        let format = disks::image_format(&root.image)?;
         // The sockets' full paths may be too long, so the program runs in their folder.
         let folder = images.parent().unwrap_or(&images);
         let folder = folder.canonicalize().map_err(from_io("resolve", folder))?;
-        let server = serde_json::json!({"type": "unix", "path": image_server::SOCKET});
-        let mut backing = serde_json::json!({
-            "driver": format,
-            "file": {"driver": "nbd", "server": server, "export": root.image.id},
-        });
-        if format == "qcow2" {
-            backing["backing"] = serde_json::Value::Null;
-        }
+        let backing = backing_options(&root.image)?;
         let file = serde_json::json!({"driver": "file", "filename": self.files().root(self.guest).to_string_lossy()});
         let disk = serde_json::json!({"driver": "qcow2", "file": file, "backing": backing});
         // If Kodiak is killed, the server must not keep its lock on the disk.
@@ -114,6 +109,23 @@ impl Operation<'_> {
         }
         Ok(child)
     }
+}
+
+/// QEMU's options for the image under a root disk.
+fn backing_options(image: &BaseImage) -> Result<serde_json::Value> {
+    if image.is_iso() {
+        return Ok(serde_json::Value::Null);
+    }
+    let format = disks::image_format(image)?;
+    let server = serde_json::json!({"type": "unix", "path": image_server::SOCKET});
+    let mut backing = serde_json::json!({
+        "driver": format,
+        "file": {"driver": "nbd", "server": server, "export": image.id},
+    });
+    if format == "qcow2" {
+        backing["backing"] = serde_json::Value::Null;
+    }
+    Ok(backing)
 }
 
 async fn read_export(socket: &Path) -> Result<BoxStream<'static, Result<Bytes>>> {

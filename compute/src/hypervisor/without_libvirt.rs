@@ -7,6 +7,7 @@ use kodiak_service::{Error, Result};
 use super::devices::Devices;
 use super::migration::MigrationCall;
 use super::power::{Action, DomainState};
+use super::quiesce::AgentCall;
 use super::xen::Machine;
 use crate::model::guest::{Diagnostics, ServerId};
 
@@ -61,5 +62,8 @@ unreachable_methods! {
     request_detach(&ServerId, &str) -> ();
     begin_backup(&ServerId, String) -> ();
     abort_job(&ServerId) -> ();
+    call_agent(&ServerId, AgentCall) -> ();
+    grow_disk(&ServerId, String, u64) -> ();
+    read_first_sector(&ServerId, u32) -> ();
     diagnostics(&ServerId, Devices) -> Diagnostics;
 }

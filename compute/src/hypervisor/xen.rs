@@ -65,6 +65,7 @@ fn check(guest: &Guest) -> Result<()> {
     check_hardware(&guest.hardware)?;
     let is_refused = |name: &str, value: &str| {
         QEMU_PROPERTIES.contains(&name)
+            || name == "hw_tpm_version"
             || (name == "hw_firmware_type" && value != "bios")
             || (name == "hw_watchdog_action" && value != "disabled")
     };

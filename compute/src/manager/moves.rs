@@ -119,6 +119,9 @@ impl Mover<'_> {
     async fn check_source(&mut self, verb: Verb, kind: MigrationKind) -> Result<String> {
         workflow::admit(self.server, verb)?;
         let (source, id) = (host_of(self.server)?, &self.server.id);
+        if kind != MigrationKind::Live {
+            workflow::keep_tpm(self.server, verb)?;
+        }
         if let Some(capability) = kind.requires() {
             workflow::require(self.db, self.server, verb, capability).await?;
         }

@@ -12,7 +12,7 @@ use crate::agent::{self, RunCommand};
 use crate::conductor::{self, Conduct};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
-use crate::model::guest::{Capability, Command};
+use crate::model::guest::{Capability, Command, Inventory};
 use crate::model::migration::MigrationStatus;
 use crate::model::plan::{self, Change, Step};
 use crate::model::server::Server;
@@ -103,6 +103,24 @@ pub async fn require(db: &mut Write, server: &Server, verb: Verb, capability: Ca
     }
 }
 
+/// Refuses an action that would lose the state of the server's TPM, which only a live migration carries along.
+pub fn keep_tpm(server: &Server, verb: Verb) -> Result<()> {
+    if server.details.features().tpm.is_none() {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "Cannot '{}' instance {}: the keys in its TPM would be lost. Live-migrate it, or create a new server.",
+        verb.name(),
+        server.id
+    )))
+}
+
+/// The inventory of the server's host.
+pub async fn inventory(db: &mut Write, server: &Server) -> Result<Inventory> {
+    let Some(host) = &server.host else { return Ok(Inventory::default()) };
+    Ok(store::hosts::state(db, host).await?.map(|state| state.host.inventory.0).unwrap_or_default())
+}
+
 /// An action that is about to be added.
 pub struct NewAction<'a> {
     pub actor: &'a Actor,
@@ -119,6 +137,9 @@ pub async fn begin(
 ) -> Result<ActionId> {
     let NewAction { actor, verb, mut steps } = new;
     let transition = admit(server, verb)?;
+    if matches!(verb, Verb::Shelve | Verb::Rebuild) {
+        keep_tpm(server, verb)?;
+    }
     for capability in capabilities(server, verb) {
         require(db, server, verb, capability).await?;
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::guest::{ImageId, NetworkId, Nic, PortId, VolumeDisk, VolumeId};
+use super::hardware::Disc;
 use super::{AttachmentId, DeviceId, Metadata};
 
 /// The device that the guest boots from.
@@ -45,12 +46,15 @@ pub struct VolumeMapping {
     pub connection: Option<VolumeConnection>,
     /// Set from the start of a detach, so that the guest's configuration omits the disk.
     pub unplugged: bool,
-    /// The volume has grown. The guest sees that only through a new connection, made when it next starts.
+    /// The volume has grown. Its export may still have the old size, so it is connected again at the next start.
     pub extended: bool,
     pub delete_on_termination: bool,
     /// A root volume from a snapshot. The image properties of a snapshot are known only once a volume is created of it.
     #[serde(default)]
     pub has_snapshot_properties: bool,
+    /// Set if the guest sees it as a CD.
+    #[serde(default)]
+    pub disc: Option<Disc>,
     pub tag: Option<String>,
 }
 
@@ -68,6 +72,7 @@ impl VolumeMapping {
             extended: false,
             delete_on_termination: false,
             has_snapshot_properties: false,
+            disc: None,
             tag: None,
         }
     }

@@ -30,6 +30,10 @@ record! {
 }
 
 impl Flavor {
+    pub fn vcpu_count(&self) -> u32 {
+        u32::try_from(self.vcpus).unwrap_or(u32::MAX)
+    }
+
     pub fn is_available_to(&self, project: &str) -> bool {
         self.is_public || self.projects.iter().any(|allowed| allowed == project)
     }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use kodiak_service::{ids, words};
+use kodiak_service::{Result, ids, words};
 use serde::{Deserialize, Serialize};
+
+use super::hardware::{Disc, Features};
 
 ids! {
     /// Identifies a server. It is also the UUID of its libvirt domain.
@@ -38,8 +40,13 @@ pub struct Guest {
     pub nics: Vec<Nic>,
     /// The files of the config drive: path to Base64 content. Sent only with commands that can start the guest.
     pub config_drive: Option<BTreeMap<String, String>>,
-    /// The `hw_*` properties of the image.
+    /// The image properties and extra specs that select hardware.
     pub hardware: BTreeMap<String, String>,
+    #[serde(default)]
+    pub hardware_version: u32,
+    /// The volumes that are CDs.
+    #[serde(default)]
+    pub discs: BTreeMap<VolumeId, Disc>,
     /// Boot from this image instead, with the root disk as the next disk.
     pub rescue: Option<BaseImage>,
 }
@@ -59,8 +66,14 @@ impl Guest {
             nics: Vec::new(),
             config_drive: None,
             hardware: BTreeMap::new(),
+            hardware_version: 0,
+            discs: BTreeMap::new(),
             rescue: None,
         }
+    }
+
+    pub fn features(&self) -> Result<Features> {
+        Features::new(self.hardware_version, &self.hardware, self.vcpus)
     }
 }
 
@@ -73,6 +86,13 @@ pub struct BaseImage {
     pub format: String,
     /// The size of the disk that it holds, in bytes.
     pub virtual_size: u64,
+}
+
+impl BaseImage {
+    /// The guest sees an ISO image as a CD. A root disk with such an image starts empty.
+    pub fn is_iso(&self) -> bool {
+        self.format == "iso"
+    }
 }
 
 /// A local copy-on-write disk.
@@ -150,6 +170,14 @@ pub enum Command {
     /// Upload the root disk as the raw data of this image, whether the guest is on or off.
     Snapshot {
         image: ImageId,
+    },
+    /// Freeze the guest's file systems until `Thaw`, or for a few minutes at most.
+    Freeze,
+    Thaw,
+    /// Show a guest that is on the new size of a volume, in bytes.
+    GrowVolume {
+        volume: VolumeId,
+        size: u64,
     },
     /// Power the guest off and remove its domain, taps and files.
     Destroy,
@@ -240,6 +268,12 @@ pub struct Inventory {
     /// What the host's driver cannot do.
     #[serde(default)]
     pub unsupported: Vec<Capability>,
+    /// The highest hardware version that it provides. With 0 it also lacks CDs, `Freeze` and `GrowVolume`.
+    #[serde(default)]
+    pub hardware_version: u32,
+    /// Whether swtpm is installed.
+    #[serde(default)]
+    pub has_tpm: bool,
 }
 
 impl Inventory {
@@ -253,6 +287,7 @@ impl Inventory {
 pub struct Diagnostics {
     /// CPU time in nanoseconds, one entry per vCPU.
     pub cpu_time: Vec<u64>,
+    /// What the guest reports through its balloon, or else the resident size of its process.
     pub memory_used_mib: Option<u64>,
     pub disks: Vec<DiskCounters>,
     pub nics: Vec<NicCounters>,

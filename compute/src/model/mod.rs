@@ -4,6 +4,7 @@ pub mod action;
 pub mod devices;
 pub mod flavor;
 pub mod guest;
+pub mod hardware;
 pub mod host;
 pub mod instance_data;
 pub mod migration;

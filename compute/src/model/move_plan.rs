@@ -64,7 +64,7 @@ fn attempt(step: Step, otherwise: Vec<Step>) -> Step {
     Step::Try { step: Box::new(step), otherwise }
 }
 
-fn best_effort(step: Step) -> Step {
+pub(super) fn best_effort(step: Step) -> Step {
     attempt(step, Vec::new())
 }
 

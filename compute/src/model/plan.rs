@@ -11,7 +11,7 @@ use super::move_plan::Condition;
 use super::requirements::needs_config_drive;
 use super::server::{Fault, Server};
 use super::state::{Status, Verb, VmState};
-use super::{AttachmentId, DeviceId, Metadata, move_plan};
+use super::{AttachmentId, DeviceId, Metadata, hardware, move_plan};
 
 /// How long a guest has to shut down, unless its image sets `os_shutdown_timeout`.
 const SHUTDOWN_SECONDS: u64 = 60;
@@ -157,7 +157,7 @@ impl Change {
             Change::Root(image) => (details.root, details.generation) = (Some(image), details.generation + 1),
             Change::ImageProperties(properties) => {
                 server.config_drive |= needs_config_drive(&properties);
-                details.image_properties = properties;
+                (details.image_properties, details.hardware_version) = (properties, hardware::CURRENT);
             }
             Change::Rescue(image) => details.rescue = image,
             Change::ShelvedImage(image) => details.shelved_image = image,
@@ -208,7 +208,9 @@ impl Step {
     /// Whether the step has nothing to do for the server as it is now.
     pub fn is_moot(&self, server: &Server) -> bool {
         match self {
-            Step::Guest(Command::Destroy | Command::SyncDevices) => server.host.is_none(),
+            Step::Guest(Command::Destroy | Command::SyncDevices | Command::GrowVolume { .. }) => {
+                server.host.is_none()
+            }
             Step::Conductor(Work::RefreshPorts) => server.details.nics.iter().all(|nic| nic.port.is_none()),
             Step::Conductor(Work::CheckVolumes) => server.details.volumes.is_empty(),
             Step::Conductor(Work::DeleteShelvedImage) => server.details.shelved_image.is_none(),
@@ -322,7 +324,7 @@ pub fn create(server: &Server) -> Vec<Step> {
     steps.extend(details.root.iter().map(|image| Conductor(Work::PinImage(image.id.clone()))));
     let new_volumes = details.volumes.iter().filter(|mapping| mapping.new.is_some());
     steps.extend(new_volumes.map(|mapping| Conductor(Work::CreateVolume(mapping.id.clone()))));
-    steps.extend(details.nics.iter().map(|nic| Conductor(Work::BindPort(nic.id.clone()))));
+    steps.extend(details.nics_in_binding_order().map(|nic| Conductor(Work::BindPort(nic.id.clone()))));
     steps.extend(details.volumes.iter().flat_map(connect));
     steps.push(Guest(Command::Start));
     steps.extend(details.volumes.iter().map(complete));
@@ -423,18 +425,30 @@ pub fn revert_resize(server: &Server) -> Vec<Step> {
     [steps, vec![Record(MigrationStatus::Reverted)]].concat()
 }
 
-/// The first job creates the image, so that the API can wait for it alone.
-pub fn snapshot(server: &Server, image: NewImage) -> Vec<Step> {
+/// The first job creates the image, so that the API can wait for it alone. `has_agent` says whether the guest can be
+/// frozen for the snapshots of its volumes. A host does that by itself for a local disk.
+pub fn snapshot(server: &Server, image: NewImage, has_agent: bool) -> Vec<Step> {
     let id = image.id.clone();
     let mut discard = vec![Conductor(Work::DeleteImage(id.clone()))];
     let fill = match server.details.root {
-        Some(_) => Guest(Command::Snapshot { image: id }),
+        Some(_) => vec![Guest(Command::Snapshot { image: id })],
         None => {
             discard.push(Conductor(Work::DeleteSnapshots(id.clone())));
-            Conductor(Work::SnapshotVolumes(id))
+            let take = Conductor(Work::SnapshotVolumes(id));
+            if has_agent { while_frozen(server, take, &discard) } else { vec![take] }
         }
     };
-    vec![OnFailure(discard), Conductor(Work::CreateImage(image)), fill, OnFailure(Vec::new())]
+    [vec![OnFailure(discard), Conductor(Work::CreateImage(image))], fill, vec![OnFailure(Vec::new())]]
+        .concat()
+}
+
+fn while_frozen(server: &Server, step: Step, rollback: &[Step]) -> Vec<Step> {
+    let command = |command| match server.details.features().requires_quiesce {
+        true => Guest(command),
+        false => move_plan::best_effort(Guest(command)),
+    };
+    let rollback = [&[move_plan::best_effort(Guest(Command::Thaw))], rollback].concat();
+    vec![OnFailure(rollback), command(Command::Freeze), step, command(Command::Thaw)]
 }
 
 pub fn shelve(server: &Server, image: NewImage) -> Vec<Step> {

@@ -6,6 +6,7 @@ use kodiak_service::{Error, Result};
 
 use super::Metadata;
 use super::flavor::Flavor;
+use super::hardware::{SHARED, is_shared_spec};
 
 /// Names that begin with `prefix`, and the values that describe every guest as it is.
 struct Feature {
@@ -18,21 +19,18 @@ const fn only(prefix: &'static str, provided: &'static [&'static str]) -> Featur
 }
 
 const NEVER: &[&str] = &[];
-const NO: &[&str] = &["false", "no", "0", "off"];
-const YES: &[&str] = &["true", "yes", "1", "on"];
+pub const NO: &[&str] = &["false", "no", "0", "off"];
+pub const YES: &[&str] = &["true", "yes", "1", "on"];
 const X86: &[&str] = &["x86_64", "amd64", "x86-64", "x64", "i386", "i486", "i586", "i686"];
 const HYPERVISORS: &[&str] = &["qemu", "kvm", "xen"];
 
 /// By the name of the image property. The extra spec has a colon in place of one underscore.
 const HARDWARE: &[Feature] = &[
     only("hw_boot_menu", NO),
-    only("hw_cdrom_bus", &["scsi"]),
-    only("hw_cpu_cores", &["1"]),
     only("hw_cpu_dedicated_mask", NEVER),
     only("hw_cpu_policy", &["shared"]),
     only("hw_cpu_realtime", NO),
     only("hw_cpu_thread_policy", &["prefer"]),
-    only("hw_cpu_threads", &["1"]),
     only("hw_emulation_architecture", X86),
     only("hw_emulator_threads_policy", NEVER),
     only("hw_ephemeral_encryption", NO),
@@ -54,7 +52,6 @@ const HARDWARE: &[Feature] = &[
     only("hw_usb_model", &["none"]),
     only("hw_viommu_model", NEVER),
     only("hw_vm_mode", &["hvm"]),
-    only("os_secure_boot", &["disabled", "optional"]),
 ];
 
 /// Other image properties. These are whole names.
@@ -81,17 +78,9 @@ const OF_FLAVORS: &[Feature] = &[
     only("trait", &["forbidden"]),
 ];
 
-/// Extra specs that every guest satisfies, or that only tune performance. Any other one in `hw:` is refused.
-const HARMLESS_SPECS: [&str; 8] = [
-    "hw:cpu_max_cores",
-    "hw:cpu_max_sockets",
-    "hw:cpu_max_threads",
-    "hw:cpu_sockets",
-    "hw:pci_numa_affinity_policy",
-    "hw:pmu",
-    "hw:vif_multiqueue_enabled",
-    "hw:virtio_packed_ring",
-];
+/// Extra specs that only tune performance. An unknown one in `hw:` is refused.
+const HARMLESS_SPECS: [&str; 4] =
+    ["hw:pci_numa_affinity_policy", "hw:pmu", "hw:vif_multiqueue_enabled", "hw:virtio_packed_ring"];
 
 impl Feature {
     fn lacks(&self, value: &str) -> bool {
@@ -103,25 +92,15 @@ fn find(features: &'static [Feature], name: &str) -> Option<&'static Feature> {
     features.iter().find(|feature| name.starts_with(feature.prefix))
 }
 
-/// A guest has one socket for each vCPU.
-fn lacks_sockets(name: &str, value: &str, flavor: &Flavor) -> bool {
-    let sockets = value.parse::<i64>().ok();
-    match name {
-        "hw_cpu_sockets" => sockets != Some(flavor.vcpus),
-        "hw_cpu_max_sockets" => sockets.is_none_or(|most| most < flavor.vcpus),
-        _ => false,
-    }
-}
-
 /// Refuses a flavor whose extra specs a server would not get.
 pub fn check_flavor(flavor: &Flavor) -> Result<()> {
-    for (key, value) in flavor.extra_specs.iter() {
+    for (key, value) in flavor.extra_specs.iter().filter(|(key, _)| !is_shared_spec(key)) {
         let name = key.replace(':', "_");
         let is_lacking = match find(HARDWARE, &name).or(find(OF_FLAVORS, key)) {
             Some(feature) => feature.lacks(value),
             None => key.starts_with("hw:") && !HARMLESS_SPECS.contains(&key.as_str()),
         };
-        if is_lacking || lacks_sockets(&name, value, flavor) {
+        if is_lacking {
             return Err(Error::invalid(format!(
                 "Flavor {} has the extra spec {key}={value:?}, which is not supported. Choose another flavor.",
                 flavor.name
@@ -131,12 +110,11 @@ pub fn check_flavor(flavor: &Flavor) -> Result<()> {
     Ok(())
 }
 
-/// Refuses image properties that a server with this flavor would not get. The hypervisor checks the device models.
-pub fn check_image(properties: &Metadata, flavor: &Flavor) -> Result<()> {
-    for (name, value) in properties {
+/// Refuses image properties that no server gets. The hypervisor checks the device models, and `hardware` the rest.
+pub fn check_image(properties: &Metadata) -> Result<()> {
+    for (name, value) in properties.iter().filter(|(name, _)| !SHARED.contains(&name.as_str())) {
         let feature = find(HARDWARE, name).or(OF_IMAGES.iter().find(|feature| feature.prefix == name));
         if feature.is_some_and(|feature| feature.lacks(value))
-            || lacks_sockets(name, value, flavor)
             || (name.starts_with("trait:") && value == "required")
         {
             return Err(Error::invalid(format!(

@@ -10,9 +10,10 @@ use kodiak_service::{Error, Result, record};
 use serde::{Deserialize, Serialize};
 
 use super::action::Failure;
-use super::devices::{NicMapping, ROOT_DEVICE, VolumeMapping};
+use super::devices::{NicMapping, PortSource, ROOT_DEVICE, VolumeMapping};
 use super::flavor::Flavor;
 use super::guest::{BaseImage, BlankDisk, Guest, ImageId, PowerState, RootDisk, ServerId};
+use super::hardware::{self, Features};
 use super::host::{Claim, Resources};
 use super::migration::{Handover, Move};
 use super::project::PublicKey;
@@ -99,6 +100,9 @@ pub struct Details {
     pub shelved_image: Option<ImageId>,
     /// The properties of the boot image, which snapshots inherit.
     pub image_properties: Metadata,
+    /// See [`hardware`].
+    #[serde(default)]
+    pub hardware_version: u32,
     pub ephemeral_device: Option<String>,
     pub swap_device: Option<String>,
     pub volumes: Vec<VolumeMapping>,
@@ -171,6 +175,7 @@ impl Details {
             rescue_properties: None,
             shelved_image: None,
             image_properties: Metadata::new(),
+            hardware_version: hardware::CURRENT,
             ephemeral_device: None,
             swap_device: None,
             volumes: Vec::new(),
@@ -196,6 +201,15 @@ impl Details {
 
     pub fn nic(&mut self, id: &DeviceId) -> Option<&mut NicMapping> {
         self.nics.iter_mut().find(|nic| nic.id == *id)
+    }
+
+    /// NICs with a chosen address come first, so that no other port of the server takes that address.
+    pub fn nics_in_binding_order(&self) -> impl Iterator<Item = &NicMapping> {
+        let (chosen, others): (Vec<_>, Vec<_>) = self
+            .nics
+            .iter()
+            .partition(|nic| matches!(&nic.source, PortSource::New(new) if new.address.is_some()));
+        chosen.into_iter().chain(others)
     }
 
     pub fn root_volume(&self) -> Option<&VolumeMapping> {
@@ -232,6 +246,32 @@ impl Details {
     /// What the server consumes on a host.
     pub fn resources(&self) -> Resources {
         self.largest_of(&[&self.flavor, self.other_flavor()])
+    }
+
+    /// The hardware that the server has when it is not rescued. The API has checked its image and flavor.
+    pub fn features(&self) -> Features {
+        let requested = hardware::requested(&self.image_properties, &self.flavor);
+        Features::new(self.hardware_version, &requested, self.flavor.vcpu_count()).unwrap_or_default()
+    }
+
+    /// The lowest hardware version with which a host can run the server as it was requested.
+    pub fn least_host_version(&self) -> u32 {
+        let asks_for_more = [&self.flavor, self.other_flavor()].into_iter().any(|flavor| {
+            let requested = hardware::requested(&self.image_properties, flavor);
+            hardware::beyond_version_0(&requested, flavor.vcpu_count()).is_some()
+        });
+        let has_cd = self.root.as_ref().is_some_and(BaseImage::is_iso)
+            || self.volumes.iter().any(|mapping| mapping.disc.is_some());
+        if asks_for_more || has_cd { self.hardware_version } else { 0 }
+    }
+
+    /// A rescue image chooses the hardware, except for the TPM, whose state belongs to the server.
+    fn hardware(&self) -> Metadata {
+        let own = hardware::requested(&self.image_properties, &self.flavor);
+        let Some(rescue) = self.rescue.as_ref().and(self.rescue_properties.as_ref()) else { return own };
+        let is_tpm = |(name, _): &(String, String)| name.starts_with("hw_tpm_");
+        let rescue = hardware::requested(rescue, &self.flavor).into_iter().filter(|entry| !is_tpm(entry));
+        rescue.chain(own.into_iter().filter(is_tpm)).collect()
     }
 
     fn other_flavor(&self) -> &Flavor {
@@ -340,23 +380,23 @@ impl Server {
     pub fn guest(&self, with_config_drive: bool) -> Guest {
         let details = &self.details;
         let (size, generation) = (details.root_size(&details.flavor), details.generation);
-        let properties = details.rescue.as_ref().and(details.rescue_properties.as_ref());
-        let properties = properties.unwrap_or(&details.image_properties);
-        let hardware = properties.iter().filter(|(name, _)| name.starts_with("hw_"));
+        let discs = details.volumes.iter().filter_map(|mapping| mapping.volume.clone().zip(mapping.disc));
         let config_drive =
             || instance_data::config_drive(self).map(|(path, data)| (path, STANDARD.encode(data))).collect();
         Guest {
             id: self.id.clone(),
             epoch: self.epoch(),
             name: self.name.clone(),
-            vcpus: u32::try_from(details.flavor.vcpus).unwrap_or(u32::MAX),
+            vcpus: details.flavor.vcpu_count(),
             memory_mib: details.flavor.memory_mib.unsigned_abs(),
             root: details.root.clone().map(|image| RootDisk { image, size, generation }),
             blank_disks: details.blank_disks(),
             volumes: details.volumes.iter().filter_map(VolumeMapping::disk).collect(),
             nics: details.nics.iter().filter_map(NicMapping::plugged).map(|port| port.nic.clone()).collect(),
             config_drive: (with_config_drive && self.config_drive).then(config_drive),
-            hardware: hardware.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            hardware: details.hardware(),
+            hardware_version: details.hardware_version,
+            discs: discs.collect(),
             rescue: details.rescue.clone(),
         }
     }

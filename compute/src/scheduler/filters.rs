@@ -26,6 +26,8 @@ pub struct Request {
     /// The inventory of the host that the guest's disks or memory come from.
     pub source: Option<Inventory>,
     pub capabilities: Vec<Capability>,
+    pub hardware_version: u32,
+    pub needs_tpm: bool,
     pub extra_specs: Metadata,
     pub same_hosts: Vec<String>,
     pub different_hosts: Vec<String>,
@@ -86,6 +88,11 @@ const FILTERS: &[Filter] = &[
         name: "hypervisor capabilities",
         passes: |want, it| want.capabilities.iter().all(|needed| it.host.inventory.supports(*needed)),
     },
+    Filter {
+        name: "hardware version",
+        passes: |want, it| want.hardware_version <= it.host.inventory.hardware_version,
+    },
+    Filter { name: "swtpm installed", passes: |want, it| !want.needs_tpm || it.host.inventory.has_tpm },
     Filter {
         name: "free vCPUs",
         passes: |want, it| {

@@ -101,6 +101,9 @@ pub async fn find_host(db: &mut Write, server: &Server, wanted: &Move) -> Result
     if let Some(source) = server.host.as_deref().filter(|_| !wanted.evacuation) {
         request.source = store::hosts::state(db, source).await?.map(|state| state.host.inventory.0);
     }
+    // A move must not take hardware from a guest.
+    let provided = request.source.as_ref().map_or(0, |source| source.hardware_version);
+    request.hardware_version = request.hardware_version.max(provided.min(server.details.hardware_version));
     search::best(db, &request).await
 }
 
@@ -142,5 +145,15 @@ fn sized(server: &Server) -> Request {
         disk_gib: whole.disk_gib - held.disk_gib,
     };
     let extra_specs = server.details.flavor.extra_specs.0.clone();
-    Request { project: server.project_id.clone(), more, whole, extra_specs, ..Request::default() }
+    let (hardware_version, needs_tpm) =
+        (server.details.least_host_version(), server.details.features().tpm.is_some());
+    Request {
+        project: server.project_id.clone(),
+        more,
+        whole,
+        hardware_version,
+        needs_tpm,
+        extra_specs,
+        ..Request::default()
+    }
 }

@@ -4,6 +4,7 @@ mod authorization;
 mod cloud;
 mod credentials;
 mod faults;
+mod hardware;
 mod hosts;
 mod input;
 mod lists;

@@ -10,7 +10,7 @@ use super::moves::request;
 /// `os_` are extra specs too.
 const HARDWARE: &[[&str; 3]] = &[
     ["hw_boot_menu", "true", "False"],
-    ["hw_cdrom_bus", "ide", "scsi"],
+    ["hw_cdrom_bus", "usb", "scsi"],
     ["hw_cpu_cores", "2", "1"],
     ["hw_cpu_dedicated_mask", "0", ""],
     ["hw_cpu_max_sockets", "0", "4"],
@@ -100,8 +100,8 @@ async fn hardware_that_no_host_provides_is_refused_wherever_a_server_would_get_i
 #[tokio::test]
 async fn an_image_can_require_a_config_drive_and_quiesced_snapshots() {
     on_cloud(async |cloud| {
-        let image =
-            cloud.new_image(json!({ "img_config_drive": "mandatory", "os_require_quiesce": "yes" })).await;
+        let properties = json!({ "img_config_drive": "mandatory", "os_require_quiesce": "yes", "hw_qemu_guest_agent": "no" });
+        let image = cloud.new_image(properties).await;
         let id = cloud.boot(json!({ "imageRef": image, "config_drive": false })).await;
         assert!(cloud.settled(&id).await.config_drive);
         let snapshot = json!({ "createImage": { "name": "copy" } });
@@ -208,7 +208,7 @@ async fn fields_that_would_have_no_effect_are_refused() {
             (existing(json!({ "volume_size": 2 })), "volume_size"),
             (existing(json!({ "volume_type": "gold" })), "volume_type"),
             (existing(json!({ "guest_format": "xfs" })), "guest_format"),
-            (existing(json!({ "device_type": "cdrom" })), "device_type"),
+            (existing(json!({ "device_type": "floppy" })), "device_type"),
             (
                 merged(existing(json!({ "disk_bus": "virtio" })), json!({ "imageRef": scsi })),
                 "disk_bus must be scsi",

@@ -113,6 +113,9 @@ async fn a_create_that_cannot_succeed_leaves_no_server() {
     on_cloud(async |cloud| {
         let small = network(cloud, json!({}), json!({ "cidr": "10.9.0.0/30" })).await;
         let open = network(cloud, json!({ "port_security_enabled": false }), json!({})).await;
+        let shared = cloud.post(ADMIN, "/v2.0/networks", json!({ "network": { "shared": true } })).await.id();
+        let subnet = json!({ "subnet": { "network_id": shared, "cidr": "10.8.0.0/24" } });
+        cloud.post(ADMIN, "/v2.0/subnets", subnet).await.ok();
         let (net, web) = (&cloud.network, group(cloud, "web").await);
         cloud.post(ADMIN, "/v3/types", json!({ "volume_type": { "name": "gold" } })).await.ok();
         let private = json!({ "name": "private", "os-volume-type-access:is_public": false });
@@ -126,7 +129,13 @@ async fn a_create_that_cannot_succeed_leaves_no_server() {
             (|size| blank(size, json!({})), |name| blank(2, json!({ "volume_type": name })));
         for (fields, status, reason) in [
             (json!({ "networks": [{ "uuid": net }, { "uuid": net }], "min_count": 2 }), 403, "for ports"),
-            (json!({ "networks": [{ "uuid": small }], "min_count": 2 }), 409, "1 free IP addresses"),
+            (json!({ "networks": [{ "uuid": small }], "min_count": 2 }), 409, "No more IP addresses"),
+            (
+                json!({ "networks": [{ "uuid": small }, { "uuid": small, "fixed_ip": "10.9.0.2" }] }),
+                409,
+                "No more IP",
+            ),
+            (json!({ "networks": [{ "uuid": shared, "fixed_ip": "10.8.0.9" }] }), 403, "fixed_ips"),
             (json!({ "networks": [at("10.2.0.5")] }), 400, "10.2.0.5 is not a host address"),
             (json!({ "networks": [at("10.1.0.0")] }), 400, "not a host address"),
             (json!({ "networks": [at("10.1.0.255")] }), 400, "not a host address"),
@@ -148,6 +157,43 @@ async fn a_create_that_cannot_succeed_leaves_no_server() {
             assert!(reply.status == status && reply.body.to_string().contains(reason), "{reason}: {reply:?}");
         }
         assert_eq!(cloud.list(ALICE, "/v2.1/servers").await, [] as [Value; 0]);
+        assert_eq!(cloud.list(ALICE, "/v2.0/ports").await, [] as [Value; 0]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_free_addresses_of_a_large_network_shorten_a_batch_and_then_refuse_it() {
+    on_cloud(async |cloud| {
+        let pools = json!([{ "start": "10.9.0.2", "end": "10.9.4.3" }]);
+        let large =
+            network(cloud, json!({}), json!({ "cidr": "10.9.0.0/21", "allocation_pools": pools })).await;
+        cloud.send(ADMIN, "PUT /v2.0/quotas/a11ce", json!({ "quota": { "port": -1 } })).await.ok();
+        for port in 0..32 {
+            let address =
+                |number: u32| json!({ "ip_address": format!("10.9.{}.{}", number / 256, number % 256) });
+            let taken: Vec<Value> = (0..32).map(|number| address(2 + port * 32 + number)).collect();
+            cloud
+                .post(ALICE, "/v2.0/ports", json!({ "port": { "network_id": large, "fixed_ips": taken } }))
+                .await
+                .ok();
+        }
+        let order = cloud.order(json!({ "networks": [{ "uuid": large }], "max_count": 5 }));
+        cloud.post(ALICE, "/v2.1/servers", order.clone()).await.ok();
+        let servers = cloud.list(ALICE, "/v2.1/servers").await;
+        assert_eq!(servers.len(), 2);
+        for server in &servers {
+            assert_eq!(cloud.settled(server["id"].as_str().unwrap()).await.status.word(), "ACTIVE");
+        }
+        assert_eq!(cloud.post(ALICE, "/v2.1/servers", order).await.status, 409);
+
+        let ports = json!([{ "network_id": cloud.network }]);
+        let check = json!({ "project_id": "a11ce", "ports": ports, "min_count": 1, "max_count": 3 });
+        for (token, status) in [("", 401), (READER, 403), (ALICE, 403), (BOB, 403), (ADMIN, 200)] {
+            assert_eq!(cloud.post(token, "/v2.0/port-checks", check.clone()).await.status, status, "{token}");
+        }
+        let endless = merged(check, json!({ "max_count": 801 }));
+        assert_eq!(cloud.post(ADMIN, "/v2.0/port-checks", endless).await.status, 400);
     })
     .await;
 }

@@ -4,6 +4,7 @@ mod agents;
 mod crud;
 mod discovery;
 mod in_memory;
+mod port_checks;
 mod quotas;
 mod routers;
 mod tags;
@@ -74,6 +75,7 @@ pub fn routes() -> Routes<Networks> {
             "security_group_rule",
             crud::list::<SecurityRule>
         ))
+        .and(port_checks::routes())
         .and(routers::routes())
         .and(quotas::routes())
         .and(agents::routes())

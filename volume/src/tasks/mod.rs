@@ -14,6 +14,7 @@ mod moves;
 mod new_space;
 mod parts;
 mod rekey;
+mod renew_export;
 mod restores;
 mod snapshots;
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use images::{Picture, ReimageVolume, UploadImage, converted};
 pub use logs::SetLog;
 pub use moves::MoveVolume;
 pub use rekey::RekeyVolume;
+use renew_export::RenewExport;
 pub use restores::{RestoreBackup, begin_restore, end_uncounted_restores};
 pub use snapshots::{DeleteSnapshots, MakeSnapshots, NewSnapshot};
 pub use volumes::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, Origin, RevertVolume};
@@ -105,7 +107,7 @@ impl Backend {
         let worker = worker.does::<UploadImage>().does::<Connect>().does::<Disconnect>().does::<MoveVolume>();
         let worker = worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>();
         let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>().does::<Fence>();
-        tokio::join!(worker.at_once(AT_ONCE).run(), carrier);
+        tokio::join!(worker.does::<RenewExport>().at_once(AT_ONCE).run(), carrier);
     }
 
     /// Copies a disk while nobody writes to it.
@@ -133,6 +135,11 @@ impl Backend {
         if self.exports.is_used(volume) {
             return Ok(());
         }
+        self.restart_if_shorter(volume, (size, key)).await
+    }
+
+    /// Restarts an export that has less than `size` GiB. Its clients are disconnected.
+    async fn restart_if_shorter(&self, volume: &str, (size, key): (i64, Option<&str>)) -> Result<()> {
         let socket = UnixStream::connect(self.exports.socket(volume)).await.map_err(Error::internal)?;
         if Client::open(socket.into_split(), volume).await?.size() >= bytes(size) {
             return Ok(());

@@ -182,7 +182,7 @@ impl Task for DeleteVolumes {
     }
 }
 
-/// Makes a volume larger. Who uses it sees that when they connect again ([`Backend::lengthen`]): not before it is certain.
+/// Makes a volume larger. Its clients see the new size when they reconnect, and never before it is certain.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ExtendVolume {
     /// Which.
@@ -257,7 +257,7 @@ impl Task for ExtendVolume {
 
     async fn follow_up(&self, event: Event<'_, ExtendStep>, db: &mut Write, queue: &Queue) -> Result<()> {
         if event == Event::Done {
-            super::AnnounceExtension::enqueue(db, queue, &self.volume).await?;
+            super::RenewExport::enqueue(db, queue, &self.volume).await?;
         }
         Ok(())
     }

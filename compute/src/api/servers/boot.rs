@@ -18,11 +18,13 @@ use crate::hypervisor::check_hardware;
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::flavor::Flavor;
 use crate::model::guest::BaseImage;
+use crate::model::hardware::{Bus, CURRENT, Disc, Features, is_q35};
 use crate::model::requirements::{check_image, check_memory, needs_config_drive};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 
 const MAX_DEVICES: usize = 26;
+const MAX_DISCS: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -64,11 +66,23 @@ pub struct BlockDevice {
     /// The entry is the image's, whose properties describe the snapshot better than its volume's present ones.
     #[serde(skip)]
     is_of_image: bool,
+    /// It has `boot_index` 1 because a CD has 0, and is the root disk.
+    #[serde(skip)]
+    follows_disc: bool,
 }
 
 impl BlockDevice {
     fn is_root(&self) -> bool {
-        self.boot_index == Some(Whole(0))
+        !self.is_disc() && (self.boot_index == Some(Whole(0)) || self.follows_disc)
+    }
+
+    fn is_disc(&self) -> bool {
+        self.device_type.as_deref() == Some("cdrom")
+    }
+
+    fn disc(&self) -> Option<Disc> {
+        let boot_index = self.boot_index.and_then(|index| u32::try_from(index.0).ok());
+        self.is_disc().then(|| Disc { bus: self.disk_bus.as_deref().and_then(Bus::named), boot_index })
     }
 
     fn source(&self) -> Result<&str> {
@@ -80,14 +94,21 @@ impl BlockDevice {
     fn check_supported(&self, call: &Call) -> Result<()> {
         call.accepts(VOLUME_TYPE, "volume_type", &self.volume_type)?;
         call.accepts(DEVICE_TAGS, "tag", &self.tag)?;
-        match differs(&self.device_type, "disk") {
-            true => Err(invalid("only the device_type disk is supported")),
+        match !self.is_disc() && differs(&self.device_type, "disk") {
+            true => Err(invalid("device_type must be disk or cdrom")),
             false => Ok(()),
         }
     }
 
     /// Refuses another bus than the one that the image's `hw_disk_bus` gives the disk.
     fn check_bus(&self, properties: &Metadata) -> Result<()> {
+        if let Some(disc) = self.disc() {
+            let exists = disc.bus.is_some_and(|bus| bus != Bus::Ide || !is_q35(properties));
+            return match exists || !differs(&self.disk_bus, "") {
+                true => Ok(()),
+                false => Err(invalid("the disk_bus of a cdrom must be sata, scsi or, except on q35, ide")),
+            };
+        }
         let bus = match properties.get("hw_disk_bus").map_or("virtio", String::as_str) {
             "sata" | "ide" if !self.is_root() && self.destination_type != Some(Destination::Local) => {
                 "virtio"
@@ -111,6 +132,9 @@ impl BlockDevice {
 
     /// Accepts a local disk that the server has anyway: its image, or the ephemeral or swap disk of its flavor.
     fn check_local(&self, server: &Server) -> Result<()> {
+        if self.is_disc() {
+            return Err(invalid("the device_type cdrom needs the destination_type volume"));
+        }
         let flavor = &server.details.flavor;
         let size = self.volume_size.map(|size| size.0).filter(|size| *size != 0);
         let is_flavors = |has: i64| has > 0 && size.is_none_or(|size| size == has) && !self.is_root();
@@ -162,13 +186,13 @@ pub fn base_image(image: &Image) -> Result<BaseImage> {
     let refuse =
         |why: &str| Err(Error::invalid(format!("Image {} cannot be a local disk: {why}.", image.id)));
     let format = image.disk_format.clone().unwrap_or_else(|| "raw".into());
-    if !matches!(&*format, "raw" | "qcow2") {
+    if !matches!(&*format, "raw" | "qcow2" | "iso") {
         return refuse(&format!(
             "its format is {format}; convert it to raw or qcow2, or create a volume from it"
         ));
     }
     // The image service sets the virtual size when it has inspected the data, and refuses images that name other files.
-    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| format == "raw")) else {
+    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| format != "qcow2")) else {
         return refuse(&format!("its {format} data was not inspected at upload"));
     };
     if virtual_size == 0 {
@@ -191,15 +215,27 @@ pub fn properties(image: &Image) -> Metadata {
     properties
 }
 
-/// Refuses image properties that no host supports.
-pub fn check_properties(flavor: &Flavor, properties: &Metadata) -> Result<()> {
-    check_image(properties, flavor)?;
-    check_hardware(properties)
+/// Refuses image properties that a server of this flavor and hardware version would not get.
+pub fn check_properties(version: u32, flavor: &Flavor, properties: &Metadata) -> Result<Features> {
+    check_image(properties)?;
+    check_hardware(properties)?;
+    Features::check(version, properties, flavor)
 }
 
-/// Refuses image properties that no host supports, and a flavor that is too small for them or for the local root disk.
-pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage>) -> Result<()> {
-    check_properties(flavor, properties)?;
+/// Like [`check_properties`], and refuses a flavor that is too small for the image or for the local root disk.
+pub fn check_fit(
+    version: u32,
+    flavor: &Flavor,
+    properties: &Metadata,
+    root: Option<&BaseImage>,
+) -> Result<Features> {
+    let features = check_properties(version, flavor, properties)?;
+    if flavor.root_gib == 0 && root.is_some_and(BaseImage::is_iso) {
+        return Err(Error::invalid(format!(
+            "Flavor {} has no disk to install an ISO image on. Choose another flavor.",
+            flavor.name
+        )));
+    }
     let least = |name: &str| properties.get(name).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
     check_memory(properties, flavor)?;
     let disk = root.map_or(0, |root| gibibytes(root.virtual_size).max(least("min_disk")));
@@ -209,7 +245,7 @@ pub fn check_fit(flavor: &Flavor, properties: &Metadata, root: Option<&BaseImage
             "Flavor {name} has a disk of {has} GiB, but the image needs {disk} GiB."
         )));
     }
-    Ok(())
+    Ok(features)
 }
 
 /// With a flavor whose disk size is 0, the image alone decides how much of the host a server takes.
@@ -248,6 +284,7 @@ pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, requ
         devices = with_devices_of(image, devices)?;
     }
     devices.retain(|device| !device.no_device.unwrap_or_default().0);
+    arrange_discs(&mut devices)?;
     let flavor = server.details.flavor.clone();
     server.details.name_blank_disks(&flavor)?;
     let (local, volumes): (Vec<_>, Vec<_>) = devices.iter().partition(|device| device.is_local());
@@ -271,14 +308,26 @@ pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, requ
         server.details.volumes.push(mapping);
     }
     if server.details.root_volume().is_none() {
-        let image =
-            image.ok_or_else(|| invalid("the server needs an imageRef or a volume with boot_index 0"))?;
+        let image = image
+            .ok_or_else(|| invalid("the server needs an imageRef or a disk volume with boot_index 0"))?;
         check_zero_disk(call, &flavor, &server.project_id)?;
         server.details.root = Some(base_image(&image)?);
     }
     server.config_drive |= needs_config_drive(&server.details.image_properties);
-    check_fit(&flavor, &server.details.image_properties, server.details.root.as_ref())?;
+    check_fit(CURRENT, &flavor, &server.details.image_properties, server.details.root.as_ref())?;
     devices.iter().try_for_each(|device| device.check_bus(&server.details.image_properties))
+}
+
+/// If a CD boots first, the disk that boots next is the root disk.
+fn arrange_discs(devices: &mut [BlockDevice]) -> Result<()> {
+    if devices.iter().filter(|device| device.is_disc()).count() > MAX_DISCS {
+        return Err(invalid(&format!("a server has at most {MAX_DISCS} volumes with the device_type cdrom")));
+    }
+    let mut first = devices.iter().filter(|device| device.boot_index == Some(Whole(0))).peekable();
+    if first.peek().is_some() && first.all(BlockDevice::is_disc) {
+        devices.iter_mut().for_each(|device| device.follows_disc = device.boot_index == Some(Whole(1)));
+    }
+    Ok(())
 }
 
 /// Adds the mappings of a snapshot of a volume-backed server, except where the request has its own.
@@ -314,6 +363,7 @@ async fn mapping(
         device: if device.is_root() { ROOT_DEVICE.into() } else { server.details.free_device()? },
         delete_on_termination: device.delete_on_termination.unwrap_or_default().0,
         tag: device.tag.clone().map(|tag| tag.0),
+        disc: device.disc(),
         ..VolumeMapping::empty()
     };
     let properties = match source {
@@ -329,6 +379,11 @@ async fn mapping(
         if !properties.is_empty() {
             server.details.image_properties = properties;
         }
+    } else if mapping.disc.is_some_and(|disc| disc.boot_index.is_some())
+        && server.details.image_properties.is_empty()
+    {
+        // An installer chooses the hardware for an empty root disk.
+        server.details.image_properties = properties;
     }
     Ok(mapping)
 }

@@ -3,21 +3,16 @@
 //! Nothing is reserved. If another request takes the room first, the build fails.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use kodiak_service::quota::{Excess, UNLIMITED, Usage, nova};
 use kodiak_service::{Error, Result};
 
 use crate::Compute;
-use crate::clients::networks::{Networks, Port, Subnet};
 use crate::clients::volumes::Volumes;
 use crate::clients::{Acting, Quota};
 use crate::manager::create::size;
 use crate::model::devices::{NewPort, NewVolume, PortSource};
 use crate::model::server::Server;
-
-/// The addresses of a larger network are not counted, because that lists all its ports.
-const MAX_COUNTED_ADDRESSES: u128 = 1024;
 
 /// The number of servers that fit so far.
 struct Count {
@@ -46,7 +41,7 @@ impl Count {
 /// How many copies of `server` fit, from `least` to `most`.
 pub async fn count(compute: &Compute, server: &Server, least: i64, most: i64) -> Result<i64> {
     let mut count = Count { least, most };
-    let ports = server.details.nics.iter().filter_map(|nic| match &nic.source {
+    let ports = server.details.nics_in_binding_order().filter_map(|nic| match &nic.source {
         PortSource::New(new) => Some(new),
         PortSource::Existing(_) => None,
     });
@@ -55,52 +50,13 @@ pub async fn count(compute: &Compute, server: &Server, least: i64, most: i64) ->
         let networks = compute.clients.networks()?;
         let quota = networks.port_quota(&server.project_id).await?;
         count.limit_by_quota("ports", Some(&quota), size(ports.len()))?;
-        limit_by_addresses(networks, &ports, &mut count).await?;
+        count.most = networks.check_ports(server, &ports, (count.least, count.most)).await?;
     }
     let volumes: Vec<&NewVolume> = server.details.volumes.iter().filter_map(|it| it.new.as_ref()).collect();
     if !volumes.is_empty() {
         limit_by_volumes(compute, server, &volumes, &mut count).await?;
     }
     Ok(count.most)
-}
-
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
-}
-
-/// A port without a chosen address takes one from the allocation pools of each IP version.
-async fn limit_by_addresses(networks: &Networks, ports: &[&NewPort], count: &mut Count) -> Result<()> {
-    let mut wanted: BTreeMap<&str, i64> = BTreeMap::new();
-    for port in ports.iter().filter(|port| port.address.is_none()) {
-        *wanted.entry(&port.network).or_default() += 1;
-    }
-    for (network, each) in wanted {
-        let subnets: Vec<Subnet> = networks.having("network_id", &[network]).await?;
-        for is_ipv4 in [true, false] {
-            let subnets = subnets.iter().filter(|it| it.is_ipv4() == is_ipv4 && !it.uses_slaac());
-            let pools = subnets.clone().flat_map(|subnet| &subnet.allocation_pools);
-            let sizes = pools.clone().map(|pool| (number(pool.end) - number(pool.start)).saturating_add(1));
-            let total = sizes.fold(0, u128::saturating_add);
-            if subnets.clone().next().is_none() || total > MAX_COUNTED_ADDRESSES {
-                continue;
-            }
-            let ports: Vec<Port> = networks.having("network_id", &[network]).await?;
-            let addresses = ports.iter().flat_map(|port| &port.fixed_ips).map(|fixed| fixed.ip_address);
-            let used = addresses.filter(|ip| pools.clone().any(|pool| (pool.start..=pool.end).contains(ip)));
-            let free = i64::try_from(total).unwrap_or_default() - size(used.count());
-            if !count.limit(free, each) {
-                return Err(Error::Conflict(format!(
-                    "Network {network} has {free} free IP addresses, but the request needs {}. Add a subnet, or \
-                     delete ports.",
-                    each * count.least
-                )));
-            }
-        }
-    }
-    Ok(())
 }
 
 async fn limit_by_volumes(

@@ -21,14 +21,15 @@ use crate::api::versions::{NO_PERSONALITY, REBUILD_KEY, REIMAGE_VOLUME, RESCUE_V
 use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
 use crate::manager::moves::Mover;
-use crate::manager::workflow::admit;
+use crate::manager::workflow::{admit, inventory};
 use crate::model::flavor::Flavor;
-use crate::model::gibibytes;
-use crate::model::guest::BaseImage;
+use crate::model::guest::{BaseImage, Inventory};
+use crate::model::hardware::{CURRENT, Features};
 use crate::model::plan::{self, NewRoot};
 use crate::model::requirements::check_flavor;
 use crate::model::server::Server;
 use crate::model::state::Verb;
+use crate::model::{Metadata, gibibytes};
 use crate::store;
 use crate::store::quotas::QUOTAS;
 
@@ -95,6 +96,54 @@ async fn new_root(
     }))
 }
 
+/// A rebuild gives the server the newest hardware that its host has.
+fn check_rebuild_fit(
+    server: &Server,
+    host: &Inventory,
+    properties: &Metadata,
+    root: Option<&BaseImage>,
+) -> Result<()> {
+    let version = if server.host.is_some() { host.hardware_version } else { CURRENT };
+    root.map_or(Ok(()), |image| check_iso(host, image))?;
+    // The server must still start after an upgrade of its host.
+    Features::check(CURRENT, properties, &server.details.flavor)?;
+    match check_fit(version, &server.details.flavor, properties, root)?.tpm {
+        Some(_) if !host.has_tpm => Err(Error::invalid(
+            "The image asks for a TPM, and the server's host lacks swtpm. Create a new server.",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_iso(host: &Inventory, image: &BaseImage) -> Result<()> {
+    match image.is_iso() && host.hardware_version == 0 {
+        true => Err(Error::invalid("The server's host cannot boot an ISO image. Use a raw or qcow2 image.")),
+        false => Ok(()),
+    }
+}
+
+/// The state of a TPM and the keys for Secure Boot are created with the server.
+fn check_same_security(own: &Features, new: &Features, what: &str) -> Result<()> {
+    match (own.tpm, own.secure_boot) == (new.tpm, new.secure_boot) {
+        true => Ok(()),
+        false => Err(Error::invalid(format!(
+            "The {what} would change the server's TPM (hw_tpm_version, hw_tpm_model) or Secure Boot (os_secure_boot). \
+             Choose one with the same settings."
+        ))),
+    }
+}
+
+/// A rescue image may do without the server's TPM and Secure Boot, but cannot add them.
+fn check_rescue_image(server: &Server, host: &Inventory, properties: &Metadata) -> Result<()> {
+    let (details, own) = (&server.details, server.details.features());
+    let new =
+        check_properties(details.hardware_version.min(host.hardware_version), &details.flavor, properties)?;
+    let insists =
+        properties.get("os_secure_boot").is_some_and(|policy| policy.eq_ignore_ascii_case("required"));
+    let new = Features { tpm: new.tpm.or(own.tpm), secure_boot: own.secure_boot || insists, ..new };
+    check_same_security(&own, &new, "rescue image")
+}
+
 pub async fn rebuild(request: &Request) -> Result<Response> {
     let (Request { compute, call, .. }, new) = (request, request.parameters::<Rebuild>()?);
     refuse_unsupported("personality", &new.personality, "Use user_data.")?;
@@ -111,10 +160,11 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     let root = new_root(request, &image).await?;
     let mut edit = request.edit().await?;
     let server = &mut edit.server;
+    let host = inventory(&mut edit.db, server).await?;
     let is_local = server.details.root.is_some();
     let root = root.map(|base| NewRoot { image: base, properties: properties(&image) });
     if let Some(NewRoot { image, properties }) = &root {
-        check_fit(&server.details.flavor, properties, is_local.then_some(image))?;
+        check_rebuild_fit(server, &host, properties, is_local.then_some(image))?;
     }
     if is_local && server.details.flavor.root_gib == 0 {
         check_zero_disk(call, &server.details.flavor, &server.project_id)?;
@@ -163,7 +213,6 @@ pub async fn rescue(request: &Request) -> Result<Response> {
         }
         (Some(reference), _) => {
             let image = bootable_image(compute, call, &reference).await?;
-            check_properties(&server.details.flavor, &properties(&image))?;
             (base_image(&image)?, Some(properties(&image)))
         }
         (None, Some(root)) => (root.clone(), None),
@@ -181,6 +230,11 @@ pub async fn rescue(request: &Request) -> Result<Response> {
         )));
     }
     let mut edit = request.edit().await?;
+    let host = inventory(&mut edit.db, &edit.server).await?;
+    check_iso(&host, &image)?;
+    rescue_properties
+        .iter()
+        .try_for_each(|properties| check_rescue_image(&edit.server, &host, properties))?;
     set_admin_password(compute, &mut edit.server, new.admin_password)?;
     edit.server.details.rescue_properties = rescue_properties;
     let steps = plan::rescue(&edit.server, image);
@@ -209,7 +263,9 @@ fn check_new_flavor(server: &Server, new: &Flavor) -> Result<()> {
         )));
     }
     check_flavor(new)?;
-    check_fit(new, &details.image_properties, details.root.as_ref())
+    let features =
+        check_fit(details.hardware_version, new, &details.image_properties, details.root.as_ref())?;
+    check_same_security(&details.features(), &features, "flavor")
 }
 
 pub async fn resize(request: &Request) -> Result<Response> {

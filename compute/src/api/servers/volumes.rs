@@ -9,18 +9,20 @@ use kodiak_service::peer::found;
 use kodiak_service::{Error, Result, Routes};
 use serde::{Deserialize, Serialize};
 
-use crate::Compute;
 use crate::api::call::Call;
 use crate::api::fields::Tag;
 use crate::api::versions::*;
 use crate::api::view::{empty, wrap, wrap_as};
+use crate::clients::Acting;
 use crate::clients::volumes::Volume;
-use crate::manager::workflow::admit;
+use crate::manager::workflow::{admit, inventory};
 use crate::model::devices::{ROOT_DEVICE, VolumeMapping};
-use crate::model::guest::{ServerId, VolumeId};
+use crate::model::guest::{Command, ServerId, VolumeId};
+use crate::model::plan::Step;
 use crate::model::server::Server;
 use crate::model::state::{Verb, VmState};
-use crate::model::{AttachmentId, DeviceId, plan};
+use crate::model::{AttachmentId, DeviceId, GIB, bytes, plan};
+use crate::{Compute, store};
 
 pub fn routes() -> Routes<Compute> {
     const ALL: &str = "/v2.1/servers/{id}/os-volume_attachments";
@@ -212,7 +214,14 @@ async fn detach(
 ) -> Result<Response> {
     let mut edit = call.edit(&compute, &path.id).await?;
     check_shelved(&call, &edit.server)?;
+    let is_off = matches!(edit.server.vm_state, VmState::Stopped | VmState::Shelved);
     let mapping = mapping_of(&mut edit.server, &path.volume)?;
+    if mapping.disc.is_some() && !is_off {
+        return Err(Error::Conflict(format!(
+            "Volume {} is in a CD drive, which a running guest cannot release. Stop the server first.",
+            path.volume
+        )));
+    }
     if mapping.device == ROOT_DEVICE {
         return Err(Error::invalid("Cannot detach a root device volume."));
     }
@@ -254,12 +263,22 @@ enum EventName {
 }
 
 async fn handle(compute: &Compute, call: &Call, event: &Event) -> Result<()> {
-    let mut edit = compute.edit(&event.server_uuid).await?;
-    if event.name == EventName::VolumeExtended {
-        mapping_of(&mut edit.server, event.tag.as_deref().unwrap_or_default())?.extended = true;
-        edit.begin(&call.actor(), Verb::ExtendVolume, Vec::new()).await?;
+    let mut server = store::servers::get(&mut *compute.db.read().await?, &event.server_uuid).await?;
+    if event.name != EventName::VolumeExtended {
+        return Ok(());
     }
-    Ok(())
+    let id = event.tag.as_deref().unwrap_or_default();
+    mapping_of(&mut server, id)?;
+    let volume = compute.clients.volumes()?.get(Acting::Service, id).await?;
+    let mut edit = compute.edit(&event.server_uuid).await?;
+    let can_grow = inventory(&mut edit.db, &edit.server).await?.hardware_version > 0;
+    let mapping = mapping_of(&mut edit.server, id)?;
+    mapping.extended = true;
+    // A gateway keeps the old size of a read-only volume for as long as its guest is connected.
+    let is_writable = mapping.disc.is_none() && mapping.connection.as_ref().is_none_or(|it| !it.read_only);
+    let grow = |volume: Volume| Command::GrowVolume { volume: volume.id, size: bytes(volume.size, GIB) };
+    let steps = Vec::from_iter(volume.filter(|_| can_grow && is_writable).map(grow).map(Step::Guest));
+    edit.begin(&call.actor(), Verb::ExtendVolume, steps).await.map(drop)
 }
 
 async fn report(

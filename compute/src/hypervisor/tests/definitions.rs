@@ -10,7 +10,7 @@ use super::super::layout::Layout;
 use super::{guest, nic};
 use crate::model::guest::{BlankDisk, Guest, VolumeDisk};
 
-fn placement() -> Placement {
+pub fn placement() -> Placement {
     Placement {
         driver: Driver::Qemu,
         files: Files("/servers/it's".into()),
@@ -18,19 +18,20 @@ fn placement() -> Placement {
         vnc_socket: "/run/vnc.sock".into(),
         has_config_drive: true,
         cpu_model: None,
+        direct_io: false,
         layout: None,
     }
 }
 
-fn xml(guest: &Guest) -> Result<String> {
+pub fn xml(guest: &Guest) -> Result<String> {
     Ok(Definition::new(guest, placement())?.domain()?.to_string())
 }
 
-fn targets(guest: &Guest) -> Vec<String> {
+pub fn targets(guest: &Guest) -> Vec<String> {
     devices::parse(&xml(guest).unwrap()).unwrap().disks.into_iter().map(|disk| disk.target.dev).collect()
 }
 
-fn full_guest() -> Guest {
+pub fn full_guest() -> Guest {
     let volume = VolumeDisk {
         id: "volume-id".into(),
         device: "vdz".into(),
@@ -101,7 +102,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
     for name in ["hw_machine_type", "hw_firmware_type", "hw_disk_bus", "hw_vif_model", "hw_architecture"] {
         refused(name, &|guest| guest.hardware = [(name.into(), "pc-q35-1,accel=x".into())].into());
     }
-    for format in ["iso", "vmdk"] {
+    for format in ["vhd", "vmdk"] {
         refused(format, &|guest| guest.root.as_mut().unwrap().image.format = format.into());
     }
     refused("../x", &|guest| guest.blank_disks[0].device = "../x".into());
@@ -110,7 +111,9 @@ fn what_cannot_be_honoured_is_refused_by_name() {
 
 #[test]
 fn the_cpu_model_is_honoured() {
-    for (model, expected) in [("host-model", "<cpu mode='host-model'/>"), ("EPYC", "'forbid'>EPYC</model>")] {
+    for (model, expected) in
+        [("host-model", "<cpu mode='host-model'><topology "), ("EPYC", "'forbid'>EPYC</model>")]
+    {
         let (guest, placement) = (guest(), Placement { cpu_model: Some(model.into()), ..placement() });
         let xml = Definition::new(&guest, placement).unwrap().domain().unwrap().to_string();
         assert!(xml.contains(expected), "{xml}");
@@ -153,7 +156,7 @@ fn a_layout_cannot_name_other_files_or_options() {
         ("/usr/share/vars.fd", "/usr/share/../../vars.fd"),
         ("pc-q35-7.1", "pc,kernel=x"),
         ("EPYC", "EPYC,x=y"),
-        ("type='pci' index", "type='virtio-serial' index"),
+        ("type='pci' index", "type='ccid' index"),
     ] {
         assert!(Layout::parse(&SOURCE_DOMAIN.replace(from, to)).is_err(), "{to}");
     }

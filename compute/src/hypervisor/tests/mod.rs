@@ -1,7 +1,8 @@
-//! Tests of the hypervisor as a whole. Those in `real` and `real_migration` need QEMU and OVN: `make hypervisor` runs them.
+//! Tests of the hypervisor as a whole. Those in `real*` need QEMU and OVN: `make hypervisor` runs them.
 
 mod contract;
 mod definitions;
+mod hardware;
 mod lab;
 mod migration;
 mod peers;
@@ -12,6 +13,7 @@ mod xen;
 use std::collections::BTreeMap;
 
 use crate::model::guest::{BaseImage, Guest, NetworkId, Nic, PortId, RootDisk, ServerId};
+use crate::model::hardware::CURRENT;
 
 const MIB: u64 = 1 << 20;
 const HOSTILE_NAME: &str = "</title><devices>'\"&amp;\n\0\u{1b}[2J,file=/etc/passwd";
@@ -30,6 +32,8 @@ fn guest() -> Guest {
         nics: Vec::new(),
         config_drive: None,
         hardware: BTreeMap::new(),
+        hardware_version: CURRENT,
+        discs: BTreeMap::new(),
         rescue: None,
     }
 }
