@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kodiak_service::{Error, Result};
-use rustix::fs::{SeekFrom, seek};
+use rustix::fs::{FsWord, SeekFrom, fstatfs, seek};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::super::blocking;
@@ -30,6 +31,8 @@ const EXTENT_BYTES: u64 = 1 << 20;
 const HEADER_BYTES: usize = 12;
 /// Blocks of zeros of this size stay holes on the receiver.
 const BLOCK_BYTES: usize = 64 << 10;
+/// The kernel's number for every FUSE file system.
+const FUSE: FsWord = 0x6573_5546;
 /// The most that a config drive, the UEFI variables or the tables of a small qcow2 file take.
 pub const SMALL_FILE_BYTES: u64 = 64 << 20;
 
@@ -72,20 +75,34 @@ fn header(offset: u64, length: u64) -> Vec<u8> {
     [&offset.to_be_bytes()[..], &(length as u32).to_be_bytes()].concat()
 }
 
-/// The header and data of the first extent at or after `from`, and where it ends.
-fn next_extent(file: &File, from: u64, size: u64) -> io::Result<Option<(Vec<u8>, u64)>> {
-    let start = match seek(file, SeekFrom::Data(from)) {
-        Err(rustix::io::Errno::NXIO) => return Ok(None),
-        start => start?,
+/// GlusterFS reports holes late, or with sharding not at all, and any FUSE file system may be GlusterFS.
+fn reports_holes(file: &File) -> io::Result<bool> {
+    Ok(fstatfs(file)?.f_type != FUSE && matches!(seek(file, SeekFrom::Data(0)), Ok(_) | Err(Errno::NXIO)))
+}
+
+/// The header and data of the first extent at or after `from`, and where it ends. An extent of zeros has no bytes.
+fn next_extent(file: &File, from: u64, size: u64, has_holes: bool) -> io::Result<Option<(Vec<u8>, u64)>> {
+    let (start, hole) = match has_holes.then(|| seek(file, SeekFrom::Data(from))) {
+        None => (from, size),
+        Some(Err(Errno::NXIO)) => return Ok(None),
+        Some(start) => (start?, seek(file, SeekFrom::Hole(start?))?),
     };
-    let end = seek(file, SeekFrom::Hole(start))?.min(start + EXTENT_BYTES).min(size);
+    let end = hole.min(start + EXTENT_BYTES).min(size);
     if end <= start {
         return Ok(None);
     }
     let mut extent = header(start, end - start);
     extent.resize(HEADER_BYTES + (end - start) as usize, 0);
     file.read_exact_at(&mut extent[HEADER_BYTES..], start)?;
+    if extent[HEADER_BYTES..].chunks(BLOCK_BYTES).all(is_zeros) {
+        extent.clear();
+    }
     Ok(Some((extent, end)))
+}
+
+fn is_zeros(block: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    block == &ZEROS[..block.len()]
 }
 
 pub async fn send(peer: &mut Peer, path: &Path) -> Result<()> {
@@ -94,12 +111,14 @@ pub async fn send(peer: &mut Peer, path: &Path) -> Result<()> {
         opened => Arc::new(opened.map_err(from_io("open", path))?),
     };
     let size = file.metadata().map_err(from_io("read", path))?.len();
+    let has_holes = reports_holes(&file).map_err(from_io("read", path))?;
     peer.send(&Some(size)).await?;
     peer.between_files = false;
     let (mut checksum, mut position) = (blake3::Hasher::new(), 0);
     loop {
         let (file, path) = (file.clone(), path.to_owned());
-        let next = blocking(move || next_extent(&file, position, size).map_err(from_io("read", &path)));
+        let next =
+            blocking(move || next_extent(&file, position, size, has_holes).map_err(from_io("read", &path)));
         let Some((extent, end)) = next.await? else { break };
         checksum.update(&extent);
         peer.write(&extent).await?;
@@ -148,9 +167,8 @@ pub async fn receive(peer: &mut Peer, path: &Path, limit: u64) -> Result<bool> {
 }
 
 fn write_sparsely(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
-    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
-        if block != &ZEROS[..block.len()] {
+        if !is_zeros(block) {
             file.write_all_at(block, offset + (index * BLOCK_BYTES) as u64)?;
         }
     }
@@ -205,6 +223,19 @@ mod tests {
         assert!(decode(&bytes, &to, 32 << 20).await.unwrap());
         assert!(std::fs::read(&from).unwrap() == std::fs::read(&to).unwrap());
         assert!(to.metadata().unwrap().blocks() * 512 < 2 << 20);
+    }
+
+    #[test]
+    fn without_reported_holes_all_data_is_sent_and_no_zeros() {
+        let (file, size) = (tempfile::tempfile().unwrap(), (8 << 20) + 5);
+        file.write_all_at(b"a", (2 << 20) - 1).unwrap();
+        file.write_all_at(b"z", size - 1).unwrap();
+        let (mut sent, mut position) = (Vec::new(), 0);
+        while let Some((extent, end)) = next_extent(&file, position, size, false).unwrap() {
+            sent.extend(extent.last().map(|last| (position, end, *last)));
+            position = end;
+        }
+        assert_eq!(sent, [(1 << 20, 2 << 20, b'a'), (8 << 20, size, b'z')]);
     }
 
     #[tokio::test]
