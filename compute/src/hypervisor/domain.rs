@@ -20,7 +20,9 @@ pub const NIC_ALIAS: &str = "ua-port-";
 const PCIE_PORTS: usize = 24;
 /// With QEMU's basic CPU, these make an x86-64-v2 and then an x86-64-v3, which RHEL 10 requires.
 const X86_64_V2: &[&str] = &["ssse3", "sse4.1", "sse4.2", "popcnt"];
-const X86_64_V3: &[&str] = &["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"];
+/// Without `xsaveopt`, QEMU 7.2 does not let a guest enable `xsave`, and Linux hangs at boot.
+const X86_64_V3: &[&str] =
+    &["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave", "xsaveopt"];
 /// The Hyper-V enlightenments that need no particular CPU and allow live migration.
 const HYPERV: [&str; 8] = ["relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "tlbflush", "ipi"];
 const BALLOON_STATISTICS_SECONDS: u32 = 10;
