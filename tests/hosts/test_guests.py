@@ -90,6 +90,15 @@ def test_guests_on_different_hosts_talk_until_a_security_group_says_otherwise(cl
     tenant.api.compute.delete_server(peer.id)
 
 
+def test_a_volume_grows_in_a_guest_on_another_host(tenant, web):
+    write(web, "grown")
+    device, extend = web.device(web.volume), {"os-extend": {"new_size": 2}}
+    tenant.api.block_storage.post(f"/volumes/{web.volume}/action", json=extend, microversion="3.42").raise_for_status()
+    until(lambda: web.ssh(f"blockdev --getsize64 {device}") == str(2 << 30), "the guest to see the new size")
+    web.ssh(f"dd if=/note of={device} bs=1M seek=2047 conv=sync,fsync")
+    assert read(web) == ["grown", "grown"]
+
+
 def test_an_ssh_connection_survives_a_live_migration(cloud, tenant, web):
     write(web, "live")
     target = another_host(cloud, web)

@@ -7,6 +7,7 @@ mod lab;
 mod migration;
 mod peers;
 mod real;
+mod real_hardware;
 mod real_migration;
 mod xen;
 

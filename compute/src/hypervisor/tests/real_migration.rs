@@ -22,14 +22,14 @@ const WRITE: &str =
     "echo root > /note; mount /dev/vdb /mnt; echo ephemeral > /mnt/note; sync; echo memory > /var/run/note";
 const READ: &str = "echo 3 > /proc/sys/vm/drop_caches; cat /note /mnt/note /var/run/note";
 
-async fn pair() -> (Lab, Lab) {
+pub async fn pair() -> (Lab, Lab) {
     let (a, b) = (Lab::new(Driver::Qemu).await, Lab::new(Driver::Qemu).await);
     Lab::join(&a, &b);
     (a, b)
 }
 
 /// A guest with every kind of local disk, whose port exists on both hosts.
-async fn movable_guest(a: &Lab, b: &Lab) -> Guest {
+pub async fn movable_guest(a: &Lab, b: &Lab) -> Guest {
     let mut guest = networked_guest(a).await;
     b.add_network(&guest.nics[0].network).await;
     b.add_port(&guest.nics[0], GUEST).await;
@@ -40,7 +40,7 @@ async fn movable_guest(a: &Lab, b: &Lab) -> Guest {
     guest
 }
 
-async fn move_live(guest: &Guest, source: &Lab, target: &Lab, name: &str) {
+pub async fn move_live(guest: &Guest, source: &Lab, target: &Lab, name: &str) {
     target.expect(guest, Command::PrepareIncoming, Unknown).await;
     source.expect(guest, migrate("m", name), Migrated).await;
     assert_eq!(domain(target, &guest.id).await, DomainState::Running);

@@ -1,0 +1,69 @@
+"""What a running guest sees when its volumes are extended or have snapshots taken."""
+
+import pytest
+from harness import until
+
+SECTORS_PER_GIB = 2 << 20
+BACKENDS = """
+[volume.backend.files]
+driver = "file"
+folder = "volume-files"
+
+[volume.backend.objects]
+driver = "object"
+"""
+# Writes its own number to one sector after another until it is told to stop, and then leaves the count.
+WRITER = """n=0; while [ ! -e /var/run/stop ]; do
+    echo $n | dd of={device} bs=512 seek=$n conv=sync oflag=direct 2>/dev/null || exit; n=$((n + 1))
+done; echo $n > /var/run/count"""
+
+
+@pytest.fixture(scope="module")
+def tenant(cloud):
+    """The node exports an `object` volume itself, and a `file` volume through qemu-nbd."""
+    cloud.down()
+    with open(cloud.data / "kodiak.toml", "a") as settings:
+        settings.write(BACKENDS)
+    cloud.up()
+    for name in ("files", "objects"):
+        cloud.admin.block_storage.create_type(name=name, extra_specs={"volume_backend_name": name})
+    return cloud.tenant("hardware")
+
+
+@pytest.fixture(scope="module")
+def guest(cloud, tenant):
+    root = {"source_type": "image", "uuid": cloud.image, "destination_type": "volume", "volume_size": 1,
+            "boot_index": 0}
+    cloud.admin.image.update_image(cloud.image, os_require_quiesce="yes")
+    return tenant.boot("hardware", image_id="", block_device_mapping=[root]).ready()
+
+
+@pytest.mark.parametrize("volume_type", ["files", "objects"])
+def test_a_volume_grows_while_the_guest_writes_to_it(tenant, guest, volume_type):
+    volume = tenant.volume(volume_type=volume_type)
+    device = guest.attach(volume)
+    guest.ssh(f"rm -f /var/run/stop /var/run/count; ({WRITER.format(device=device)}) >/dev/null 2>&1 &")
+    for size in (2, 3):
+        grow(guest, volume, device, size)
+    guest.ssh("touch /var/run/stop")
+    count = int(until(lambda: guest.run("cat /var/run/count").stdout, "the writer to stop", 60))
+    written = guest.ssh(f"dd if={device} bs=512 count={count} iflag=direct | tr -d '\\0'")
+    assert count and written.split() == [str(number) for number in range(count)]
+
+
+def grow(guest, volume, device, size):
+    guest.tenant.api.block_storage.post(
+        f"/volumes/{volume}/action", json={"os-extend": {"new_size": size}}, microversion="3.42").raise_for_status()
+    sectors = size * SECTORS_PER_GIB
+    until(lambda: guest.ssh(f"blockdev --getsz {device}") == str(sectors), f"{device} to have {size} GiB", 90)
+    guest.ssh(f"echo end | dd of={device} bs=512 seek={sectors - 1} conv=sync oflag=direct")
+    assert guest.ssh(f"dd if={device} bs=512 skip={sectors - 1} iflag=direct | head -1") == "end"
+    guest.tenant.wait_for_volume(volume, "in-use")
+
+
+def test_a_snapshot_of_a_volume_backed_server_has_unsynced_files(tenant, guest):
+    guest.ssh("echo 0 > /proc/sys/vm/dirty_writeback_centisecs; echo unsynced > /note")
+    image = tenant.api.compute.create_server_image(guest.id, "frozen").id
+    until(lambda: tenant.api.image.get_image(image).status == "active", "the snapshot")
+    guest.ssh("echo thawed > /note; sync")
+    assert tenant.boot("copy", image_id=image).ready().ssh("cat /note") == "unsynced"
