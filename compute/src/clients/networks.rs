@@ -250,8 +250,9 @@ impl Networks {
         let acting =
             if ports.iter().any(|port| port.privileged) { Acting::Service } else { Acting::OwnerOf(server) };
         let ports: Vec<Value> = ports.iter().map(|port| port_fields(port)).collect();
-        let body =
+        let check =
             json!({ "project_id": server.project_id, "ports": ports, "min_count": least, "max_count": most });
+        let body = json!({ "port_check": check });
         let request = acting.sign(self.0.request(Method::POST, "/v2.0/port-checks")).json(body);
         // A network service of an earlier release lacks the route.
         Ok(found(unwrap(request, "count").await)?.unwrap_or(most))

@@ -190,9 +190,13 @@ async fn the_free_addresses_of_a_large_network_shorten_a_batch_and_then_refuse_i
         let ports = json!([{ "network_id": cloud.network }]);
         let check = json!({ "project_id": "a11ce", "ports": ports, "min_count": 1, "max_count": 3 });
         for (token, status) in [("", 401), (READER, 403), (ALICE, 403), (BOB, 403), (ADMIN, 200)] {
-            assert_eq!(cloud.post(token, "/v2.0/port-checks", check.clone()).await.status, status, "{token}");
+            assert_eq!(
+                cloud.post(token, "/v2.0/port-checks", json!({ "port_check": check })).await.status,
+                status,
+                "{token}"
+            );
         }
-        let endless = merged(check, json!({ "max_count": 801 }));
+        let endless = json!({ "port_check": merged(check, json!({ "max_count": 801 })) });
         assert_eq!(cloud.post(ADMIN, "/v2.0/port-checks", endless).await.status, 400);
     })
     .await;

@@ -149,7 +149,7 @@ struct Owner {
     tenant_id: Option<String>,
 }
 
-fn take_project(attributes: &mut Attributes, caller: &Caller) -> Result<String> {
+pub fn take_project(attributes: &mut Attributes, caller: &Caller) -> Result<String> {
     let owner: Owner = parse(
         ["project_id", "tenant_id"].iter().filter_map(|name| attributes.remove_entry(*name)).collect(),
     )?;

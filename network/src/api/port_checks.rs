@@ -3,13 +3,13 @@
 
 use axum::Json;
 use axum::extract::State;
-use kodiak_service::body::{Attributes, Body};
-use kodiak_service::call::{Caller, of};
+use kodiak_service::body::{Attributes, Body, unwrap};
+use kodiak_service::call::Caller;
 use kodiak_service::{Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::crud::is_project_id;
+use super::crud::take_project;
 use super::without_nul;
 use crate::Networks;
 use crate::manager::{Actor, Managed, parse};
@@ -21,7 +21,6 @@ const MAX_PORTS: usize = 800;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Check {
-    project_id: String,
     /// The ports of one server.
     ports: Vec<<Port as Managed>::Create>,
     min_count: usize,
@@ -40,10 +39,11 @@ async fn check(
     Body(body): Body<Attributes>,
 ) -> Result<Json<Value>> {
     caller.permit()?;
-    let Check { project_id, ports, min_count, max_count } = parse(without_nul(body)?)?;
-    caller.context.permit(&of(&project_id))?;
-    if !is_project_id(&project_id) || !(1..=MAX_PORTS).contains(&ports.len().saturating_mul(max_count)) {
-        return Err(invalid(format!("a check requires a project_id and 1 to {MAX_PORTS} ports in all")));
+    let mut attributes = unwrap(without_nul(body)?, "port_check")?;
+    let project_id = take_project(&mut attributes, &caller)?;
+    let Check { ports, min_count, max_count } = parse(attributes)?;
+    if !(1..=MAX_PORTS).contains(&ports.len().saturating_mul(max_count)) {
+        return Err(invalid(format!("a check requires 1 to {MAX_PORTS} ports in all")));
     }
     let actor = Actor::of(&caller, &service.settings)?;
     // The transaction is never committed.
