@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::extract::State;
 use kodiak_service::body::{Attributes, Body, unwrap};
-use kodiak_service::call::Caller;
+use kodiak_service::call::{Caller, of};
 use kodiak_service::{Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -41,6 +41,7 @@ async fn check(
     caller.permit()?;
     let mut attributes = unwrap(without_nul(body)?, "port_check")?;
     let project_id = take_project(&mut attributes, &caller)?;
+    caller.context.permit_as("create_port", &of(&project_id))?;
     let Check { ports, min_count, max_count } = parse(attributes)?;
     if !(1..=MAX_PORTS).contains(&ports.len().saturating_mul(max_count)) {
         return Err(invalid(format!("a check requires 1 to {MAX_PORTS} ports in all")));
