@@ -1,4 +1,6 @@
-"""What a running guest sees when its volumes are extended or have snapshots taken."""
+"""What a running guest sees of an ISO image, an extended volume and a snapshot."""
+
+import subprocess
 
 import pytest
 from harness import until
@@ -67,3 +69,14 @@ def test_a_snapshot_of_a_volume_backed_server_has_unsynced_files(tenant, guest):
     until(lambda: tenant.api.image.get_image(image).status == "active", "the snapshot")
     guest.ssh("echo thawed > /note; sync")
     assert tenant.boot("copy", image_id=image).ready().ssh("cat /note") == "unsynced"
+
+
+def test_an_uploaded_iso_image_boots(cloud, tenant, tmp_path):
+    # A boot sector that prints to the serial port and halts.
+    code = b"\xba\xf8\x03" + b"".join(bytes([0xB0, letter, 0xEE]) for letter in b"INSTALLER\n") + b"\xf4\xeb\xfd"
+    (tmp_path / "boot").write_bytes(code.ljust(2048, b"\0"))
+    disc = subprocess.check_output(["genisoimage", "-quiet", "-b", "boot", "-no-emul-boot", tmp_path])
+    image = tenant.api.image.create_image("installer", data=disc, disk_format="iso", container_format="bare")
+    server = tenant.create("installer", image_id=image.id)
+    tenant.wait(server)
+    until(lambda: "INSTALLER" in tenant.api.compute.get_server_console_output(server)["output"], "the installer", 60)
