@@ -1,17 +1,20 @@
-//! Tests of the hypervisor as a whole. Those in `real` and `real_migration` need QEMU and OVN: `make hypervisor` runs them.
+//! Tests of the hypervisor as a whole. Those in `real*` need QEMU and OVN: `make hypervisor` runs them.
 
 mod contract;
 mod definitions;
+mod hardware;
 mod lab;
 mod migration;
 mod peers;
 mod real;
+mod real_hardware;
 mod real_migration;
 mod xen;
 
 use std::collections::BTreeMap;
 
 use crate::model::guest::{BaseImage, Guest, NetworkId, Nic, PortId, RootDisk, ServerId};
+use crate::model::hardware::CURRENT;
 
 const MIB: u64 = 1 << 20;
 const HOSTILE_NAME: &str = "</title><devices>'\"&amp;\n\0\u{1b}[2J,file=/etc/passwd";
@@ -30,6 +33,8 @@ fn guest() -> Guest {
         nics: Vec::new(),
         config_drive: None,
         hardware: BTreeMap::new(),
+        hardware_version: CURRENT,
+        discs: BTreeMap::new(),
         rescue: None,
     }
 }
