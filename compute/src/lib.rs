@@ -49,7 +49,7 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 pub use agent::HostAgent;
 pub use api::action_rules;
 pub use conductor::images::ImageManifests;
-pub use hypervisor::{Driver, HypervisorSettings};
+pub use hypervisor::{Driver, HypervisorSettings, probe_guest};
 pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
 pub use manager::{Compute, Dependencies, Node};
 pub use remote::{

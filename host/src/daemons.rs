@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-use crate::Host;
 use crate::error::{Context, Error, Result};
 use crate::firewall::{UPLINK_CIDR, UPLINK_DEVICE};
 use crate::folder::{Folder, MOUNT_POINT};
 use crate::process::{self, POLL, Process, WRITE_RECORD};
 use crate::tunnel::{API_SOCKET, TUNNEL_DEVICE};
+use crate::{Datapath, Host, sandbox};
 
 pub(crate) const NORTHBOUND_SOCKET: &str = "live/nb.sock";
 pub(crate) const LIBVIRT_SOCKET: &str = "live/libvirt/libvirt-sock";
@@ -131,6 +131,9 @@ impl Daemon {
                 OPEN_VSWITCH,
                 &["ovn-northd", "--ovnnb-db=unix:/run/live/nb.sock", "--ovnsb-db=unix:/run/live/sb.sock"],
             ),
+            Daemon::Switch if host.datapath() == Datapath::System => {
+                (OPEN_VSWITCH, &["ovs-vswitchd", "--pidfile"])
+            }
             Daemon::Switch => (OPEN_VSWITCH, &["ovs-vswitchd", "--disable-system", "--pidfile"]),
             Daemon::Controller => (OPEN_VSWITCH, &["ovn-controller"]),
             Daemon::Tunnel | Daemon::Uplink => (SLIRP, &[]),
@@ -254,7 +257,10 @@ pub(crate) fn guests(folder: &Folder) -> Vec<Process> {
     files
         .filter(|file| file.path().extension().is_some_and(|extension| extension == "pid"))
         .filter_map(|file| Process::find(fs::read_to_string(file.path()).ok()?.trim().parse().ok()?))
-        // libvirt's pid files hold a bare pid. Only this host's processes have its folder mounted.
-        .filter(|process| identity(format!("/proc/{}/root{MOUNT_POINT}", process.pid).into()) == Some(root))
+        // libvirt's pid files hold a bare pid. Only this host's processes have its folder, or a part of it, mounted.
+        .filter(|process| {
+            sandbox::contains(folder, *process)
+                || identity(format!("/proc/{}/root{MOUNT_POINT}", process.pid).into()) == Some(root)
+        })
         .collect()
 }

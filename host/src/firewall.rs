@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::error::{Error, Result};
 use crate::switch::OVERLAY_MTU;
 use crate::tunnel::{GENEVE_PORT, VXLAN_PORT};
-use crate::{Backend, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, process};
+use crate::{Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, Lan, process};
 
 pub(crate) const UPLINK_DEVICE: &str = "uplink";
 /// The network between the namespace and slirp4netns: a documentation range, so it hides no real destination.
@@ -41,6 +41,16 @@ struct Denied {
     subnets: BTreeSet<Ipv4Net>,
     /// The exceptions to `subnets`.
     allowed: BTreeSet<Ipv4Net>,
+}
+
+/// The optional devices that the kernel listens to.
+#[derive(Default)]
+struct Links {
+    lan: Option<Lan>,
+    /// Whether guests can open connections through the LAN.
+    is_lan_an_uplink: bool,
+    /// Whether the kernel, and not Open vSwitch's own process, receives tunnel packets.
+    has_kernel_tunnels: bool,
 }
 
 impl Host {
@@ -91,7 +101,12 @@ impl Host {
             // The machine's own firewall may have flushed all tables.
             (_, true) => self.guard_system().await?,
             (_, false) => {
-                let rules = ruleset(&self.denied().await?);
+                let links = Links {
+                    lan: self.lan()?,
+                    is_lan_an_uplink: self.settings().uplink,
+                    has_kernel_tunnels: self.datapath() == Datapath::System,
+                };
+                let rules = ruleset(&self.denied().await?, &links);
                 if applied != Some(rules.as_str()) {
                     self.namespace()?.script("nft", CONFIGURE_KERNEL, &[&rules]).await?;
                 }
@@ -132,15 +147,15 @@ fn elements(networks: &BTreeSet<Ipv4Net>) -> String {
 ///
 /// The uplink gives a guest's packets the machine's address, which other hosts accept as a tunnel endpoint. A tunnel
 /// endpoint therefore forwards no tunnel packets, whatever their destination.
-fn ruleset(denied: &Denied) -> String {
+fn ruleset(denied: &Denied, links: &Links) -> String {
     let (machine, subnets, allowed) =
         (elements(&denied.always), elements(&denied.subnets), elements(&denied.allowed));
-    let tunnels = match denied.has_tunnels {
-        true => format!(
-            r#"iifname "br-ex" udp dport {{ {VXLAN_PORT}, {GENEVE_PORT}, {LINUX_VXLAN_PORT} }} oifname "{UPLINK_DEVICE}" drop"#
-        ),
-        false => String::new(),
-    };
+    let ports = format!("{{ {VXLAN_PORT}, {GENEVE_PORT}, {LINUX_VXLAN_PORT} }}");
+    let tunnels =
+        denied.has_tunnels.then(|| format!(r#"iifname "br-ex" udp dport {ports} oifname != "br-ex" drop"#));
+    let tunnels = tunnels.unwrap_or_default();
+    let kernel_tunnels = if links.has_kernel_tunnels { kernel_tunnel_rules() } else { String::new() };
+    let lan = links.lan.as_ref().map(|lan| lan_rules(lan, links.is_lan_an_uplink)).unwrap_or_default();
     // Keeps TCP segments for guests on the provider network within the MTU of its route.
     let mss = OVERLAY_MTU - 40;
     let routed = format!(r#"{{ "lo", "br-ex", "{UPLINK_DEVICE}", "outside" }}"#);
@@ -167,6 +182,7 @@ fn ruleset(denied: &Denied) -> String {
                 type ipv4_addr; flags interval; auto-merge
                 elements = {{ 0.0.0.0{allowed} }}
             }}
+            chain lan {{ }}
             chain early {{
                 type filter hook prerouting priority -400; policy drop
                 iifname {routed} accept
@@ -188,6 +204,7 @@ fn ruleset(denied: &Denied) -> String {
                 ct state established,related accept
                 iifname "outside" oifname "br-ex" accept
                 iifname "br-ex" oifname "{UPLINK_DEVICE}" ct status dnat accept
+                jump lan
                 ip daddr @subnets ip daddr != @allowed drop
                 iifname "br-ex" oifname "{UPLINK_DEVICE}" ip saddr {EXTERNAL_CIDR} ip daddr != @forbidden accept
             }}
@@ -196,8 +213,41 @@ fn ruleset(denied: &Denied) -> String {
                 oifname "{UPLINK_DEVICE}" masquerade
             }}
         }}
+        {kernel_tunnels}{lan}"#
+    )
+}
+
+/// Tunnel packets are accepted from the tunnel device only, even if they match a tracked connection.
+fn kernel_tunnel_rules() -> String {
+    format!(
+        r#"add rule inet kodiak early iifname "br-tun" udp dport {GENEVE_PORT} accept
+        insert rule inet kodiak input udp dport {GENEVE_PORT} drop
+        insert rule inet kodiak input iifname "br-tun" accept
         "#
     )
+}
+
+/// The namespace answers ARP for the LAN's range only. On the LAN a guest has its floating IP, or else the namespace's
+/// address, so hosts there can tell it from the machine.
+fn lan_rules(lan: &Lan, is_uplink: bool) -> String {
+    let (own, floating) = (lan.first, format!("{}-{}", lan.first_floating(), lan.last));
+    let sources = format!("{{ {EXTERNAL_CIDR}, {floating} }}");
+    let mut rules = vec![
+        format!(r#"arp kodiak input iifname "lan" arp daddr ip {own}-{} accept"#, lan.last),
+        format!(
+            r#"inet kodiak early iifname "lan" ip saddr != {sources} ip daddr {own}-{} accept"#,
+            lan.last
+        ),
+        format!("inet kodiak input ip daddr {own} icmp type echo-request accept"),
+        format!(r#"inet kodiak lan oifname "br-ex" ip daddr {floating} accept"#),
+        format!(r#"inet kodiak masquerading oifname "lan" ip saddr {EXTERNAL_CIDR} masquerade"#),
+    ];
+    if is_uplink {
+        let outgoing = format!(r#"iifname "br-ex" ip saddr {sources} ip daddr != @forbidden"#);
+        rules.push(format!(r#"inet kodiak lan {outgoing} oifname "lan" accept"#));
+        rules.push(format!(r#"inet kodiak forward {outgoing} oifname "{UPLINK_DEVICE}" accept"#));
+    }
+    rules.iter().map(|rule| format!("add rule {rule}\n")).collect()
 }
 
 /// The destinations of the machine's IPv4 routes that match a selector of `ip route`.
@@ -230,7 +280,10 @@ mod tests {
     #[test]
     fn local_addresses_and_prefixes_are_forbidden() {
         let routes = r#"[{"dst":"10.1.2.3","dev":"eth0"},{"dst":"172.20.0.0/16"},{"dst":"default"}]"#;
-        let rules = ruleset(&Denied { always: parse_routes(routes).unwrap(), ..Denied::default() });
+        let rules = ruleset(
+            &Denied { always: parse_routes(routes).unwrap(), ..Denied::default() },
+            &Links::default(),
+        );
         assert!(rules.contains(", 10.1.2.3/32, 172.20.0.0/16 }"), "{rules}");
         assert!(parse_routes(r#"[{"dst":"} accept"}]"#).is_err());
     }

@@ -19,7 +19,7 @@ use crate::layout::LAYOUT_FILE;
 use crate::namespace::Namespace;
 use crate::process::{self, Process};
 use crate::socket::{self, Network};
-use crate::{Backend, CHASSIS, Role, Settings, bridge, openflow, southbound};
+use crate::{Backend, CHASSIS, Role, Settings, bridge, openflow, sandbox, southbound};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed restart, so that a broken daemon does not flood the log.
@@ -256,6 +256,7 @@ impl Host {
         let applied = self.0.configured.lock().clone();
         let rules = self.apply_firewall(applied.as_deref()).await?;
         *self.0.configured.lock() = Some(rules);
+        self.configure_lan().await?;
         // The system's switch restarts without notice.
         if self.is_system() { self.match_fragments().await } else { Ok(()) }
     }
@@ -277,6 +278,9 @@ impl Host {
         self.end_outdated_daemons().await?;
         if self.serves_southbound() {
             southbound::create_authority(folder)?;
+        }
+        if self.wants(Daemon::Libvirtd) {
+            self.install_sandbox().await?;
         }
         if self.wants(Daemon::Tunnel) {
             self.create_tunnel_device().await?;
@@ -324,7 +328,8 @@ impl Host {
         daemons::configure_libvirt(folder)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         folder.write(INSTANCE_FILE, &now.as_nanos().to_string())?;
-        daemons::create_namespace(folder).await
+        daemons::create_namespace(folder).await?;
+        if self.wants(Daemon::Switch) { self.choose_datapath().await } else { Ok(()) }
     }
 
     async fn end_processes(&self) -> Result<()> {
@@ -333,6 +338,7 @@ impl Host {
         // Without libvirtd, no guest can start after the list is made.
         process::terminate(Daemon::Libvirtd.process(folder).as_slice()).await?;
         process::terminate(&daemons::guests(folder)).await?;
+        sandbox::remove_cgroups(folder);
         let mut daemons = bridge::processes(folder);
         daemons.extend(Daemon::ALL.into_iter().filter_map(|daemon| daemon.process(folder)));
         process::terminate(&daemons).await?;

@@ -13,11 +13,13 @@
 
 pub mod bridge;
 mod daemons;
+mod datapath;
 mod error;
 mod external;
 mod firewall;
 mod folder;
 mod host;
+mod lan;
 mod layout;
 mod memory;
 mod namespace;
@@ -26,6 +28,7 @@ mod ovn_version;
 mod ports;
 mod prerequisites;
 mod process;
+mod sandbox;
 mod settings;
 mod socket;
 mod southbound;
@@ -41,9 +44,11 @@ pub use crate::error::{Error, Result};
 pub use crate::external::{DatabaseStream, OvnSettings, Stream};
 pub use crate::folder::SharedSocket;
 pub use crate::host::Host;
+pub use crate::lan::Lan;
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
 pub use crate::process::process_start_time;
+pub use crate::sandbox::Sandbox;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 
 /// The name of the OVN chassis of the control node that runs the built-in OVN.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::daemons::{Daemon, NORTHBOUND_SCHEMA, OVS_SCHEMA};
 use crate::process::{self, search_path};
@@ -13,7 +13,7 @@ use crate::{Backend, Host, bridge};
 
 /// Programs and files, by the Debian package that has them.
 const PACKAGES: [(&str, &[&str]); 14] = [
-    ("util-linux", &["unshare", "nsenter", "setsid", "setpriv", "mkswap"]),
+    ("util-linux", &["unshare", "nsenter", "setsid", "setpriv", "mkswap", "pivot_root"]),
     ("mount", &["mount"]),
     ("iproute2", &["ip"]),
     ("nftables", &["nft"]),
@@ -31,7 +31,7 @@ const PACKAGES: [(&str, &[&str]); 14] = [
 const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of one prerequisite.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     /// A Debian package or a kernel feature.
     pub name: String,
@@ -81,6 +81,19 @@ impl Host {
     }
 }
 
+/// Fixes go in a file under `/etc`, so that they survive a reboot.
+fn write_file(path: &str, line: &str) -> String {
+    format!("echo '{line}' | sudo tee -a /etc/{path}")
+}
+
+fn set_sysctl(setting: &str) -> String {
+    format!("{} && sudo sysctl --system", write_file("sysctl.d/99-kodiak.conf", setting))
+}
+
+pub(crate) fn load_module(name: &str) -> String {
+    format!("{} && sudo modprobe {name}", write_file("modules-load.d/kodiak.conf", name))
+}
+
 fn root() -> Check {
     let problem = (!rustix::process::geteuid().is_root()).then(|| "[host.system] requires root".to_owned());
     Check::new("root", problem, "run Kodiak as root, or remove [host.system]")
@@ -98,7 +111,13 @@ fn package(name: &str, files: &[&str]) -> Check {
 fn tun_device() -> Check {
     const DEVICE: &str = "/dev/net/tun";
     let opened = File::options().read(true).write(true).open(DEVICE);
-    let fix = if Path::new(DEVICE).exists() { "sudo chmod 666 /dev/net/tun" } else { "sudo modprobe tun" };
+    let fix = &match Path::new(DEVICE).exists() {
+        true => format!(
+            "{} && sudo systemd-tmpfiles --create kodiak-tun.conf",
+            write_file("tmpfiles.d/kodiak-tun.conf", "z /dev/net/tun 0666")
+        ),
+        false => load_module("tun"),
+    };
     Check::new(DEVICE, opened.err().map(|error| format!("cannot open {DEVICE}: {error}")), fix)
 }
 
@@ -114,12 +133,12 @@ fn user_namespaces() -> Check {
     let is = |setting: &str, value: &str| {
         fs::read_to_string(format!("/proc/sys/kernel/{setting}")).is_ok_and(|found| found.trim() == value)
     };
-    let fix = if is("apparmor_restrict_unprivileged_userns", "1") {
-        "sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0"
+    let fix = &if is("apparmor_restrict_unprivileged_userns", "1") {
+        set_sysctl("kernel.apparmor_restrict_unprivileged_userns=0")
     } else if is("unprivileged_userns_clone", "0") {
-        "sudo sysctl kernel.unprivileged_userns_clone=1"
+        set_sysctl("kernel.unprivileged_userns_clone=1")
     } else {
-        "sudo sysctl user.max_user_namespaces=10000  # a container must also permit unshare(2)"
+        set_sysctl("user.max_user_namespaces=10000") + "  # a container must also permit unshare(2)"
     };
     Check::new(
         "user namespaces",

@@ -10,7 +10,7 @@ use crate::{
 /// `ovs-vsctl` waits for a restarted ovs-vswitchd only if something changes, so this always writes the time.
 const CREATE_INTEGRATION_BRIDGE: &str = r#"
     exec ovs-vsctl --timeout=60 init -- --may-exist add-br br-int \
-        -- set bridge br-int datapath_type=netdev fail_mode=secure other_config:disable-in-band=true \
+        -- set bridge br-int "datapath_type=$1" fail_mode=secure other_config:disable-in-band=true \
         "external_ids:configured-at=$(date +%s%N)""#;
 /// The provider bridge has a fixed MAC address because routers cache it.
 ///
@@ -21,7 +21,7 @@ const CREATE_INTEGRATION_BRIDGE: &str = r#"
 const CREATE_PROVIDER_BRIDGE: &str = r#"
     if [ -n "$2" ]; then mode=secure; else mode='[]'; fi
     ovs-vsctl --timeout=60 --may-exist add-br br-ex \
-        -- set bridge br-ex datapath_type=netdev other_config:hwaddr=fa:16:3f:00:71:01 "fail_mode=$mode"
+        -- set bridge br-ex "datapath_type=$5" other_config:hwaddr=fa:16:3f:00:71:01 "fail_mode=$mode"
     if [ -n "$2" ]; then
         printf '%s\n' "priority=1,ip,nw_dst=$2,actions=drop" priority=0,actions=NORMAL | ovs-ofctl replace-flows br-ex -
     fi
@@ -37,13 +37,16 @@ impl Host {
     /// Creates the bridges of the private Open vSwitch.
     pub(crate) async fn configure_private_switch(&self) -> Result<()> {
         let namespace = self.namespace()?;
-        namespace.script("ovs-vsctl", CREATE_INTEGRATION_BRIDGE, &[]).await?;
+        let datapath = self.datapath().name();
+        namespace.script("ovs-vsctl", CREATE_INTEGRATION_BRIDGE, &[datapath]).await?;
         if self.has_provider_bridge() {
             let gateway = format!("{EXTERNAL_GATEWAY}/{}", EXTERNAL_CIDR.prefix_len());
             let tunnel =
                 self.settings().tunnel_address.map(|address| address.to_string()).unwrap_or_default();
             let (route, mtu) = (EXTERNAL_CIDR.to_string(), OVERLAY_MTU.to_string());
-            namespace.script("ovs-vsctl", CREATE_PROVIDER_BRIDGE, &[&gateway, &tunnel, &route, &mtu]).await?;
+            namespace
+                .script("ovs-vsctl", CREATE_PROVIDER_BRIDGE, &[&gateway, &tunnel, &route, &mtu, datapath])
+                .await?;
         }
         if self.settings().backend == Backend::Ovn {
             self.configure_chassis().await?;
@@ -53,9 +56,7 @@ impl Host {
 
     /// Lets security groups match fragmented packets. The kernel datapath reassembles them instead.
     pub(crate) async fn match_fragments(&self) -> Result<()> {
-        let settings = self.settings();
-        let is_userspace = settings.system.as_ref().is_none_or(|system| system.datapath == Datapath::Netdev);
-        if settings.backend == Backend::Ovn && is_userspace {
+        if self.settings().backend == Backend::Ovn && self.datapath() == Datapath::Netdev {
             self.namespace()?.script("ovs-ofctl", MATCH_FRAGMENTS, &[]).await?;
         }
         Ok(())
@@ -102,7 +103,7 @@ impl Host {
             None if self.has_provider_bridge() => (format!("{PHYSICAL_NETWORK}:br-ex"), true),
             None => (String::new(), false),
         };
-        let datapath = settings.system.as_ref().map_or("netdev", |system| system.datapath.name());
+        let datapath = self.datapath().name();
         let mut keys = vec![
             ("ovn-remote", remote),
             ("ovn-encap-type", "geneve".into()),

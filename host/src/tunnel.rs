@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 
 use crate::error::{Context, Error, Result};
 use crate::process::POLL;
-use crate::{Backend, Host};
+use crate::{Backend, Datapath, Host};
 
 pub(crate) const TUNNEL_DEVICE: &str = "tunnel";
 pub(crate) const API_SOCKET: &str = "live/tunnel.sock";
@@ -44,6 +44,11 @@ const ROUTE_GENEVE: &str = r#"
     route="ovs-appctl --timeout=60 ovs/route/add 0.0.0.0/0 br-tun 169.254.81.2"
     for attempt in $(seq 50); do $route 2> /dev/null && exit; sleep 0.1; done
     exec $route"#;
+/// The kernel datapath's tunnel device sends through the same bridge. Forwarded packets never take this route.
+const ROUTE_KERNEL_GENEVE: &str = r#"
+    for device in all br-tun; do echo 0 > /proc/sys/net/ipv4/conf/$device/rp_filter; done
+    ip route replace default via 169.254.81.2 dev br-tun src "$2" table 81
+    [ -n "$(ip rule list priority 81)" ] || ip rule add priority 81 iif lo ipproto 17 dport "$1" table 81"#;
 const ROUTE_VXLAN: &str = "exec ip route replace default via 169.254.81.2";
 const REMOVE: &str = r#"
     ip link show dev tunnel > /dev/null 2>&1 || exit 0
@@ -77,7 +82,11 @@ impl Host {
         self.forward(address, GENEVE_PORT).await?;
         namespace.script(NAME, CREATE_BRIDGE, &[]).await?;
         namespace.script(NAME, SET_ADDRESS, &["br-tun", &address.to_string()]).await?;
-        namespace.script(NAME, ROUTE_GENEVE, &[&GENEVE_PORT.to_string()]).await.map(drop)
+        let port = GENEVE_PORT.to_string();
+        if self.datapath() == Datapath::System {
+            namespace.script(NAME, ROUTE_KERNEL_GENEVE, &[&port, &address.to_string()]).await?;
+        }
+        namespace.script(NAME, ROUTE_GENEVE, &[&port]).await.map(drop)
     }
 
     async fn forward(&self, address: Ipv4Addr, port: u16) -> Result<()> {

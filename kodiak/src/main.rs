@@ -8,6 +8,7 @@ mod admin;
 mod commands;
 mod control_plane;
 mod data;
+mod diagnosis;
 mod endpoints;
 mod https;
 mod listeners;
@@ -67,6 +68,9 @@ enum Command {
     Doctor(commands::doctor::Doctor),
     /// Connect standard input and output to a TCP port of a floating IP, for ssh's `ProxyCommand`.
     Connect(commands::connect::Connect),
+    /// Make floating IPs addresses of this machine's LAN.
+    #[command(subcommand)]
+    Lan(commands::lan::LanCommand),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
     /// Create, list and revoke S3 keys that are limited to a bucket or prefix.
@@ -125,6 +129,7 @@ fn main() -> std::process::ExitCode {
         Command::Enable(enable) => commands::enable::run(enable),
         Command::Doctor(doctor) => commands::doctor::run(doctor),
         Command::Connect(connect) => commands::connect::run(connect),
+        Command::Lan(lan) => commands::lan::run(lan),
         Command::Run(run) => commands::run::run(run),
         Command::Key(key) => commands::key::run(key),
         Command::Ring(ring) => commands::ring::run(ring),

@@ -123,6 +123,15 @@ impl Networks {
         })
     }
 
+    /// Makes new floating IPs addresses of this LAN, or of the built-in provider network again.
+    pub fn set_lan<'a>(&'a self, lan: Option<&'a kodiak_host::Lan>) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut db = self.db.write().await?;
+            manager::set_lan(&mut db, &self.settings, lan).await?;
+            self.commit(db).await
+        })
+    }
+
     async fn commit(&self, db: kodiak_service::db::Write) -> Result<()> {
         db.commit().await?;
         self.changed.notify_one();

@@ -3,7 +3,8 @@
 import json
 import os
 import re
-import shlex
+import subprocess
+import tempfile
 from pathlib import Path
 
 import boto3
@@ -13,6 +14,7 @@ from botocore.config import Config
 from server import ADDRESS, SSH, TIMEOUT, Server, check, wait_until
 
 MANUAL = (Path(__file__).resolve().parents[2] / "docs/install.md").read_text().replace("cloud.example.net", ADDRESS)
+MANUAL = MANUAL.replace("192.168.1.", "192.168.77.").replace("enable br0", "enable eth0")
 DATA = "/var/lib/kodiak"
 
 
@@ -60,7 +62,7 @@ def server(tmp_path_factory):
     try:
         wait_until("the server has booted", server.boot_id)
         yield server
-        print(server.attempt("sudo journalctl -n 60 -u kodiak -u kodiak-guests; sudo dmesg | grep DENIED"))
+        print(server.attempt("sudo journalctl -n 60 -u 'kodiak*'; sudo dmesg | grep DENIED"))
     finally:
         server.close()
 
@@ -75,12 +77,13 @@ def cloud(server, tmp_path_factory):
     printed = server.run(start)
     cloud = Cloud(server, tmp_path_factory.mktemp("client"))
     assert cloud.endpoints["dashboard"] in printed
+    server.run(commands("Servers on the LAN")[0])
     return cloud
 
 
 @pytest.fixture(scope="module")
-def guest(server, cloud):
-    """Boots a guest, and returns a function that runs a command in it with ssh."""
+def boot(server, cloud):
+    """A function that creates a server with a floating IP, and returns its ID and a function that runs ssh."""
     formats = {"disk_format": "qcow2", "container_format": "bare"}
     image = cloud.call("POST", "image", "/v2/images", json={"name": "guest", **formats})["id"]
     disk, octets = Path(os.environ["KODIAK_GUEST_IMAGE"]).read_bytes(), {"Content-Type": "application/octet-stream"}
@@ -91,34 +94,47 @@ def guest(server, cloud):
     rule = {"direction": "ingress", "protocol": "tcp", "port_range_min": 22, "port_range_max": 22}
     cloud.create("network", "/v2.0/security-group-rules", security_group_rule={"security_group_id": group, **rule})
     networks = {found["name"]: found["id"] for found in cloud.call("GET", "network", "/v2.0/networks")["networks"]}
-    port = cloud.create("network", "/v2.0/ports", port={"network_id": networks["private"], "security_groups": [group]})
-    floating = {"floating_network_id": networks["public"], "port_id": port["id"]}
-    address = cloud.create("network", "/v2.0/floatingips", floatingip=floating)["floating_ip_address"]
-    flavor = cloud.create("compute", "/v2.1/flavors", flavor={"name": "test", "ram": 128, "vcpus": 1, "disk": 1})["id"]
-    order = {"imageRef": image, "flavorRef": flavor, "key_name": "key", "networks": [{"port": port["id"]}]}
-    created = cloud.create("compute", "/v2.1/servers", server={"name": "guest", **order})["id"]
 
-    def is_active():
-        state = cloud.call("GET", "compute", f"/v2.1/servers/{created}")["server"]
-        assert state["status"] != "ERROR", state["fault"]
-        return state["status"] == "ACTIVE"
+    def boot(name, vcpus=1, properties=(), **order):
+        if changes := [{"op": "add", "path": f"/{key}", "value": value} for key, value in properties]:
+            patch = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
+            cloud.call("PATCH", "image", f"/v2/images/{image}", data=json.dumps(changes), headers=patch)
+        port = {"network_id": networks["private"], "security_groups": [group]}
+        port = cloud.create("network", "/v2.0/ports", port=port)["id"]
+        floating = {"floating_network_id": networks["public"], "port_id": port}
+        address = cloud.create("network", "/v2.0/floatingips", floatingip=floating)["floating_ip_address"]
+        flavor = cloud.create("compute", "/v2.1/flavors", flavor={"name": name, "ram": 128, "vcpus": vcpus, "disk": 1})
+        order |= {"imageRef": image, "flavorRef": flavor["id"], "key_name": "key", "networks": [{"port": port}]}
+        created = cloud.create("compute", "/v2.1/servers", server={"name": name, **order})["id"]
 
-    def run(command):
-        proxy = shlex.join([*server.ssh, "sudo -u kodiak kodiak connect %h %p"])
-        return check("ssh", *SSH, "-i", server.key, f"-oProxyCommand={proxy}", f"root@{address}", command)
+        def is_active():
+            state = cloud.call("GET", "compute", f"/v2.1/servers/{created}")["server"]
+            assert state["status"] != "ERROR", state["fault"]
+            return state["status"] == "ACTIVE"
 
-    def is_reachable():
-        try:
-            return run("echo ready")
-        except AssertionError:
-            return False
+        def run(command):
+            return check("ssh", *SSH, "-i", server.key, f"root@{address}", command)
 
-    def in_guest(command):
-        wait_until("the guest accepts ssh", is_reachable)
-        return run(command)
+        def is_reachable():
+            try:
+                return run("echo ready")
+            except AssertionError:
+                return False
 
-    wait_until("the guest is active", is_active)
-    return in_guest
+        def in_guest(command):
+            wait_until("the guest accepts ssh", is_reachable)
+            return run(command)
+
+        wait_until("the guest is active", is_active)
+        return created, in_guest
+
+    return boot
+
+
+@pytest.fixture(scope="module")
+def guest(boot):
+    """Runs a command in a guest, with ssh from another computer on the LAN."""
+    return boot("guest")[1]
 
 
 def test_another_computer_uses_the_store_and_the_dashboard(server, cloud):
@@ -134,6 +150,21 @@ def test_a_guest_runs_under_kvm_without_root(server, guest):
     guest("echo synced >/root/note && sync")
 
 
+def test_the_guest_has_the_fast_path_and_its_own_cgroup(server, guest):
+    pid = server.run("pgrep --uid kodiak qemu-system").strip()
+    assert '"vhost":true' in server.run(f"cat /proc/{pid}/cmdline")
+    features = guest("cat /sys/class/net/eth0/device/features")
+    assert features[0] == features[11] == "1", "checksum and TCP segmentation offloads"
+    assert len(guest("yes | head -c 1000000")) == 1000000
+    inside = f"sudo nsenter --net --target $(sudo cut -d' ' -f1 {DATA}/host/pids/namespace | head -1)"
+    assert " master ovs-system " in server.run(f"{inside} ip -o link | grep ': tap'")
+    assert "/kodiak.service/guest-" in server.run(f"cat /proc/{pid}/cgroup")
+    assert server.attempt(f"sudo test -e /proc/{pid}/root{DATA}/kodiak.toml") is None
+    report = json.loads(server.run("sudo -u kodiak kodiak doctor --json"))
+    assert report["asked_node"] and report["kvm"] and report["notes"] == []
+    assert {"a test guest starts", "LAN"} <= {check["name"] for check in report["checks"]}
+
+
 def test_an_upgrade_leaves_the_guest_running(server, guest):
     boot = guest("cat /proc/sys/kernel/random/boot_id")
     process = server.run("systemctl show --property MainPID kodiak")
@@ -142,11 +173,42 @@ def test_an_upgrade_leaves_the_guest_running(server, guest):
     assert guest("cat /proc/sys/kernel/random/boot_id") == boot
 
 
+def test_a_guest_of_a_joined_host_is_on_the_lan(server, boot, guest):
+    """The other computer is the host, so its tunnel ends in the server's kernel datapath."""
+    keys = rf's/^\[host\]$/&\ntunnel_address = "{ADDRESS}"/; s/^\[compute.hosts\]$/&\nlisten = "{ADDRESS}:8775"/'
+    config = f"{DATA}/kodiak.toml"
+    server.run(f"sudo grep -q '^.compute.hosts.$' {config} || echo '[compute.hosts]' | sudo tee -a {config}")
+    server.run(f"sudo -u kodiak sed -i '{keys}' {config}; sudo systemctl restart kodiak")
+    token = re.search(r"kodiakhost1-\S+", server.run("sudo -u kodiak kodiak host token other"))[0]
+    with tempfile.TemporaryDirectory() as folder:
+        environment = os.environ | {"KODIAK_DATA": folder, "KODIAK_TOKEN": token}
+
+        def kodiak(*arguments):
+            subprocess.run([os.environ["KODIAK"], *arguments], env=environment, check=True, timeout=TIMEOUT)
+
+        kodiak("host", "join", "--driver", "qemu", "--zone", "other")
+        kodiak("up", "-d")
+        try:
+            wait_until("the host is connected", lambda: server.attempt("sudo -u kodiak kodiak host list | grep other"))
+            _, remote = boot("remote", availability_zone="other")
+            assert len(remote("yes | head -c 1000000")) == 1000000
+            neighbour = guest("ip -o -4 address show eth0").split()[3].split("/")[0]
+            assert remote(f"nc -w 60 {neighbour} 22 -e true && echo yes") == "yes\n"
+        finally:
+            kodiak("down")
+
+
 def test_a_reboot_shuts_the_guest_down_and_starts_it_again(server, cloud, guest):
     guest("echo unsynced >>/root/note")
     server.reboot()
     assert guest("cat /root/note") == "synced\nunsynced\n"
     assert cloud.s3().get_object(Bucket="installed", Key="report")["Body"].read() == b"kept" * 100_000
+
+
+def test_kvm_accepts_several_queues_and_hyper_v_features(server, boot):
+    created, _ = boot("windows", vcpus=2, properties=[("os_type", "windows")], availability_zone="nova")
+    arguments = server.run(f"pgrep --list-full --full '^/usr/bin/qemu.*guest={created}'")
+    assert '"mq":true' in arguments and "hv-synic=on" in arguments and "base=localtime" in arguments
 
 
 def test_removal_ends_every_process_and_keeps_the_data(server, guest):

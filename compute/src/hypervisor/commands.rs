@@ -126,6 +126,7 @@ impl Operation<'_> {
             has_config_drive: files.config_drive().exists(),
             cpu_model: hypervisor.cpu_model.clone(),
             direct_io: hypervisor.direct_io,
+            offloads: hypervisor.host.supports_offloads(),
             layout,
             files,
         };
@@ -188,6 +189,10 @@ impl Operation<'_> {
         self.plug_nics().await?;
         if !state.is_on() {
             self.admit_qemu().await?;
+            self.create_sandbox().await?;
+            if state != DomainState::Saved {
+                self.conceal_other_volumes().await?;
+            }
             self.act(Action::Start).await?;
         }
         self.record(LastPower::Running(self.hypervisor.instance().unwrap_or_default())).await?;
@@ -244,6 +249,7 @@ impl Operation<'_> {
                 hypervisor.records.set_nics(id, Vec::new()).await?;
             }
             hypervisor.networking.remove_unused(&hypervisor.records).await?;
+            hypervisor.sandbox(id)?.remove().await.map_err(from_host)?;
             let sockets = [console::socket_name(id), super::snapshot::socket_name(id)];
             for name in sockets.into_iter().chain(migration::socket_names(id)) {
                 remove(&hypervisor.host.shared_socket(&name).map_err(from_host)?.outside)?;

@@ -8,7 +8,7 @@ use kodiak_service::{Error, Result};
 use tokio::net::UnixStream;
 
 use super::disks::Files;
-use super::error::{from_host, from_io};
+use super::error::from_io;
 use super::records::check_id;
 use super::{Hypervisor, blocking};
 use crate::model::guest::{Capability, ServerId};
@@ -36,12 +36,12 @@ impl Hypervisor {
         if !self.0.is_real() {
             return Err(Error::NotImplemented("Servers of the test driver have no console.".into()));
         }
-        let path = self.0.host.shared_socket(&socket_name(id)).map_err(from_host)?.outside;
-        UnixStream::connect(&path).await.map_err(|error| match error.kind() {
+        let name = socket_name(id);
+        self.0.sandbox(id)?.connect(&name).await.map_err(|error| match error.kind() {
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
                 Error::Conflict(format!("Server {id} has no console because it is not running."))
             }
-            _ => from_io("connect to", &path)(error),
+            _ => from_io("connect to", name.as_ref())(error),
         })
     }
 }

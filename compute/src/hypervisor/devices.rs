@@ -9,10 +9,10 @@ use serde::Deserialize;
 
 use super::Driver;
 use super::commands::Operation;
-use super::domain::{NIC_ALIAS, VOLUME_ALIAS};
+use super::domain::{Definition, NIC_ALIAS, VOLUME_ALIAS};
 use super::error::{fault, from_host};
 use super::power::{DomainState, POLL};
-use crate::model::guest::{Capability, VolumeId};
+use crate::model::guest::{Capability, Nic, VolumeId};
 
 /// How long a guest has to release a device. It may still be booting.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -129,7 +129,9 @@ impl Operation<'_> {
         // libvirt's test driver cannot hot-plug.
         let is_live = state.is_on() && matches!(driver, Driver::Qemu | Driver::Kvm);
         if is_live {
+            self.expose_volumes().await?;
             self.hot_plug().await?;
+            self.conceal_other_volumes().await?;
         }
         self.hypervisor.release_volumes(&self.guest.id, &self.guest.volumes).await?;
         self.unplug_other_nics().await?;
@@ -223,6 +225,10 @@ impl Operation<'_> {
 
     /// Plugs the guest's taps, and keeps those that it had before.
     pub async fn plug_nics(&self) -> Result<()> {
+        self.plug_nics_of(&self.definition()?).await
+    }
+
+    pub async fn plug_nics_of(&self, definition: &Definition<'_>) -> Result<()> {
         let (hypervisor, guest) = (self.hypervisor, self.guest);
         if !hypervisor.is_real() {
             return Ok(());
@@ -231,7 +237,8 @@ impl Operation<'_> {
         let all: BTreeMap<_, _> = recorded.iter().chain(&guest.nics).map(|nic| (&nic.port, nic)).collect();
         let all: Vec<_> = all.into_values().cloned().collect();
         hypervisor.records.set_nics(&guest.id, all.clone()).await?;
-        hypervisor.networking.plug(&guest.id, &all).await
+        let has_queues = |nic: &Nic| definition.nic_driver(nic).queues > 1;
+        hypervisor.networking.plug(&guest.id, &all, has_queues).await
     }
 
     /// Removes the taps of NICs that the guest no longer has.

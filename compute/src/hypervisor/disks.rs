@@ -213,11 +213,24 @@ fn prepare_overlay(files: &Files, path: &Path, size: u64) -> Result<()> {
     if !exists(path)? {
         return create(files, path, |temporary| qemu_img("create", temporary));
     }
-    let mut current = [0; 8];
-    File::open(path)
-        .and_then(|file| file.read_exact_at(&mut current, SIZE_AT))
-        .map_err(from_io("read", path))?;
-    if u64::from_be_bytes(current) < size { qemu_img("resize", path) } else { Ok(()) }
+    if overlay_size(path)? < size { qemu_img("resize", path) } else { Ok(()) }
+}
+
+/// The size of the disk in an overlay. QEMU can write the header, so one that names another file is refused: QEMU's
+/// tools would open that file outside the sandbox.
+pub fn overlay_size(path: &Path) -> Result<u64> {
+    let (mut header, mut size) = ([0; 512], [0; 8]);
+    File::open(path).and_then(|file| file.read_exact_at(&mut header, 0)).map_err(from_io("read", path))?;
+    if let Some(problem) = header_problem(&header) {
+        return Err(fault(format!("The disk {} {problem}. Rebuild the server.", path.display())));
+    }
+    size.copy_from_slice(&header[SIZE_AT as usize..][..8]);
+    Ok(u64::from_be_bytes(size))
+}
+
+/// Creates the scratch file for a snapshot of `overlay`.
+pub fn create_scratch(files: &Files, overlay: &Path) -> Result<()> {
+    prepare_overlay(files, &files.snapshot_scratch(), overlay_size(overlay)?)
 }
 
 fn prepare_blank(files: &Files, path: &Path, disk: &BlankDisk) -> Result<()> {

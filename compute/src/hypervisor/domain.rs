@@ -9,6 +9,7 @@ use super::disks::{self, Files};
 use super::drives::{Drives, Medium};
 use super::hardware::Hardware;
 use super::layout::Layout;
+use super::nics::NicDriver;
 use super::xml::{Element, element};
 use crate::model::guest::{BaseImage, Guest, Nic, VolumeDisk};
 use crate::model::hardware::{Bus, Features};
@@ -52,6 +53,8 @@ pub struct Placement {
     pub cpu_model: Option<String>,
     /// Whether local disks can bypass the host's page cache.
     pub direct_io: bool,
+    /// Whether the host's switch completes checksums and segments packets.
+    pub offloads: bool,
     /// What an incoming guest must keep from its last host.
     pub layout: Option<Layout>,
 }
@@ -296,11 +299,16 @@ impl<'a> Definition<'a> {
         volume_disk(volume, self.position(self.index(&volume.device)?, bus).collect(), volume.read_only)
     }
 
+    pub fn nic_driver(&self, nic: &Nic) -> NicDriver {
+        if !self.features.is_current || self.hardware.nic_model != "virtio" {
+            return NicDriver::BASIC;
+        }
+        let kept = self.placement.layout.as_ref().and_then(|layout| layout.nic_driver(&nic.mac));
+        kept.unwrap_or(NicDriver::current(self.guest.vcpus, self.placement.offloads))
+    }
+
     pub fn nic(&self, nic: &Nic) -> Element {
-        // The userspace datapath neither completes checksums nor segments packets, so the guest must.
-        let offloads = ["csum", "gso", "tso4", "tso6", "ecn", "ufo"];
-        let host = offloads.into_iter().fold(element("host"), |host, offload| host.with(offload, "off"));
-        let driver = element("driver").with("name", "qemu").child(host);
+        let driver = self.nic_driver(nic).element();
         element("interface")
             .with("type", "ethernet")
             .child(element("mac").with("address", &nic.mac))

@@ -1,4 +1,4 @@
-//! Serves images to QEMU over NBD. The socket's folder admits only Kodiak and QEMU, so export names carry no token.
+//! Serves images to QEMU over NBD. Only Kodiak and QEMU reach the socket, and a QEMU's sandbox names its images.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kodiak_host::Host;
-use kodiak_service::Result;
-use kodiak_service::nbd::{self, Exports};
+use kodiak_service::nbd::{self, Device, Exports};
+use kodiak_service::{Error, Result};
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 
@@ -16,6 +17,22 @@ use super::error::{from_host, from_io, remove};
 
 pub const SOCKET: &str = "images.sock";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The images that are lines of `label`.
+struct Listed {
+    images: Arc<dyn Exports>,
+    label: String,
+}
+
+#[async_trait]
+impl Exports for Listed {
+    async fn open(&self, name: &str) -> Result<Arc<dyn Device>> {
+        if !self.label.lines().any(|line| line == name) {
+            return Err(Error::not_found("image", name));
+        }
+        self.images.open(name).await
+    }
+}
 
 /// Serves until the future is dropped, which also closes the connections.
 pub async fn serve(host: &Host, images: &Arc<dyn Exports>) -> Infallible {
@@ -32,7 +49,15 @@ pub async fn serve(host: &Host, images: &Arc<dyn Exports>) -> Infallible {
         while sessions.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {
-                let images = images.clone();
+                let peer = stream.peer_cred().map(|peer| peer.pid().unwrap_or_default());
+                let images = match peer.and_then(|pid| host.sandbox_label(pid)) {
+                    Ok(None) => images.clone(),
+                    Ok(Some(label)) => Arc::new(Listed { images: images.clone(), label }),
+                    Err(error) => {
+                        tracing::warn!(%error, "refused an image connection from an unknown process");
+                        continue;
+                    }
+                };
                 sessions.spawn(async move {
                     if let Err(error) = nbd::serve(stream.into_split(), &*images).await {
                         tracing::debug!(%error, "a guest's image connection ended");

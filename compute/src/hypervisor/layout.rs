@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::devices::{self, Mac, Target};
 use super::error::fault;
+use super::nics::NicDriver;
 use super::xml::{Element, element};
 
 const FIRMWARE_FOLDER: &str = "/usr/share";
@@ -92,6 +93,29 @@ struct Disk {
 struct Interface {
     mac: Mac,
     address: Option<Address>,
+    model: Option<InterfaceModel>,
+    #[serde(default)]
+    driver: InterfaceDriver,
+}
+
+#[derive(Debug, Deserialize)]
+struct InterfaceModel {
+    #[serde(rename = "@type")]
+    kind: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct InterfaceDriver {
+    #[serde(rename = "@queues")]
+    queues: Option<u32>,
+    /// Present if offloads are off.
+    host: Option<serde::de::IgnoredAny>,
+}
+
+impl Interface {
+    fn has_offloads(&self) -> bool {
+        self.model.as_ref().is_some_and(|model| model.kind == "virtio") && self.driver.host.is_none()
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -257,6 +281,15 @@ impl Layout {
             .find(|nic| nic.mac.address.eq_ignore_ascii_case(mac))?
             .address
             .as_ref())
+    }
+
+    pub fn nic_driver(&self, mac: &str) -> Option<NicDriver> {
+        let nic = self.devices.interface.iter().find(|nic| nic.mac.address.eq_ignore_ascii_case(mac))?;
+        Some(NicDriver::current(nic.driver.queues.unwrap_or(1), nic.has_offloads()))
+    }
+
+    pub fn needs_offloads(&self) -> bool {
+        self.devices.interface.iter().any(Interface::has_offloads)
     }
 
     pub fn video_address(&self) -> Option<Element> {

@@ -156,6 +156,12 @@ impl Connection {
         self.call(move |connect| Domain::define_xml(connect, &xml).map(drop)).await
     }
 
+    /// Starts a transient domain, paused, and ends it.
+    pub async fn try_domain(&self, xml: String) -> Result<()> {
+        let flags = sys::VIR_DOMAIN_START_PAUSED | sys::VIR_DOMAIN_START_AUTODESTROY;
+        self.call(move |connect| Domain::create_xml(connect, &xml, flags)?.destroy()).await
+    }
+
     /// The live definition if the guest is on, otherwise the stored one.
     pub async fn xml(&self, id: &ServerId) -> Result<String> {
         self.on_domain(id, |domain| domain.get_xml_desc(0)).await
@@ -236,12 +242,14 @@ impl Connection {
         .await
     }
 
+    /// The scratch files must exist.
     #[expect(unsafe_code, reason = "the virt crate lacks this call")]
     pub async fn begin_backup(&self, id: &ServerId, xml: String) -> Result<()> {
         let xml = CString::new(xml).map_err(Error::internal)?;
         self.on_domain(id, move |domain| {
+            let flags = sys::VIR_DOMAIN_BACKUP_BEGIN_REUSE_EXTERNAL;
             // SAFETY: the domain and the string outlive the call, and the checkpoint may be null.
-            checked(unsafe { sys::virDomainBackupBegin(domain.as_ptr(), xml.as_ptr(), ptr::null(), 0) })
+            checked(unsafe { sys::virDomainBackupBegin(domain.as_ptr(), xml.as_ptr(), ptr::null(), flags) })
         })
         .await
     }

@@ -42,6 +42,7 @@ impl Hypervisor {
             never = inner.volumes.run() => match never {},
             never = inner.epochs.keep_pruning(&inner.records) => match never {},
             never = inner.keep_resuming() => match never {},
+            never = inner.keep_sandboxes_current() => match never {},
             never = inner.keep_thawing() => match never {},
             never = inner.keep_repairing() => match never {},
         }

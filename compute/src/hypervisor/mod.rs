@@ -19,9 +19,12 @@ mod libvirt;
 mod maintenance;
 mod migration;
 mod networking;
+mod nics;
 mod power;
+mod probe;
 mod quiesce;
 mod records;
+mod sandbox;
 mod snapshot;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
@@ -50,6 +53,7 @@ use self::error::{from_host, from_io};
 use self::libvirt::{Connection, Libvirt};
 use self::migration::Transfers;
 use self::networking::Networking;
+pub use self::probe::probe_guest;
 use self::records::Records;
 use crate::model::guest::{
     Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,

@@ -44,9 +44,17 @@ impl Networking {
     }
 
     /// Plugs taps, and serves metadata on their networks. The NICs must be in the guest's record.
-    pub async fn plug(&self, guest: &ServerId, nics: &[Nic]) -> Result<()> {
+    pub async fn plug(
+        &self,
+        guest: &ServerId,
+        nics: &[Nic],
+        has_queues: impl Fn(&Nic) -> bool,
+    ) -> Result<()> {
         let mut listeners = self.listeners.lock().await;
         for nic in nics {
+            if self.driver != Driver::Xen {
+                self.host.prepare_tap(&nic.port, has_queues(nic)).await.map_err(from_host)?;
+            }
             self.plug_one(guest, nic).await?;
             self.listen(&mut listeners, &nic.network).await?;
         }

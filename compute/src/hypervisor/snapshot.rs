@@ -36,6 +36,7 @@ impl Inner {
         if self.is_real() && libvirt.state(id).await?.is_on() {
             libvirt.abort_job(id).await?;
         }
+        self.sandbox(id)?.expose("snapshot", []).await.map_err(from_host)?;
         remove(&Files(self.records.folder(id)).snapshot_scratch())
     }
 }
@@ -52,9 +53,13 @@ impl Operation<'_> {
         }
         let socket = hypervisor.host.shared_socket(&socket_name(&guest.id)).map_err(from_host)?;
         hypervisor.end_snapshot(&self.libvirt, &guest.id).await?;
-        remove(&socket.outside)?;
+        let (sandbox, name) = (hypervisor.sandbox(&guest.id)?, socket_name(&guest.id));
+        sandbox.remove_socket(&name).map_err(from_host)?;
         // Dropping the process ends it.
         let _server = if self.state().await?.is_on() {
+            let disk = self.files().root(guest);
+            self.on_files(move |files| disks::create_scratch(files, &disk)).await?;
+            self.expose("snapshot", vec![self.files().snapshot_scratch()]).await?;
             self.freeze(Duration::ZERO).await?;
             let exported = self.export_running(&socket.inside).await;
             exported.and(hypervisor.thaw(&guest.id).await)?;
@@ -62,7 +67,9 @@ impl Operation<'_> {
         } else {
             Some(self.export_stopped(root, &socket.outside).await?)
         };
-        let upload = async { hypervisor.snapshots.upload(image, read_export(&socket.outside).await?).await };
+        let upload = async {
+            hypervisor.snapshots.upload(image, read_export(sandbox.connect(&name).await).await?).await
+        };
         let uploaded = self.unless_abandoned(upload).await;
         uploaded.and(hypervisor.end_snapshot(&self.libvirt, &guest.id).await)
     }
@@ -88,7 +95,8 @@ impl Operation<'_> {
         // The sockets' full paths may be too long, so the program runs in their folder.
         let folder = images.parent().unwrap_or(&images);
         let folder = folder.canonicalize().map_err(from_io("resolve", folder))?;
-        let backing = backing_options(&root.image)?;
+        let (backing, overlay) = (backing_options(&root.image)?, self.files().root(self.guest));
+        self.on_files(move |_| disks::overlay_size(&overlay).map(drop)).await?;
         let file = serde_json::json!({"driver": "file", "filename": self.files().root(self.guest).to_string_lossy()});
         let disk = serde_json::json!({"driver": "qcow2", "file": file, "backing": backing});
         // If Kodiak is killed, the server must not keep its lock on the disk.
@@ -128,12 +136,12 @@ fn backing_options(image: &BaseImage) -> Result<serde_json::Value> {
     Ok(backing)
 }
 
-async fn read_export(socket: &Path) -> Result<BoxStream<'static, Result<Bytes>>> {
+async fn read_export(connection: std::io::Result<UnixStream>) -> Result<BoxStream<'static, Result<Bytes>>> {
     fn unreadable(error: impl std::fmt::Debug) -> Error {
         tracing::warn!(?error, "failed to read a root disk for a snapshot");
         Error::Unavailable("Failed to read the server's root disk.".into())
     }
-    let connection = UnixStream::connect(socket).await.map_err(unreadable)?;
+    let connection = connection.map_err(unreadable)?;
     let disk = Arc::new(Client::open(connection.into_split(), EXPORT).await.map_err(unreadable)?);
     let size = disk.size();
     let reads = stream::iter((0..size).step_by(READ_BYTES as usize)).map(move |start| {

@@ -52,6 +52,7 @@ unreachable_methods! {
     states() -> BTreeMap<ServerId, DomainState>;
     paused() -> BTreeMap<ServerId, DomainState>;
     define(String) -> ();
+    try_domain(String) -> ();
     xml(&ServerId) -> String;
     migratable_xml(&ServerId) -> String;
     migrate(&ServerId, MigrationCall) -> ();

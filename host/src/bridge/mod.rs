@@ -76,7 +76,7 @@ pub(crate) fn check(settings: &crate::Settings) -> Result<(), String> {
 pub(crate) fn netfilter_check() -> Check {
     let is_loaded = Path::new("/proc/sys/net/bridge").exists();
     let problem = (!is_loaded).then(|| "the kernel module br_netfilter is not loaded".to_owned());
-    Check::new("br_netfilter", problem, "sudo modprobe br_netfilter")
+    Check::new("br_netfilter", problem, &crate::prerequisites::load_module("br_netfilter"))
 }
 
 pub(crate) async fn plug(host: &Host, tap: &Tap, mtu: u32) -> Result<()> {

@@ -18,7 +18,7 @@ use crate::{data, operator};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 const EXAMPLES: &str = "Example: ssh -o ProxyCommand='kodiak connect %h %p' root@203.0.113.10
-Floating IPs exist only in Kodiak's own network namespace. Run this as the user who runs Kodiak.";
+Without `kodiak lan`, floating IPs exist only in Kodiak's network namespace. Run this as the user who runs Kodiak.";
 
 /// See `kodiak connect --help`.
 #[derive(Args, Debug)]

@@ -10,10 +10,13 @@ use serde::Serialize;
 
 use crate::commands::host::folder;
 use crate::control_plane::compute;
+use crate::diagnosis::{self, Findings};
 use crate::output::say;
+use crate::settings::Settings;
 use crate::{data, operator};
 
 const EXAMPLES: &str = "Example: kodiak doctor
+A running node does the checks itself. It starts libvirt, the network daemons and a test guest for them.
 The exit status is 1 if something is missing. The object store and the other services need none of this.";
 
 /// See `kodiak doctor --help`.
@@ -34,6 +37,9 @@ struct Report {
     ok: bool,
     kvm: bool,
     checks: Vec<Check>,
+    /// Whether the running node did the checks.
+    asked_node: bool,
+    notes: Vec<String>,
 }
 
 fn libvirt_support() -> Check {
@@ -49,18 +55,30 @@ fn libvirt_support() -> Check {
 
 /// Prints each check, and how to fix those that fail.
 pub fn run(arguments: Doctor) -> Result<()> {
-    let mut checks = vec![libvirt_support()];
-    let data = arguments.data.unwrap_or_else(data::default_folder);
-    if folder::is_host(&data) {
+    let data = data::resolve(&arguments.data.unwrap_or_else(data::default_folder));
+    let mut joined = None;
+    let host_folder = if folder::is_host(&data) {
         let role = Role::Joined(HostClient::open(&data.join(folder::CREDENTIALS))?.name().into());
-        let host = Host::with_role(folder::load(&data)?.host, role);
-        checks.extend(host.prerequisites().into_iter().chain([host.check_ovn_version()]));
+        Some(joined.insert(Host::with_role(folder::load(&data)?.host, role)).settings().folder.clone())
     } else {
-        checks.extend(kodiak_host::prerequisites());
-    }
+        Settings::load(&data.join(data::CONFIG)).ok().map(|settings| settings.host.folder)
+    };
+    let runtime = operator::runtime()?;
+    let asked =
+        host_folder.map(|folder| runtime.block_on(diagnosis::ask(&data, &folder))).transpose()?.flatten();
+    let asked_node = asked.is_some();
+    let Findings { kvm, mut checks, notes } = asked.unwrap_or_else(|| Findings {
+        kvm: runtime.block_on(kodiak_host::probe_kvm()),
+        checks: joined.as_ref().map_or_else(kodiak_host::prerequisites, Host::prerequisites),
+        notes: vec![format!(
+            "No node with servers runs in {}, so its service was not checked.",
+            data.display()
+        )],
+    });
+    checks.insert(0, libvirt_support());
+    checks.extend(joined.map(|host| host.check_ovn_version()));
     let failed = checks.iter().filter(|check| !check.ok).count();
-    let kvm = operator::runtime()?.block_on(kodiak_host::probe_kvm());
-    let report = Report { ok: failed == 0, kvm, checks };
+    let report = Report { ok: failed == 0, kvm, checks, asked_node, notes };
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&report)?);
     } else {
@@ -81,4 +99,5 @@ fn print(report: &Report) {
         true => say!("ok       KVM"),
         false => say!("note     {}", compute::why_not_kvm()),
     }
+    report.notes.iter().for_each(|note| say!("note     {note}"));
 }

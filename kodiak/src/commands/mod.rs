@@ -14,6 +14,7 @@ pub mod host;
 pub mod identity;
 pub mod key;
 pub mod keyring;
+pub mod lan;
 pub mod manpages;
 pub mod node;
 pub mod queue;

@@ -93,7 +93,8 @@ fn hint(url: &str, endpoints: &Endpoints) -> String {
   openstack security group rule create --protocol tcp --dst-port 22 default
   openstack server create --image disk --flavor m1.tiny --network private --key-name me --wait web
   openstack server add floating ip web FLOATING_IP
-  ssh -o ProxyCommand={proxy} USER@FLOATING_IP"
+  ssh -o ProxyCommand={proxy} USER@FLOATING_IP
+  To reach servers from other computers, see: kodiak lan enable --help"
     )
 }
 

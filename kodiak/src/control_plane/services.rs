@@ -167,6 +167,10 @@ async fn start_apis(listeners: &Listeners, wiring: &mut Wiring<'_>) -> Result<()
     if settings.network.is_some() || settings.compute.is_some() {
         let (host, stop) = (wiring.host.clone(), wiring.stopped.clone());
         wiring.tasks.spawn(async move { host.supervise(stop).await });
+        let guests =
+            settings.compute.as_ref().filter(|_| settings.runs_compute(kodiak_compute::ProcessRole::Compute));
+        let driver = guests.map(|own| own.hypervisor.driver);
+        wiring.tasks.spawn(crate::diagnosis::serve(wiring.host.clone(), driver, wiring.stopped.clone()));
     }
     Ok(())
 }

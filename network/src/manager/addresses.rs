@@ -6,6 +6,7 @@ use kodiak_service::db::Write;
 use serde::Deserialize;
 
 use super::admit;
+use super::lan::is_lan;
 use crate::model::{
     FLOATING_IP, FixedIp, Ip, Mac, Meta, NetworkId, Port, ROUTER_GATEWAY, ROUTER_INTERFACE, Segment, Status,
     Subnet, SubnetId, bad_request, conflict, invalid, ipam,
@@ -52,8 +53,10 @@ pub async fn assign_default(db: &mut Write, segment: &Segment, port: &mut Port) 
 
 async fn assign_any(db: &mut Write, segment: &Segment, port: &mut Port, version: i64) -> Result<()> {
     let mut has_subnets = false;
+    let wants_lan = port.device_owner == FLOATING_IP && segment.subnets.iter().any(is_lan);
     for subnet in &segment.subnets {
-        if subnet.ip_version == version && !subnet.uses_slaac() {
+        let is_suitable = !segment.network.is_external || is_lan(subnet) == wants_lan;
+        if subnet.ip_version == version && !subnet.uses_slaac() && is_suitable {
             has_subnets = true;
             if let Some(ip_address) = free_address(db, subnet, port).await? {
                 port.fixed_ips.push(FixedIp { subnet_id: subnet.id.clone(), ip_address });

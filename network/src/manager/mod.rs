@@ -4,6 +4,7 @@ mod addresses;
 mod defaults;
 mod floating_ips;
 pub mod input;
+mod lan;
 mod networks;
 mod ports;
 pub mod routers;
@@ -25,6 +26,7 @@ use kodiak_service::{Context, Error, Result};
 use serde::de::DeserializeOwned;
 
 pub use defaults::bootstrap;
+pub use lan::set_lan;
 
 use crate::Settings;
 use crate::model::{Feature, Meta};

@@ -85,12 +85,15 @@ impl Operation<'_> {
         for name in super::socket_names(&guest.id) {
             remove(&hypervisor.host.shared_socket(&name).map_err(from_host)?.outside)?;
         }
-        self.plug_nics().await?;
+        let definition = self.definition_with(Some(layout))?;
+        self.plug_nics_of(&definition).await?;
         self.admit_qemu().await?;
+        self.create_sandbox().await?;
+        self.conceal_other_volumes().await?;
         Ok(Some(Arrival {
             id: guest.id.clone(),
             driver_uri: format!("qemu:///{}", libvirt_mode(&hypervisor.host)),
-            domain_xml: self.definition_with(Some(layout))?.domain()?.to_string(),
+            domain_xml: definition.domain()?.to_string(),
             call: self.migration_call()?,
         }))
     }
@@ -119,6 +122,13 @@ impl Operation<'_> {
                  the hypervisor's cpu_model to one that all hosts provide and hard-reboot the server.",
                 offer.host_cpu
             )));
+        }
+        if layout.needs_offloads() && !self.hypervisor.host.supports_offloads() {
+            return Err(Error::Conflict(
+                "The guest uses network offloads, and the target lacks Open vSwitch's kernel datapath. Migrate the \
+                 server cold."
+                    .into(),
+            ));
         }
         Ok(Some(layout))
     }

@@ -26,7 +26,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 pub use self::rpc::MigrationCall;
 use self::wire::{Opening, Peer};
 use super::commands::Operation;
-use super::error::{from_host, from_io};
+use super::error::from_io;
 use super::power::POLL;
 use super::records::check_id;
 use super::{Hypervisor, Inner};
@@ -199,8 +199,8 @@ impl Hypervisor {
             }
         };
         inner.transfers.arrival(&id)?;
-        let socket = inner.host.shared_socket(&channel.socket_name(&id)).map_err(from_host)?;
-        Ok(Box::new(connect(&socket.outside).await?))
+        let name = channel.socket_name(&id);
+        Ok(Box::new(inner.sandbox(&id)?.connect(&name).await.map_err(from_io("connect to", name.as_ref()))?))
     }
 }
 

@@ -120,6 +120,8 @@ impl Operation<'_> {
         };
         if self.hypervisor.is_real() {
             let sent = self.run_migration(&mut attempt).await;
+            // As below, a failure must not hide the outcome.
+            let _ = self.expose("migration", Vec::new()).await;
             for name in super::socket_names(&self.guest.id) {
                 // The outcome of the migration must not be lost to this, and `Destroy` tries again.
                 let _ = self.hypervisor.host.shared_socket(&name).map(|socket| remove(&socket.outside));
@@ -161,12 +163,14 @@ impl Operation<'_> {
 
     async fn run_migration(&self, attempt: &mut Attempt<'_>) -> Result<()> {
         let (hypervisor, id) = (self.hypervisor, &self.guest.id);
-        let mut relays = JoinSet::new();
+        let (mut relays, mut for_qemu) = (JoinSet::new(), Vec::new());
         for channel in Channel::ALL {
             let socket = hypervisor.host.shared_socket(&channel.socket_name(id)).map_err(from_host)?;
             let tunnel = Tunnel::Host { host: attempt.target.into(), endpoint: channel.endpoint(id) };
             relays.spawn(serve_socket(&socket.outside, hypervisor.dial.clone(), tunnel)?);
+            for_qemu.extend((!matches!(channel, Channel::Libvirt)).then_some(socket.inside));
         }
+        self.expose("migration", for_qemu).await?;
         let libvirt = hypervisor.libvirt.connect_separately().await?;
         let mut call = std::pin::pin!(libvirt.migrate(id, self.migration_call()?));
         let reason = loop {

@@ -19,6 +19,7 @@ pub fn placement() -> Placement {
         has_config_drive: true,
         cpu_model: None,
         direct_io: false,
+        offloads: false,
         layout: None,
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::folder::{self, Status};
 use crate::output::say;
-use crate::{data, process, systemd};
+use crate::{data, diagnosis, process, systemd};
 
 const RUN: &str = "Example: kodiak host run --data /var/lib/kodiak
 `kodiak up` does the same in a host's data directory, and `kodiak up -d` does it in the background.
@@ -94,6 +94,7 @@ async fn serve_until_signal(data: &Path, settings: HostSettings, client: HostCli
     let mut status = Status { name: client.name().into(), pid: std::process::id(), gateway: None };
     status.save(data)?;
     let (stop, stopped) = watch::channel(false);
+    tokio::spawn(diagnosis::serve(agent.host().clone(), Some(settings.hypervisor.driver), stopped.clone()));
     let (mut running, mut gateway) = (tokio::spawn(agent.clone().run(stopped)), client.gateway());
     systemd::notify_ready();
     tracing::info!(host = client.name(), "serving");

@@ -1,0 +1,65 @@
+//! The subnet of the provider network whose addresses are on the machine's LAN. Only floating IPs use it.
+
+use std::sync::Arc;
+
+use kodiak_host::{Lan, PHYSICAL_NETWORK};
+use kodiak_service::db::Write;
+use kodiak_service::fields::Flag;
+use kodiak_service::{Error, Result};
+
+use super::subnets::NewSubnet;
+use super::{Actor, Managed};
+use crate::Settings;
+use crate::model::ipam::Range;
+use crate::model::{Cidr, Ip, Meta, NetworkType, Subnet};
+use crate::store::{self, ports};
+
+const TAG: &str = "kodiak:lan";
+
+pub fn is_lan(subnet: &Subnet) -> bool {
+    subnet.meta.tags.0.contains(TAG)
+}
+
+/// Creates, changes or removes the subnet. It refuses to strand a floating IP.
+pub async fn set_lan(db: &mut Write, settings: &Arc<Settings>, lan: Option<&Lan>) -> Result<()> {
+    let networks = store::networks_on(db, PHYSICAL_NETWORK).await?;
+    let Some(network) = networks.iter().find(|it| it.is_external && it.network_type == NetworkType::Flat)
+    else {
+        let missing = format!(
+            "No flat external network is on the physical network \"{PHYSICAL_NETWORK}\". Start Kodiak once, or \
+             create that network."
+        );
+        return lan.map_or(Ok(()), |_| Err(Error::Conflict(missing)));
+    };
+    let range = lan.map(|lan| Range { start: Ip(lan.first_floating().into()), end: Ip(lan.last.into()) });
+    let cidr: Option<Cidr> =
+        lan.map(|lan| lan.subnet.to_string().parse()).transpose().map_err(Error::internal)?;
+    if let Some(mut subnet) = store::subnets_of(db, &[&network.id]).await?.into_iter().find(is_lan) {
+        let kept = range.filter(|_| cidr == Some(subnet.cidr));
+        let used = ports::allocated(db, &subnet.id, None).await?;
+        if let Some(address) =
+            used.iter().find(|address| !kept.is_some_and(|range| range.contains(**address)))
+        {
+            return Err(Error::Conflict(format!(
+                "The floating IP {address} would no longer be on the LAN. Delete it first."
+            )));
+        }
+        if let Some(range) = kept {
+            subnet.allocation_pools.0 = vec![range];
+            return store::save(db, &mut subnet).await;
+        }
+        super::delete(db, &subnet).await?;
+    }
+    let Some(range) = range else { return Ok(()) };
+    let mut meta = Meta::new(&network.meta.project_id, "lan-subnet");
+    meta.tags.0.insert(TAG.into());
+    let subnet = NewSubnet {
+        network_id: Some(network.id.clone()),
+        cidr,
+        gateway_ip: Some(None),
+        allocation_pools: Some(vec![range]),
+        enable_dhcp: Some(Flag(false)),
+        ..Default::default()
+    };
+    Subnet::create(db, &Actor::service(settings), meta, subnet).await.map(drop)
+}
