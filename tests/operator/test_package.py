@@ -51,7 +51,10 @@ def dashboard_page(endpoints, path):
 def test_the_installed_files_work(machine):
     assert ".symtab" not in machine.run("readelf", "--sections", "/usr/bin/kodiak")
     assert "libc6 (>= " in machine.run("dpkg-query", "--show", "--showformat=${Depends}", "kodiak")
-    assert machine.run("systemd-analyze", "verify", "kodiak.service", "kodiak-guests.service") == ""
+    units = ["kodiak.service", "kodiak-guests.service", "kodiak-lan@br0.service"]
+    warnings = machine.run("systemd-analyze", "verify", *units).splitlines()
+    # Before version 254, systemd warns about this key and ignores it.
+    assert [line for line in warnings if "Unknown key 'DelegateSubgroup'" not in line] == []
     assert "SUCCESS" in machine.run("promtool", "check", "rules", "/usr/share/kodiak/prometheus/alerts.yml")
     assert "Apache License" in machine.path("/usr/share/doc/kodiak/copyright").read_text()
     notices = gzip.decompress(machine.path("/usr/share/doc/kodiak/third-party-licenses.gz").read_bytes()).decode()
