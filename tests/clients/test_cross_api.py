@@ -244,3 +244,32 @@ def test_the_manifest_of_a_multipart_object_names_readable_segments(s3, swift, b
     assert swift.get_object(bucket, name)[1] == b"stored"
     swift.delete_object(bucket, name)
     assert keys(s3, bucket) == {"k"}
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_swift_honours_or_refuses_if_match(s3, swift, bucket, versioned):
+    def status(call, *arguments, **options):
+        with pytest.raises(ClientException) as refused:
+            call(bucket, *arguments, **options)
+        return refused.value.http_status
+
+    if versioned:
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    swift.put_object(bucket, "part", b"new")
+    stale = {"If-Match": "0" * 32}
+    manifest = json.dumps([{"path": f"/{bucket}/part"}])
+    link = {"X-Symlink-Target": f"{bucket}/part"}
+    for body, headers, query in (b"new", {}, None), (manifest, {}, "multipart-manifest=put"), (b"", link, None):
+        current = headers | {"If-Match": s3.put_object(Bucket=bucket, Key="key", Body=b"old")["ETag"]}
+        assert status(swift.put_object, "key", body, headers=headers | stale, query_string=query) == 412
+        assert status(swift.put_object, "missing", body, headers=current, query_string=query) == 404
+        assert swift.get_object(bucket, "key")[1] == b"old"
+        swift.put_object(bucket, "key", body, headers=current, query_string=query)
+        assert swift.get_object(bucket, "key")[1] == b"new"
+
+    assert status(swift.put_object, "missing", b"", headers=stale | {"If-None-Match": "*"}) == 412
+    assert status(swift.post_object, "part", stale) == 400
+    version = s3.head_object(Bucket=bucket, Key="part").get("VersionId", "null")
+    for query in f"version-id={version}", "multipart-manifest=delete":
+        assert status(swift.delete_object, "part", headers=stale, query_string=query) == 400
+    swift.copy_object(bucket, "part", f"/{bucket}/copy", headers={"If-Match": hashlib.md5(b"new").hexdigest()})

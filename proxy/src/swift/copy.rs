@@ -84,7 +84,7 @@ impl SwiftFront {
             return self.copy_slo(call, &manifest.entries, new, &container).await;
         }
         new.headers.retain(|(name, _)| name != large::STATIC && !name.starts_with("x-object-sysmeta-slo"));
-        let condition = self.condition(call, write.path(), container.policy).await?;
+        let condition = self.condition(call, EventAction::Copy, write.path(), container.policy).await?;
         let mut upload = write.upload(None)?;
         upload.write_all(bytes.stream(range)).await?;
         let staged = upload.finish().await?;

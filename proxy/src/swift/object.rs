@@ -34,6 +34,7 @@ impl SwiftFront {
         if let Some(version) = versions::requested(call)?
             && versions::changes_version(call)
         {
+            refuse_if_match(call)?;
             return self.change_version(call, version, body).await;
         }
         match call.method.as_str() {
@@ -43,7 +44,10 @@ impl SwiftFront {
             "PUT" if call.header("x-copy-from").is_some() => self.put_copy(call, body).await,
             "PUT" => self.put_object(call, body).await,
             "POST" => self.post_object(call).await,
-            "DELETE" if call.query.get("multipart-manifest") == Some("delete") => self.delete_slo(call).await,
+            "DELETE" if call.query.get("multipart-manifest") == Some("delete") => {
+                refuse_if_match(call)?;
+                self.delete_slo(call).await
+            }
             "DELETE" => self.delete_object(call).await,
             "COPY" => self.copy_object(call, body).await,
             _ => Err(SwiftError::status(StatusCode::METHOD_NOT_ALLOWED)),
@@ -83,6 +87,7 @@ impl SwiftFront {
     async fn post_object(&self, call: &Call) -> Answer {
         symlink::refuse_on_post(call)?;
         let container = self.container_for(call, Want::Write).await?;
+        refuse_if_match(call)?;
         let meta = metadata::object_meta(&call.headers, self.store.now())?;
         let content_type = header(&call.headers, "content-type").filter(|t| !t.is_empty()).map(str::to_owned);
         let edit = move |headers: &mut Vec<(String, String)>| {
@@ -159,6 +164,12 @@ pub(super) fn record_headers(record: &ObjectRecord) -> Builder {
         Some(at) => builder.header("x-delete-at", at),
         None => builder,
     }
+}
+
+/// For a change that cannot check the condition atomically.
+fn refuse_if_match(call: &Call) -> Result<(), SwiftError> {
+    let message = "If-Match is not supported on POST, with version-id or with multipart-manifest=delete";
+    call.header("if-match").map_or(Ok(()), |_| Err(SwiftError::bad_request(message)))
 }
 
 /// Answers a GET or HEAD with an object's bytes, after its conditions and ranges.

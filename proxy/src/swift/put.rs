@@ -9,7 +9,7 @@ use super::call::Call;
 use super::error::{Answer, SwiftError};
 use super::metadata;
 use super::versions::stamp;
-use crate::http::{RequestBody, empty, http_date};
+use crate::http::{RequestBody, empty, etags, http_date};
 use crate::store::{EventAction, NewObject, Precondition, Staged, StoreError, Write};
 
 /// Largest object that one PUT stores: Swift's 5 GiB and a little.
@@ -21,7 +21,7 @@ impl SwiftFront {
         let mut write = self.store.begin_write(call, &container, call.object_path()?);
         write.admit(check_length(call)?.unwrap_or(0)).await?;
         let object = self.new_object(call)?;
-        let condition = self.condition(call, write.path(), container.policy).await?;
+        let condition = self.condition(call, EventAction::Put, write.path(), container.policy).await?;
         let staged = receive(&write, body).await?;
         check_etag(call, &hex::encode(staged.md5()))?;
         let (written, _) = write.commit(EventAction::Put, staged, object, condition).await?;
@@ -41,16 +41,24 @@ impl SwiftFront {
         })
     }
 
-    /// `If-None-Match: *`, checked before the body is read, and again when it is stored.
+    /// The condition that the commit checks. `If-None-Match: *` is also checked here, before the body is read.
     pub(super) async fn condition(
         &self,
         call: &Call,
+        action: EventAction,
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<Precondition, SwiftError> {
-        let Some(value) = call.header("if-none-match") else { return Ok(Precondition::None) };
+        // The `If-Match` of a copy applies to its source.
+        let expected = call.header("if-match").filter(|_| action != EventAction::Copy).map(etags);
+        let Some(value) = call.header("if-none-match") else {
+            return Ok(expected.map_or(Precondition::None, Precondition::Matches));
+        };
         if value.trim() != "*" {
             return Err(SwiftError::bad_request("If-None-Match only supports *"));
+        }
+        if expected.is_some() {
+            return Err(SwiftError::status(StatusCode::PRECONDITION_FAILED));
         }
         match self.store.head(path, policy).await {
             Err(StoreError::NoObject) => Ok(Precondition::Absent),

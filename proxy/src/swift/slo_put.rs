@@ -149,7 +149,7 @@ impl SwiftFront {
         if manifest.len() > MAX_MANIFEST {
             return Err(too_large().into());
         }
-        let condition = self.condition(call, &path, container.policy).await?;
+        let condition = self.condition(call, action, &path, container.policy).await?;
         let mut write = self.store.begin_write(call, &container, path);
         let mut upload = write.upload(None).map_err(SwiftError::from)?;
         upload.write(manifest.into()).await.map_err(SwiftError::from)?;

@@ -165,7 +165,7 @@ impl SwiftFront {
             aim.extend([(links::ETAG, etag.to_owned()), (links::BYTES, bytes)]);
         }
         object.headers.extend(aim.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        let condition = self.condition(call, &path, container.policy).await?;
+        let condition = self.condition(call, action, &path, container.policy).await?;
         let mut write = self.store.begin_write(call, container, path);
         let staged = write.upload(None)?.finish().await?;
         Ok(write.commit(action, staged, object, condition).await?.0)

@@ -43,7 +43,7 @@ pub(super) fn choose(
     let mut choices = vec![
         (8, any, Put(data, Condition::None)),
         (3, any, Put(data, Condition::Absent)),
-        (8, S3, Put(data, unchanged)),
+        (8, any, Put(data, unchanged)),
         (2, S3, Put(parts, Condition::None)),
         (2, S3, Put(parts, if random.random() { unchanged } else { Condition::Absent })),
         (4 * named, any, source),
