@@ -65,11 +65,18 @@ impl Folder {
         fs::write(&path, content).context(format!("write {}", path.display()))
     }
 
-    /// Writes a file so that a reader sees either the old or the new content.
+    /// Writes a file so that a reader sees either the old or the new content. Outside `live`, that also holds after a
+    /// power loss.
     pub fn replace(&self, relative: &str, content: &str) -> Result<()> {
         let (path, temporary) = (self.join(relative), format!("{relative}.{}", std::process::id()));
         self.write(&temporary, content)?;
-        fs::rename(self.join(temporary), &path).context(format!("write {}", path.display()))
+        let sync =
+            |path: &Path| if relative.starts_with("live/") { Ok(()) } else { File::open(path)?.sync_all() };
+        let temporary = self.join(temporary);
+        sync(&temporary)
+            .and_then(|()| fs::rename(&temporary, &path))
+            .and_then(|()| sync(path.parent().unwrap_or(&self.root)))
+            .context(format!("write {}", path.display()))
     }
 
     /// Reads a file if it exists.

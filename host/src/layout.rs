@@ -97,7 +97,8 @@ impl Host {
 
     /// Refuses to adopt a host whose guests are plugged into another kind of switch.
     pub(crate) fn check_layout(&self) -> Result<()> {
-        let recorded = self.folder().read(LAYOUT_FILE)?;
+        // A power loss can leave the file empty or zeroed, and no guest survives one.
+        let recorded = self.folder().read(LAYOUT_FILE)?.filter(|text| text.bytes().any(|byte| byte != 0));
         let (running, wanted) = (recorded.as_deref().unwrap_or(DEFAULT_LAYOUT), self.layout());
         if running != wanted && self.is_wanted() && (recorded.is_some() || self.private_member().is_some()) {
             return Err(Error::Settings(format!(
@@ -172,5 +173,16 @@ mod tests {
         assert_eq!(daemons(joined(), json!({"backend": "linuxbridge"})), "namespace virtlogd libvirtd");
         assert_eq!(daemons(joined(), json!({"system": {}})), "ovn-controller");
         assert_eq!(daemons(joined(), json!({"system": {"run_controller": false}})), "");
+    }
+
+    #[test]
+    fn a_layout_that_a_power_loss_erased_does_not_block_the_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let host = Host::new(crate::Settings { folder: folder.path().into(), ..Default::default() });
+        host.folder().create("pids").and(host.folder().create("live")).unwrap();
+        for (recorded, starts) in [("", true), ("\0\0", true), ("linuxbridge on private daemons", false)] {
+            host.folder().write(LAYOUT_FILE, recorded).unwrap();
+            assert_eq!(host.check_layout().is_ok(), starts, "{recorded:?}");
+        }
     }
 }

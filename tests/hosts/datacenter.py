@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 sys.path.append(str(Path(__file__).parents[1] / "cloud"))
 
@@ -96,6 +97,8 @@ class Datacenter(Cloud):
         configure(self.config, "compute.hosts", listen=f"{CONTROL}:8775")
         configure(self.config, "host", tunnel_address=CONTROL)
         self.up()
+        # The first start ran the compute role, whose last heartbeat would attract servers for a while.
+        self.set_service(SimpleNamespace(name="local"), status="disabled")
         self.join_hosts()
 
     def join_hosts(self):
