@@ -101,7 +101,8 @@ pub enum DiskError {
     /// The disk is of another cluster.
     #[error(
         "device {device}: the disk at {path} belongs to cluster {found}, but this node belongs to {own}. \
-         Mount the correct disk, or erase this one with `kodiak device reset {device}`"
+         Mount the correct disk, or restore the placement.key and configuration that this one was written \
+         with. It may hold the only copy of that data"
     )]
     OtherCluster {
         /// The slot.
@@ -116,7 +117,7 @@ pub enum DiskError {
     /// The disk is of another machine or slot.
     #[error(
         "device {device}: the disk at {path} is {found_device} of node {found_node}. Mount each disk at \
-         its original path, or erase this one with `kodiak device reset {device}`"
+         its original path"
     )]
     OtherSlot {
         /// The slot.

@@ -28,6 +28,8 @@ pub const CONFIG: &str = "kodiak.toml";
 pub const PLACEMENT_KEY: &str = "placement.key";
 /// The file with the key that seals identity's secrets.
 pub const IDENTITY_KEY: &str = "identity.key";
+/// The data directory of the packaged units.
+pub const SYSTEM: &str = "/var/lib/kodiak";
 /// The file by which `kodiak down` asks for a shutdown of the guests.
 const STOP_GUESTS: &str = "stop-guests";
 /// Name of the one node in its rings.
@@ -162,9 +164,9 @@ pub fn device_names(devices: u16) -> Vec<String> {
     (1..=devices).map(|number| format!("d{number}")).collect()
 }
 
-/// Makes the key that places names.
+/// Creates the placement key, unless the folder has one.
 pub fn make_placement_key(data: &Path) -> Result<()> {
-    write_secret(&data.join(PLACEMENT_KEY), new_key().as_bytes())
+    crate::key_file::read_or_create(&data.join(PLACEMENT_KEY)).map(drop)
 }
 
 /// 256 random bits, in hex digits.
@@ -313,9 +315,17 @@ pub fn resolve(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone()).components().collect()
 }
 
+/// The package's data directory, unless it is missing or known to be empty.
+pub fn packaged_folder() -> Option<PathBuf> {
+    let is_used = fs::read_dir(SYSTEM).map_or_else(
+        |error| error.kind() == ErrorKind::PermissionDenied,
+        |mut entries| entries.next().is_some(),
+    );
+    is_used.then(|| SYSTEM.into())
+}
+
 /// Where `up` keeps its data if it is not told: `$XDG_DATA_HOME/kodiak`, or `~/.local/share/kodiak`.
 pub fn default_folder() -> PathBuf {
-    const SYSTEM: &str = "/var/lib/kodiak";
     let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share"));
     let base = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).or_else(home);
     let folder = base.map_or_else(|| SYSTEM.into(), |base| base.join("kodiak"));

@@ -11,6 +11,7 @@ mod data;
 mod diagnosis;
 mod endpoints;
 mod https;
+mod key_file;
 mod listeners;
 mod metrics;
 mod object_plane;

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::template::Template;
 use crate::control_plane::descriptor::port_or_free;
-use crate::data;
 use crate::settings::Settings;
+use crate::{data, key_file};
 
 /// Precedes the [`Template`] in hex digits, on the last line.
 const TEMPLATE: &str = "\n#join ";
@@ -81,7 +81,7 @@ impl SharedIdentity {
 
     /// Makes it a part of a new member's configuration, whose clients come to `listen`.
     pub fn adopt(self, folder: &Path, listen: SocketAddr, settings: &mut Settings) -> Result<()> {
-        data::write_secret(&folder.join(data::IDENTITY_KEY), self.master_key.expose().as_bytes())?;
+        key_file::adopt(&folder.join(data::IDENTITY_KEY), self.master_key.expose())?;
         settings.database.url = Some(self.database);
         let listen = identity_address(listen, self.settings.listen.port())?;
         settings.identity = Some(kodiak_identity::Settings { listen, ..self.settings });

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::control_plane::descriptor::{SERVICES, member_address};
 use crate::control_plane::volume;
-use crate::data;
 use crate::https::ForwardingSettings;
+use crate::key_file;
 use crate::settings::{ProxySettings, Settings};
 
 /// It holds secrets. Unknown keys at this level are ignored, so that a later release can add some.
@@ -133,7 +133,7 @@ impl Template {
         let files = std::mem::take(&mut self.files);
         for (name, path) in self.named_files() {
             if let Some(text) = files.get(&name) {
-                data::write_secret(&folder.join(&name), text.expose().as_bytes())?;
+                key_file::adopt(&folder.join(&name), text.expose())?;
                 *path = name.into();
             }
         }

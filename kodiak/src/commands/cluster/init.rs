@@ -16,11 +16,11 @@ use kodiak_storage_api::Protection;
 
 use super::{FOLDER, MachineArguments, seconds};
 use crate::control_plane::descriptor::{NewService, SERVICES};
-use crate::data;
 use crate::object_plane::member;
 use crate::object_plane::shared::SharedIdentity;
 use crate::output::say;
 use crate::settings::Settings;
+use crate::{data, key_file};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 --devices 4
@@ -147,7 +147,8 @@ fn add_control_plane(folder: &Path, database: Secret, settings: &mut Settings) -
     let proxy = settings.proxy.listen;
     let listen = SocketAddr::new(proxy.ip(), data::identity_port(proxy));
     let own = kodiak_identity::Settings { listen, ..Default::default() };
-    SharedIdentity::new(database, Secret::new(data::new_key()), own).adopt(folder, proxy, settings)?;
+    let key = key_file::read_or_create(&folder.join(data::IDENTITY_KEY))?;
+    SharedIdentity::new(database, Secret::new(key), own).adopt(folder, proxy, settings)?;
     let mut notes =
         vec!["Every node serves Swift, S3, identity, images, volumes and the dashboard.".to_owned()];
     for service in SERVICES.iter().filter(|service| service.runs_on_every_member()) {

@@ -15,7 +15,7 @@ use super::{FOLDER, MachineArguments};
 use crate::object_plane::shared::Shared;
 use crate::output::say;
 use crate::roles::{Role, Roles};
-use crate::{data, operator};
+use crate::{data, key_file, operator};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster join --data /srv/kodiak --node n2 --listen 10.0.0.2:8080 --cluster-listen 10.0.0.2:8081 \\
@@ -127,7 +127,7 @@ pub fn run(arguments: Join) -> Result<()> {
     let (welcome, shared) = ask_members(&token, &request, &roles)?;
     let shared = if roles.is_storage_only() { shared.without_control_plane() } else { shared };
     let notes = shared.notes();
-    data::write_secret(&folder.join(data::PLACEMENT_KEY), shared.placement_key.as_bytes())?;
+    key_file::adopt(&folder.join(data::PLACEMENT_KEY), &shared.placement_key)?;
     let mut settings = machine.settings(&node);
     shared.adopt(&folder, machine.listen, &mut settings)?;
     settings.roles = roles;
