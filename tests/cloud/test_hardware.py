@@ -63,6 +63,19 @@ def grow(guest, volume, device, size):
     guest.tenant.wait_for_volume(volume, "in-use")
 
 
+def test_a_volume_grows_while_the_guest_is_suspended(tenant, guest):
+    volume = tenant.volume(volume_type="files")
+    device, volumes = guest.attach(volume), tenant.api.block_storage
+    tenant.api.compute.suspend_server(guest.id)
+    tenant.wait(guest.id, "SUSPENDED")
+    extend = {"os-extend": {"new_size": 2}}
+    volumes.post(f"/volumes/{volume}/action", json=extend, microversion="3.42").raise_for_status()
+    until(lambda: volumes.get_volume(volume).size == 2, "the volume to grow")
+    until(lambda: tenant.api.compute.post(f"/servers/{guest.id}/action", json={"resume": None}).ok, "the resume")
+    tenant.wait(guest.id)
+    until(lambda: guest.ready().ssh(f"blockdev --getsz {device}") == str(2 * SECTORS_PER_GIB), "the new size", 90)
+
+
 def test_a_snapshot_of_a_volume_backed_server_has_unsynced_files(tenant, guest):
     guest.ssh("echo 0 > /proc/sys/vm/dirty_writeback_centisecs; echo unsynced > /note")
     image = tenant.api.compute.create_server_image(guest.id, "frozen").id

@@ -186,6 +186,9 @@ impl Operation<'_> {
         if !state.is_on() && state != DomainState::Saved {
             self.prepare().await?;
         }
+        if state == DomainState::Saved {
+            self.check_saved_offloads().await?;
+        }
         self.plug_nics().await?;
         if !state.is_on() {
             self.admit_qemu().await?;
@@ -201,7 +204,8 @@ impl Operation<'_> {
         }
         if state == DomainState::Saved {
             // The saved memory comes with the devices that the guest had then.
-            self.sync_devices().await
+            self.sync_devices().await?;
+            self.announce_volume_sizes().await
         } else if state.is_on() {
             self.wait_for_nics().await
         } else {

@@ -11,6 +11,7 @@ use super::Driver;
 use super::commands::Operation;
 use super::domain::{Definition, NIC_ALIAS, VOLUME_ALIAS};
 use super::error::{fault, from_host};
+use super::layout::Layout;
 use super::power::{DomainState, POLL};
 use crate::model::guest::{Capability, Nic, VolumeId};
 
@@ -186,6 +187,23 @@ impl Operation<'_> {
         Ok(())
     }
 
+    /// A resumed guest remembers the sizes from before its suspension. Resizing a disk to its size makes it ask again.
+    pub async fn announce_volume_sizes(&self) -> Result<()> {
+        if !self.hypervisor.is_real() {
+            return Ok(());
+        }
+        let id = &self.guest.id;
+        for disk in parse(&self.libvirt.xml(id).await?)?.disks {
+            if disk.alias.is_some_and(|alias| alias.name.starts_with(VOLUME_ALIAS))
+                && let Err(error) = self.libvirt.grow_disk(id, disk.target.dev, 0).await
+            {
+                // QEMU refuses this for a read-only disk.
+                tracing::debug!(server = %id, %error, "failed to announce a volume's size");
+            }
+        }
+        Ok(())
+    }
+
     /// The aliases of the volumes and NICs that the domain has now.
     async fn attached(&self) -> Result<BTreeSet<String>> {
         let devices = parse(&self.libvirt.xml(&self.guest.id).await?)?;
@@ -219,6 +237,22 @@ impl Operation<'_> {
                 }
             }
             tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// A suspended guest keeps its offloads, but the host chooses its datapath again after a reboot.
+    pub async fn check_saved_offloads(&self) -> Result<()> {
+        if !self.hypervisor.is_real() || self.hypervisor.host.supports_offloads() {
+            return Ok(());
+        }
+        if Layout::parse(&self.libvirt.xml(&self.guest.id).await?).is_ok_and(|layout| layout.needs_offloads())
+        {
+            return Err(Error::Conflict(
+                "The guest was suspended with network offloads, and its host now lacks Open vSwitch's kernel \
+                 datapath. Hard-reboot the server."
+                    .into(),
+            ));
         }
         Ok(())
     }

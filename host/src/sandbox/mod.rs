@@ -212,7 +212,7 @@ impl Sandbox {
         text.map_or(Ok(Exposed::new()), |text| serde_json::from_str(&text).context("read the exposed files"))
     }
 
-    /// The exposed paths that exist, and for which QEMU would open another file or none.
+    /// The exposed paths for which QEMU would open another file, none, or a mounted one that has been removed.
     fn stale<'a>(&self, exposed: &'a Exposed) -> Result<BTreeSet<&'a PathBuf>> {
         let (folder, pid) = (self.host.folder(), self.host.namespace()?.member.pid);
         let is_stale = |path: &&PathBuf| {
@@ -220,7 +220,8 @@ impl Sandbox {
                 Ok(name) => (folder.join("shared").join(name), folder.join(self.path("sockets")).join(name)),
                 Err(_) => (path.into(), format!("/proc/{pid}/root{}{}", self.root(), path.display()).into()),
             };
-            identity(&source).is_some_and(|source| Some(source) != identity(&target))
+            let source = identity(&source);
+            source != identity(&target) && (source.is_some() || !path.starts_with(SHARED))
         };
         Ok(exposed.values().flatten().filter(is_stale).collect())
     }
@@ -230,7 +231,7 @@ impl Sandbox {
         let (folder, sockets) = (self.host.folder(), self.path("sockets"));
         for path in self.stale(exposed)? {
             let Ok(name) = path.strip_prefix(SHARED) else {
-                self.mount(path, path).await?;
+                self.mount(if path.exists() { path } else { Path::new("") }, path).await?;
                 continue;
             };
             // Unlike mount(2), link(2) follows no symbolic link that QEMU has put there.

@@ -59,6 +59,10 @@ async fn qemu_reaches_only_its_own_guests_files() {
         assert!(succeeds(r#"[ ! -e "$1" ]"#, &path).await, "{path:?} is visible");
     }
     assert!(as_qemu(&qemu_pid(&lab, &other), r#"[ -S "$1" ]"#, &volume.socket).await.status.success());
+    // The volume service fences a client by removing its path.
+    std::fs::remove_file(&volume.socket).unwrap();
+    lab.host.refresh_sandboxes().await.unwrap();
+    assert!(as_qemu(&qemu_pid(&lab, &other), r#"[ ! -e "$1" ]"#, &volume.socket).await.status.success());
     for folder in [Path::new("/"), Path::new("/usr/bin"), root_disk(&lab, &guest).parent().unwrap()] {
         assert!(succeeds(r#"[ -d "$1" ] && [ ! -w "$1" ]"#, folder).await, "{folder:?} is writable");
     }
@@ -95,5 +99,19 @@ async fn a_nic_has_a_queue_for_each_vcpu_after_a_resize() {
         assert_eq!(lab.ssh(GUEST, "ls /sys/class/net/eth0/queues | grep -c rx").await, vcpus.to_string());
         lab.expect(&guest, STOP, Shutdown).await;
     }
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs QEMU and OVN"]
+async fn a_guest_with_offloads_does_not_resume_on_the_userspace_datapath() {
+    let lab = Lab::new(Driver::Qemu).await;
+    let (guest, choice) = (networked_guest(&lab).await, lab.folder.join("host/live/datapath"));
+    std::fs::write(&choice, "system").unwrap();
+    lab.expect(&guest, Command::Start, Running).await;
+    lab.hypervisor.execute(&guest, &Command::Suspend).await.unwrap();
+    std::fs::remove_file(&choice).unwrap();
+    let refused = lab.hypervisor.execute(&guest, &Command::Start).await;
+    assert!(refused.unwrap_err().to_string().contains("Hard-reboot"));
     lab.end().await;
 }
