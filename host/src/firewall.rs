@@ -244,6 +244,9 @@ fn lan_rules(lan: &Lan, is_uplink: bool) -> String {
     ];
     if is_uplink {
         let outgoing = format!(r#"iifname "br-ex" ip saddr {sources} ip daddr != @forbidden"#);
+        // The LAN's router may lead to the machine's other subnets, which stay closed.
+        let elsewhere = format!("ip daddr != {}", lan.subnet);
+        rules.push(format!("inet kodiak lan {elsewhere} ip daddr @subnets ip daddr != @allowed drop"));
         rules.push(format!(r#"inet kodiak lan {outgoing} oifname "lan" accept"#));
         rules.push(format!(r#"inet kodiak forward {outgoing} oifname "{UPLINK_DEVICE}" accept"#));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kodiak_compute::Driver;
-use kodiak_host::{Check, Host};
+use kodiak_host::{Check, Host, Lan};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -75,21 +75,24 @@ async fn examine(host: &Host, driver: Option<Driver>) -> Findings {
         }
     }
     if let Ok(Some(lan)) = host.lan() {
-        let problem =
-            (!is_lan_attached(host).await).then(|| format!("the helper has not connected {}", lan.interface));
-        checks.push(check("LAN", problem, "run the command that `sudo kodiak lan show` prints"));
+        checks.push(check_lan(host, &lan).await);
     }
     Findings { kvm: kodiak_host::probe_kvm().await, checks, notes }
 }
 
 /// Gives the helper time to notice a namespace that has just started.
-async fn is_lan_attached(host: &Host) -> bool {
-    let attached = async {
-        while host.is_on_lan() == Some(false) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+async fn check_lan(host: &Host, lan: &Lan) -> Check {
+    for _ in 0..10 {
+        match host.is_lan_connected(lan).await {
+            Ok(Some(false)) => tokio::time::sleep(Duration::from_millis(500)).await,
+            found => {
+                let fix = "bring the interface up, or name another in `kodiak lan enable`";
+                return check("LAN", found.err().map(|error| error.to_string()), fix);
+            }
         }
-    };
-    tokio::time::timeout(Duration::from_secs(5), attached).await.is_ok()
+    }
+    let problem = format!("the helper has not connected {}", lan.interface);
+    check("LAN", Some(problem), "run the command that `sudo kodiak lan show` prints")
 }
 
 /// The findings of the node that uses this host folder, or `None` if none runs.

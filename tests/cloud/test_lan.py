@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import subprocess
 import sys
 
@@ -93,6 +94,8 @@ def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     assert {address, spare.floating_ip_address} == {"198.18.1.101", "198.18.1.102"}
     with pytest.raises(openstack.exceptions.ConflictException):
         network.create_ip(floating_network_id=public)
+    with pytest.raises(openstack.exceptions.BadRequestException, match="only floating IPs in the range"):
+        cloud.admin.network.create_ip(floating_network_id=public, floating_ip_address=UNUSED)
 
     def ssh(command):
         options = [word for word in first.ssh_command()[:-1] if "ProxyCommand" not in str(word)]
@@ -105,6 +108,7 @@ def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     assert len(ssh("yes | head -c 2000001")) == 2000001
     assert [ssh(source(destination)) for destination in (NEIGHBOUR, INTERNET)] == [address, address]
     assert second.ssh(source(NEIGHBOUR)) == FIRST
+    assert " 0% packet loss" in ssh(f"ping -c 1 -W 30 -s 3000 {NEIGHBOUR}")
     assert second.ssh(f"nc -w 3 {address} 22 -e true && echo yes") == "yes"
     assert ssh(source(MACHINE) + "; echo none") == "none"
     for target, is_answered in [(FIRST, True), (UNUSED, False), ("203.0.113.1", False)]:
@@ -115,6 +119,14 @@ def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     until(lambda: ssh("echo back") == "back", "ssh from the LAN after a restart")
     assert "It is connected." in cloud.kodiak("lan", "show")
 
+    # Neighbours cache the MAC address.
+    cached = on_neighbour("ip", "neighbour", "show", address).split()[4]
+    cloud.kodiak("lan", "enable", interface, "198.18.1.90-198.18.1.102", *OPTIONS[interface])
+    assert ssh("echo kept") == "kept" and cached in on_neighbour("ip", "neighbour", "show", address)
+    sh(f"ip link set {interface} down")
+    assert "is down" in refusal(cloud, "show")
+    sh(f"ip link set {interface} up")
+
     assert "Delete it first" in refusal(cloud, "disable")
     network.delete_ip(floating)
     network.delete_ip(spare)
@@ -122,3 +134,26 @@ def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     assert "Unicast reply" not in on_neighbour("busybox", "arping", "-c1", "-w2", "-Ieth0", FIRST)
     network.update_ip(earlier, port_id=port)
     assert first.ready() and second.ready()
+
+
+@pytest.mark.parametrize("lan", ["br0"], indirect=True)
+def test_the_lans_router_does_not_lead_to_the_machines_other_subnets(cloud, guests, lan):
+    (guest, _), (interface, on_neighbour) = guests, lan
+    closed, allowed, denied = "198.18.2.1", "198.18.2.3", "198.18.1.3"
+    sh("ip address add 198.18.2.2/24 dev br0")
+    for address in closed, allowed, denied:
+        on_neighbour("ip", "address", "add", address, "dev", "eth0")
+    config = cloud.data / "kodiak.toml"
+    keys = f'tunnel_address = "198.18.2.2"\nuplink_allow = ["{allowed}/32"]\nuplink_deny = ["{denied}/32"]\n'
+    cloud.down()
+    config.write_text(re.sub(r"(?m)^uplink_\w+ = .*\n", "", config.read_text()).replace("[host]\n", f"[host]\n{keys}"))
+    cloud.up()
+    guest.ready()
+
+    def source(destination):
+        return guest.run(f"nc -w 5 {destination} 8765 </dev/null").stdout
+
+    for first in FIRST, "198.18.1.90":
+        cloud.kodiak("lan", "enable", interface, f"{first}-198.18.1.102")
+        until(lambda first=first: source(NEIGHBOUR) == first, f"the guest to use {first}")
+    assert [source(address) for address in (INTERNET, allowed, closed, denied)] == [first, first, "", ""]

@@ -32,6 +32,9 @@ def test_members_run_their_own_roles_under_their_own_names(new_node, new_databas
     wait_until("the volume node has a gateway", lambda: "hosts" in volumes.endpoints())
     assert not {"compute", "console", "hosts"} & worker.endpoints().keys()
 
+    for command in ("enable", "lo", "198.18.1.100-198.18.1.110"), ("disable",):
+        assert "runs the built-in OVN" in worker.cli("lan", *command, check=False).stderr
+
     token = first.admin_token()
     services = Api(first.endpoints()["compute"], {"X-Auth-Token": token})("GET", "/v2.1/os-services").json()
     listed = {(service["binary"], service["host"], service["state"]) for service in services["services"]}

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use super::DEVICE;
+use super::{DEVICE, Lan};
 use crate::error::{Error, Result};
 use crate::{Host, process};
 
@@ -51,9 +51,28 @@ pub(super) async fn find(interface: &str) -> Result<Value> {
     Err(Error::Settings(format!("{interface} {problem}")))
 }
 
+fn bridge_port(lan: &Lan) -> String {
+    format!("kodiak{:08x}", u32::from_be_bytes(lan.id))
+}
+
 impl Host {
+    /// Whether the helper has connected the namespace, or `None` while there is none. Fails if the interface is
+    /// missing or down.
+    pub async fn is_lan_connected(&self, lan: &Lan) -> Result<Option<bool>> {
+        let (device, is_attached) = (find(&lan.interface).await?, self.is_on_lan());
+        if is_attached != Some(true) {
+            return Ok(is_attached);
+        }
+        if !device["flags"].as_array().is_some_and(|flags| flags.contains(&"LOWER_UP".into())) {
+            return Err(Error::Settings(format!("{} is down or has no carrier", lan.interface)));
+        }
+        let ports = list(&["link", "show", "master", &lan.interface]).await?;
+        let has_port = ports.iter().any(|port| port["ifname"] == bridge_port(lan));
+        Ok(Some(has_port || device["linkinfo"]["info_kind"] != "bridge"))
+    }
+
     /// Whether the namespace has its device on the LAN. `None` while there is no namespace.
-    pub fn is_on_lan(&self) -> Option<bool> {
+    fn is_on_lan(&self) -> Option<bool> {
         let devices =
             std::fs::read_to_string(format!("/proc/{}/net/dev", self.private_member()?.pid)).ok()?;
         Some(devices.lines().any(|line| line.trim_start().split(':').next() == Some(DEVICE)))
@@ -62,16 +81,16 @@ impl Host {
     /// Connects a running namespace to `interface`, if its LAN is configured there. It needs `CAP_NET_ADMIN`, and is
     /// cheap to repeat.
     pub async fn attach_lan(&self, interface: &str) -> Result<()> {
-        let lan = self.lan()?.filter(|lan| lan.interface == interface);
-        let (Some(lan), Some(member), Some(is_attached)) = (lan, self.private_member(), self.is_on_lan())
-        else {
+        let unused =
+            || Error::Settings(format!("no LAN is configured on {interface}; see `kodiak lan show`"));
+        let lan = self.lan()?.filter(|lan| lan.interface == interface).ok_or_else(unused)?;
+        let (Some(member), Some(is_attached)) = (self.private_member(), self.is_on_lan()) else {
             return Ok(());
         };
         let device = find(interface).await?;
         let is_bridge = device["linkinfo"]["info_kind"] == "bridge";
-        // Fixed addresses keep the neighbours' ARP caches valid across a reboot.
-        let suffix = lan.first.octets().map(|byte| format!("{byte:02x}")).join(":");
-        let (port, pid) = (format!("kodiak{:08x}", lan.first.to_bits()), member.pid.to_string());
+        let suffix = lan.id.map(|byte| format!("{byte:02x}")).join(":");
+        let (port, pid) = (bridge_port(&lan), member.pid.to_string());
         if !is_attached {
             let inside = ["name", DEVICE, "address", &format!("0a:6b:{suffix}"), "netns", &pid];
             ip(&["link", "set", "dev", interface, "up"]).await?;

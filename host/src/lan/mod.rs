@@ -15,7 +15,7 @@ use crate::error::{Context, Error, Result};
 use crate::firewall::UPLINK_CIDR;
 use crate::settings::is_plain_name;
 use crate::switch::OVERLAY_MTU;
-use crate::{Backend, EXTERNAL_CIDR, Host};
+use crate::{EXTERNAL_CIDR, Host};
 
 pub(crate) const DEVICE: &str = "lan";
 const FILE: &str = "lan.json";
@@ -29,8 +29,9 @@ const CONFIGURE: &str = r#"
     echo 0 > neigh/lan/proxy_delay
     for device in all br-ex lan; do echo 0 > conf/$device/send_redirects; done
     printf %s "$2" | ip -batch -"#;
+/// `$1` is `link delete` or `address flush`.
 const REMOVE: &str = r#"
-    ip link delete dev lan 2> /dev/null || true
+    ip $1 dev lan 2> /dev/null || true
     exec ip route flush proto 77"#;
 
 /// The addresses that Kodiak may use on a LAN.
@@ -47,6 +48,8 @@ pub struct Lan {
     pub first: Ipv4Addr,
     /// The last floating IP.
     pub last: Ipv4Addr,
+    /// The end of the device's MAC address. Neighbours cache that, so it outlasts reboots and changes of the range.
+    id: [u8; 4],
 }
 
 impl Lan {
@@ -57,7 +60,7 @@ impl Lan {
 
     /// Refuses a range that would take an address from something else. `own` has the machine's addresses.
     fn check(&self, own: &[Ipv4Addr]) -> Result<(), String> {
-        let Lan { interface, subnet, gateway, first, last } = self;
+        let Lan { interface, subnet, gateway, first, last, .. } = self;
         let is_host = |address: &Ipv4Addr| subnet.network() < *address && *address < subnet.broadcast();
         let internal = [UPLINK_CIDR, "0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3"];
         let mut internal = internal.iter().filter_map(|text| text.parse().ok()).chain([EXTERNAL_CIDR]);
@@ -109,7 +112,7 @@ impl Host {
         subnet: Option<Ipv4Net>,
         gateway: Option<Ipv4Addr>,
     ) -> Result<Lan> {
-        if self.settings().backend != Backend::Ovn || !self.has_provider_bridge() {
+        if !self.needs_builtin_ovn() {
             let problem = "only the control node that runs the built-in OVN can attach a LAN; with [host.system] \
                            or [host.ovn], map the physical network to a bridge instead";
             return Err(Error::Settings(problem.into()));
@@ -127,7 +130,9 @@ impl Host {
         let subnet =
             subnet.or(own.iter().copied().find(|own| own.contains(&first))).ok_or_else(unknown)?.trunc();
         let gateway = gateway.or(link::gateways().await?.into_iter().find(|found| subnet.contains(found)));
-        let lan = Lan { interface: interface.into(), subnet, gateway, first, last };
+        let [a, b, c, d, ..] = *blake3::hash(format!("{own:?} {first}").as_bytes()).as_bytes();
+        let id = self.lan().ok().flatten().map_or([a, b, c, d], |current| current.id);
+        let lan = Lan { interface: interface.into(), subnet, gateway, first, last, id };
         lan.check(&own.iter().map(Ipv4Net::addr).collect::<Vec<_>>()).map_err(Error::Settings)?;
         Ok(lan)
     }
@@ -139,21 +144,22 @@ impl Host {
         if self.lan().is_ok_and(|current| current.as_ref() == lan) {
             return Ok(());
         }
+        let keeps_device =
+            self.lan().ok().flatten().zip(lan).is_some_and(|(old, new)| old.interface == new.interface);
         match lan {
             Some(lan) => {
                 folder.replace(FILE, &serde_json::to_string_pretty(lan).context("describe the LAN")?)?;
-                let sync = |path| std::fs::File::open(path)?.sync_all();
-                sync(path.as_path()).and_then(|()| sync(folder.root())).context(format!("sync {FILE}"))?;
             }
-            None => std::fs::remove_file(&path).context(format!("remove {}", path.display()))?,
+            None => std::fs::remove_file(&path)
+                .and_then(|()| std::fs::File::open(folder.root())?.sync_all())
+                .context(format!("remove {}", path.display()))?,
         }
-        match self.namespace() {
-            Ok(namespace) if !self.is_system() => namespace.script("ip", REMOVE, &[]).await.map(drop),
-            _ => Ok(()),
-        }
+        let Some(namespace) = self.namespace().ok().filter(|_| !self.is_system()) else { return Ok(()) };
+        namespace.script("ip", REMOVE, &[if keeps_device { "address flush" } else { "link delete" }]).await?;
+        if keeps_device { self.configure_lan().await } else { Ok(()) }
     }
 
-    /// Needs the lock, and the firewall's rules for the LAN.
+    /// Needs the lock. The firewall drops the traffic of new addresses until it has rules for them.
     pub(crate) async fn configure_lan(&self) -> Result<()> {
         let Some(lan) = self.lan()?.filter(|_| self.has_provider_bridge()) else { return Ok(()) };
         let [inwards, outwards] = lan.commands();
@@ -167,7 +173,14 @@ mod tests {
 
     fn check(subnet: &str, first: &str, last: &str) -> Result<(), String> {
         let (subnet, first, last) = (subnet.parse().unwrap(), first.parse().unwrap(), last.parse().unwrap());
-        let lan = Lan { interface: "br0".into(), subnet, gateway: Some([10, 1, 0, 1].into()), first, last };
+        let lan = Lan {
+            interface: "br0".into(),
+            subnet,
+            gateway: Some([10, 1, 0, 1].into()),
+            first,
+            last,
+            id: [0; 4],
+        };
         lan.check(&[[10, 1, 0, 50].into()])
     }
 

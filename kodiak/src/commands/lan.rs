@@ -28,8 +28,6 @@ No other machine or DHCP server may use the range. Its first address is the rout
 Run it again to change the range.";
 const SERVE: &str = "Example: sudo kodiak lan serve br0 --data /srv/kodiak
 It needs CAP_NET_ADMIN. With the package, `kodiak lan enable` starts it as kodiak-lan@INTERFACE.service.";
-/// The data directory of the packaged units.
-const PACKAGED: &str = "/var/lib/kodiak";
 const UNIT_FILE: &str = "/usr/lib/systemd/system/kodiak-lan@.service";
 /// Tells a child that its parent takes care of the helper.
 const CHILD: &str = "KODIAK_LAN_CHILD";
@@ -101,12 +99,11 @@ struct Node {
 
 impl Place {
     fn open(&self) -> Result<Node> {
-        let packaged = || {
-            Some(PathBuf::from(PACKAGED))
-                .filter(|it| is_root() && it.read_dir().is_ok_and(|mut it| it.next().is_some()))
-        };
+        let packaged = || data::packaged_folder().filter(|_| is_root());
         let folder = data::resolve(&self.data.clone().or_else(packaged).unwrap_or_else(data::default_folder));
         ensure!(!folder::is_host(&folder), "this is a hypervisor host: run `kodiak lan` on its control node");
+        let is_new = matches!(folder.join(data::CONFIG).try_exists(), Ok(false));
+        ensure!(!is_new, "{} has no node: start Kodiak first, or pass --data", folder.display());
         let settings = Settings::load(&folder.join(data::CONFIG))?;
         let host = Host::with_role(settings.host.clone(), compute::host_role(&settings));
         Ok(Node { folder, settings, host })
@@ -122,8 +119,15 @@ pub fn run(command: LanCommand) -> Result<()> {
                 let lan = node.host.plan_lan(&interface, range, subnet, gateway).await?;
                 node.change(Some(&lan), place.data.is_some()).await
             }
-            LanCommand::Disable(place) => place.open()?.change(None, place.data.is_some()).await,
-            LanCommand::Show(place) => place.open()?.show(),
+            LanCommand::Disable(place) => {
+                let node = place.open()?;
+                ensure!(
+                    node.host.needs_builtin_ovn() || !matches!(node.host.lan(), Ok(None)),
+                    "this node has no LAN: run the command on the control node that runs the built-in OVN"
+                );
+                node.change(None, place.data.is_some()).await
+            }
+            LanCommand::Show(place) => place.open()?.show().await,
             LanCommand::Serve { interface, place } => place.open()?.serve(&interface).await,
         }
     })
@@ -167,7 +171,7 @@ impl Node {
         if has_unit {
             return systemctl("enable", &lan.interface);
         }
-        say!("To connect it: {}", self.helper_command(lan));
+        say!("Start the helper, unless it is running: {}", self.helper_command(lan));
         Ok(())
     }
 
@@ -186,7 +190,7 @@ impl Node {
 
     fn is_packaged(&self) -> bool {
         let has_systemd = Path::new("/run/systemd/system").exists();
-        has_systemd && self.folder == data::resolve(PACKAGED.as_ref()) && Path::new(UNIT_FILE).exists()
+        has_systemd && self.folder == data::resolve(data::SYSTEM.as_ref()) && Path::new(UNIT_FILE).exists()
     }
 
     fn helper_command(&self, lan: &Lan) -> String {
@@ -197,24 +201,30 @@ impl Node {
         format!("sudo {program} lan serve {} --data {}", lan.interface, shell_word(&self.folder))
     }
 
-    fn show(&self) -> Result<()> {
+    async fn show(&self) -> Result<()> {
         let lan = self.host.lan()?.context("no LAN is configured: see `kodiak lan enable --help`")?;
         say!("{}", describe(&lan));
-        match self.host.is_on_lan() {
+        match self.host.is_lan_connected(&lan).await? {
             Some(true) => say!("It is connected."),
             Some(false) => bail!("the LAN is not connected: run `{}`", self.helper_command(&lan)),
-            None => say!("It will be connected when the first server starts."),
+            None => {
+                say!("No server has started yet. The helper must run by then: {}", self.helper_command(&lan))
+            }
         }
         Ok(())
     }
 
     async fn serve(&self, interface: &str) -> Result<()> {
         process::log();
+        tracing::info!(interface, "keeping the LAN connected while servers run");
         let mut last = None;
         loop {
             let problem = self.host.attach_lan(interface).await.err().map(|error| error.to_string());
             if let Some(error) = problem.as_ref().filter(|_| problem != last) {
                 tracing::warn!(interface, error, "failed to connect the LAN");
+            }
+            if problem.is_none() && last.is_some() {
+                tracing::info!(interface, "the LAN's problem has cleared");
             }
             last = problem;
             tokio::time::sleep(ATTACH_INTERVAL).await;

@@ -6,7 +6,7 @@ use kodiak_service::db::Write;
 use serde::Deserialize;
 
 use super::admit;
-use super::lan::is_lan;
+use super::lan::{self, is_lan};
 use crate::model::{
     FLOATING_IP, FixedIp, Ip, Mac, Meta, NetworkId, Port, ROUTER_GATEWAY, ROUTER_INTERFACE, Segment, Status,
     Subnet, SubnetId, bad_request, conflict, invalid, ipam,
@@ -100,6 +100,9 @@ pub async fn assign(
         } else {
             free_address(db, subnet, port).await?.ok_or_else(|| exhausted(&segment.network.id))?
         };
+        if segment.network.is_external {
+            lan::check_address(subnet, port, ip_address)?;
+        }
         claim(db, subnet, port, ip_address).await?;
     }
     if requests.is_empty() { Ok(()) } else { add_slaac_addresses(db, segment, port).await }

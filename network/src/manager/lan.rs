@@ -11,13 +11,24 @@ use super::subnets::NewSubnet;
 use super::{Actor, Managed};
 use crate::Settings;
 use crate::model::ipam::Range;
-use crate::model::{Cidr, Ip, Meta, NetworkType, Subnet};
+use crate::model::{Cidr, FLOATING_IP, Ip, Meta, NetworkType, Port, Subnet, invalid};
 use crate::store::{self, ports};
 
 const TAG: &str = "kodiak:lan";
 
 pub fn is_lan(subnet: &Subnet) -> bool {
     subnet.meta.tags.0.contains(TAG)
+}
+
+/// Refuses an address of the LAN that would get no traffic.
+pub fn check_address(subnet: &Subnet, port: &Port, address: Ip) -> Result<()> {
+    let is_routed = subnet.allocation_pools.0.iter().any(|range| range.contains(address));
+    if is_lan(subnet) && !(is_routed && port.device_owner == FLOATING_IP) {
+        return Err(invalid(format!(
+            "{address} is on the LAN, which takes only floating IPs in the range of `kodiak lan enable`"
+        )));
+    }
+    Ok(())
 }
 
 /// Creates, changes or removes the subnet. It refuses to strand a floating IP.
@@ -41,7 +52,7 @@ pub async fn set_lan(db: &mut Write, settings: &Arc<Settings>, lan: Option<&Lan>
             used.iter().find(|address| !kept.is_some_and(|range| range.contains(**address)))
         {
             return Err(Error::Conflict(format!(
-                "The floating IP {address} would no longer be on the LAN. Delete it first."
+                "The floating IP {address} is in use. Delete it first, or keep it in the range, after the first address."
             )));
         }
         if let Some(range) = kept {
