@@ -28,7 +28,8 @@ const PACKAGES: [(&str, &[&str]); 14] = [
     ("genisoimage", &["genisoimage"]),
     ("e2fsprogs", &["mkfs.ext4"]),
 ];
-const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A first start that runs into this on a busy machine chooses emulation for good.
+const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The state of one prerequisite.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

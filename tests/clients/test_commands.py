@@ -62,7 +62,7 @@ def test_a_missing_prerequisite_is_reported_and_the_store_starts(tmp_path):
         pytest.skip("cannot hide /dev/net in a user namespace")
     doctor = without_tun(KODIAK, "doctor")
     assert doctor.returncode == 1
-    assert re.search(r"MISSING +/dev/net/tun.*\n +Fix: ", doctor.stdout)
+    assert re.search(r"MISSING +/dev/net/tun.*\n +Fix: .*/etc/modules-load.d/", doctor.stdout)
     started = without_tun(KODIAK, "up", "-d", "--data", tmp_path / "data", "--listen", "127.0.0.1:0")
     down(tmp_path / "data")
     assert started.returncode == 0

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -11,11 +12,14 @@ import boto3
 import pytest
 import requests
 from botocore.config import Config
-from server import ADDRESS, SSH, TIMEOUT, Server, check, wait_until
+from server import ADDRESS, CLIENT, SSH, TIMEOUT, Server, check, wait_until
 
 MANUAL = (Path(__file__).resolve().parents[2] / "docs/install.md").read_text().replace("cloud.example.net", ADDRESS)
 MANUAL = MANUAL.replace("192.168.1.", "192.168.77.").replace("enable br0", "enable eth0")
 DATA = "/var/lib/kodiak"
+UDP_PORT = 5000
+#: A socket option of Linux that Python does not name.
+IP_MTU = 14
 
 
 def commands(heading):
@@ -62,7 +66,7 @@ def server(tmp_path_factory):
     try:
         wait_until("the server has booted", server.boot_id)
         yield server
-        print(server.attempt("sudo journalctl -n 60 -u 'kodiak*'; sudo dmesg | grep DENIED"))
+        print(server.attempt("sudo journalctl -n 60 -u 'kodiak*'; sudo dmesg | grep DENIED || true"))
     finally:
         server.close()
 
@@ -91,8 +95,9 @@ def boot(server, cloud):
     key = {"name": "key", "public_key": server.key.with_suffix(".pub").read_text().strip()}
     cloud.create("compute", "/v2.1/os-keypairs", keypair=key)
     group = cloud.create("network", "/v2.0/security-groups", security_group={"name": "ssh"})["id"]
-    rule = {"direction": "ingress", "protocol": "tcp", "port_range_min": 22, "port_range_max": 22}
-    cloud.create("network", "/v2.0/security-group-rules", security_group_rule={"security_group_id": group, **rule})
+    for protocol, number in ("tcp", 22), ("udp", UDP_PORT):
+        rule = {"direction": "ingress", "protocol": protocol, "port_range_min": number, "port_range_max": number}
+        cloud.create("network", "/v2.0/security-group-rules", security_group_rule={"security_group_id": group, **rule})
     networks = {found["name"]: found["id"] for found in cloud.call("GET", "network", "/v2.0/networks")["networks"]}
 
     def boot(name, vcpus=1, properties=(), **order):
@@ -141,6 +146,7 @@ def test_another_computer_uses_the_store_and_the_dashboard(server, cloud):
     cloud.s3().create_bucket(Bucket="installed")
     cloud.s3().put_object(Bucket="installed", Key="report", Body=b"kept" * 100_000)
     assert "password" in cloud.session.get(cloud.endpoints["dashboard"], timeout=TIMEOUT).text
+    assert "class RFB" in cloud.session.get(cloud.endpoints["console"] + "/novnc/core/rfb.js", timeout=TIMEOUT).text
     assert server.run("cat /sys/module/apparmor/parameters/enabled") == "Y\n"
 
 
@@ -160,9 +166,31 @@ def test_the_guest_has_the_fast_path_and_its_own_cgroup(server, guest):
     assert " master ovs-system " in server.run(f"{inside} ip -o link | grep ': tap'")
     assert "/kodiak.service/guest-" in server.run(f"cat /proc/{pid}/cgroup")
     assert server.attempt(f"sudo test -e /proc/{pid}/root{DATA}/kodiak.toml") is None
-    report = json.loads(server.run("sudo -u kodiak kodiak doctor --json"))
+    report = json.loads(server.run("sudo kodiak doctor --json"))
     assert report["asked_node"] and report["kvm"] and report["notes"] == []
     assert {"a test guest starts", "LAN"} <= {check["name"] for check in report["checks"]}
+
+
+def test_large_datagrams_pass_the_kernel_datapath(cloud, guest):
+    [floating] = cloud.call("GET", "network", "/v2.0/floatingips")["floatingips"]
+    target = (floating["floating_ip_address"], UDP_PORT)
+
+    def received():
+        """Nothing listens, so the guest counts each whole datagram with a valid checksum as NoPorts."""
+        return guest("grep '^Udp: [0-9]' /proc/net/snmp").split()[2]
+
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+
+        def arrives(size):
+            before = received()
+            client.sendto(bytes(size), target)
+            return received() != before
+
+        # The first datagram above the path MTU is dropped, and the sender learns the MTU from that.
+        assert [size for size in (100, 1472, 3000, 8000) if not any(arrives(size) for _ in range(3))] == []
+        client.connect(target)
+        assert client.getsockopt(socket.IPPROTO_IP, IP_MTU) == 1442
+    guest(f"ping -c 1 -W 60 -s 3000 {CLIENT}")
 
 
 def test_an_upgrade_leaves_the_guest_running(server, guest):

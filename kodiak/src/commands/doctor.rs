@@ -1,6 +1,7 @@
 //! `kodiak doctor`: checks whether this machine can run servers.
 
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -11,6 +12,7 @@ use serde::Serialize;
 use crate::commands::host::folder;
 use crate::control_plane::compute;
 use crate::diagnosis::{self, Findings};
+use crate::endpoints::shell_word;
 use crate::output::say;
 use crate::settings::Settings;
 use crate::{data, operator};
@@ -24,7 +26,7 @@ The exit status is 1 if something is missing. The object store and the other ser
 #[command(after_help = EXAMPLES)]
 pub struct Doctor {
     /// Data directory. If it is a hypervisor host's, only what its host.toml needs is checked. Default:
-    /// `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    /// `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`, or /var/lib/kodiak if only that exists.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
     /// Print JSON.
@@ -53,29 +55,50 @@ fn libvirt_support() -> Check {
     }
 }
 
+/// The user's own node, or else the packaged one.
+fn default_folder() -> PathBuf {
+    let own = data::default_folder();
+    data::packaged_folder().filter(|packaged| !own.exists() && packaged.read_dir().is_ok()).unwrap_or(own)
+}
+
+/// The failed check for a configuration that did not load, or `None` if there is none yet.
+fn configuration(file: &Path, error: &anyhow::Error) -> Option<Check> {
+    let fix = match std::fs::File::open(file).map_err(|error| error.kind()) {
+        Err(ErrorKind::NotFound) => return None,
+        Err(ErrorKind::PermissionDenied) => "run this command with sudo".into(),
+        _ => format!("kodiak config check {}", shell_word(file)),
+    };
+    Some(Check { name: "configuration".into(), ok: false, problem: error.to_string(), fix })
+}
+
 /// Prints each check, and how to fix those that fail.
 pub fn run(arguments: Doctor) -> Result<()> {
-    let data = data::resolve(&arguments.data.unwrap_or_else(data::default_folder));
-    let mut joined = None;
+    let data = data::resolve(&arguments.data.unwrap_or_else(default_folder));
+    let (mut joined, mut unreadable) = (None, None);
     let host_folder = if folder::is_host(&data) {
         let role = Role::Joined(HostClient::open(&data.join(folder::CREDENTIALS))?.name().into());
         Some(joined.insert(Host::with_role(folder::load(&data)?.host, role)).settings().folder.clone())
     } else {
-        Settings::load(&data.join(data::CONFIG)).ok().map(|settings| settings.host.folder)
+        let file = data.join(data::CONFIG);
+        let loaded = Settings::load(&file).inspect_err(|error| unreadable = configuration(&file, error));
+        loaded.ok().map(|settings| settings.host.folder)
     };
     let runtime = operator::runtime()?;
     let asked =
         host_folder.map(|folder| runtime.block_on(diagnosis::ask(&data, &folder))).transpose()?.flatten();
     let asked_node = asked.is_some();
-    let Findings { kvm, mut checks, notes } = asked.unwrap_or_else(|| Findings {
+    let Findings { kvm, mut checks, mut notes } = asked.unwrap_or_else(|| Findings {
         kvm: runtime.block_on(kodiak_host::probe_kvm()),
         checks: joined.as_ref().map_or_else(kodiak_host::prerequisites, Host::prerequisites),
-        notes: vec![format!(
-            "No node with servers runs in {}, so its service was not checked.",
-            data.display()
-        )],
+        notes: Vec::from_iter(unreadable.is_none().then(|| {
+            format!("No node with servers runs in {}, so its service was not checked.", data.display())
+        })),
     });
     checks.insert(0, libvirt_support());
+    checks.extend(unreadable);
+    if !asked_node && data::packaged_folder().is_some_and(|packaged| data::resolve(&packaged) != data) {
+        notes.push("To check the packaged service, run: sudo -u kodiak kodiak doctor".into());
+    }
     checks.extend(joined.map(|host| host.check_ovn_version()));
     let failed = checks.iter().filter(|check| !check.ok).count();
     let report = Report { ok: failed == 0, kvm, checks, asked_node, notes };
