@@ -156,10 +156,15 @@ impl Host {
         }
         let Some(namespace) = self.namespace().ok().filter(|_| !self.is_system()) else { return Ok(()) };
         namespace.script("ip", REMOVE, &[if keeps_device { "address flush" } else { "link delete" }]).await?;
-        if keeps_device { self.configure_lan().await } else { Ok(()) }
+        if !keeps_device {
+            return Ok(());
+        }
+        // The old rules would drop the ARP replies to a new first address.
+        self.apply_firewall(None).await?;
+        self.configure_lan().await
     }
 
-    /// Needs the lock. The firewall drops the traffic of new addresses until it has rules for them.
+    /// Needs the lock, and the firewall's rules for the LAN.
     pub(crate) async fn configure_lan(&self) -> Result<()> {
         let Some(lan) = self.lan()?.filter(|_| self.has_provider_bridge()) else { return Ok(()) };
         let [inwards, outwards] = lan.commands();
