@@ -185,9 +185,10 @@ histories: dev ## Check 100,000 S3 and Swift operations on three nodes with kill
 	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture histories::
 
 rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git history (needs root)
-	@scripts/packages $(CLUSTER_PACKAGES) qemu-utils
+	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
+	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 
 guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
 	@scripts/packages $(GUEST_PACKAGES)

@@ -201,8 +201,13 @@ def test_an_upgrade_leaves_the_guest_running(server, guest):
     assert guest("cat /proc/sys/kernel/random/boot_id") == boot
 
 
-def test_a_guest_of_a_joined_host_is_on_the_lan(server, boot, guest):
+def ovn_release(output):
+    return [int(number) for number in output.split()[1].split(".")[:2]]
+
+
+def test_a_joined_host_has_its_guest_on_the_lan_or_reports_an_older_ovn(server, boot, guest):
     """The other computer is the host, so its tunnel ends in the server's kernel datapath."""
+    is_older = ovn_release(check("ovn-controller", "--version")) < ovn_release(server.run("ovn-northd --version"))
     keys = rf's/^\[host\]$/&\ntunnel_address = "{ADDRESS}"/; s/^\[compute.hosts\]$/&\nlisten = "{ADDRESS}:8775"/'
     config = f"{DATA}/kodiak.toml"
     server.run(f"sudo grep -q '^.compute.hosts.$' {config} || echo '[compute.hosts]' | sudo tee -a {config}")
@@ -214,10 +219,16 @@ def test_a_guest_of_a_joined_host_is_on_the_lan(server, boot, guest):
         def kodiak(*arguments):
             subprocess.run([os.environ["KODIAK"], *arguments], env=environment, check=True, timeout=TIMEOUT)
 
+        def doctor():
+            return subprocess.run([os.environ["KODIAK"], "doctor"], env=environment, capture_output=True).stdout
+
         kodiak("host", "join", "--driver", "qemu", "--zone", "other")
         kodiak("up", "-d")
         try:
             wait_until("the host is connected", lambda: server.attempt("sudo -u kodiak kodiak host list | grep other"))
+            if is_older:
+                wait_until("doctor reports the versions", lambda: b"cannot follow the cloud's OVN" in doctor())
+                return
             _, remote = boot("remote", availability_zone="other")
             assert len(remote("yes | head -c 1000000")) == 1000000
             neighbour = guest("ip -o -4 address show eth0").split()[3].split("/")[0]
