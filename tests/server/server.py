@@ -44,7 +44,7 @@ class Server:
         check("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image / "disk", folder / "disk")
         qemu = ["qemu-system-x86_64", "-accel", "tcg,tb-size=1024", "-machine", "q35", "-cpu", CPU, "-m", "4096"]
         qemu += ["-nodefaults", "-display", "none", "-serial", f"file:{self.console}", "-device", "virtio-rng-pci"]
-        qemu += ["-kernel", image / "kernel", "-initrd", image / "initrd"]
+        qemu += ["-smp", "2", "-kernel", image / "kernel", "-initrd", image / "initrd"]
         qemu += ["-append", f"{BOOT} systemd.default_timeout_start_sec={TIMEOUT}"]
         qemu += ["-drive", f"file={folder / 'disk'},if=virtio,cache=unsafe"]
         qemu += ["-nic", "tap,ifname=lan,script=no,downscript=no,model=virtio-net-pci"]
