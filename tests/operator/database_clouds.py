@@ -42,4 +42,4 @@ def refusal(node: Node) -> str:
     node.log.unlink(missing_ok=True)
     node.spawn("up", "--data", node.folder)
     assert node.process and node.process.wait(TIMEOUT) == 1, node.log_tail()
-    return node.log_tail()
+    return node.log_text()

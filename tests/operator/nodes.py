@@ -136,8 +136,12 @@ class Node:
     def endpoints(self) -> Any:
         return json.loads((self.folder / "endpoints.json").read_bytes())
 
+    def log_text(self) -> str:
+        return self.log.read_text(errors="replace") if self.log.exists() else ""
+
     def log_tail(self) -> str:
-        return self.log.read_text(errors="replace")[-4000:] if self.log.exists() else ""
+        """For failure reports only: what fits depends on the length of paths."""
+        return self.log_text()[-4000:]
 
     def s3(self) -> Any:
         """A boto3 client for the static administrator. It does not retry."""

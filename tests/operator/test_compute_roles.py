@@ -48,7 +48,7 @@ def test_members_run_their_own_roles_under_their_own_names(new_node, new_databas
     worker.config.write_text(before + "[compute]\n" + section.replace('host = "n2"', 'host = "n1"'))
     worker.spawn("up", "--data", worker.folder)
     assert worker.process.wait(120) != 0
-    assert "which the node n1 uses" in worker.log_tail()
+    assert "which the node n1 uses" in worker.log_text()
 
 
 @pytest.mark.long
@@ -63,6 +63,6 @@ def test_a_second_node_cannot_run_the_built_in_ovn(new_node, new_database):
     second = with_guests(new_node("n2").join(first))
     second.spawn("up", "--data", second.folder)
     assert second.process.wait(120) != 0
-    assert "The node n1 already runs the built-in OVN" in second.log_tail()
+    assert "The node n1 already runs the built-in OVN" in second.log_text()
     first.stop()
     first.up()

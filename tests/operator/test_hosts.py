@@ -63,7 +63,7 @@ def test_a_host_joins_reconnects_is_removed_and_joins_again(control, new_node):
     assert not hosts(control)["hv1"]["enabled"]
 
     control.cli("host", "remove", "hv1")
-    wait_until("the host is refused", lambda: "has been revoked" in host.log_tail())
+    wait_until("the host is refused", lambda: "has been revoked" in host.log_text())
     assert hosts(control) == {}
     host.cli("down")
     assert host.process.wait() == 0

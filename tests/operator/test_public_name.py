@@ -42,7 +42,7 @@ def test_the_name_is_in_every_url_and_the_certificate(new_node):
     assert "--name has no effect" in node.cli("up", "--name", NAME).stderr
     node.stop()
     node.up("--name", NAME, "--tls")
-    assert "listens only on 127.0.0.1" in node.log_tail()
+    assert "listens only on 127.0.0.1" in node.log_text()
     node.stop()
     endpoints = node.up().endpoints()
     ca_file = endpoints["ca_file"]

@@ -138,7 +138,7 @@ def test_permanent_errors_are_loud(node, relay, database):
     wait_for_state(node, "failed")
     alive = health(node, "/healthz")
     assert alive.status_code == 503 and "9999" in alive.text
-    assert "ERROR" in node.log_tail()
+    assert "ERROR" in node.log_text()
     assert list_status(node.s3()) == 200
     psql(database, "DELETE FROM migrations WHERE version = 9999")
     wait_for_state(node, "running")

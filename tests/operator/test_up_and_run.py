@@ -22,7 +22,7 @@ def test_up_names_each_option_that_has_no_effect(new_node):
 
     node.stop()
     node.up("--replicas", 3, "--image", "127.0.0.2:0")
-    assert "--replicas 3 has no effect" in node.log_tail() and "Warning: --image" not in node.log_tail()
+    assert "--replicas 3 has no effect" in node.log_text() and "Warning: --image" not in node.log_text()
     assert node.endpoints()["image"].startswith("http://127.0.0.2:")
 
 

@@ -35,7 +35,7 @@ def assert_refused(node, reason):
     with pytest.raises(RuntimeError, match=reason):
         node.start()
         # A member may serve objects before it has read the store's record.
-        wait_until("the node exits", lambda: "Error:" in node.log_tail())
+        wait_until("the node exits", lambda: "Error:" in node.log_text())
         node.stop()
     node.folder.with_suffix(".log").unlink()
     (node.folder / "endpoints.json").unlink(missing_ok=True)

@@ -62,8 +62,12 @@ class Node:
     def endpoints(self) -> Any:
         return json.loads((self.folder / "endpoints.json").read_bytes())
 
+    def log_text(self) -> str:
+        return self._log.read_text(errors="replace") if self._log.exists() else ""
+
     def log_tail(self) -> str:
-        return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
+        """For failure reports only: what fits depends on the length of paths."""
+        return self.log_text()[-4000:]
 
 
 class Host(Node):
