@@ -5,7 +5,7 @@
 //! for differences that are harmless, so it is off while there is such a difference.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::daemons::Daemon;
 use crate::error::{Error, Result};
@@ -14,7 +14,8 @@ use crate::{Check, Host, process};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
-/// Describes the mismatch, and is empty if there is none.
+const FIRST_COMPARISON: Duration = Duration::from_secs(60);
+/// Describes the mismatch, and is empty if there is none. It is missing before the first comparison.
 const PROBLEM_FILE: &str = "live/ovn-version-problem";
 const FIX: &str = "upgrade the package ovn-host on this host, and restart the machine";
 
@@ -41,8 +42,26 @@ impl Host {
         self.ovn_version_problem().map_or(Ok(()), |problem| Err(Error::Settings(format!("{problem}; {FIX}"))))
     }
 
+    /// Makes sure that the versions have been compared since the daemons started. Until then, a controller that is too
+    /// old reports a port as installed although it lacks flows.
+    pub(crate) async fn await_ovn_version(&self) -> Result<()> {
+        let deadline = Instant::now() + FIRST_COMPARISON;
+        while self.follows_remote_ovn() && self.folder().read(PROBLEM_FILE)?.is_none() {
+            match self.compare_ovn_versions().await {
+                Ok(()) => break,
+                Err(error) if Instant::now() > deadline => return Err(error),
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+        Ok(())
+    }
+
+    fn follows_remote_ovn(&self) -> bool {
+        self.wants(Daemon::Controller) && !self.runs_central_daemons()
+    }
+
     pub(crate) async fn watch_ovn_version(&self) -> Infallible {
-        if !self.wants(Daemon::Controller) || self.runs_central_daemons() {
+        if !self.follows_remote_ovn() {
             return std::future::pending().await;
         }
         loop {
@@ -76,7 +95,7 @@ impl Host {
         let problem = is_too_old.then(|| {
             format!("host {} has OVN {own}, which cannot follow the cloud's OVN {northd}", self.name())
         });
-        if problem == self.ovn_version_problem() {
+        if self.folder().read(PROBLEM_FILE)? == Some(problem.clone().unwrap_or_default()) {
             return Ok(());
         }
         if let Some(problem) = &problem {

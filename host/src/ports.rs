@@ -73,6 +73,7 @@ impl Host {
         if self.uses_bridges() {
             return bridge::plug(self, tap, mtu).await;
         }
+        self.await_ovn_version().await?;
         self.guard_device(&tap_name(&tap.port)).await?;
         let arguments = [&tap_name(&tap.port), &quoted(&tap.port), &quoted(&tap.guest), &mtu.to_string()];
         self.namespace()?.script("plugging a tap", PLUG_TAP, &arguments.map(String::as_str)).await.map(drop)

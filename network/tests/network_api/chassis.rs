@@ -312,7 +312,10 @@ async fn a_host_keeps_its_flows_and_refuses_new_ports_while_its_ovn_is_too_old()
     cloud.run(&upgrade).await;
     supervise_until("true", false).await;
     assert!(joined.check_ovn_version().problem.contains("the cloud's OVN 99.03.0"));
+    // As on a new host, whose first port comes before the supervisor's first comparison.
+    std::fs::remove_file(joined.settings().folder.join("live/ovn-version-problem")).unwrap();
     let new = Guest::plug(cloud, joined, new).await;
+    assert!(!joined.check_ovn_version().ok);
     let error = joined.wait_until_installed(id(&new.port)).await.unwrap_err();
     assert!(!error.is_transient() && error.to_string().contains("upgrade the package ovn-host"), "{error}");
     joined.wait_until_installed(id(&old.port)).await.unwrap();
