@@ -170,6 +170,17 @@ def test_boto3_overwrites_and_deletes_swift_objects(s3, swift, any_bucket):
     assert {status(swift.head_object, bucket, key) for key in objects} == {404}
 
 
+@pytest.mark.parametrize("source, query", [("link", "symlink=get"), ("large", "part-number=1")])
+def test_a_copy_of_a_symlink_or_a_part_honours_if_match(swift, bucket, source, query):
+    swift.put_object(bucket, "part", b"data")
+    swift.put_object(bucket, "link", b"", headers={"X-Symlink-Target": f"{bucket}/part"})
+    swift.put_object(bucket, "large", f'[{{"path": "{bucket}/part"}}]', query_string="multipart-manifest=put")
+    headers = {"X-Copy-From": f"{bucket}/{source}", "If-Match": "other"}
+    assert status(swift.put_object, bucket, "copy", b"", headers=headers, query_string=query) == 412
+    headers["If-Match"] = swift.head_object(bucket, source, query_string="symlink=get")["etag"]
+    swift.put_object(bucket, "copy", b"", headers=headers, query_string=query)
+
+
 def test_swiftclient_reads_and_copies_s3_objects(s3, swift, any_bucket):
     bucket = any_bucket
     for key, content in write_with_s3(s3, bucket).items():

@@ -48,6 +48,7 @@ impl SwiftFront {
         };
         if is_link(object.record()) {
             if call.query.get("symlink") == Some("get") {
+                check_source(call, object.record(), &object.record().etag)?;
                 return self.copy_symlink(call, &source, object.record()).await;
             }
             object = self.follow(&from, object).await?;
@@ -66,12 +67,13 @@ impl SwiftFront {
         let etag = segments.as_ref().map_or(&record.etag, |large| &large.etag);
         let bytes: &dyn Payload = segments.as_ref().map_or(&object as &dyn Payload, |large| &large.segments);
         let part = segments.as_ref().zip(call.query.get("part-number").and_then(|part| part.parse().ok()));
+        check_source(call, &record, etag)?;
         let range = match part {
             Some((large, part)) => large
                 .segments
                 .part(part)
                 .ok_or_else(|| SwiftError::status(StatusCode::RANGE_NOT_SATISFIABLE))?,
-            None => source_range(call, &record, etag, bytes)?,
+            None => source_range(call, bytes)?,
         };
         if range.end - range.start > MAX_FILE {
             return Err(SwiftError::status(StatusCode::PAYLOAD_TOO_LARGE));
@@ -136,13 +138,8 @@ fn named_account(call: &Call, header: &str) -> Result<String, SwiftError> {
     account.ok_or_else(|| SwiftError::precondition("Account name cannot be empty or contain slashes"))
 }
 
-/// The source's conditions and range hold for a copy as for a GET.
-fn source_range(
-    call: &Call,
-    record: &ObjectRecord,
-    etag: &str,
-    bytes: &dyn Payload,
-) -> Result<std::ops::Range<u64>, SwiftError> {
+/// The source's conditions hold for a copy as for a GET.
+fn check_source(call: &Call, record: &ObjectRecord, etag: &str) -> Result<(), SwiftError> {
     let mut headers = call.headers.clone();
     // Of the destination, not of the source.
     headers.remove("if-none-match");
@@ -150,6 +147,10 @@ fn source_range(
     if Conditions::from_headers(&headers, "").decide(&[etag, &record.etag], modified) != Decision::Proceed {
         return Err(SwiftError::status(StatusCode::PRECONDITION_FAILED));
     }
+    Ok(())
+}
+
+fn source_range(call: &Call, bytes: &dyn Payload) -> Result<std::ops::Range<u64>, SwiftError> {
     let requested = call.header("range").and_then(RequestedRanges::parse);
     match requested.map_or(Ranges::Whole, |ranges| ranges.of(bytes.length())) {
         Ranges::Whole => Ok(0..bytes.length()),
