@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth applications \
+	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
 	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
@@ -220,6 +220,9 @@ bench-scale: build ## Measure listings, starts and memory with a million objects
 bench-growth: build ## Compare ten million objects with one million
 	@scripts/packages wrk
 	@$(ENV) bench/scale/growth.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-idle: build ## Compare the background cost of idle clusters of different sizes
+	@$(ENV) bench/scale/idle.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-services: build ## Identity beside Keystone; images and volumes beside Glance, qemu-nbd and restic
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"

@@ -46,6 +46,7 @@ pub struct FixedUsers {
     users: HashMap<String, Known>,
     access_keys: HashMap<String, (Secret, Principal)>,
     life: Duration,
+    now: fn() -> SystemTime,
 }
 
 impl FixedUsers {
@@ -68,7 +69,13 @@ impl FixedUsers {
             let (key, tokens) = (user.key.clone(), TokenKey::of(secret, &user.key));
             by_name.insert(name, Known { key, tokens, principal });
         }
-        FixedUsers { users: by_name, access_keys, life: life.0 }
+        FixedUsers { users: by_name, access_keys, life: life.0, now: SystemTime::now }
+    }
+
+    /// Issues and checks tokens by another clock than the system's.
+    #[must_use]
+    pub fn with_clock(self, now: fn() -> SystemTime) -> FixedUsers {
+        FixedUsers { now, ..self }
     }
 
     fn login_at(&self, user: &str, key: &Secret, now: SystemTime) -> Result<Login, AuthError> {
@@ -87,11 +94,11 @@ impl FixedUsers {
 #[async_trait]
 impl Authenticator for FixedUsers {
     async fn login(&self, user: &str, key: &Secret) -> Result<Login, AuthError> {
-        self.login_at(user, key, SystemTime::now())
+        self.login_at(user, key, (self.now)())
     }
 
     async fn validate(&self, token: &str, _: Request<'_>) -> Result<Principal, AuthError> {
-        self.validate_at(token, SystemTime::now())
+        self.validate_at(token, (self.now)())
     }
 
     async fn credential(&self, access_key: &str) -> Result<Credential, AuthError> {

@@ -3,7 +3,7 @@
 //!
 //! A connection to a member is kept and carries many calls at once; a machine that joins has one for its only call.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -31,6 +31,7 @@ use crate::{
     Response,
 };
 
+mod query;
 mod replicas;
 
 /// The method that all messages are calls of.
@@ -55,12 +56,36 @@ pub struct TlsPeers {
     cluster: ClusterId,
     config: Arc<ClientConfig>,
     kept: Mutex<HashMap<SocketAddr, Connection>>,
+    addresses: BTreeMap<String, String>,
 }
 
 impl TlsPeers {
     /// Calls members of a cluster with this node's certificate.
     pub fn new(cluster: ClusterId, config: Arc<ClientConfig>) -> Arc<TlsPeers> {
-        Arc::new(TlsPeers { cluster, config, kept: Mutex::default() })
+        TlsPeers::with_addresses(cluster, config, BTreeMap::new())
+    }
+
+    /// Reaches the named members at `HOST:PORT` instead of their address in the map. Each connection resolves the host.
+    pub fn with_addresses(
+        cluster: ClusterId,
+        config: Arc<ClientConfig>,
+        addresses: BTreeMap<String, String>,
+    ) -> Arc<TlsPeers> {
+        Arc::new(TlsPeers { cluster, config, kept: Mutex::default(), addresses })
+    }
+
+    async fn connection(&self, peer: &Peer) -> Result<Connection, CallError> {
+        if let Some(connection) = self.kept(peer) {
+            return Ok(connection);
+        }
+        let connection = self.connect(peer).await?;
+        self.kept.lock().insert(peer.address, connection.clone());
+        Ok(connection)
+    }
+
+    async fn connect(&self, peer: &Peer) -> Result<Connection, CallError> {
+        let address = self.addresses.get(&peer.name).cloned().unwrap_or_else(|| peer.address.to_string());
+        connect(&self.config, self.cluster, peer, &address).await
     }
 
     /// A connection that can be used, and is to this peer.
@@ -74,15 +99,7 @@ impl TlsPeers {
     }
 
     async fn exchange(&self, peer: &Peer, request: Request) -> Result<Response, CallError> {
-        let connection = match self.kept(peer) {
-            Some(connection) => connection,
-            None => {
-                let connection = connect(&self.config, self.cluster, peer).await?;
-                self.kept.lock().insert(peer.address, connection.clone());
-                connection
-            }
-        };
-        connection.call(request).await
+        self.connection(peer).await?.call(request).await
     }
 }
 
@@ -111,7 +128,8 @@ pub async fn join(
     for (name, address) in &token.members {
         let peer = Peer { name: name.clone(), address: *address, key: None };
         let request = request.clone();
-        let exchange = async { connect(&config, token.cluster, &peer).await?.call(request).await };
+        let exchange =
+            async { connect(&config, token.cluster, &peer, &address.to_string()).await?.call(request).await };
         match in_time(&peer, MAJORITY, exchange).await {
             Ok(response) => return Ok(response),
             Err(CallError(error)) => failures.push(format!("{name} at {address}: {error}")),
@@ -127,11 +145,11 @@ fn patience(request: &Request) -> Duration {
     }
 }
 
-async fn in_time(
+async fn in_time<T>(
     peer: &Peer,
     patience: Duration,
-    exchange: impl Future<Output = Result<Response, CallError>>,
-) -> Result<Response, CallError> {
+    exchange: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
     let late = |_| CallError(format!("no answer from {} within {} s", peer.address, patience.as_secs()));
     timeout(patience, exchange).await.map_err(late)?
 }
@@ -154,16 +172,17 @@ async fn connect(
     config: &Arc<ClientConfig>,
     cluster: ClusterId,
     peer: &Peer,
+    address: &str,
 ) -> Result<Connection, CallError> {
     let mut config = ClientConfig::clone(config);
     config.alpn_protocols = vec![ALPN.to_vec()];
     let connect = async {
-        let stream = TcpStream::connect(peer.address).await.map_err(failed)?;
+        let stream = TcpStream::connect(address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let host = ServerName::try_from(host_name(cluster, &peer.name)).map_err(failed)?;
         TlsConnector::from(Arc::new(config)).connect(host, stream).await.map_err(|error| explained(&error))
     };
-    let late = |_| CallError(format!("{} cannot be reached within {} s", peer.address, CONNECT.as_secs()));
+    let late = |_| CallError(format!("{address} cannot be reached within {} s", CONNECT.as_secs()));
     let stream = timeout(CONNECT, connect).await.map_err(late)??;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let key = shown.and_then(|der| NodeCertificate::read(der).ok()).map(|certificate| certificate.key);
@@ -195,8 +214,9 @@ impl Connection {
         self.unary(PATH, request).await
     }
 
-    async fn unary<T>(self, path: &'static str, request: T) -> Result<Response, CallError>
+    async fn unary<T, R>(self, path: &'static str, request: T) -> Result<R, CallError>
     where
+        R: serde::de::DeserializeOwned + Send + Sync + 'static,
         T: serde::Serialize + Send + Sync + 'static,
     {
         let mut client = tonic::client::Grpc::with_origin(self, Uri::from_static("https://kodiak"))
@@ -204,7 +224,7 @@ impl Connection {
             .max_encoding_message_size(MAX_MESSAGE);
         client.ready().await.map_err(|error| explained(&error))?;
         let path = PathAndQuery::from_static(path);
-        let codec = Postcard::<T, Response>::default();
+        let codec = Postcard::<T, R>::default();
         let answer = client.unary(tonic::Request::new(request), path, codec).await;
         answer.map(tonic::Response::into_inner).map_err(|status| explained(&status))
     }
@@ -259,6 +279,11 @@ pub async fn answer(
     if request.uri().path() == replicas::PATH {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
         let served = timeout(MAJORITY + ANSWER, replicas::serve(membership.clone(), caller, request)).await;
+        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
+    }
+    if request.uri().path() == query::PATH {
+        let caller = membership.identify(certificate.map(|der| der.as_ref()));
+        let served = timeout(ANSWER, query::serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() != PATH {

@@ -275,7 +275,8 @@ impl NodeCertificate {
 
     /// Whether it is time for the next one.
     pub fn due(&self, now: OffsetDateTime) -> bool {
-        now - self.begins >= (self.expires - self.begins) * 2 / 3
+        // One that is not valid yet was issued while the clock was ahead.
+        now < self.begins || now - self.begins >= (self.expires - self.begins) * 2 / 3
     }
 }
 

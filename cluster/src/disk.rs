@@ -76,8 +76,8 @@ pub enum DiskError {
     },
     /// The folder has no identity.
     #[error(
-        "device {device}: {path} has no disk identity file. Is it mounted? If the disk is new or was \
-         wiped, run `kodiak device reset {device}` to backfill it from the other replicas"
+        "device {device}: {path} has no disk identity file. Is it mounted? If the disk is new, run \
+         `kodiak device replace {device}`"
     )]
     Missing {
         /// The slot.
@@ -87,8 +87,8 @@ pub enum DiskError {
     },
     /// The identity cannot be read.
     #[error(
-        "device {device}: cannot parse {path} ({problem}). To erase and reuse the disk, run `kodiak device \
-         reset {device}`"
+        "device {device}: cannot parse {path} ({problem}). Keep this disk, which may hold the only copy of \
+         some data, and see `kodiak device replace --help`"
     )]
     Damaged {
         /// The slot.
@@ -132,7 +132,7 @@ pub enum DiskError {
     /// Another disk was in the slot.
     #[error(
         "device {device}: the disk at {path} has been swapped (found {found}, expected {known}). Mount the \
-         original disk, or erase this one with `kodiak device reset {device}`"
+         original disk, or an empty one for `kodiak device replace {device}`"
     )]
     OtherDisk {
         /// The slot.
@@ -148,8 +148,8 @@ pub enum DiskError {
     #[error(
         "device {device}: the disk at {path} was rolled back or used on another node: its start history \
          ({found} starts) does not match this node's ({known}). A disk restored from a backup is missing \
-         acknowledged writes. Run `kodiak device reset {device}` to erase it and backfill it from the \
-         other replicas"
+         acknowledged writes. Mount the current disk, or an empty one for `kodiak device reset {device}`. Keep \
+         this one until `kodiak check` finds nothing lost"
     )]
     Past {
         /// The slot.
@@ -257,6 +257,20 @@ impl Disks {
     /// Whether a slot holds the disk that was set up in it.
     pub fn holds(&self, slot: &Slot) -> bool {
         self.check(slot).is_ok()
+    }
+
+    /// For a device list that was restored from a copy: accepts the listed disk even if it has had later starts.
+    ///
+    /// # Errors
+    /// When the slot holds another disk or an older state, or the list cannot be saved.
+    pub fn catch_up(&mut self, slot: &Slot) -> Result<(), DiskError> {
+        let Identity { disk, generation, start, .. } = self.read_identity(slot)?;
+        let known = self.known.entry(slot.device.clone()).or_insert(Known::new(disk, generation, start));
+        if known.disk == disk && known.generation < generation {
+            (known.generation, known.start) = (generation, start);
+        }
+        self.check(slot)?;
+        self.save()
     }
 
     /// Empties a slot's folder and takes it into use as a new disk.

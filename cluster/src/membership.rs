@@ -82,6 +82,7 @@ struct Presence {
 
 /// Is told of a member that has started.
 type OnStart = Box<dyn Fn(&Member) + Send + Sync>;
+type OnQuery = Box<dyn Fn(&str, &str) -> Option<String> + Send + Sync>;
 
 /// This machine as a member of the cluster.
 pub struct Membership {
@@ -97,6 +98,7 @@ pub struct Membership {
     said: Said<String>,
     presences: Mutex<HashMap<String, Presence>>,
     on_start: OnceLock<OnStart>,
+    pub(crate) on_query: OnceLock<OnQuery>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -122,6 +124,7 @@ impl Membership {
             said: Said::default(),
             presences: Mutex::default(),
             on_start: OnceLock::new(),
+            on_query: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),
@@ -147,6 +150,17 @@ impl Membership {
     /// calls itself healthy. It must return at once. Only the first one given is kept.
     pub fn on_start(&self, told: impl Fn(&Member) + Send + Sync + 'static) {
         let _ = self.on_start.set(Box::new(told));
+    }
+
+    /// Sets what responds to [`TlsPeers::query`](crate::TlsPeers::query), given the caller's name and text. It must
+    /// return at once. Only the first one given is kept.
+    pub fn on_query(&self, respond: impl Fn(&str, &str) -> Option<String> + Send + Sync + 'static) {
+        let _ = self.on_query.set(Box::new(respond));
+    }
+
+    /// Whether a member has sent a heartbeat recently.
+    pub fn hears(&self, member: &str) -> bool {
+        self.presences.lock().get(member).is_some_and(|presence| presence.seen.elapsed() < LEASE)
     }
 
     /// Who has sent a certificate that TLS has found to be of the cluster's authority.

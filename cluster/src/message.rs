@@ -226,8 +226,8 @@ pub enum Refusal {
     },
     /// Another process has its name.
     #[error(
-        "another process runs as {node} at {address}: one of the two is a copy. Stop the copy and delete \
-         its data directory. To replace a node, join a new one with a token and run `kodiak node replace`"
+        "another process runs as {node} at {address}: one of the two is a copy. Stop the copy. \
+         To replace a node, join a new one with a token and run `kodiak node replace`"
     )]
     Duplicate {
         /// The name.
@@ -238,8 +238,8 @@ pub enum Refusal {
     /// What it holds is older than what it has acknowledged.
     #[error(
         "the disks of {node} were rolled back, for example to a snapshot or backup: they are {behind} s \
-         behind its acknowledged writes. Erase each with `kodiak device reset` to backfill it from the \
-         other replicas"
+         behind its acknowledged writes. Mount the current disks, or empty ones for `kodiak device reset`. \
+         Keep the old ones until `kodiak check` finds nothing lost"
     )]
     Past {
         /// The name.

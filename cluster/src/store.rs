@@ -85,6 +85,15 @@ struct Whole(#[serde(with = "byte_string")] Bytes);
 pub struct Stored {
     path: PathBuf,
     register: Register,
+    on_save: Option<OnSave>,
+}
+
+struct OnSave(std::panic::AssertUnwindSafe<Box<dyn Fn() + Send + Sync>>);
+
+impl std::fmt::Debug for OnSave {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OnSave")
+    }
 }
 
 impl Stored {
@@ -94,7 +103,8 @@ impl Stored {
     /// When it cannot be written.
     pub fn create(path: &Path, map: Arc<ClusterMap>) -> Result<Stored, StoreError> {
         let failed = |error| StoreError::Map { path: path.to_owned(), error };
-        let stored = Stored { path: path.to_owned(), register: Register::new(map).map_err(failed)? };
+        let stored =
+            Stored { path: path.to_owned(), register: Register::new(map).map_err(failed)?, on_save: None };
         stored.save(&stored.register)?;
         Ok(stored)
     }
@@ -111,7 +121,12 @@ impl Stored {
         if found != cluster {
             return Err(StoreError::OtherCluster { path: path.to_owned(), found, expected: cluster });
         }
-        Ok(Stored { path: path.to_owned(), register })
+        Ok(Stored { path: path.to_owned(), register, on_save: None })
+    }
+
+    /// Has `saved` called after each change of the file, before the change is reported to anyone.
+    pub fn on_save(&mut self, saved: impl Fn() + Send + Sync + 'static) {
+        self.on_save = Some(OnSave(std::panic::AssertUnwindSafe(Box::new(saved))));
     }
 
     /// What is on the disk.
@@ -129,6 +144,7 @@ impl Stored {
         if register != self.register {
             self.save(&register)?;
             self.register = register;
+            self.on_save.iter().for_each(|OnSave(saved)| (saved.0)());
         }
         Ok(answer)
     }

@@ -65,17 +65,10 @@ impl Folder {
         fs::write(&path, content).context(format!("write {}", path.display()))
     }
 
-    /// Writes a file so that a reader sees either the old or the new content. Outside `live`, that also holds after a
-    /// power loss.
+    /// Writes a file so that a reader sees either the old or the new content, also after a power loss.
     pub fn replace(&self, relative: &str, content: &str) -> Result<()> {
-        let (path, temporary) = (self.join(relative), format!("{relative}.{}", std::process::id()));
-        self.write(&temporary, content)?;
-        let sync =
-            |path: &Path| if relative.starts_with("live/") { Ok(()) } else { File::open(path)?.sync_all() };
-        let temporary = self.join(temporary);
-        sync(&temporary)
-            .and_then(|()| fs::rename(&temporary, &path))
-            .and_then(|()| sync(path.parent().unwrap_or(&self.root)))
+        let path = self.join(relative);
+        kodiak_fs::replace(&path, content.as_bytes(), kodiak_fs::SHARED)
             .context(format!("write {}", path.display()))
     }
 

@@ -69,10 +69,14 @@ impl Shape {
 fn check_unused(data: &Path) -> Result<()> {
     let (folder, device) = (data.display(), Slot { device: "d1".into(), path: data.join("d1") });
     let is_device_list = |name: &str| name.starts_with("devices-") && name.ends_with(".json");
+    ensure!(
+        !data.join(crate::recovery::restore::DRAFT).exists(),
+        "`kodiak recovery restore` has not completed in {folder}. Run that command again"
+    );
     let mut entries = fs::read_dir(data).into_iter().flatten().flatten();
     ensure!(
         !device.has_data() && !entries.any(|entry| entry.file_name().to_str().is_some_and(is_device_list)),
-        "{folder} holds the data of a store, but no {CONFIG}. Restore that file from a backup, or choose \
+        "{folder} holds the data of a store, but no {CONFIG}. Restore that file, see `kodiak recovery`, or choose \
          another directory with --data"
     );
     ensure!(
@@ -128,6 +132,7 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         object_rings: vec!["rings/object-0.ring".into()],
         protection: Vec::new(),
         mode: Vec::new(),
+        peers: Default::default(),
         folder: None,
         listen: None,
     };

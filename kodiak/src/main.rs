@@ -5,6 +5,7 @@
 
 mod account;
 mod admin;
+mod clock;
 mod commands;
 mod control_plane;
 mod data;
@@ -13,6 +14,7 @@ mod endpoints;
 mod https;
 mod key_file;
 mod listeners;
+mod local;
 mod metrics;
 mod object_plane;
 mod operator;
@@ -20,6 +22,8 @@ mod output;
 mod process;
 mod progress;
 mod public_name;
+mod recovery;
+mod report;
 mod roles;
 mod running;
 mod s3_client;
@@ -63,6 +67,16 @@ enum Command {
     Up(commands::up::Up),
     /// Stop a server started with `kodiak up` or `kodiak run`.
     Down(commands::down::Down),
+    /// Show the store's health, how many disks or nodes may fail, and what to do next.
+    Status(commands::status::Status),
+    /// List lost and damaged objects by name.
+    Check(commands::check::Check),
+    /// Write a recovery kit, or rebuild a node from one and its disks.
+    #[command(subcommand)]
+    Recovery(commands::recovery::RecoveryCommand),
+    /// Resume expiry after the system clock has jumped.
+    #[command(subcommand)]
+    Clock(commands::clock::ClockCommand),
     /// Add services to an existing data directory.
     Enable(commands::enable::Enable),
     /// Check whether this machine can run servers, and say how to get what is missing.
@@ -89,7 +103,7 @@ enum Command {
     /// Drain, remove and replace cluster nodes.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
-    /// Add, reweight, remove and reset cluster devices.
+    /// Add, replace, remove and reweight devices.
     #[command(subcommand)]
     Device(commands::device::DeviceCommand),
     /// Join, run, list, drain and remove hypervisor hosts.
@@ -127,6 +141,10 @@ fn main() -> std::process::ExitCode {
     let done = match arguments.command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
+        Command::Status(status) => commands::status::run(status),
+        Command::Check(check) => commands::check::run(check),
+        Command::Recovery(recovery) => commands::recovery::run(recovery),
+        Command::Clock(clock) => commands::clock::run(clock),
         Command::Enable(enable) => commands::enable::run(enable),
         Command::Doctor(doctor) => commands::doctor::run(doctor),
         Command::Connect(connect) => commands::connect::run(connect),
@@ -151,10 +169,10 @@ fn main() -> std::process::ExitCode {
         }
     };
     match done {
-        Ok(()) => std::process::ExitCode::SUCCESS,
+        Ok(()) => process::finish(0),
         Err(error) => {
             output::complain(format_args!("Error: {error:#}"));
-            std::process::ExitCode::FAILURE
+            process::finish(1)
         }
     }
 }

@@ -11,6 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kodiak_cluster::Membership;
 use kodiak_listener::{Connection, Limits, Listener, WhenFull};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
@@ -18,7 +19,10 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::clock::Timekeeper;
 use crate::control_plane::state::State;
+use crate::object_plane::devices::Inventory;
+use crate::object_plane::losses::LossWatch;
 use crate::object_plane::readiness::Probe;
 use crate::roles::{Role, Roles};
 
@@ -58,8 +62,12 @@ pub struct Sources {
     pub probe: Probe,
     pub roles: Roles,
     pub control_plane: watch::Receiver<State>,
-    /// Set when the start is complete.
+    /// Set from the end of the start to the beginning of the shutdown.
     pub is_serving: AtomicBool,
+    pub time: Arc<Timekeeper>,
+    pub losses: LossWatch,
+    pub inventory: parking_lot::Mutex<Inventory>,
+    pub membership: Option<Arc<Membership>>,
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
@@ -98,15 +106,24 @@ async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<
         "/metrics" => {
             devices(&sources.node);
             background(&sources.jobs);
-            ((200, sources.recorder.render()), TEXT)
+            let losses = sources.losses.losses();
+            metrics::gauge!("kodiak_objects_lost").set(losses.lost as f64);
+            metrics::gauge!("kodiak_objects_damaged").set(losses.damaged as f64);
+            ((200, without_removed_devices(sources, sources.recorder.render())), TEXT)
         }
         "/healthz" => (health(sources), TEXT),
         "/readyz" => (readiness(sources).await, JSON),
+        "/readyz/node" => {
+            (why_no_traffic(sources).map_or((200, "ok\n".into()), |why| (503, format!("{why}\n"))), TEXT)
+        }
         "/readyz/control-plane" => {
             let state = sources.control_plane.borrow().clone();
             ((if state == State::Running { 200 } else { 503 }, format!("{}\n", json!(state))), JSON)
         }
-        _ => ((404, "see /metrics, /healthz, /readyz and /readyz/control-plane\n".to_owned()), TEXT),
+        _ => (
+            (404, "see /metrics, /healthz, /readyz, /readyz/node and /readyz/control-plane\n".to_owned()),
+            TEXT,
+        ),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = hyper::StatusCode::from_u16(status).unwrap_or_default();
@@ -139,6 +156,34 @@ async fn readiness(sources: &Sources) -> (u16, String) {
     let mut body = json!(readiness);
     body["control_plane"] = json!(control_plane);
     (if readiness.ready { 200 } else { 503 }, format!("{body}\n"))
+}
+
+/// Why another node would serve clients better. It calls nothing, so a few dead nodes cannot fail all others.
+fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
+    if !sources.is_serving.load(Ordering::Relaxed) {
+        return Some("the node is starting or stopping");
+    }
+    let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
+    if !serves_objects && *sources.control_plane.borrow() != State::Running {
+        return Some("the control plane is not running");
+    }
+    let Some(membership) = &sources.membership else {
+        return sources.node.status().iter().all(|device| device.failed).then_some("every device has failed");
+    };
+    let map = membership.map();
+    let is_heard =
+        |name: &str| name == membership.name() || membership.hears(name) || sources.time.hears(name);
+    let heard = map.active().filter(|member| is_heard(&member.name)).count();
+    (2 * heard < map.active().count()).then_some("the node is cut off from most storage nodes")
+}
+
+/// The recorder never forgets a series, so a removed device would keep its alerts firing.
+fn without_removed_devices(sources: &Sources, text: String) -> String {
+    let (inventory, present) = (sources.inventory.lock(), sources.node.status());
+    let removed = inventory.removed.iter().filter(|name| present.iter().all(|device| device.name != **name));
+    removed
+        .map(|name| format!("device=\"{name}\""))
+        .fold(text, |text, label| text.split_inclusive('\n').filter(|line| !line.contains(&label)).collect())
 }
 
 fn devices(node: &Node) {

@@ -12,7 +12,8 @@ use kodiak_storage_api::Holding;
 use kodiak_storage_api::jobs::JobStatus;
 use tokio::runtime::Runtime;
 
-use crate::settings::Settings;
+use crate::report::{Query, Report};
+use crate::settings::{ClusterSettings, Settings};
 use crate::{data, running};
 
 /// A person at a member's machine.
@@ -42,11 +43,16 @@ impl Operator {
             );
         };
         let address = running::endpoints(folder).and_then(|e| e.cluster);
-        Operator::at(home, &settings.cluster.node, address)
+        Operator::at(home, &settings.cluster, address)
     }
 
     /// Uses the certificate and the map in a node's `cluster.folder`. `address` is where the node listens now, if known.
-    pub fn at(home: &Path, node: &str, address: Option<std::net::SocketAddr>) -> Result<Operator> {
+    pub fn at(
+        home: &Path,
+        cluster: &ClusterSettings,
+        address: Option<std::net::SocketAddr>,
+    ) -> Result<Operator> {
+        let node = cluster.node.as_str();
         let opened = Home::new(home).open(node)?;
         let mut map = opened.stored.register().map().clone();
         if let Some(address) = address {
@@ -60,7 +66,7 @@ impl Operator {
         }
         Ok(Operator {
             runtime: runtime()?,
-            peers: TlsPeers::new(map.cluster, opened.credentials.client()?),
+            peers: TlsPeers::with_addresses(map.cluster, opened.credentials.client()?, cluster.peers.clone()),
             map,
             authority: opened.authority.fingerprint(),
             node: node.to_owned(),
@@ -146,6 +152,13 @@ impl Operator {
             Response::Holdings(placed, holdings) => Some((placed, holdings)),
             _ => None,
         })
+    }
+
+    /// Each member's report, in the order of the map. It is empty if the member is down or runs an older release.
+    pub fn reports(&self) -> Vec<Report> {
+        let asked = self.map.members.iter().map(|member| Query::Report.send(&self.peers, member));
+        let responses = self.runtime.block_on(futures_util::future::join_all(asked));
+        responses.into_iter().map(|response| response.ok().flatten().unwrap_or_default()).collect()
     }
 
     /// What tells members' users from each other, in the order of the map.

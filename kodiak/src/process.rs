@@ -1,6 +1,8 @@
-//! Process-wide setup of the server: logging and resource limits.
+//! Process-wide setup of the server: logging, resource limits and exit.
 
 use std::io::IsTerminal;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kodiak_service::log::Log;
 use tracing_subscriber::layer::SubscriberExt;
@@ -8,6 +10,23 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// What is logged if nobody says otherwise.
 const LOGGED: &str = "info,kodiak::access=off";
+
+static SKIPS_EXIT_HANDLERS: AtomicBool = AtomicBool::new(false);
+
+/// RocksDB's exit handler joins its threads, and would wait for a hung disk forever.
+pub fn skip_exit_handlers() {
+    SKIPS_EXIT_HANDLERS.store(true, Ordering::Relaxed);
+}
+
+/// The result of `main`. After [`skip_exit_handlers`], it ends the process instead.
+#[expect(unsafe_code, reason = "the standard library has no `_exit`")]
+pub fn finish(code: u8) -> ExitCode {
+    if SKIPS_EXIT_HANDLERS.load(Ordering::Relaxed) {
+        // SAFETY: `_exit` has no preconditions.
+        unsafe { libc::_exit(code.into()) }
+    }
+    code.into()
+}
 
 /// Logs to standard error what `KODIAK_LOG` says, as `info,kodiak_volume=debug`. Each request is a line of `kodiak::access`.
 pub fn log() -> Log {

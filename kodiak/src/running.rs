@@ -81,7 +81,8 @@ fn files(folder: &Path, settings: &Settings) -> Vec<PathBuf> {
     folders.map(|folder| folder.join(FILE)).collect()
 }
 
-fn ring_digest(settings: &Settings) -> String {
+/// Identifies the contents of a standalone node's ring files.
+pub fn ring_digest(settings: &Settings) -> String {
     let cluster = &settings.cluster;
     let rings = cluster.account_ring.iter().chain(&cluster.container_ring).chain(&cluster.object_rings);
     let contents = rings.map(|ring| std::fs::read(ring).unwrap_or_default());

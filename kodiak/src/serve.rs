@@ -18,6 +18,7 @@ use kodiak_listener::Transport;
 use kodiak_proxy::store::Store;
 use kodiak_service::keystone::Keystone;
 use kodiak_service::log::Log;
+use kodiak_storage_api::remote::Gate;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
@@ -29,15 +30,18 @@ use crate::data::take_guest_shutdown_request;
 use crate::endpoints::Endpoints;
 use crate::listeners::ClientListeners;
 use crate::metrics::Sources;
+use crate::object_plane::devices::{Current, Devices, Inventory};
+use crate::object_plane::losses::LossWatch;
 use crate::object_plane::member::Serving;
-pub use crate::object_plane::open::{CLOCK, offline};
+pub use crate::object_plane::open::{CLOCK, offline, offline_backfilled};
 use crate::object_plane::open::{ObjectPlane, with_object_plane};
 pub use crate::object_plane::placement::{key, key_bytes, placement};
 use crate::object_plane::proxy::Proxy;
 use crate::object_plane::readiness::Probe;
 use crate::object_plane::{bucket_names, jobs, webhooks};
+use crate::recovery::mirror::Mirror;
 use crate::settings::Settings;
-use crate::{https, metrics, process};
+use crate::{https, local, metrics, process};
 
 /// Serves until SIGTERM or SIGINT. `publish` is called once the node serves, and again whenever the state of the
 /// control plane changes. In a `folder` of `kodiak up` identity gets its administrator.
@@ -65,7 +69,11 @@ struct Process<'a> {
 impl Process<'_> {
     async fn run(self, plane: ObjectPlane, publish: impl FnMut(&Endpoints) -> Result<()>) -> Result<()> {
         let Process { settings, folder, log, recorder, transport } = self;
-        let ObjectPlane { store, node, jobs, member } = plane;
+        let ObjectPlane { store, node, jobs, member, time, mirror, gate } = plane;
+        let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
+        let clock = time.clock.clone();
+        kodiak_service::clock::set_source(move || clock.wall_micros());
+        tokio::spawn(time.clone().run(cluster.clone()));
         let listeners = ClientListeners::bind(settings, &transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
         endpoints.cluster = member.as_ref().map(|member| member.address);
@@ -73,12 +81,17 @@ impl Process<'_> {
         let sources = Arc::new(Sources {
             recorder,
             probe: Probe::new(store.clone(), node.clone()),
+            losses: LossWatch::new(settings, store.clone(), node.clone()),
+            inventory: Inventory::of(settings).into(),
+            membership: cluster.map(|(membership, _)| membership),
+            time,
             node,
             jobs,
             roles: settings.roles.clone(),
             control_plane: state.subscribe(),
             is_serving: AtomicBool::new(false),
         });
+        sources.serve_queries();
         let environment = Environment {
             settings,
             folder,
@@ -99,7 +112,7 @@ impl Process<'_> {
             Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
             None => None,
         };
-        let server = Server { settings, folder, store, sources, supervisor, member, stop };
+        let server = Server { settings, folder, store, sources, supervisor, member, stop, mirror, gate };
         let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
         if !is_first_start {
             server.register().await;
@@ -142,6 +155,8 @@ struct Server<'a> {
     supervisor: Supervisor<'a>,
     member: Option<Serving>,
     stop: watch::Sender<bool>,
+    mirror: Arc<Mirror>,
+    gate: Arc<Gate>,
 }
 
 impl Server<'_> {
@@ -151,7 +166,7 @@ impl Server<'_> {
             member.register().await;
         }
         let Sources { node, jobs, .. } = &*self.sources;
-        jobs::start(self.settings, &self.store, node, jobs, &self.stop.subscribe()).await;
+        jobs::start(self.settings, &self.store, node, jobs, &self.stop.subscribe());
     }
 
     /// Completes the start, serves until a signal arrives or the cluster refuses this process, and drains the proxy.
@@ -164,6 +179,10 @@ impl Server<'_> {
         let (mut terminate, mut interrupt) =
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let (mut serving, registered) = (None, Notify::new());
+        let (sources, member, current) =
+            (&*self.sources, self.member.as_ref(), Current::new(self.settings)?.into());
+        let devices =
+            Devices { sources, store: &self.store, member, gate: &self.gate, mirror: &self.mirror, current };
         let work = async {
             self.supervisor.first_attempt().await?;
             if is_first_start {
@@ -172,7 +191,13 @@ impl Server<'_> {
             }
             serving = proxy.map(|proxy| tokio::spawn(proxy.serve(self.stop.subscribe())));
             self.sources.is_serving.store(true, Ordering::Relaxed);
-            self.keep_publishing(publish).await
+            let commands = local::server::bind(self.settings);
+            tokio::select! {
+                failed = self.keep_publishing(publish) => failed,
+                never = Box::pin(local::server::serve(commands, sources, &devices)) => Ok(never),
+                never = Box::pin(devices.supervise()) => Ok(never),
+                never = Box::pin(sources.losses.run()) => Ok(never),
+            }
         };
         let keep_up = async {
             let Some(member) = &self.member else { return std::future::pending().await };
@@ -194,6 +219,7 @@ impl Server<'_> {
             self.supervisor.shut_down_guests().await;
         }
         tracing::info!("stopping");
+        sources.is_serving.store(false, Ordering::Relaxed);
         self.stop.send_replace(true);
         if let Some(serving) = serving {
             serving.await.context("the proxy server task failed")?;

@@ -124,6 +124,9 @@ pub struct ClusterSettings {
     /// Where a member serves the other ones: an address that they can reach. Port 0 picks a free one the first time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
+    /// `HOST:PORT` of other members by name, used instead of their addresses in the cluster map.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub peers: BTreeMap<String, String>,
 }
 
 /// The front door.
@@ -272,6 +275,14 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Where the node keeps a small file of its own: in a member's folder, or beside the placement key.
+    pub fn state_file(&self, name: &str) -> PathBuf {
+        self.cluster
+            .folder
+            .as_ref()
+            .map_or_else(|| self.cluster.placement_key.with_file_name(name), |home| home.join(name))
+    }
+
     /// Whether any service of the control plane has a section.
     pub fn has_services(&self) -> bool {
         self.identity.is_some() || descriptor::enabled(self).next().is_some()
@@ -342,6 +353,16 @@ impl Settings {
         }
         self.tls.as_ref().map(TlsSettings::check).transpose()?;
         self.forwarding.proxies()?;
+        for (name, address) in &self.cluster.peers {
+            ensure!(self.cluster.folder.is_some(), "remove cluster.peers: this node is not in a cluster");
+            let is_valid = |(host, port): (&str, &str)| {
+                crate::public_name::parse(host).is_ok() && port.parse::<std::num::NonZeroU16>().is_ok()
+            };
+            ensure!(
+                address.rsplit_once(':').is_some_and(is_valid),
+                "cluster.peers.{name} must be HOST:PORT, not {address:?}"
+            );
+        }
         let protections = self.cluster.protection.len();
         ensure!(
             protections <= rings,

@@ -26,6 +26,13 @@ groups:
         annotations:
           summary: "The clock of node {{ $labels.peer }} is ahead of {{ $labels.instance }}. Check NTP on both."
 
+      - alert: KodiakClockSuspect
+        expr: kodiak_clock_suspect == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is wrong or unconfirmed. Run: kodiak status"
+
       - alert: KodiakServerErrors
         expr: |
           sum by (instance, api) (rate(kodiak_request_seconds_count{status=~"5.."}[5m]))
@@ -44,6 +51,13 @@ groups:
 
   - name: kodiak-storage
     rules:
+      # Each node that has searched counts the losses of the whole cluster.
+      - alert: KodiakObjectsLost
+        expr: max by (job) (kodiak_objects_lost) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} objects are lost. Run: kodiak check"
+
       - alert: KodiakDeviceFailed
         expr: kodiak_device_failed == 1
         for: 1m

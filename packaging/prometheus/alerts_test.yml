@@ -229,3 +229,23 @@ tests:
         exp_alerts:
           - exp_labels: { job: kodiak, topic: volume, severity: warning }
             exp_annotations: { summary: "Jobs of topic volume have failed permanently. Run: kodiak queue list" }
+
+  - name: lost objects once for the cluster, and a clock that stays suspect
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_objects_lost{job="kodiak",instance="n1"}', values: 0 0 5x10 }
+      - { series: 'kodiak_objects_lost{job="kodiak",instance="n2"}', values: 0 0 5x10 }
+      - { series: 'kodiak_clock_suspect{instance="n1"}', values: 1x10 }
+    alert_rule_test:
+      - { alertname: KodiakObjectsLost, eval_time: 1m }
+      - alertname: KodiakObjectsLost
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: kodiak, severity: critical }
+            exp_annotations: { summary: "5 objects are lost. Run: kodiak check" }
+      - { alertname: KodiakClockSuspect, eval_time: 4m }
+      - alertname: KodiakClockSuspect
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: n1, severity: warning }
+            exp_annotations: { summary: "The clock of n1 is wrong or unconfirmed. Run: kodiak status" }

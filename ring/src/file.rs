@@ -20,9 +20,7 @@
 //! | | 4 × 2^power | hour after each partition's last move, 0 for never (absent when *s* is 0) |
 //! | end - 32 | 32 | BLAKE3 of everything before |
 
-use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::RingError;
 use crate::builder::{MAX_DEVICES, MAX_PART_POWER, MAX_REPLICAS, RingBuilder, check_name, check_weight};
@@ -67,18 +65,7 @@ impl RingBuilder {
     /// # Errors
     /// When writing fails; the old file is then untouched.
     pub fn save(&self, path: &Path) -> Result<(), RingError> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(format!(".{}.new", std::process::id()));
-        let temporary = PathBuf::from(temporary);
-        let written = write_synced(&temporary, &self.to_bytes())
-            .and_then(|()| std::fs::rename(&temporary, path).map_err(io("replacing", path)));
-        if written.is_err() {
-            // The first error is the one to report.
-            _ = std::fs::remove_file(&temporary);
-        }
-        written?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(io("syncing", folder))
+        kodiak_fs::replace(path, &self.to_bytes(), kodiak_fs::SHARED).map_err(io("writing", path))
     }
 
     /// The ring file's bytes.
@@ -149,11 +136,6 @@ impl RingBuilder {
 
 fn io<'p>(action: &'static str, path: &'p Path) -> impl FnOnce(std::io::Error) -> RingError + use<'p> {
     move |source| RingError::Io { action, path: path.to_owned(), source }
-}
-
-fn write_synced(path: &Path, bytes: &[u8]) -> Result<(), RingError> {
-    let mut file = File::create(path).map_err(io("creating", path))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("writing", path))
 }
 
 struct Cursor<'a> {

@@ -1,5 +1,6 @@
 //! Points in time, as OpenStack writes them.
 
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -7,13 +8,23 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 
+static SOURCE: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>> = OnceLock::new();
+
+/// Replaces the system clock for this process with a source of microseconds since 1970. Only the first call counts.
+pub fn set_source(source: impl Fn() -> u64 + Send + Sync + 'static) {
+    let _ = SOURCE.set(Box::new(source));
+}
+
 /// Microseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// The system's time.
+    /// The system's time, or that of [`set_source`].
     pub fn now() -> Timestamp {
+        if let Some(source) = SOURCE.get() {
+            return Timestamp(i64::try_from(source()).unwrap_or(i64::MAX));
+        }
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
     }

@@ -302,6 +302,19 @@ pub trait StorageNode: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<WorkItem>, NodeError>;
 
+    /// The due items that follow `after`, in the order of their IDs. A node that cannot skip items returns none.
+    async fn work_after(
+        &self,
+        device: DeviceIndex,
+        kind: WorkKind,
+        now: u64,
+        limit: usize,
+        after: WorkId,
+    ) -> Result<Vec<WorkItem>, NodeError> {
+        let _ = (device, kind, now, limit, after);
+        Ok(Vec::new())
+    }
+
     /// Removes items. Not synced: after a crash an item may come again.
     async fn finish_work(
         &self,

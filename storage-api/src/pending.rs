@@ -45,6 +45,9 @@ impl Pending {
 }
 
 impl ObjectRecord {
+    /// A listing field for the store's own small records that a delete has to write. A full device accepts them.
+    pub const RESERVED: &str = "-reserved";
+
     pub(crate) fn is_unlisted(&self) -> bool {
         self.listing.iter().any(|(name, _)| name == UNLISTED)
     }
@@ -63,6 +66,7 @@ impl Version {
     pub fn may_use_reserve(&self) -> bool {
         self.live().is_none_or(|record| {
             matches!(record.layout, Layout::Version(_))
+                || record.listing.iter().any(|(name, _)| name == ObjectRecord::RESERVED)
                 || Pending::of(&record.listing) == Some(Pending::Delete)
         })
     }

@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -89,6 +89,8 @@ pub struct Clock {
     last: AtomicU64,
     node: u32,
     wall: Wall,
+    confirmed: Wall,
+    held: AtomicBool,
 }
 
 /// A source of microseconds since 1970.
@@ -108,12 +110,33 @@ impl Clock {
 
     /// A clock on any source of microseconds since 1970, for simulation.
     pub fn with_wall(node: u32, wall: Wall) -> Clock {
-        Clock { last: AtomicU64::new(0), node, wall }
+        Clock::with_confirmed(node, wall.clone(), wall)
+    }
+
+    /// A clock with a separate source for [`Clock::confirmed_micros`].
+    pub fn with_confirmed(node: u32, wall: Wall, confirmed: Wall) -> Clock {
+        Clock { last: AtomicU64::new(0), node, wall, confirmed, held: AtomicBool::new(false) }
+    }
+
+    /// A time that has certainly passed, or 0 if none is known. Irreversible decisions use it.
+    pub fn confirmed_micros(&self) -> u64 {
+        (self.confirmed)()
+    }
+
+    /// While a clock is held, its timestamps ignore the wall clock, and its node stores no objects. A timestamp
+    /// from the future could never be taken back.
+    pub fn hold(&self, held: bool) {
+        self.held.store(held, Ordering::Release);
+    }
+
+    /// See [`Clock::hold`].
+    pub fn is_held(&self) -> bool {
+        self.held.load(Ordering::Acquire)
     }
 
     /// A timestamp later than every one this clock has issued or observed.
     pub fn now(&self) -> Timestamp {
-        let physical = (self.wall)() << LOGICAL_BITS;
+        let physical = if self.is_held() { 0 } else { (self.wall)() << LOGICAL_BITS };
         let next = |last: u64| Some(physical.max(last + 1));
         let last = self.last.fetch_update(Ordering::AcqRel, Ordering::Acquire, next);
         let last = last.unwrap_or_else(|unchanged| unchanged);

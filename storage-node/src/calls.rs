@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use kodiak_storage_api::{
 
 use crate::account_container::directories::Fence;
 use crate::account_container::listing;
+use crate::engine::device::Device;
 use crate::engine::group::Request;
 use crate::engine::needle::Forgotten;
 use crate::engine::work;
@@ -32,15 +34,32 @@ fn without_vote(written: Result<(), NodeError>, durability: RowDurability) -> Re
     }
 }
 
+fn due_work(
+    device: &Device,
+    kind: WorkKind,
+    now: u64,
+    limit: usize,
+    after: Option<WorkId>,
+) -> Result<Vec<WorkItem>, NodeError> {
+    // A client that deletes to free space should not wait for it.
+    let at_once = kind == WorkKind::Free && device.is_short_of_room();
+    work::next(&device.shared, kind, if at_once { u64::MAX } else { now }, limit, after)
+}
+
 #[async_trait]
 impl StorageNode for Node {
     fn device(&self, name: &str) -> Option<DeviceIndex> {
-        self.devices.slots().iter().position(|slot| slot.settings.name == name).map(|i| DeviceIndex(i as u16))
+        self.devices.named(name).map(|slot| slot.index)
     }
 
     async fn write_object(&self, index: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
         let device = self.at(index)?;
         device.courtesy.client();
+        if device.shared.clock.is_held() {
+            return Err(NodeError::Unavailable(
+                "no other node has confirmed this node's clock: see `kodiak status`".into(),
+            ));
+        }
         let filling = match write.row {
             Some(row) => !self.has_directory(row.device, row.directory, Quorum::Read).await,
             None => false,
@@ -80,6 +99,12 @@ impl StorageNode for Node {
         device.courtesy.client();
         if !self.has_object(index, &device, key).await? {
             return Err(Share::no_vote());
+        }
+        if device.folder.lost_records().is_some() && device.held.is_only_replica(Tree::Objects(key.policy)) {
+            return Err(NodeError::Unavailable(format!(
+                "device {} has lost log records: see `kodiak status`",
+                device.shared.name
+            )));
         }
         read::object(&device, key, data).await
     }
@@ -142,8 +167,7 @@ impl StorageNode for Node {
         if let Some(info) = device.shared.directories.read_cached(&key)? {
             return Ok(info);
         }
-        let shared = device.shared.clone();
-        read::blocking(move || shared.directories.read(&key).map(Some)).await
+        device.blocking(move |device| device.shared.directories.read(&key)).await
     }
 
     fn cached_directory(&self, device: DeviceIndex, key: DirectoryKey) -> Option<Arc<Directory>> {
@@ -172,9 +196,9 @@ impl StorageNode for Node {
             // The index of a failed device is never flushed.
             RowDurability::Volatile if !device.shared.health.is_ok() => Err(device.shared.health.refusal()),
             RowDurability::Volatile => {
-                let shared = device.shared.clone();
-                let put = move || shared.directories.put_rows(&key, rows.iter(), Fence::Up).map(Some);
-                read::blocking(put).await
+                device
+                    .blocking(move |device| device.shared.directories.put_rows(&key, rows.iter(), Fence::Up))
+                    .await
             }
         };
         if filling { without_vote(written, durability) } else { written }
@@ -191,8 +215,7 @@ impl StorageNode for Node {
         if !self.has_directory(index, key, Quorum::Read).await {
             return Err(Share::no_vote());
         }
-        let shared = device.shared.clone();
-        let list = move || {
+        let list = move |Device { shared, .. }: &Device| {
             let page = listing::list(&shared.applier.index, &key, &query)?;
             // After the page was read: rows that were not in it any more are behind bounds that are seen here.
             let directory = shared.directories.stored(&key)?.map(|stored| stored.directory);
@@ -200,9 +223,9 @@ impl StorageNode for Node {
             if directory.is_some_and(|directory| directory.name.contains('/')) {
                 shared.sources.ensure_complete()?;
             }
-            Ok(Some(page))
+            Ok(page)
         };
-        read::blocking(list).await
+        device.blocking(list).await
     }
 
     async fn next_work(
@@ -212,13 +235,18 @@ impl StorageNode for Node {
         now: u64,
         limit: usize,
     ) -> Result<Vec<WorkItem>, NodeError> {
-        let device = self.at(device)?;
-        let next = move || {
-            // Whoever deletes to get room need not wait for it.
-            let at_once = kind == WorkKind::Free && device.is_short_of_room();
-            work::next(&device.shared, kind, if at_once { u64::MAX } else { now }, limit).map(Some)
-        };
-        read::blocking(next).await
+        self.at(device)?.blocking(move |device| due_work(device, kind, now, limit, None)).await
+    }
+
+    async fn work_after(
+        &self,
+        device: DeviceIndex,
+        kind: WorkKind,
+        now: u64,
+        limit: usize,
+        after: WorkId,
+    ) -> Result<Vec<WorkItem>, NodeError> {
+        self.at(device)?.blocking(move |device| due_work(device, kind, now, limit, Some(after))).await
     }
 
     async fn finish_work(
@@ -227,8 +255,7 @@ impl StorageNode for Node {
         kind: WorkKind,
         ids: Vec<WorkId>,
     ) -> Result<(), NodeError> {
-        let shared = self.at(device)?.shared.clone();
-        read::blocking(move || work::finish(&shared, kind, &ids).map(Some)).await
+        self.at(device)?.blocking(move |device| work::finish(&device.shared, kind, &ids)).await
     }
 
     async fn digests(
@@ -237,11 +264,12 @@ impl StorageNode for Node {
         tree: Tree,
         partitions: Partitions,
     ) -> Result<Vec<(Partition, Digest)>, NodeError> {
-        let shared = self.at(device)?.shared.clone();
-        match shared.applier.index.grids().roots(tree, &partitions) {
+        let device = self.at(device)?;
+        match device.shared.applier.index.grids().roots(tree, &partitions) {
             Some(digests) => Ok(digests),
             None => {
-                read::blocking(move || digests::roots(&shared.applier.index, tree, &partitions).map(Some))
+                device
+                    .blocking(move |device| digests::roots(&device.shared.applier.index, tree, &partitions))
                     .await
             }
         }
@@ -254,17 +282,17 @@ impl StorageNode for Node {
         partition: Partition,
     ) -> Result<Vec<Digest>, NodeError> {
         let device = self.at(device)?;
-        let shared = device.shared.clone();
-        let buckets = move || digests::buckets(&shared.applier.index, tree, partition).map(Some);
-        device.courtesy.after_clients(read::blocking(buckets)).await
+        device.inquiries.fetch_add(1, Ordering::Relaxed);
+        let buckets = move |device: &Device| digests::buckets(&device.shared.applier.index, tree, partition);
+        device.courtesy.after_clients(device.blocking(buckets)).await
     }
 
     async fn scan(&self, device: DeviceIndex, mut query: ScanQuery) -> Result<ScanPage, NodeError> {
         let device = self.at(device)?;
         query.limit = device.courtesy.at_once(query.limit);
-        let (shared, keys) = (device.shared.clone(), device.courtesy.at_once(trees::KEYS_AT_ONCE));
-        let scan = move || trees::scan(&shared.applier.index, &query, keys).map(Some);
-        device.courtesy.after_clients(read::blocking(scan)).await
+        let keys = device.courtesy.at_once(trees::KEYS_AT_ONCE);
+        let scan = move |device: &Device| trees::scan(&device.shared.applier.index, &query, keys);
+        device.courtesy.after_clients(device.blocking(scan)).await
     }
 
     async fn read_items(
@@ -273,14 +301,19 @@ impl StorageNode for Node {
         keys: Vec<ItemKey>,
     ) -> Result<Vec<Result<Option<ItemCopy>, NodeError>>, NodeError> {
         let device = self.at(device)?;
-        let (holder, some) = (device.clone(), device.courtesy.at_once(2 * keys.len()).min(keys.len()));
+        let some = device.courtesy.at_once(2 * keys.len()).min(keys.len());
         // A client may be waiting for a single object, if its only replica is moving.
         let is_urgent = matches!(keys[..], [ItemKey::Object(_)]);
-        let read = move || trees::read_items(&holder, &keys[..some]).map(Some);
-        if is_urgent {
-            return read::blocking(read).await;
+        let read = device.blocking(move |device| Ok((trees::read_items(device, &keys[..some])?, keys)));
+        let (copies, keys) =
+            if is_urgent { read.await? } else { device.courtesy.after_clients(read).await? };
+        // Otherwise a move would wait for the auditor to reach a damaged item.
+        for (key, _) in keys.into_iter().zip(&copies).filter(|(_, copy)| copy.is_err()) {
+            if let Err(error) = crate::replica::audit::suspect(&device, key).await {
+                tracing::debug!(%error, "failed to audit an unreadable item");
+            }
         }
-        device.courtesy.after_clients(read::blocking(read)).await
+        Ok(copies)
     }
 
     async fn block_infos(
@@ -289,7 +322,7 @@ impl StorageNode for Node {
         keys: Vec<BlockKey>,
     ) -> Result<Vec<Option<BlockInfo>>, NodeError> {
         let device = self.at(device)?;
-        read::blocking(move || trees::block_infos(&device, &keys).map(Some)).await
+        device.blocking(move |device| trees::block_infos(device, &keys)).await
     }
 
     async fn learn_object(&self, device: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
@@ -307,7 +340,7 @@ impl StorageNode for Node {
         partitions: Vec<Partition>,
     ) -> Result<(), NodeError> {
         let device = self.at(device)?;
-        let fill = move || {
+        let fill = move |device: &Device| {
             let Shared { directories, applier, .. } = &*device.shared;
             let mut told = 0;
             if tree == Tree::Containers {
@@ -319,9 +352,9 @@ impl StorageNode for Node {
                 // No needle would bring that back after a crash.
                 applier.index.flush()?;
             }
-            Ok(Some(device.held.filled(tree, &partitions)))
+            Ok(device.held.filled(tree, &partitions))
         };
-        let noted = read::blocking(fill).await?;
+        let noted = device.blocking(fill).await?;
         noted.map_err(|error| {
             NodeError::Unavailable(format!("cannot save the device's partition state: {error}"))
         })

@@ -41,11 +41,17 @@ impl Maintenance {
     }
 
     /// Returns whether every working device was ready.
-    fn checkpoint_if(&self, is_ready: impl Fn(&Device) -> bool) -> Result<bool, NodeError> {
+    fn checkpoint_if(&self, is_ready: fn(&Device) -> bool) -> Result<bool, NodeError> {
         let mut failures = self.failures.lock();
-        let slots = self.devices.slots();
-        self.devices.open().for_each(|device| device.folder.check_presence());
-        let working: Vec<Option<Arc<Device>>> = slots.iter().map(Slot::writable).collect();
+        let slots: Vec<&Slot> = self.devices.numbered().collect();
+        for device in self.devices.open() {
+            // A device that hangs here is left out below.
+            let _ = device.detached(|device| {
+                device.folder.check_presence();
+                Ok(())
+            });
+        }
+        let working: Vec<Option<Arc<Device>>> = slots.iter().map(|slot| slot.writable()).collect();
         let position = |device: &Arc<Device>| Checkpoint::at(*device.shared.applied.lock());
         // Compaction's copies must be before the position, so the segments are taken first.
         let evacuated: Vec<_> = working.iter().flatten().map(|device| device.evacuated_volumes()).collect();
@@ -54,19 +60,25 @@ impl Maintenance {
             working.iter().flatten().map(|device| device.shared.directories.take_delivered()).collect();
         let (mut result, mut all_flushed) = (Ok(()), true);
         for (device, evacuated) in working.iter().flatten().zip(evacuated) {
-            if !is_ready(device) {
-                all_flushed = false;
-                continue;
-            }
-            let saved = device.checkpoint(&applied).and_then(|()| device.remove_volumes(&evacuated));
-            result = result.and(saved);
+            let applied = applied.clone();
+            let saved = device.detached(move |device| {
+                if !is_ready(device) {
+                    return Ok(false);
+                }
+                device.checkpoint(&applied)?;
+                device.remove_volumes(&evacuated).map(|()| true)
+            });
+            all_flushed &= saved != Ok(false);
+            result = result.and(saved.map(drop));
         }
         // Container totals were sent to accounts on any of the devices, and are only in that device's index.
         let now = slots.iter().map(|slot| slot.health.failures()).sum();
         let are_durable = std::mem::replace(&mut *failures, now) == now && all_flushed && result.is_ok();
         for (device, delivered) in working.iter().flatten().zip(delivered) {
             if are_durable {
-                result = result.and(device.shared.directories.forget_delivered(&delivered));
+                result = result.and(
+                    device.detached(move |device| device.shared.directories.forget_delivered(&delivered)),
+                );
             } else {
                 device.shared.directories.deliver_again(delivered);
             }
@@ -76,29 +88,39 @@ impl Maintenance {
 
     /// Compacts the segments that are worth it, at most at `rate` bytes a second.
     pub fn compact(&self, rate: u64) {
-        for device in self.devices.slots().iter().filter_map(Slot::writable) {
-            compact::device(&device, rate);
+        for device in self.devices.slots().filter_map(Slot::writable) {
+            let _ = device.detached(move |device| {
+                compact::device(device, rate);
+                Ok(())
+            });
         }
+    }
+
+    /// See [`Device::mark_synced`]. A failure loses nothing.
+    pub fn mark_synced(&self) {
+        self.devices
+            .slots()
+            .filter_map(Slot::writable)
+            .for_each(|device| _ = device.detached(Device::mark_synced));
     }
 
     /// Runs until the sender of `stopped` is dropped. `replayed`: start-up has replayed log records.
     pub fn run(&self, settings: &NodeSettings, stopped: &Receiver<()>, replayed: bool) {
         let applied = |slot: &Slot| slot.device().map_or((0, 0), |device| *device.shared.applied.lock());
-        let positions = || self.devices.slots().iter().map(applied).collect::<Vec<_>>();
+        let positions = || self.devices.numbered().map(applied).collect::<Vec<_>>();
         let (mut last, mut at) = (positions(), Instant::now());
         // Otherwise each of several crashes in a row would replay more than the one before.
         let mut is_owed = replayed && !self.try_checkpoint();
         let (mut compacted, mut trimmed) = (Instant::now(), Instant::now());
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
-            for device in self.devices.slots().iter().filter_map(Slot::writable) {
-                device.ceiling.keep_ahead(&device.shared.clock);
-            }
             let now = positions();
             let far = last.iter().zip(&now).any(|(old, new)| {
                 old.0 != new.0 && new.1 > settings.checkpoint_bytes / 4
                     || old.0 == new.0 && new.1.saturating_sub(old.1) > settings.checkpoint_bytes
             });
             if far || (now != last || is_owed) && at.elapsed() > CHECKPOINT_INTERVAL {
+                self.mark_synced();
+                let now = positions();
                 is_owed = !self.try_checkpoint();
                 (last, at) = (now, Instant::now());
             }
@@ -106,7 +128,7 @@ impl Maintenance {
                 self.compact(settings.compaction_rate);
                 compacted = Instant::now();
                 // A segment without live records moves no position, but only a checkpoint deletes it.
-                let mut writable = self.devices.slots().iter().filter_map(Slot::writable);
+                let mut writable = self.devices.slots().filter_map(Slot::writable);
                 is_owed |= writable.any(|device| !device.evacuated_volumes().is_empty());
             }
             if trimmed.elapsed() > TRIM_INTERVAL {

@@ -1,4 +1,5 @@
-//! The monitor thread: detects failed devices, closes them, and reopens those whose index has stalled.
+//! Each device's monitor thread closes it when it fails, and reopens it when its index has stalled. One watchdog
+//! thread, which touches no disk, finds devices that hang.
 //!
 //! RocksDB treats most I/O errors in a flush or compaction as fatal, `EMFILE` included, and then rejects writes
 //! until the database is opened again. Reopening discards the memtables, which the logs restore as after a crash.
@@ -8,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use crate::engine::devices::Slot;
+use crate::engine::deadline;
+use crate::engine::devices::{Devices, Slot};
 use crate::engine::health::Failure;
 use crate::engine::index::Index;
 use crate::startup::Opener;
@@ -19,25 +21,72 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// How long one attempt waits for calls in progress to release the old index.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Watches the devices until the sender of `stopped` is dropped.
-pub fn run(opener: &Opener, stopped: &Receiver<()>) {
-    let slots = opener.context.devices.slots();
-    let mut watches: Vec<Watch> = slots.iter().map(|_| Watch::default()).collect();
-    while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
-        for (number, (slot, watch)) in slots.iter().zip(&mut watches).enumerate() {
-            check(slot);
-            match slot.health.failure() {
-                Some(Failure::Out) => drop(close(slot)),
-                Some(Failure::Stalled) => watch.reopen(opener, number),
-                Some(Failure::ReadOnly) | None => {}
+/// Advances the devices' deadlines until the sender of `stopped` is dropped.
+pub fn watchdog(devices: &Devices, stopped: &Receiver<()>) {
+    while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(deadline::TICK) {
+        for slot in devices.numbered() {
+            slot.health.tick();
+            if let Some(device) = slot.running().filter(|_| slot.health.deadline.is_hung()) {
+                device.refuse_queued();
             }
         }
+    }
+}
+
+/// Watches a device until it is out, or the sender of `stopped` is dropped.
+pub fn run(opener: &Opener, slot: &Slot, stopped: &Receiver<()>) {
+    let mut watch = Watch::default();
+    while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
+        if slot.health.deadline.is_hung() {
+            resume(opener, slot);
+            continue;
+        }
+        check(slot);
+        match slot.health.failure() {
+            Some(Failure::Out) => {
+                watch.closing = close(slot).or(watch.closing.take());
+                if watch.drain() {
+                    return;
+                }
+            }
+            Some(Failure::Stalled) => watch.reopen(opener, slot),
+            Some(Failure::ReadOnly) | None => {}
+        }
+    }
+}
+
+/// Puts a hung device back into service, once its disk responds and it has caught up with the rings.
+fn resume(opener: &Opener, slot: &Slot) {
+    let deadline = &slot.health.deadline;
+    if !deadline.has_drained() {
+        return;
+    }
+    let Some(lasting) = slot.lasting() else { return deadline.clear() };
+    lasting.folder.probe();
+    let oldest = || slot.deferred.lock().first().cloned();
+    while let Some(assignments) = oldest() {
+        if lasting.adopt(&assignments).is_err() {
+            return;
+        }
+        slot.deferred.lock().remove(0);
+    }
+    let device = slot.running().filter(|_| slot.health.failure() != Some(Failure::Out));
+    let resumed = opener.catch_up(device.as_ref().map(|device| &*device.shared), || {
+        let deferred = slot.deferred.lock();
+        if deferred.is_empty() {
+            deadline.clear();
+            tracing::info!(device = slot.settings.name, "the disk responds again");
+        }
+    });
+    if let Err(error) = resumed {
+        slot.health.fail(Failure::Out, error.to_string());
     }
 }
 
 fn check(slot: &Slot) {
     let Some(lasting) = slot.lasting() else { return };
     lasting.folder.check_presence();
+    lasting.folder.measure();
     if slot.health.take_suspicion() {
         lasting.folder.probe();
     }
@@ -50,6 +99,13 @@ fn check(slot: &Slot) {
     {
         slot.health.stall(&error);
     }
+    if device.shared.applier.index.has_damage() {
+        slot.health
+            .fail(Failure::Stalled, "the index is damaged. The node is rebuilding it from the log".into());
+    }
+    if slot.health.is_ok() {
+        device.ceiling.keep_ahead(&device.shared.clock);
+    }
 }
 
 /// Stops a device's writer. Returns its index, which closes with its last reference.
@@ -61,6 +117,8 @@ fn close(slot: &Slot) -> Option<Arc<Index>> {
     }
     device.stop();
     device.join();
+    let volumes = &device.shared.applier.volumes;
+    *slot.segments.lock() = volumes.all().iter().map(|volume| volumes.path(volume.number)).collect();
     Some(index)
 }
 
@@ -74,8 +132,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn reopen(&mut self, opener: &Opener, number: usize) {
-        let slot = &opener.context.devices.slots()[number];
+    fn reopen(&mut self, opener: &Opener, slot: &Slot) {
         let Some(lasting) = slot.lasting() else { return };
         let since = self.last_attempt.map_or(Duration::MAX, |at| at.elapsed());
         // A stalled device still serves reads, so it stays open until reopening is likely to succeed.
@@ -90,7 +147,7 @@ impl Watch {
             return;
         }
         let name = &slot.settings.name;
-        match opener.reopen(number, lasting) {
+        match opener.reopen(slot, lasting) {
             Ok(()) => tracing::info!(device = name, "device reopened"),
             Err(error) => {
                 tracing::warn!(device = name, %error, "failed to reopen the device; will retry");

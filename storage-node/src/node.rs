@@ -1,12 +1,16 @@
 //! The node: its devices, and the work that keeps them in order.
 
+mod attach;
+mod upkeep;
+
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use kodiak_storage_api::{
     Assignment, Clock, DeviceIndex, Holding, Item, ItemKey, NodeError, Partitions, Timestamp, Tree,
 };
@@ -21,7 +25,6 @@ use crate::engine::group::Request;
 use crate::engine::health::Failure;
 use crate::maintenance::Maintenance;
 use crate::monitor;
-use crate::object::read;
 use crate::object::sweep::Snapshots;
 use crate::repair::RepairSettings;
 use crate::repair::on_demand::OnDemand;
@@ -136,6 +139,14 @@ pub struct Node {
     maintenance: Arc<Maintenance>,
     stop: Mutex<Option<Sender<()>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    stopped: Receiver<()>,
+    monitors: Mutex<HashMap<DeviceIndex, JoinHandle<()>>>,
+    opener: Arc<Opener>,
+    /// Never falls when a device fails, which peers would take for a rollback.
+    reached: Mutex<Timestamp>,
+    disk: Arc<dyn Disk>,
+    /// Ends last, because a shutdown still needs it.
+    watchdog: Option<(Sender<()>, JoinHandle<()>)>,
     /// The start has passed over damaged needles: a record may be missing.
     damaged: bool,
 }
@@ -160,6 +171,10 @@ impl Drop for Node {
     /// destroyed, and crash. Unlike [`Node::shutdown`], this writes no checkpoint.
     fn drop(&mut self) {
         self.join_threads();
+        if let Some((stop, thread)) = self.watchdog.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
     }
 }
 
@@ -209,7 +224,8 @@ impl Node {
 
     fn start(opener: Opener, disk: &Arc<dyn Disk>, on_failure: OnFailure) -> Result<Arc<Node>, OpenError> {
         let (begun, (stop, stopped)) = (Instant::now(), bounded(1));
-        let devices = opener.context.devices.clone();
+        let (opener, (watchdog, unwatched)) = (Arc::new(opener), bounded(1));
+        let (devices, watched) = (opener.context.devices.clone(), opener.context.devices.clone());
         let maintenance = Arc::new(Maintenance::new(devices.clone()));
         // The node exists first, so that an error below drops it and stops the writers that have started.
         let mut node = Node {
@@ -218,6 +234,12 @@ impl Node {
             maintenance: maintenance.clone(),
             stop: Mutex::new(Some(stop)),
             threads: Mutex::default(),
+            stopped: stopped.clone(),
+            monitors: Mutex::default(),
+            opener: opener.clone(),
+            reached: Mutex::default(),
+            disk: disk.clone(),
+            watchdog: None,
             damaged: false,
         };
         let started = opener.start(disk, on_failure)?;
@@ -228,9 +250,15 @@ impl Node {
             ms = begun.elapsed().as_millis() as u64,
             "storage node opened"
         );
-        let (settings, also_stopped) = (opener.context.settings.clone(), stopped.clone());
+        let settings = opener.context.settings.clone();
         node.spawn("maintenance", move || maintenance.run(&settings, &stopped, started.needles > 0))
-            .and_then(|()| node.spawn("monitor", move || monitor::run(&opener, &also_stopped)))
+            .and_then(|()| node.devices.slots().try_for_each(|slot| node.monitor(slot.index)))
+            .and_then(|()| {
+                std::thread::Builder::new()
+                    .name("watchdog".into())
+                    .spawn(move || monitor::watchdog(&watched, &unwatched))
+            })
+            .map(|thread| node.watchdog = Some((watchdog, thread)))
             .map_err(|source| OpenError::Io { device: "all".into(), source })?;
         Ok(Arc::new(node))
     }
@@ -243,8 +271,14 @@ impl Node {
 
     /// Answers what waits, makes a checkpoint and closes. Blocks. Afterwards every call is refused.
     pub fn shutdown(&self) {
+        self.maintenance.mark_synced();
         self.join_threads();
-        self.devices.slots().iter().filter_map(Slot::writable).for_each(|device| device.ceiling.close());
+        self.devices.slots().filter_map(Slot::writable).for_each(|device| {
+            let _ = device.detached(|device| {
+                device.ceiling.close();
+                Ok(())
+            });
+        });
         if let Err(error) = self.checkpoint() {
             tracing::error!(%error, "final checkpoint failed: the next start will replay the log");
         }
@@ -254,15 +288,23 @@ impl Node {
     fn join_threads(&self) {
         self.stop.lock().take();
         self.devices.each_running(Device::stop);
+        let is_hung = || self.devices.numbered().any(|slot| slot.health.deadline.is_hung());
         for thread in self.threads.lock().drain(..) {
-            if thread.join().is_err() {
+            // The sweeper reads the disks itself.
+            let may_be_stuck = thread.thread().name() == Some("sweeper") && is_hung();
+            if !may_be_stuck && thread.join().is_err() {
                 tracing::error!("maintenance panicked");
             }
         }
+        self.devices.numbered().for_each(|slot| self.join_monitor(slot));
         // The monitor may have reopened a device in the meantime.
         self.devices.each_running(Device::stop);
         self.devices.each_running(|device| {
             device.join();
+            if device.folder.health.deadline.is_hung() {
+                // Closing the index would wait for the disk.
+                return std::mem::forget(device.shared.clone());
+            }
             device.folder.check_presence();
             if device.folder.health.failure() == Some(Failure::Out) {
                 device.shared.applier.index.abandon();
@@ -300,39 +342,45 @@ impl Node {
 
     /// The newest ballot that a device has taken, or may have before the start.
     pub fn reached(&self) -> Timestamp {
-        let lasting = self.devices.slots().iter().filter_map(Slot::lasting);
-        lasting.map(|lasting| lasting.ceiling.reached()).max().unwrap_or_default()
+        let lasting = self.devices.slots().filter_map(Slot::lasting);
+        let mut reached = self.reached.lock();
+        *reached = lasting.map(|lasting| lasting.ceiling.reached_durably()).fold(*reached, Ord::max);
+        *reached
     }
 
     /// Room of the devices.
     pub fn status(&self) -> Vec<DeviceStatus> {
         let status = |slot: &Slot| {
-            let space = slot.device().and_then(|device| device.space().ok());
+            let space = slot.device().and_then(|device| device.folder.last_space());
             let Space { available, total } = space.unwrap_or(Space { available: 0, total: 0 });
             DeviceStatus {
                 name: slot.settings.name.clone(),
                 available,
                 total,
-                failed: !slot.health.is_ok(),
+                failed: !slot.health.is_ok() || slot.is_staged.load(Ordering::Acquire),
                 missing: slot.lasting().map_or(0, |lasting| lasting.held.missing().len()),
             }
         };
-        self.devices.slots().iter().map(status).collect()
+        self.devices.slots().map(status).collect()
     }
 
     /// The devices that are out or have failed since the start. A device whose index stalled is listed until the
     /// node has reopened it.
     pub fn failed_devices(&self) -> Vec<FailedDevice> {
         let failed = |slot: &Slot| {
-            Some(FailedDevice { name: slot.settings.name.clone(), reason: slot.health.reason()? })
+            let opening = || slot.is_staged.load(Ordering::Acquire).then(|| "it is being opened".to_owned());
+            Some(FailedDevice {
+                name: slot.settings.name.clone(),
+                reason: slot.health.reason().or_else(opening)?,
+            })
         };
-        self.devices.slots().iter().filter_map(failed).collect()
+        self.devices.slots().filter_map(failed).collect()
     }
 
     /// What the devices have of the rings' partitions. A failed device has no entries. Blocks.
     pub fn holdings(&self) -> Result<Vec<Holding>, NodeError> {
         let mut all = Vec::new();
-        for device in self.devices.slots().iter().filter_map(Slot::writable) {
+        for device in self.devices.slots().filter_map(Slot::writable) {
             let (index, name) = (&device.shared.applier.index, &device.shared.name);
             for (tree, power, whole, missing) in device.held.assigned() {
                 let found = digests::roots(index, tree, &Partitions::all(power))?.into_iter();
@@ -374,21 +422,26 @@ impl Node {
     /// before any reader knows the rings. Does nothing for a device that is out. Blocks.
     pub fn adopt(&self, device: DeviceIndex, assignments: &[Assignment]) -> Result<(), NodeError> {
         let slot = self.devices.slot(device)?;
-        slot.lasting().inspect(|lasting| lasting.folder.check_presence());
-        let Some(lasting) = slot.lasting() else { return Ok(()) };
-        let Err(error) = lasting.adopt(assignments) else { return Ok(()) };
-        lasting.folder.probe();
-        if slot.health.failure() < Some(Failure::ReadOnly) {
-            return Err(error);
+        while let Some(lasting) = slot.lasting() {
+            let (owned, failures) = (assignments.to_vec(), slot.health.failures());
+            let adopted = slot.health.detached(move || Ok(lasting.adopt(&owned)));
+            let mut deferred = slot.deferred.lock();
+            match adopted {
+                Ok(result) => result?,
+                Err(_) if slot.health.deadline.is_hung() => deferred.push(assignments.to_vec()),
+                // It has hung and returned in the meantime.
+                Err(_) if slot.health.failures() != failures => continue,
+                Err(error) => return Err(error),
+            }
+            slot.is_staged.store(false, Ordering::Release);
+            break;
         }
-        // A dead disk must not keep the node on the old rings, and must not serve reads by them.
-        slot.health.fail(Failure::Out, format!("{error}. Check or replace the disk, then restart the node"));
         Ok(())
     }
 
     /// Its devices.
     pub fn device_indexes(&self) -> impl Iterator<Item = DeviceIndex> + use<> {
-        (0..self.devices.slots().len() as u16).map(DeviceIndex)
+        self.devices.slots().map(|slot| slot.index).collect::<Vec<_>>().into_iter()
     }
 
     /// Reads about `limit` bytes of a device from a position on, and quarantines what is damaged.
@@ -403,8 +456,7 @@ impl Node {
 
     /// Deletes damaged blocks that belong to other devices; how many.
     pub async fn drop_strays(&self, device: DeviceIndex) -> Result<usize, NodeError> {
-        let read = self.at(device)?;
-        let strays = read::blocking(move || audit::strays(&read).map(Some)).await?;
+        let strays = self.at(device)?.blocking(audit::strays).await?;
         let count = strays.len();
         if count > 0 {
             self.at(device)?.ask(|done| Request::DeleteBlocks(strays, done)).await?;
@@ -425,20 +477,13 @@ impl Node {
 
     /// Whether the devices know which partitions they are replicas of: then they can be repaired.
     pub fn is_assigned(&self) -> bool {
-        self.devices
-            .slots()
-            .iter()
-            .filter_map(Slot::lasting)
-            .any(|lasting| !lasting.held.assigned().is_empty())
+        self.devices.slots().filter_map(Slot::lasting).any(|lasting| !lasting.held.assigned().is_empty())
     }
 
     /// Whether a device was ever told its partitions of a tree. A device that is out may have been, so an empty
     /// disk beside it is not taken for a complete replica.
     pub fn was_assigned(&self, tree: Tree) -> bool {
-        self.devices
-            .slots()
-            .iter()
-            .any(|slot| slot.lasting().is_none_or(|lasting| lasting.held.was_assigned(tree)))
+        self.devices.slots().any(|slot| slot.lasting().is_none_or(|lasting| lasting.held.was_assigned(tree)))
     }
 
     /// A row that goes with an object is as durable as the object's needle. Where that is to be forgotten,
@@ -447,20 +492,23 @@ impl Node {
         if !items.iter().any(|item| matches!(item.key, ItemKey::Object(_))) {
             return Ok(());
         }
-        let (devices, from, items) = (self.devices.clone(), self.at(device)?, items.to_vec());
-        let kept = read::blocking(move || {
-            let mut kept = Vec::new();
-            for (directory, rows) in forget::rows_of(&from.shared, &items)? {
-                for holder in devices.all()? {
-                    let shown = forget::shown(&holder.shared, &directory, &rows)?;
-                    if !shown.is_empty() {
-                        kept.push((holder, directory, shown));
-                    }
-                }
-            }
-            Ok(Some(kept))
-        });
-        for (holder, directory, rows) in kept.await? {
+        let items = items.to_vec();
+        let rows =
+            Arc::new(self.at(device)?.blocking(move |from| forget::rows_of(&from.shared, &items)).await?);
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let mut kept = Vec::new();
+        for holder in self.devices.all()? {
+            let rows = rows.clone();
+            let shown = holder.blocking(move |holder| {
+                rows.iter().map(|(key, rows)| Ok((*key, forget::shown(&holder.shared, key, rows)?))).collect()
+            });
+            let shown: Vec<_> = shown.await?;
+            kept.extend(shown.into_iter().map(|(directory, rows)| (holder.clone(), directory, rows)));
+        }
+        kept.retain(|(_, _, rows)| !rows.is_empty());
+        for (holder, directory, rows) in kept {
             match holder.ask(|done| Request::Rows(directory, rows, Fence::Down, done)).await {
                 Ok(()) | Err(NodeError::NoDirectory) => {}
                 Err(error) => return Err(error),

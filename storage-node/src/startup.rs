@@ -2,8 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kodiak_storage_api::Clock;
+use parking_lot::Mutex;
 
 use crate::engine::device::{Context, Found, Lasting};
 use crate::engine::devices::{Devices, Slot};
@@ -13,7 +15,7 @@ use crate::engine::health::Failure;
 use crate::engine::index::{self, IndexMemory};
 use crate::engine::rows;
 use crate::engine::writer::Shared;
-use crate::node::{NodeSettings, OpenError};
+use crate::node::{DeviceSettings, NodeSettings, OpenError};
 use crate::parallel;
 
 /// What start-up does with a device that cannot be opened.
@@ -38,6 +40,8 @@ pub struct Started {
 pub struct Opener {
     /// What every device needs.
     pub context: Context,
+    /// Counts changes to the set of running devices. It is never locked during I/O.
+    changes: Mutex<u64>,
 }
 
 impl Opener {
@@ -45,12 +49,14 @@ impl Opener {
     pub fn new(settings: NodeSettings, clock: Arc<Clock>) -> Opener {
         let memory = IndexMemory::new(settings.index_cache, settings.index_buffers);
         let devices = Arc::new(Devices::new(&settings.devices));
-        Opener { context: Context { settings, memory, clock, devices } }
+        Opener { context: Context { settings, memory, clock, devices }, changes: Mutex::new(0) }
     }
 
     /// Opens every device that is not marked as out, replays its log and starts its writer.
     pub fn start(&self, disk: &Arc<dyn Disk>, on_failure: OnFailure) -> Result<Started, OpenError> {
-        let mut failures = Failures { slots: self.context.devices.slots(), on_failure, first: None };
+        let slots: Vec<&Slot> = self.context.devices.slots().collect();
+        index::provide_threads(slots.len());
+        let mut failures = Failures { slots: &slots, on_failure, first: None };
         let mut folders = Vec::new();
         for (number, slot) in failures.slots.iter().enumerate().filter(|(_, slot)| slot.health.is_ok()) {
             match Folder::open(&slot.settings, disk.clone(), slot.health.clone()) {
@@ -100,25 +106,70 @@ impl Opener {
     }
 
     /// Opens a device again while the others keep serving. Its old index must be closed.
-    pub fn reopen(&self, number: usize, lasting: Lasting) -> Result<(), OpenError> {
-        let devices = &self.context.devices;
-        let found = self.find(number, &lasting.folder)?;
-        let others: Vec<_> = devices.open().collect();
-        let shared: Vec<&Shared> =
-            others.iter().map(|other| &*other.shared).chain([&*found.shared]).collect();
-        if let Some(error) = rows::exchange(&shared).remove(&number) {
-            return Err(OpenError::index(&found.shared.name, &error));
-        }
-        let slot = &devices.slots()[number];
-        slot.install(found.start(&self.context, lasting)?);
+    pub fn reopen(&self, slot: &Slot, lasting: Lasting) -> Result<(), OpenError> {
+        let found = self.find(slot.index.0.into(), &lasting.folder)?;
+        self.join(slot, found, lasting)?;
         slot.health.reopened();
         Ok(())
+    }
+
+    /// Gives a device a new, staged slot, and retires the one that had its name.
+    pub fn add_slot(&self, settings: &DeviceSettings) -> Result<&Slot, OpenError> {
+        let (mut changes, devices) = (self.changes.lock(), &self.context.devices);
+        *changes += 1;
+        let old = devices.named(&settings.name);
+        let full = || OpenError::index(&settings.name, &"too many devices were attached: restart the node");
+        let slot = devices.push(settings, true).ok_or_else(full)?;
+        old.inspect(|old| old.is_retired.store(true, Ordering::Release));
+        let has_thread =
+            |slot: &&Slot| !slot.is_retired.load(Ordering::Acquire) || slot.health.deadline.is_hung();
+        index::provide_threads(devices.numbered().filter(has_thread).count());
+        Ok(slot)
+    }
+
+    /// Opens the device of a new slot while the others keep serving.
+    pub fn open_slot(&self, slot: &Slot, disk: Arc<dyn Disk>) -> Result<(), OpenError> {
+        let folder = Arc::new(Folder::open(&slot.settings, disk, slot.health.clone())?);
+        let found = self.find(slot.index.0.into(), &folder)?;
+        let lasting = found.lasting()?;
+        self.join(slot, found, lasting)
+    }
+
+    fn join(&self, slot: &Slot, found: Found, lasting: Lasting) -> Result<(), OpenError> {
+        let device = found.start(&self.context, lasting)?;
+        self.catch_up(Some(&device.shared.clone()), || slot.install(device))
+    }
+
+    /// Tells the running devices of those that came or went. Then `admit` puts the device `own` into service.
+    /// The work is repeated if the devices change meanwhile.
+    pub fn catch_up(&self, own: Option<&Shared>, admit: impl FnOnce()) -> Result<(), OpenError> {
+        loop {
+            let seen = *self.changes.lock();
+            self.exchange(own)?;
+            let mut changes = self.changes.lock();
+            if *changes == seen {
+                *changes += 1;
+                admit();
+                return Ok(());
+            }
+        }
+    }
+
+    /// Replays listing entries between the running devices and one more. Fails if that one cannot store them.
+    fn exchange(&self, own: Option<&Shared>) -> Result<(), OpenError> {
+        let devices = &self.context.devices;
+        let others: Vec<_> = devices.slots().filter_map(Slot::responsive).collect();
+        let all: Vec<&Shared> = others.iter().map(|other| &*other.shared).chain(own).collect();
+        all.iter().for_each(|shared| shared.sources.follow(|| devices.names()));
+        let mut failures = rows::exchange(&all);
+        let failure = own.and_then(|own| Some(OpenError::index(&own.name, &failures.remove(&own.number)?)));
+        failure.map_or(Ok(()), Err)
     }
 }
 
 /// The devices that failed to open.
 struct Failures<'a> {
-    slots: &'a [Slot],
+    slots: &'a [&'a Slot],
     on_failure: OnFailure,
     first: Option<OpenError>,
 }
@@ -132,7 +183,8 @@ impl Failures<'_> {
             OpenError::Io { source, .. } => source.to_string(),
             OpenError::Index { message, .. } => message.clone(),
         };
-        let reason = format!("cannot be opened ({cause}). Fix or replace the disk, then restart the node");
+        let reason =
+            format!("cannot be opened ({cause}). Check the disk, or see `kodiak device replace --help`");
         self.slots[number].health.fail(Failure::Out, reason);
         self.first.get_or_insert(error);
         Ok(())

@@ -1,5 +1,6 @@
 """The Prometheus alert rules are valid, fire when they should, and use metrics that nodes export."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
@@ -10,6 +11,7 @@ from nodes import Api, wait_until
 CHECKOUT = Path(__file__).resolve().parents[2]
 RULES = CHECKOUT / "packaging/prometheus/alerts.yml"
 RULE_TESTS = RULES.with_name("alerts_test.yml")
+DASHBOARD = CHECKOUT / "packaging/grafana/kodiak.json"
 #: A node exports these only after a fault or a background job. The value is the file that records them.
 LATE_METRICS = {
     "kodiak_peer_clock_refused_total": "storage-api/src/remote/party.rs",
@@ -39,6 +41,13 @@ def test_the_rules_are_valid_and_each_one_is_tested():
     assert alerts == set(re.findall(r"^\| `(Kodiak\w+)`", (CHECKOUT / "docs/install.md").read_text(), re.MULTILINE))
 
 
+def test_the_queries_of_the_dashboard_are_valid(tmp_path):
+    panels = json.loads(DASHBOARD.read_text().replace("$__rate_interval", "5m"))["panels"]
+    rules = [{"record": f"panel{panel['id']}", "expr": panel["targets"][0]["expr"]} for panel in panels]
+    (tmp_path / "rules").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
+    promtool("check", "rules", tmp_path / "rules")
+
+
 @pytest.mark.long
 def test_nodes_export_the_metrics_and_labels_that_the_rules_use(new_node, new_database):
     first = new_node("n1").init(KODIAK_DATABASE=new_database())
@@ -51,7 +60,7 @@ def test_nodes_export_the_metrics_and_labels_that_the_rules_use(new_node, new_da
     trust = {"verify": endpoints["ca_file"]}
 
     # Prometheus adds `instance` and `job`, and renames a node's own `job` label.
-    used = series(RULES.read_text() + RULE_TESTS.read_text())
+    used = series(RULES.read_text() + RULE_TESTS.read_text() + DASHBOARD.read_text())
     used = {(name, label.removeprefix("exported_")) for name, label in used if label not in ("instance", "job")}
     for name, file in LATE_METRICS.items():
         assert f'!("{name}"' in (CHECKOUT / file).read_text()

@@ -15,34 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from nodes import FREE_PORT, TIMEOUT, Api, kodiak
+from nodes import FREE_PORT, TIMEOUT, kodiak
+from stores import SEED, SIZES, assert_stored, fill, refusal, swift
 
-SEED = 7
 CONVERT = ("cluster", "convert", "--cluster-listen", FREE_PORT)
-#: The largest is stored in blocks, and the others inside their records.
-SIZES = (0, 100, 20_000, 300_000)
-
-
-def swift(node):
-    login = node.endpoints()["swift"]
-    headers = Api(login["auth_url"], {"X-Auth-User": login["user"], "X-Auth-Key": login["key"]})("GET").headers
-    return Api(headers["X-Storage-Url"], {"X-Auth-Token": headers["X-Auth-Token"]})
-
-
-def fill(node, container="filled", policy="Policy-0", count=40):
-    api, draw = swift(node), random.Random(SEED)
-    api("PUT", f"/{container}", headers={"X-Storage-Policy": policy})
-    objects = {f"/{container}/{number}": draw.randbytes(SIZES[number % len(SIZES)]) for number in range(count)}
-    for path, content in objects.items():
-        api("PUT", path, data=content)
-    return objects
-
-
-def assert_stored(node, objects):
-    api = swift(node)
-    assert [path for path, content in objects.items() if api("GET", path).content != content] == []
-    containers = {path.split("/")[1] for path in objects}
-    assert {f"/{it}/{name}" for it in containers for name in api("GET", f"/{it}").text.split()} == set(objects)
 
 
 def settings(node):
@@ -57,14 +33,6 @@ def loads(node):
 
 def held(node):
     return {path.parent.name: json.loads(path.read_text()) for path in node.folder.glob("d*/held.json")}
-
-
-def refusal(node, *arguments):
-    before = node.config.read_text()
-    done = node.cli(*arguments, check=False)
-    assert done.returncode != 0, done.stdout
-    assert node.config.read_text() == before
-    return done.stderr
 
 
 @pytest.fixture
@@ -118,7 +86,7 @@ def test_device_add_checks_its_input_and_moves_data_at_the_next_start(filled, ro
 
     assert loads(node) == [{"d1": 256, "d2": 256, "d3": 256, "d4": 256}] * 3
     node.up()
-    assert "kodiak down" in refusal(node, "device", "add", "d5", root / "other")
+    assert "overlaps device d4" in refusal(node, "device", "add", "d5", root / "disk")
     node.cli("cluster", "watch")
     assert_stored(node, objects)
     assert any(path.stat().st_size for path in (root / "disk/volumes").iterdir())
@@ -300,7 +268,7 @@ def test_a_missing_disk_with_only_copies_is_removed_only_by_force(filled):
 
     node.cli("device", "remove", "d1", "--force")
 
-    node.up().cli("cluster", "watch")
+    assert node.up().cli("cluster", "watch", check=False).returncode == 3, "the loss is reported"
     assert [device["name"] for device in node.status()["devices"]] == ["d2", "d3"]
     assert_stored(node, fill(node, "afterwards"))
 
@@ -318,7 +286,7 @@ def test_a_converted_node_still_protects_its_only_copies(filled):
     node.cli("device", "remove", "d1", "--force")
 
     node.stop()
-    node.up().cli("cluster", "watch")
+    assert node.up().cli("cluster", "watch", check=False).returncode == 3, "the loss is reported"
     assert_stored(node, fill(node, "afterwards"))
 
 

@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{MAJORITY, MAX_JOIN, TlsPeers, connect, in_time};
+use super::{MAJORITY, MAX_JOIN, TlsPeers, in_time};
 use crate::change::ReplicaCount;
 use crate::codec::Postcard;
 use crate::message::CallError;
@@ -21,7 +21,7 @@ impl TlsPeers {
     /// # Errors
     /// When the member is unreachable or runs a release without this method.
     pub async fn set_replicas(&self, peer: &Peer, count: ReplicaCount) -> Result<Response, CallError> {
-        let exchange = async { connect(&self.config, self.cluster, peer).await?.unary(PATH, count).await };
+        let exchange = async { self.connect(peer).await?.unary(PATH, count).await };
         in_time(peer, MAJORITY, exchange).await.map_err(|CallError(error)| {
             let is_old = error.contains(super::PATH);
             CallError(if is_old {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -58,7 +58,7 @@ pub type GuestLock = Arc<tokio::sync::Mutex<()>>;
 /// The records of all guests, cached in memory. Change a record only while holding its guest's lock.
 pub struct Records {
     root: PathBuf,
-    /// Whether writes are synced to disk.
+    /// Whether a new record's folder is synced to disk.
     durable: bool,
     cache: Mutex<BTreeMap<ServerId, Record>>,
     locks: Mutex<BTreeMap<ServerId, Weak<tokio::sync::Mutex<()>>>>,
@@ -190,15 +190,9 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically, and creates its folder if necessary.
 pub fn write(folder: &Path, name: &str, json: &[u8], durable: bool) -> io::Result<()> {
     create_folder(folder)?;
-    let temporary = folder.join(name).with_extension("new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(json)?;
-    if durable {
-        file.sync_all()?;
-    }
-    fs::rename(temporary, folder.join(name))?;
-    if durable {
-        folder.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?;
+    kodiak_fs::replace(&folder.join(name), json, kodiak_fs::SHARED)?;
+    if let Some(parent) = folder.parent().filter(|_| durable) {
+        File::open(parent)?.sync_all()?;
     }
     Ok(())
 }

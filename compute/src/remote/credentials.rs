@@ -7,9 +7,9 @@
 //! | `gateways.json` | The last known gateways |
 //! | `joining.key` | The key of an unfinished join, which lets the same token be used again |
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -78,15 +78,10 @@ impl Folder {
 
     /// Atomic, durable and for the owner only.
     fn write(&self, name: &str, content: &[u8]) -> Result<()> {
-        let (path, draft) = (self.0.join(name), self.0.join(format!(".{name}.new")));
+        let path = self.0.join(name);
         let write = || -> io::Result<()> {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            let mut file =
-                OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-            file.write_all(content)?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(&self.0)?.sync_all()
+            kodiak_fs::replace(&path, content, kodiak_fs::PRIVATE)
         };
         write().map_err(|error| Error::Unavailable(format!("Cannot write {}: {error}.", path.display())))
     }

@@ -186,12 +186,10 @@ impl Sockets {
     }
 
     fn save(&self, saved: &Saved) -> Result<()> {
-        let (temporary, path) = (self.folder.join("new"), self.folder.join(saved.name()));
+        let path = self.folder.join(saved.name());
         fs::create_dir_all(&self.folder).map_err(file_error("create", &self.folder))?;
         let content = serde_json::to_vec(saved).map_err(Error::internal)?;
-        fs::write(&temporary, content)
-            .and_then(|()| fs::rename(&temporary, &path))
-            .map_err(file_error("write", &path))
+        kodiak_fs::replace(&path, &content, kodiak_fs::PRIVATE).map_err(file_error("write", &path))
     }
 
     fn load(&self) -> Result<Vec<Saved>> {

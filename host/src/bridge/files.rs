@@ -25,8 +25,8 @@ pub(super) fn write(host: &Host, name: &str, content: &str) -> Result<()> {
     if read(host, name).as_deref() == Some(content) {
         return Ok(());
     }
-    let (temporary, target) = (path(host.folder(), "new"), path(host.folder(), name));
-    let written = fs::write(&temporary, content).and_then(|()| fs::rename(&temporary, &target));
+    let target = path(host.folder(), name);
+    let written = kodiak_fs::replace(&target, content.as_bytes(), kodiak_fs::SHARED);
     written.context(format!("write {}", target.display()))
 }
 

@@ -16,7 +16,7 @@ pub struct Layout {
 
 pub fn inspect(settings: &Settings, sources: &Sources) -> Result<Layout> {
     match &settings.cluster.folder {
-        Some(home) => cluster(&Operator::at(home, &settings.cluster.node, None)?),
+        Some(home) => cluster(&Operator::at(home, &settings.cluster, None)?),
         None => standalone(settings, sources),
     }
 }

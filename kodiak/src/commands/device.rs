@@ -4,25 +4,36 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
-use kodiak_cluster::disk::{Disks, Slot};
-use kodiak_cluster::{Change, ClusterMap, Home};
+use kodiak_cluster::disk::Slot;
+use kodiak_cluster::message::NodeStatus;
+use kodiak_cluster::{Change, ChangeError, ClusterMap, Home, Member, Refusal};
+use kodiak_storage_node::DeviceSettings;
 
+use crate::commands::cluster::watch::wait_for_cluster;
 use crate::commands::node::watch_hint;
 use crate::data;
+use crate::local::{self, Request};
+use crate::object_plane::devices::{self, DeviceChange, configuration};
 use crate::object_plane::{member, ring_files, standalone};
 use crate::operator::Operator;
-use crate::output::say;
+use crate::output::{complain, say};
+use crate::progress::Progress;
 use crate::serve;
 use crate::settings::Settings;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
-Run this on the node that has the device. Stop a standalone node first; restart a cluster member afterwards.
-Data moves after the next start, and is served meanwhile.";
+Run this on the node that has the device. Data moves to it in the background, and is served meanwhile.";
 const REMOVE: &str = "Example: kodiak device remove d5 --data /srv/kodiak
-Run this on the node that has the device. Once its data has been copied, restart the node to release it.
-Stop a standalone node first. Unless the disk is missing, also drain the device with `kodiak ring`.";
+Run this on the node that has the device. On a standalone node the command ends when the disk can be unmounted; if it
+is interrupted, run it again. In a cluster, wait for `kodiak cluster watch`.";
+const REPLACE: &str = "Examples:
+  kodiak device replace d2             an empty disk is mounted in the place of the failed one
+  kodiak device replace d2 /disks/new
+
+A failed device is backfilled from the other replicas. A working one is drained and removed, and the new disk gets a
+new name. The command erases nothing.";
 const WEIGHT: &str = "Example: kodiak device set-weight d5 930 --node n2 --data /srv/kodiak
 The default weight is the file system's size in GiB, divided among the devices that share it.";
 const RESET: &str = "Example: kodiak device reset d5 --data /srv/kodiak
@@ -30,6 +41,7 @@ Deletes all data on the device, which is then backfilled from the other replicas
 
 /// How long a running node may take to store a map that the cluster has decided.
 const MAP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See `kodiak device --help`.
 #[derive(Subcommand, Debug)]
@@ -37,6 +49,9 @@ pub enum DeviceCommand {
     /// Add a device to this node.
     #[command(after_help = ADD)]
     Add(Add),
+    /// Replace a failed or working disk of this node with an empty one.
+    #[command(after_help = REPLACE)]
+    Replace(Replace),
     /// Drain a device on this node and remove it from the rings.
     #[command(after_help = REMOVE)]
     Remove(Remove),
@@ -80,6 +95,18 @@ pub struct Remove {
     force: bool,
 }
 
+/// See [`DeviceCommand::Replace`].
+#[derive(Args, Debug)]
+pub struct Replace {
+    #[command(flatten)]
+    device: Named,
+    /// Path to an empty directory. Default: the device's path.
+    path: Option<PathBuf>,
+    /// Give up a failed disk even if it may hold the only copy of some data.
+    #[arg(long)]
+    force: bool,
+}
+
 /// See [`DeviceCommand::SetWeight`].
 #[derive(Args, Debug)]
 pub struct SetWeight {
@@ -99,6 +126,7 @@ pub struct SetWeight {
 pub fn run(command: DeviceCommand) -> Result<()> {
     match command {
         DeviceCommand::Add(arguments) => add(arguments),
+        DeviceCommand::Replace(arguments) => replace(arguments),
         DeviceCommand::Remove(arguments) => remove(arguments),
         DeviceCommand::SetWeight(arguments) => set_weight(arguments),
         DeviceCommand::Reset(arguments) => reset(arguments),
@@ -109,31 +137,58 @@ fn folder(data: Option<PathBuf>) -> PathBuf {
     data.unwrap_or_else(data::default_folder)
 }
 
-/// This machine's settings and the notes about its disks.
-fn disks(folder: &Path) -> Result<(Settings, Disks)> {
-    let settings = Settings::load(&folder.join(data::CONFIG))?;
-    let home = settings.cluster.folder.as_ref();
-    let home = Home::new(
-        home.with_context(|| format!("the store in {} is not part of a cluster", folder.display()))?,
-    );
-    let cluster = home.open(&settings.cluster.node)?.stored.register().map().cluster;
-    let disks = home.disks(cluster, &settings.cluster.node)?;
-    Ok((settings, disks))
+/// Has the running node make a change, and shows the moves that it waits for. Returns false if no node runs.
+fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) -> Result<bool> {
+    let (request, progress) =
+        (Request::Device(std::path::absolute(folder)?, change), Progress::new("Partition moves", 0));
+    let Some(mut remaining) = local::ask::<u64>(settings, &request)? else { return Ok(false) };
+    let mut total = 0;
+    while remaining > 0 {
+        total = remaining.max(total);
+        progress.set(total - remaining, total);
+        std::thread::sleep(POLL_INTERVAL);
+        remaining = local::ask(settings, &request)?
+            .context("the node has stopped. Start it, and run this command again")?;
+    }
+    if total > 0 {
+        progress.finish();
+    }
+    Ok(true)
 }
 
 fn add(arguments: Add) -> Result<()> {
     let folder = folder(arguments.data);
-    let slot = Slot { device: arguments.name, path: std::path::absolute(arguments.path)? };
-    if let Some(settings) = standalone_settings(&folder)? {
+    let device = DeviceSettings { name: arguments.name, path: std::path::absolute(arguments.path)? };
+    let (slot, settings) = (devices::slot(&device), Settings::load(&folder.join(data::CONFIG))?);
+    // The rings decide which names are valid.
+    kodiak_ring::RingBuilder::new(data::PART_POWER, 1.0, 0, 0)?.add_device(kodiak_ring::NewDevice::new(
+        1,
+        1,
+        "node",
+        &device.name,
+    ))?;
+    if !device.path.exists() && !device.path.starts_with(std::path::absolute(&folder)?) {
+        complain(format_args!(
+            "Warning: creating {}, which does not exist. Is its disk mounted?",
+            device.path.display()
+        ));
+    }
+    // The first device turns on the storage role, which takes a restart.
+    if !settings.storage.devices.is_empty() && change_running(&folder, &settings, DeviceChange::Add(device))?
+    {
+        say!("Added {}. Data is moving to it.\n{}", slot.device, watch_hint(&folder));
+        return Ok(());
+    }
+    if settings.cluster.folder.is_none() {
         return add_to_standalone(&folder, &settings, &slot);
     }
-    let (settings, mut disks) = disks(&folder)?;
-    if !is_configured(&settings, &slot)? {
+    let mut disks = standalone::disks(&settings)?;
+    if !configuration::contains(&settings, &slot)? {
         // An interrupted command may have initialized the disk already.
         if !disks.holds(&slot) || slot.has_data() {
             disks.set_up(&slot)?;
         }
-        add_to_configuration(&folder, &slot)?;
+        configuration::set(&folder, &slot)?;
     }
     say!("Added {}. Restart the node to use it: kodiak down, kodiak up.", slot.device);
     Ok(())
@@ -142,14 +197,14 @@ fn add(arguments: Add) -> Result<()> {
 /// Writes the configuration before the rings, because a node does not start if a ring names an unknown device.
 fn add_to_standalone(folder: &Path, settings: &Settings, slot: &Slot) -> Result<()> {
     let _lock = lock_stopped(folder)?;
-    let is_new = !is_configured(settings, slot)?;
+    let is_new = !configuration::contains(settings, slot)?;
     if is_new {
         slot.create_empty()?;
     }
     standalone::prepare_for_ring_change(settings)?;
     let rings = ring_files::with_device(settings, slot)?;
     if is_new {
-        add_to_configuration(folder, slot)?;
+        configuration::set(folder, slot)?;
     }
     // Initializes the disk, so that it counts as missing if it is not mounted at the next start.
     standalone::prepare_for_ring_change(&Settings::load(&folder.join(data::CONFIG))?)?;
@@ -159,35 +214,104 @@ fn add_to_standalone(folder: &Path, settings: &Settings, slot: &Slot) -> Result<
     Ok(())
 }
 
-/// Whether the configuration has this very device. Fails if another one has its name or overlaps its folder.
-fn is_configured(settings: &Settings, new: &Slot) -> Result<bool> {
-    let resolve = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
-    let (name, path) = (&new.device, resolve(&new.path)?);
-    for other in member::slots(settings) {
-        let taken = resolve(&other.path)?;
-        if other.device == *name {
-            ensure!(taken == path, "this node already has a device {name}: choose another name");
-            return Ok(true);
+fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Result<()> {
+    let folder = folder(data);
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let configured = &settings.storage.devices;
+    let old = configured
+        .iter()
+        .find(|it| it.name == name)
+        .with_context(|| format!("this node has no device {name}"))?;
+    let device =
+        DeviceSettings { name: name.clone(), path: std::path::absolute(path.as_ref().unwrap_or(&old.path))? };
+    match local::ask::<local::Status>(&settings, &Request::Status)? {
+        None => replace_stopped(&folder, &settings, &devices::slot(&device), force)?,
+        Some(status) if status.report.failures.contains_key(&name) => {
+            ensure!(
+                change_running(&folder, &settings, DeviceChange::Replace { device, force })?,
+                local::NOT_RUNNING
+            );
         }
-        ensure!(
-            !path.starts_with(&taken) && !taken.starts_with(&path),
-            "{} overlaps device {} at {}: choose another directory",
-            path.display(),
-            other.device,
-            taken.display()
-        );
+        Some(status) => {
+            let is_there = |it: &&DeviceSettings| data::resolve(&it.path) == data::resolve(&device.path);
+            match configured.iter().find(is_there).map(|it| &it.name) {
+                Some(other) if *other == name => {
+                    bail!("device {name} works. Mount the new disk at another path, and give that path")
+                }
+                Some(other) => bail!(
+                    "{} is device {other}. If that is the replacement, run `kodiak device remove {name}`",
+                    device.path.display()
+                ),
+                None => {}
+            }
+            let mut names = (1..u32::MAX).map(|number| format!("d{number}"));
+            let new = names
+                .find(|new| status.devices.iter().all(|it| it.name != *new))
+                .context("no device name is free")?;
+            add(Add { name: new, path: device.path, data: Some(folder.clone()) })?;
+            if settings.cluster.folder.is_some() {
+                wait_for_cluster(&folder)?;
+            }
+            return remove(Remove { device: Named { name, data: Some(folder) }, force: false });
+        }
     }
-    Ok(false)
+    say!("Replaced {name}. Keep the old disk until the backfill is complete.\n{}", watch_hint(&folder));
+    Ok(())
+}
+
+fn replace_stopped(folder: &Path, settings: &Settings, new: &Slot, force: bool) -> Result<()> {
+    let (_lock, disks, name) = (lock_stopped(folder)?, standalone::disks(settings)?, &new.device);
+    let problem = |slot: &Slot| Some(member::failed_device(slot, &disks.problem(slot)?.to_string()));
+    let failed: Vec<_> = member::slots(settings).iter().filter_map(problem).collect();
+    ensure!(
+        force || failed.iter().any(|it| it.name == *name),
+        "device {name} may still work. Start the node, and run this command again"
+    );
+    let is_needed = !force
+        && standalone::may_hold_last_copy(
+            &serve::placement(settings)?,
+            &settings.cluster.node,
+            name,
+            &failed,
+        );
+    devices::initialize_replacement(folder, settings, new, is_needed)
+}
+
+/// Drains the device first if it has only replicas.
+fn remove_from_map(folder: &Path, operator: &mut Operator, device: &str) -> Result<()> {
+    let (node, device) = (operator.node.clone(), device.to_owned());
+    let removal = Change::RemoveDevice { node: node.clone(), device: device.clone() };
+    // Only replicas move only while every device responds.
+    let is_working = |(member, status): (&Member, Result<NodeStatus, String>)| {
+        status.map_or(member.devices.is_empty(), |status| status.devices.iter().all(|device| !device.failed))
+    };
+    let can_drain = operator.map().members.iter().zip(operator.statuses()).all(is_working);
+    match operator.change(removal.clone()) {
+        Err(error)
+            if can_drain
+                && matches!(error.downcast_ref(), Some(Refusal::Change(ChangeError::OnlyReplica { .. }))) =>
+        {
+            operator.change(Change::SetWeight { node, device, weight: 0 })?;
+            wait_for_cluster(folder)?;
+            operator.change(removal)
+        }
+        removed => removed,
+    }
 }
 
 fn remove(arguments: Remove) -> Result<()> {
     let Remove { device: Named { name, data }, force } = arguments;
     let folder = folder(data);
     let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let removal = DeviceChange::Remove { name: name.clone(), force };
     let Some(home) = &settings.cluster.folder else {
+        if change_running(&folder, &settings, removal)? {
+            say!("Removed {name}. Its disk can be unmounted.");
+            return Ok(());
+        }
         let _lock = lock_stopped(&folder)?;
         standalone::remove(&settings, &name, force)?;
-        remove_from_configuration(&folder, &name)?;
+        configuration::remove(&folder, &name)?;
         say!("Removed {name}.");
         return Ok(());
     };
@@ -201,14 +325,12 @@ fn remove(arguments: Remove) -> Result<()> {
     let in_map = operator.map().member(&node).is_some_and(|own| own.devices.iter().any(|it| it.name == name));
     // A device that is only in the configuration was never started, or its removal was interrupted.
     if in_map || !settings.storage.devices.iter().any(|device| device.name == name) {
-        operator.change(Change::RemoveDevice { node: node.clone(), device: name.clone() })?;
+        remove_from_map(&folder, &mut operator, &name)?;
     }
     store_map(&folder, &Home::new(home), &node, operator.map())?;
-    remove_from_configuration(&folder, &name)?;
-    say!(
-        "Map {}: removing {name}. Restart this node once the device's data has been copied.",
-        operator.map().epoch
-    );
+    configuration::remove(&folder, &name)?;
+    let next = if change_running(&folder, &settings, removal)? { "Unmount it" } else { "Restart this node" };
+    say!("Map {}: removing {name}. {next} once the device's data has been copied.", operator.map().epoch);
     say!("{}", watch_hint(&folder));
     Ok(())
 }
@@ -267,7 +389,8 @@ fn reset(arguments: Named) -> Result<()> {
         say!("Initialized {}. The next start backfills it with what the other devices hold.", arguments.name);
         return Ok(());
     }
-    let (settings, mut disks) = disks(&folder)?;
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let mut disks = standalone::disks(&settings)?;
     let slot = member::slots(&settings).into_iter().find(|slot| slot.device == arguments.name);
     let slot = slot.with_context(|| format!("this node has no device {}", arguments.name))?;
     standalone::check_erasable(&settings, &slot)?;
@@ -284,38 +407,4 @@ fn standalone_settings(folder: &Path) -> Result<Option<Settings>> {
 
 fn lock_stopped(folder: &Path) -> Result<data::Lock> {
     data::lock(folder)?.context("the node is running: run `kodiak down` first")
-}
-
-fn add_to_configuration(folder: &Path, slot: &Slot) -> Result<()> {
-    let path = slot.path.to_str().with_context(|| format!("{} is not valid UTF-8", slot.path.display()))?;
-    // A folder inside the data directory moves with it.
-    let path =
-        Path::new(path).strip_prefix(std::path::absolute(folder)?).map_or(path.into(), Path::to_string_lossy);
-    edit(folder, |devices| {
-        let mut table = toml_edit::Table::new();
-        table.insert("name", toml_edit::value(slot.device.as_str()));
-        table.insert("path", toml_edit::value(path.as_ref()));
-        devices.push(table);
-    })
-}
-
-fn remove_from_configuration(folder: &Path, name: &str) -> Result<()> {
-    edit(folder, |devices| {
-        devices.retain(|table| table.get("name").and_then(toml_edit::Item::as_str) != Some(name));
-    })
-}
-
-/// Changes the list of devices in the configuration, and leaves the rest as a person wrote it.
-fn edit(folder: &Path, change: impl FnOnce(&mut toml_edit::ArrayOfTables)) -> Result<()> {
-    let path = folder.join(data::CONFIG);
-    let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    let mut document: toml_edit::DocumentMut = text.parse()?;
-    let devices = &mut document.entry("storage").or_insert(toml_edit::table())["devices"];
-    // A node without the storage role has an empty list, or none.
-    let mut tables = std::mem::take(devices).into_array_of_tables().unwrap_or_default();
-    change(&mut tables);
-    let has_devices = !tables.is_empty();
-    *devices = toml_edit::Item::ArrayOfTables(tables);
-    crate::roles::follow_devices(&mut document, has_devices)?;
-    data::write_secret(&path, document.to_string().as_bytes())
 }

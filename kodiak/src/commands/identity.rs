@@ -88,7 +88,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
     let restored = match from {
         Some(name) => operator::runtime()?
             .block_on(async { backup::restore(Backups::elsewhere(&name, &settings)?, place, copy).await }),
-        None => serve::offline(&settings, async |store| {
+        None => serve::offline_backfilled(&settings, async |store| {
             backup::restore(Backups::own(store, &settings)?, place, copy).await
         }),
     }?;
@@ -100,7 +100,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
 }
 
 /// A restored database can list volumes whose files are gone. An empty folder would then be taken for an unmounted one.
-fn mark_empty_backends(settings: &Settings) -> Result<()> {
+pub fn mark_empty_backends(settings: &Settings) -> Result<()> {
     for backend in settings.volume.iter().flat_map(|volume| volume.backends.values()) {
         let BackendSettings::File { folder } = backend else { continue };
         if std::fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none()) {

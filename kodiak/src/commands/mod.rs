@@ -1,6 +1,8 @@
 //! One file for each command.
 
 pub mod addresses;
+pub mod check;
+pub mod clock;
 pub mod cluster;
 pub mod completions;
 pub mod config;
@@ -18,6 +20,8 @@ pub mod lan;
 pub mod manpages;
 pub mod node;
 pub mod queue;
+pub mod recovery;
 pub mod ring;
 pub mod run;
+pub mod status;
 pub mod up;

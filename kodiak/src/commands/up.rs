@@ -172,12 +172,21 @@ pub fn run(arguments: Up) -> Result<()> {
     }
     let mut announced = false;
     serve::serve(settings, Some(&folder), |endpoints| {
-        registration.publish(endpoints)?;
+        match registration.publish(endpoints) {
+            // A node must start on a full disk, or nothing could be deleted.
+            Err(error) if is_full(&folder) => tracing::warn!("{error:#}"),
+            published => published?,
+        }
         if !std::mem::replace(&mut announced, true) {
-            tell!("Kodiak is up.\n\n{}", endpoints.describe());
+            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder));
         }
         Ok(())
     })
+}
+
+fn describe(endpoints: &Endpoints, folder: &Path) -> String {
+    endpoints.describe()
+        + &crate::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
 }
 
 fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
@@ -192,6 +201,10 @@ fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
         complain(format_args!("Warning: --{name} has no effect on a hypervisor host."));
     }
     host::agent::up(folder, arguments.detach)
+}
+
+fn is_full(folder: &Path) -> bool {
+    rustix::fs::statvfs(folder).is_ok_and(|space| space.f_bavail * space.f_frsize < 64 << 10)
 }
 
 fn already(folder: &Path, arguments: &Up) -> Result<()> {
@@ -209,7 +222,7 @@ fn already(folder: &Path, arguments: &Up) -> Result<()> {
     if let Err(error) = compared {
         complain(format_args!("Warning: no option takes effect, and the next start would fail: {error:#}"));
     }
-    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, endpoints.describe());
+    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, describe(&endpoints, folder));
     Ok(())
 }
 
@@ -226,12 +239,13 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
     let mut child = command.spawn().context("cannot start the store")?;
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
-        if let Some(endpoints) = Endpoints::load(folder).filter(Endpoints::alive) {
+        let without_file = || is_full(folder).then(|| running::endpoints(folder)).flatten();
+        if let Some(endpoints) = Endpoints::load(folder).filter(Endpoints::alive).or_else(without_file) {
             say!(
                 "Kodiak is up, process {}; it logs to {}.\n\n{}",
                 endpoints.pid,
                 log.display(),
-                endpoints.describe()
+                describe(&endpoints, folder)
             );
             return Ok(());
         }

@@ -19,19 +19,21 @@ use kodiak_proxy::store::{Nodes, Peer, Placement, ReadAffinity, Store};
 use kodiak_ring::PlacementKey;
 use kodiak_storage_api::jobs::{JobStatus, Jobs};
 use kodiak_storage_api::{Clock, Holding, Timestamp};
-use kodiak_storage_node::{FailedDevice, Node, Server, ServerSettings};
+use kodiak_storage_node::{DeviceStatus, FailedDevice, Node, Server, ServerSettings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::clock::Timekeeper;
 use crate::object_plane::assignments;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
+use crate::recovery::mirror::Mirror;
 use crate::roles::Role;
 use crate::settings::{ClusterSettings, Settings};
 
 /// Between two looks at this node's certificate.
-const RENEWAL: Duration = Duration::from_secs(60);
+const RENEWAL: Duration = Duration::from_secs(5);
 
 /// How long a start waits for the cluster to know it.
 const FIRST_PRESENT: Duration = Duration::from_secs(3);
@@ -63,6 +65,9 @@ impl Machine {
         let home = Home::new(folder);
         let opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
+        for name in cluster.peers.keys().filter(|name| map.member(name).is_none()) {
+            tracing::warn!("cluster.peers.{name} has no effect yet: the cluster has no node of that name");
+        }
         let listed = map.member(&cluster.node).and_then(|member| member.devices.first());
         if let Some(device) = listed.filter(|_| !settings.roles.has(Role::Storage)) {
             bail!(
@@ -71,9 +76,10 @@ impl Machine {
                 device.name
             );
         }
-        let slots = slots(settings);
+        let mut slots = slots(settings);
+        let mut excluded = super::devices::probe::take_hung(&mut slots);
         let opened_disks = home.disks(map.cluster, &cluster.node)?.open_available(&slots)?;
-        let (mut usable, mut disks, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut usable, mut disks) = (Vec::new(), Vec::new());
         for (slot, disk) in slots.into_iter().zip(opened_disks) {
             match disk {
                 Ok(disk) => {
@@ -101,13 +107,20 @@ impl Machine {
         }))
     }
 
-    /// The number of this machine's clock.
-    pub fn clock(&self) -> Result<u32> {
+    /// Compares this machine's clock with those of the voters, before it issues any timestamp.
+    pub async fn agree_on_time(&self, settings: &Settings) -> Result<Arc<Timekeeper>> {
         let map = self.opened.stored.register().map();
         let member = map.member(&self.cluster.node);
         let gone =
             || format!("{} is no longer a cluster member: see `kodiak cluster status`", self.cluster.node);
-        Ok(member.with_context(gone)?.clock)
+        let time = Timekeeper::new(settings, member.with_context(gone)?.clock, Some(map));
+        let peers = TlsPeers::with_addresses(
+            map.cluster,
+            self.opened.credentials.client()?,
+            self.cluster.peers.clone(),
+        );
+        time.poll(&peers, map, true).await;
+        Ok(time)
     }
 
     /// Takes up the membership, once the storage is open. Nothing is served or called yet.
@@ -116,14 +129,17 @@ impl Machine {
         (node, jobs): (Arc<Node>, Arc<Jobs>),
         clock: Arc<Clock>,
         key: PlacementKey,
+        mirror: Arc<Mirror>,
     ) -> Result<Enlisted> {
         let Machine { home, opened, devices, excluded: _, cluster, settings, affinity, listen } = self;
-        let Opened { authority, credentials, key: own, stored } = opened;
+        let Opened { authority, credentials, key: own, mut stored } = opened;
+        stored.on_save(move || mirror.save());
         let map = stored.register().map().clone();
         let known = map.member(&cluster.node).map(|member| member.address);
         let listener = bind(listen, known).await?;
         let address = listener.local_addr()?;
         let client = credentials.client()?;
+        let peers = TlsPeers::with_addresses(map.cluster, client.clone(), cluster.peers.clone());
         let placed = Placed::default();
         let (credentials_shown, node_shown) = (credentials.clone(), node.clone());
         let report =
@@ -133,17 +149,17 @@ impl Machine {
             stored,
             authority,
             settings,
-            peers: TlsPeers::new(map.cluster, client.clone()),
+            peers: peers.clone(),
             report: Box::new(report),
         });
         let (party, view) = remote::party(&membership, clock);
-        let remotes = Arc::new(Remotes::new(party.clone(), node.clone(), client, affinity));
+        let remotes = Arc::new(Remotes::new(party.clone(), node.clone(), client, affinity, cluster.peers));
         remotes.follow_starts(&membership);
         let server = (credentials.server()?, ServerSettings::default());
         let server = Server::new(node.clone(), party, &server.0, Some(view), server.1);
         let present = Change::Present { name: cluster.node, address, devices };
         let part = Part { home, membership, node, credentials, own, key, remotes, present, placed };
-        Ok(Enlisted { part, server, listener, address })
+        Ok(Enlisted { part, server, listener, address, peers })
     }
 }
 
@@ -187,6 +203,18 @@ async fn bind(listen: SocketAddr, known: Option<SocketAddr>) -> Result<TcpListen
     TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (cluster.listen)"))
 }
 
+/// The space and state of the local devices.
+pub fn rooms(node: &Node) -> Vec<DeviceRoom> {
+    let room = |DeviceStatus { name, available, total, failed, missing }| DeviceRoom {
+        name,
+        available,
+        total,
+        failed,
+        missing,
+    };
+    node.status().into_iter().map(room).collect()
+}
+
 /// What this machine tells operators.
 struct MachineReport {
     credentials: Arc<Credentials>,
@@ -213,14 +241,7 @@ impl Report for MachineReport {
     }
 
     fn devices(&self) -> Vec<DeviceRoom> {
-        let room = |device: kodiak_storage_node::DeviceStatus| DeviceRoom {
-            name: device.name,
-            available: device.available,
-            total: device.total,
-            failed: device.failed,
-            missing: device.missing,
-        };
-        self.node.status().into_iter().map(room).collect()
+        rooms(&self.node)
     }
 
     fn reached(&self) -> Timestamp {
@@ -256,9 +277,14 @@ pub struct Enlisted {
     listener: TcpListener,
     /// Where it serves the others.
     pub address: SocketAddr,
+    pub peers: Arc<TlsPeers>,
 }
 
 impl Enlisted {
+    pub fn membership(&self) -> Arc<Membership> {
+        self.part.membership.clone()
+    }
+
     /// The rings of the newest map, and the nodes in them.
     pub async fn placement(&self) -> Result<(Placement, Nodes)> {
         let part = &self.part;
@@ -275,11 +301,11 @@ impl Enlisted {
     /// # Errors
     /// When a member refuses this process.
     pub async fn serve(self, store: Arc<Store>, stop: watch::Receiver<bool>) -> Result<Serving> {
-        let Enlisted { part, server, listener, address } = self;
+        let Enlisted { part, server, listener, address, .. } = self;
         let server = tokio::spawn(server.run(listener, stop));
         // A copy of a machine that runs must not serve clients.
         part.membership.announce_start(address).await?;
-        let serving = Serving { part, store, server };
+        let serving = Serving { part, store, server, address, placing: tokio::sync::Mutex::default() };
         serving.place().await;
         Ok(serving)
     }
@@ -290,6 +316,9 @@ pub struct Serving {
     part: Part,
     store: Arc<Store>,
     server: JoinHandle<()>,
+    address: SocketAddr,
+    /// Held from reading a map until it is applied, so that an older one never follows a newer one.
+    placing: tokio::sync::Mutex<()>,
 }
 
 impl Serving {
@@ -309,6 +338,25 @@ impl Serving {
         }
         self.place().await;
         self.record_features().await;
+    }
+
+    /// Applies the rings again, after a device was attached.
+    pub async fn reapply_rings(&self) -> Result<()> {
+        let _placing = self.placing.lock().await;
+        self.use_rings(&self.part.membership.map()).await
+    }
+
+    /// Puts an attached disk into the cluster map.
+    pub async fn present(&self, device: MemberDevice) -> Result<()> {
+        let membership = &self.part.membership;
+        membership
+            .change(&Change::Present {
+                name: membership.name().into(),
+                address: self.address,
+                devices: vec![device],
+            })
+            .await?;
+        Ok(())
     }
 
     /// Keeps up with the others until a member refuses this process.
@@ -338,11 +386,15 @@ impl Serving {
 
     /// Gives the store the members and rings of the newest map.
     async fn place(&self) {
+        let _placing = self.placing.lock().await;
         let map = self.part.membership.map();
         // A member that has never started has no release yet.
         let started = map.members.iter().filter(|member| member.has_started());
         let peers = started.filter(|member| member.name != self.part.membership.name());
         self.store.set_peers(peers.map(|member| Peer::new(&member.name, member.clock)).collect());
+        if self.part.remotes.gate().epoch() == map.epoch.0 {
+            return;
+        }
         match self.use_rings(&map).await {
             Ok(()) => tracing::info!(epoch = map.epoch.0, "applied the cluster map's rings"),
             Err(error) => {
@@ -353,9 +405,7 @@ impl Serving {
 
     async fn use_rings(&self, map: &ClusterMap) -> Result<()> {
         let (epoch, gate) = (map.epoch.0, self.part.remotes.gate());
-        if gate.epoch() == epoch {
-            return Ok(());
-        }
+
         let placement = map.placement(self.part.key.clone())?;
         let nodes = self.part.remotes.nodes(epoch, &map.members);
         let adopt = async || {

@@ -2,7 +2,10 @@
 
 pub(crate) mod assignments;
 pub(crate) mod bucket_names;
+pub(crate) mod devices;
+mod fenced;
 pub(crate) mod jobs;
+pub(crate) mod losses;
 pub(crate) mod member;
 pub(crate) mod open;
 pub(crate) mod placement;

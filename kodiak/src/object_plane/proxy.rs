@@ -37,7 +37,8 @@ impl Proxy {
         let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
         let life = TokenLife(Duration::from_secs(proxy.token_life));
         let users = Arc::new(Users {
-            fixed: FixedUsers::new(&settings.users, life, &ClusterSecret::new(key)),
+            fixed: FixedUsers::new(&settings.users, life, &ClusterSecret::new(key))
+                .with_clock(crate::clock::now),
             keystone,
             roles: proxy.roles.clone(),
             admin_account: admin_account(settings),

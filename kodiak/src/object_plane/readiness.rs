@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use kodiak_proxy::store::Store;
-use kodiak_storage_api::{DeviceIndex, Map, Mode, NodeError, Partition, Replica, Tree};
+use kodiak_storage_api::{DeviceIndex, Health, Map, Mode, NodeError, Partition, Replica, Tree};
 use kodiak_storage_node::Node;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -106,11 +106,44 @@ pub async fn handoffs(device: &Replica, map: &Map) -> usize {
         let held = device.node.digests(device.device, tree, partitions).await.unwrap_or_default();
         let is_replica = |partition| {
             map.replicas(tree, partition)
-                .is_ok_and(|replicas| replicas.iter().any(|replica| replica.is(device)))
+                .is_ok_and(|replicas| replicas.iter().any(|replica| is_local(replica, device.device)))
         };
         count += held.into_iter().filter(|(partition, _)| !is_replica(*partition)).count();
     }
     count
+}
+
+/// Whether a replica is this device of this node. The map reaches the node through a wrapper.
+pub fn is_local(replica: &Replica, device: DeviceIndex) -> bool {
+    replica.device == device && replica.node.health() == Health::Local
+}
+
+/// Whether every device of the cluster responds and has finished its backfill.
+pub async fn all_are_complete(map: &Map) -> bool {
+    ask_devices(map).await.values().all(|missing| missing.as_ref().is_some_and(HashSet::is_empty))
+}
+
+/// Whether other devices that respond are certain to have everything that a local device holds.
+pub async fn others_suffice(map: &Map, device: DeviceIndex) -> Result<bool, NodeError> {
+    let responses = ask_devices(map).await;
+    for tree in map.trees() {
+        let codec = if let Tree::Blocks(policy) = tree { map.codec(policy)? } else { None };
+        for partition in map.partitions(tree)? {
+            let replicas = map.replicas(tree, partition)?;
+            let is_complete = |replica: &&Replica| {
+                let lacking = responses.get(&key(replica)).and_then(Option::as_ref);
+                !is_local(replica, device)
+                    && lacking.is_some_and(|lacking| !lacking.contains(&(tree, partition)))
+            };
+            let needed = codec.as_ref().map_or(replicas.len().div_ceil(2), |codec| codec.code().data());
+            // An only replica that is being backfilled may still be on this device.
+            let may_hold = replicas.len() == 1 || replicas.iter().any(|replica| is_local(replica, device));
+            if may_hold && replicas.iter().filter(is_complete).count() < needed {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 async fn ask_devices(map: &Map) -> Responses {

@@ -1,6 +1,6 @@
 //! The storage nodes of a cluster: this machine's own, and the others over the network.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -51,6 +51,8 @@ pub struct Remotes {
     local: Arc<dyn StorageNode>,
     config: Arc<ClientConfig>,
     affinity: ReadAffinity,
+    /// `cluster.peers`.
+    addresses: BTreeMap<String, String>,
     /// By clock, which no two members ever share.
     known: Mutex<HashMap<u32, Arc<RemoteNode>>>,
 }
@@ -62,8 +64,9 @@ impl Remotes {
         local: Arc<dyn StorageNode>,
         config: Arc<ClientConfig>,
         affinity: ReadAffinity,
+        addresses: BTreeMap<String, String>,
     ) -> Remotes {
-        Remotes { party, local, config, affinity, known: Mutex::default() }
+        Remotes { party, local, config, affinity, addresses, known: Mutex::default() }
     }
 
     /// Calls members again as soon as they have started. Breakers alone take seconds to find that out, and in a rolling
@@ -96,7 +99,8 @@ impl Remotes {
         // Who was never up has no address, and nothing in the rings.
         let up = |member: &&Member| member.name != self.party.name() && member.address.port() != 0;
         for member in members.iter().filter(up) {
-            let address = member.address.to_string();
+            let address =
+                self.addresses.get(&member.name).cloned().unwrap_or_else(|| member.address.to_string());
             let make = || {
                 RemoteNode::new(self.party.clone(), &member.name, &address, &self.config, Settings::default())
             };

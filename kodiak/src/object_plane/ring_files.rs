@@ -101,3 +101,34 @@ pub fn without_device(settings: &Settings, name: &str) -> Result<Vec<RingFile>> 
     }
     Ok(changed)
 }
+
+/// The rings in which the device has a weight or partitions, rebalanced without its weight.
+pub fn drained(settings: &Settings, name: &str) -> Result<Vec<RingFile>> {
+    let partitions = |file: &RingFile| {
+        let mut loads = file.ring.devices().zip(file.ring.loads());
+        loads.find(|((device, _), _)| device.name == name).map_or(0, |(_, load)| load.partitions)
+    };
+    let mut changed = Vec::new();
+    for mut file in load(settings)? {
+        let (before, replicas) = (partitions(&file), file.ring.replicas());
+        let Some(id) = file.device(name).filter(|it| before > 0 || it.weight > 0.0).map(|it| it.id) else {
+            continue;
+        };
+        let others = file.ring.devices().filter(|(it, _)| it.id != id && it.weight > 0.0).count();
+        ensure!(
+            others as f64 >= replicas,
+            "cannot remove device {name}: the replica count is {replicas}. Add another device first"
+        );
+        file.ring.set_weight(id, 0.0)?;
+        // The caller has waited for the previous moves.
+        file.ring.forget_moves();
+        file.rebalance()?;
+        ensure!(
+            partitions(&file) < before.max(1),
+            "{} cannot move any partition off {name}",
+            file.path.display()
+        );
+        changed.push(file);
+    }
+    Ok(changed)
+}

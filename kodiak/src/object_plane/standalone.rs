@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kodiak_cluster::disk::{DiskError, Disks, Slot};
-use kodiak_cluster::{ClusterId, DiskId};
+use kodiak_cluster::{ClusterId, DiskId, Home};
 use kodiak_proxy::store::Placement;
 use kodiak_ring::Ring;
 use kodiak_storage_api::Clock;
 use kodiak_storage_node::{FailedDevice, Node};
 use sha2::{Digest, Sha256};
 
+use crate::control_plane::identity::OPENRC;
 use crate::object_plane::{assignments, member, ring_files};
 use crate::serve;
 use crate::settings::Settings;
@@ -25,11 +26,7 @@ struct Devices {
 
 impl Devices {
     fn load(settings: &Settings) -> Result<Devices> {
-        // Data is meaningless under another placement key, so the key identifies the store.
-        let digest = Sha256::new_with_prefix("kodiak store id").chain_update(serve::key_bytes(settings)?);
-        let store = ClusterId(digest.finalize()[..16].try_into()?);
-        let name = format!("devices-{}.json", hex::encode(&store.0[..4]));
-        let list = settings.cluster.placement_key.with_file_name(name);
+        let (store, list) = device_list(settings)?;
         let node = &settings.cluster.node;
         let disks =
             if is_writable(&list) { Disks::load(&list, store, node)? } else { Disks::in_memory(store, node) };
@@ -40,7 +37,10 @@ impl Devices {
     fn load_for_update(settings: &Settings) -> Result<Devices> {
         let mut devices = Devices::load(settings)?;
         devices.disks.forget_if_replaced(&devices.slots);
-        if devices.slots.iter().any(Slot::has_data) && devices.disks.devices().next().is_none() {
+        // Release 54fd64a kept no list. Its credentials show that it has run, even if every disk is unmounted.
+        let has_run =
+            is_writable(&devices.list) && !devices.list.exists() && settings.state_file(OPENRC).exists();
+        if (has_run || devices.slots.iter().any(Slot::has_data)) && devices.disks.devices().next().is_none() {
             devices.disks.expect(&devices.slots)?;
         }
         Ok(devices)
@@ -56,6 +56,25 @@ impl Devices {
         let is_configured = |name: &str| self.slots.iter().any(|slot| slot.device == name);
         self.disks.devices().filter(|name| !is_configured(name)).map(str::to_owned).collect()
     }
+}
+
+/// The store's ID and the file that lists its disks.
+pub fn device_list(settings: &Settings) -> Result<(ClusterId, PathBuf)> {
+    // Data is meaningless under another placement key, so the key identifies the store.
+    let digest = Sha256::new_with_prefix("kodiak store id").chain_update(serve::key_bytes(settings)?);
+    let store = ClusterId(digest.finalize()[..16].try_into()?);
+    Ok((
+        store,
+        settings.cluster.placement_key.with_file_name(format!("devices-{}.json", hex::encode(&store.0[..4]))),
+    ))
+}
+
+/// The list of disks, of a cluster member too.
+pub fn disks(settings: &Settings) -> Result<Disks> {
+    let (Some(home), node) = (&settings.cluster.folder, &settings.cluster.node) else {
+        return Ok(Devices::load(settings)?.disks);
+    };
+    Ok(Home::new(home).disks(member::stored_map(home, node)?.cluster, node)?)
 }
 
 /// Whether the file can be replaced. `kodiak run` may read its configuration from a read-only folder.
@@ -102,9 +121,9 @@ pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
         check_unconfigured(settings, &name)?;
         devices.disks.unlist(&name)?;
     }
-    let Devices { slots, mut disks, list } = devices;
+    let Devices { mut slots, mut disks, list } = devices;
     let wrong_disk = |error: DiskError| anyhow!(explain(&error, &list));
-    let (mut listed, mut excluded) = (Vec::new(), Vec::new());
+    let (mut listed, mut excluded) = (Vec::new(), super::devices::probe::take_hung(&mut slots));
     for slot in slots {
         match disks.adopt(&slot) {
             Ok(()) => listed.push(slot),
@@ -191,13 +210,16 @@ pub fn remove(settings: &Settings, name: &str, force: bool) -> Result<()> {
     let placement = serve::placement(settings)?;
     let failed = check_devices(settings)?;
     if failed.iter().any(|device| device.name == name) {
-        ensure!(force || !may_hold_last_copy(&placement, name, &failed), last_copy_error(name));
+        ensure!(
+            force || !may_hold_last_copy(&placement, &settings.cluster.node, name, &failed),
+            last_copy_error(name)
+        );
         ring_files::without_device(settings, name)?.iter().try_for_each(ring_files::RingFile::save)?;
         return Ok(Devices::load(settings)?.disks.unlist(name)?);
     }
     ensure!(
         rings(&placement).all(|ring| ring.devices().all(|device| device.name != name)),
-        "device {name} is still in a ring. Drain it with `kodiak ring set-weight`, then run `kodiak ring remove`"
+        "device {name} is still in a ring. Start the node and run this command again, which then drains it"
     );
     if has_single_copies(&placement) && handoff_partitions(settings, &placement, &slot)? > 0 {
         bail!(
@@ -216,11 +238,12 @@ pub fn last_copy_error(name: &str) -> String {
 }
 
 /// Whether the devices that still work might be unable to rebuild what a failed device holds.
-fn may_hold_last_copy(placement: &Placement, name: &str, failed: &[FailedDevice]) -> bool {
-    let has_failed = |device: &&kodiak_ring::Device| failed.iter().any(|it| it.name == device.name);
+pub fn may_hold_last_copy(placement: &Placement, node: &str, name: &str, failed: &[FailedDevice]) -> bool {
+    let has_failed =
+        |device: &&kodiak_ring::Device| device.node == node && failed.iter().any(|it| it.name == device.name);
     let shares_failure = |ring: &Ring| {
         ring.all_partitions().any(|partition| {
-            ring.primaries(partition).any(|device| device.name == name)
+            ring.primaries(partition).any(|device| device.node == node && device.name == name)
                 && ring.primaries(partition).filter(has_failed).count() > 1
         })
     };

@@ -60,9 +60,10 @@ async fn check_dropped_devices(node: &Node, map: &Map) -> Result<()> {
     Ok(())
 }
 
-fn is_replicated(map: &Map, tree: Tree) -> bool {
-    let mut partitions = map.partitions(tree).into_iter().flatten();
-    partitions.any(|partition| map.replicas(tree, partition).is_ok_and(|replicas| replicas.len() > 1))
+/// Whether a tree has more than one replica. With a fractional count, the first partition has the most.
+pub fn is_replicated(map: &Map, tree: Tree) -> bool {
+    let first = map.partitions(tree).into_iter().flatten().next();
+    first.is_some_and(|partition| map.replicas(tree, partition).is_ok_and(|replicas| replicas.len() > 1))
 }
 
 /// Whether there are replicas to keep in sync, or data to move after a ring change.

@@ -83,21 +83,27 @@ impl Store {
         }
     }
 
-    /// Deletes the blocks of extents wherever a replica of them may be.
+    /// Deletes the blocks of extents wherever a replica of them may be. A device that fails does not delay the others.
     pub(super) async fn delete_extents(
         &self,
         policy: PolicyIndex,
         extents: &[Extent],
     ) -> Result<(), StoreError> {
+        let (mut failed, mut result) = (Vec::new(), Ok(()));
         for extent in extents {
             for index in 0..extent.blocks() {
                 let key = self.map().block(policy, extent.data, index)?;
                 for (replica, key) in self.copies(key)? {
-                    replica.node.delete_blocks(replica.device, vec![key]).await?;
+                    if !failed.iter().any(|failed| replica.is(failed))
+                        && let Err(error) = replica.node.delete_blocks(replica.device, vec![key]).await
+                    {
+                        result = Err(error.into());
+                        failed.push(replica);
+                    }
                 }
             }
         }
-        Ok(())
+        result
     }
 
     /// The devices of a block, or of its fragments, and what each has.

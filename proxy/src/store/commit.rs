@@ -144,7 +144,7 @@ impl Store {
                 let is_live = seen.is_some_and(|stored| stored.version.live().is_some());
                 versioned = is_versioned_head(seen) || has_versions && is_live;
                 let record = seen.filter(|_| !versioned).and_then(|stored| stored.version.live());
-                removed = Some(condition.removable(record, store.now())?.clone());
+                removed = Some(condition.removable(record, store.expiry_now())?.clone());
                 Ok(Draft { version: tombstone(Timestamp::ZERO), inline: Vec::new(), at: None })
             });
             let swapped = swapped.await;
@@ -177,7 +177,7 @@ impl Store {
             return Ok(());
         }
         let current = self.newest(&change.path, change.policy, false).await?;
-        change.holds(current.as_ref().map(|stored| &stored.version), self.now())
+        change.holds(current.as_ref().map(|stored| &stored.version), self.expiry_now())
     }
 
     pub(super) async fn put(&self, change: Change, record: ObjectRecord) -> Result<ObjectRecord, StoreError> {
@@ -199,7 +199,7 @@ impl Store {
             if seen.and_then(Version::live).is_some_and(|record| Pending::of(&record.listing).is_some()) {
                 return Err(StoreError::Overloaded);
             }
-            change.holds(seen, self.now())?;
+            change.holds(seen, self.expiry_now())?;
             let (inline, version) = (change.inline.clone(), version.clone());
             Ok(Draft { version, inline, at: change.given.or(change.at) })
         };

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, DataId, Entry, Extent, Layout, ListQuery, ObjectPath, PolicyIndex, Replica, Share,
+    BlockKey, DataId, Entry, Extent, Layout, ListQuery, ObjectPath, PolicyIndex, Replica, Share,
     StoredVersion, Tree,
 };
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ use tokio::time::Instant;
 pub use collector::{Collector, GarbageCursor};
 
 use super::register::Register;
-use super::versions::{object_of, versions_of};
+use super::versions::{Versioning, object_of, version_path, versions_of};
 use super::{Store, StoreError, Weakness};
 
 /// Blocks are looked at when they are this old.
@@ -89,6 +89,13 @@ struct Owners {
     since: Instant,
 }
 
+/// The blocks of a partition that one collection decides on, by the time of their write in microseconds.
+struct Window {
+    written: std::ops::Range<u64>,
+    /// The oldest block that was too young or in doubt, or [`u64::MAX`].
+    undecided: u64,
+}
+
 /// What the records of an owner name.
 #[derive(Clone)]
 struct Named {
@@ -102,20 +109,29 @@ impl Store {
         &self,
         local: &Replica,
         keys: Vec<BlockKey>,
-        grace: Duration,
+        window: &mut Window,
         owners: &mut Owners,
     ) -> Result<u64, StoreError> {
         if keys.is_empty() {
             return Ok(0);
         }
         let infos = local.node.block_infos(local.device, keys.clone()).await?;
-        let now = self.clock.wall_micros();
-        let old = |info: &BlockInfo| now.saturating_sub(info.written.micros()) > grace.as_micros() as u64;
+
         let mut garbage = Vec::new();
         for (key, info) in keys.into_iter().zip(infos) {
-            let Some(info) = info.filter(old) else { continue };
-            if self.is_garbage(&key, &info.owner, owners).await && self.delete_others(local, key).await {
-                garbage.push(key);
+            let Some(info) = info.filter(|info| info.written.micros() >= window.written.start) else {
+                continue;
+            };
+            let written = info.written.micros();
+            let verdict = if written < window.written.end {
+                self.is_garbage(&key, &info.owner, owners).await
+            } else {
+                None
+            };
+            match verdict {
+                Some(false) => {}
+                Some(true) if self.delete_others(local, key).await => garbage.push(key),
+                _ => window.undecided = window.undecided.min(written),
             }
         }
         let count = garbage.len() as u64;
@@ -221,16 +237,44 @@ impl Store {
         true
     }
 
-    async fn is_garbage(&self, key: &BlockKey, owner: &ObjectPath, owners: &mut Owners) -> bool {
+    /// `None` in doubt.
+    async fn is_garbage(&self, key: &BlockKey, owner: &ObjectPath, owners: &mut Owners) -> Option<bool> {
         for settle in [false, true] {
-            match self.named_by(owner, key.policy, settle, owners).await {
-                Some(named) if named.uploads.contains(&key.data) => return false,
-                Some(Named { settled: true, .. }) => return true,
-                Some(_) => {}
-                None => return false,
+            let named = self.named_by(owner, key.policy, settle, owners).await?;
+            if named.settled || named.uploads.contains(&key.data) {
+                let is_unnamed = !named.uploads.contains(&key.data);
+                let is_certain =
+                    !is_unnamed || self.would_find_every_name(owner, key.policy).await.unwrap_or(false);
+                return is_certain.then_some(is_unnamed);
             }
         }
-        false
+        None
+    }
+
+    /// Versions are found through their listing, and a lost disk may have taken that or the object's record.
+    async fn would_find_every_name(
+        &self,
+        owner: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        let Some(object) = parse(owner).map(|(_, object)| object_of(&object)) else { return Ok(false) };
+        let has_one_listing =
+            self.map().container_replicas(self.map().container(object.container_path())).len() == 1;
+        if has_one_listing && self.keeps_versions(&object).await? {
+            return Ok(false);
+        }
+        let Some(head) = self.newest_of_all(&object, policy).await? else {
+            return Ok(!self.has_listing_entry(&object).await?);
+        };
+        match head.version.live().map(|record| &record.layout) {
+            Some(Layout::Version(id)) => self.has_listing_entry(&version_path(&object, *id)).await,
+            _ => Ok(true),
+        }
+    }
+
+    async fn keeps_versions(&self, object: &ObjectPath) -> Result<bool, StoreError> {
+        let bucket = self.container_record(object.account(), object.container()).await?;
+        Ok(Versioning::of(&bucket) != Versioning::Never)
     }
 
     /// The uploads that an owner's records name; none in doubt.

@@ -13,12 +13,15 @@ use kodiak_storage_api::{Health, NodeError};
 /// come from a disk that is busy.
 pub(super) const PIECE_SLACK: Duration = Duration::from_millis(50);
 
+/// A local read that takes longer is repeated on another replica. A busy hard disk is usually faster.
+const LOCAL_LATE: Duration = Duration::from_millis(200);
+
 /// What replicas answered, by their index, and the errors of the others.
 pub(super) type Answers<T> = (Vec<(usize, T)>, Vec<NodeError>);
 
 /// Asks `needed` replicas, and another for each that fails and each time that no answer comes for as long as is
 /// usual and `slack`, until so many have answered. Those in this process are asked first, then the nearer ones,
-/// and those that are down last. Nothing is timed while only replicas in this process are asked.
+/// and those that are down last.
 pub(super) async fn ask<T, F, A>(health: &[Health], needed: usize, slack: Duration, mut ask: F) -> Answers<T>
 where
     F: FnMut(usize) -> A,
@@ -26,7 +29,12 @@ where
 {
     let mut order: Vec<usize> = (0..health.len()).collect();
     order.sort_by_key(|index| rank(health[*index]));
-    let usual = order.iter().take(needed).filter_map(|index| late(health[*index])).max();
+    let first = || order.iter().take(needed).map(|index| health[*index]);
+    let usual = first()
+        .filter(|health| *health != Health::Local)
+        .filter_map(late)
+        .max()
+        .or_else(|| first().find_map(late));
     let mut waiting = order.into_iter().peekable();
     let mut ask = |index: usize| {
         let answer = ask(index);
@@ -70,7 +78,8 @@ fn rank(health: Health) -> (u8, u32) {
 pub(super) fn late(health: Health) -> Option<Duration> {
     match health {
         Health::Remote { late, .. } => Some(late),
-        Health::Local | Health::Down => None,
+        Health::Local => Some(LOCAL_LATE),
+        Health::Down => None,
     }
 }
 
@@ -137,9 +146,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn replicas_in_this_process_are_waited_for() {
+    async fn a_slow_local_disk_is_hedged() {
         let (log, answers, took) = asked(&[Health::Local; 3], 2, &[Some(1), Some(5000), Some(2)]).await;
-        assert_eq!((log, answers, took), (vec![(0, 0), (0, 1)], vec![0, 1], 5000));
+        assert_eq!((log, answers, took), (vec![(0, 0), (0, 1), (201, 2)], vec![0, 2], 203));
     }
 
     #[tokio::test(start_paused = true)]

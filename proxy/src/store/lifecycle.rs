@@ -72,7 +72,7 @@ impl Store {
             self.create_container(ACCOUNT, CONTAINER, POLICY, Vec::new()).await?;
         }
         let staged = self.upload(ObjectPath::new(ACCOUNT, CONTAINER, bucket), POLICY, false).finish().await?;
-        self.commit(staged, NewObject::default(), Precondition::None).await.map(drop)
+        self.commit(staged, NewObject::reserved(), Precondition::None).await.map(drop)
     }
 
     pub(crate) async fn due_buckets(&self, marker: Option<String>) -> Result<DueBuckets, StoreError> {
@@ -82,7 +82,7 @@ impl Store {
             listed => listed?,
         };
         let next = page.entries.last().filter(|_| page.truncated).map(|entry| entry.name().to_owned());
-        let (now, day) = (self.now(), self.lifecycle_settings().day);
+        let (now, day) = (self.confirmed_now(), self.lifecycle_settings().day);
         let due = page.entries.into_iter().filter_map(|entry| {
             let Entry::Row(row) = entry else { return None };
             let due = row.extra(DUE).and_then(|due| due.parse::<u64>().ok()).unwrap_or(0);

@@ -20,6 +20,7 @@ pub(crate) mod fixture;
 mod garbage;
 mod handoff;
 mod hedge;
+mod integrity;
 mod lifecycle;
 mod listing;
 mod locks;
@@ -62,6 +63,7 @@ pub(crate) use events::{
 pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
 pub(crate) use garbage::COMPLETING;
 pub use garbage::{Collector, GarbageCursor};
+pub use integrity::{Finding, Inspection};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
 pub(crate) use lifecycle::Scheduled;
@@ -162,6 +164,13 @@ pub struct NewObject {
     pub etag: Option<String>,
     /// When given (Swift's `X-Timestamp` of trusted callers); else the store's clock.
     pub timestamp: Option<Timestamp>,
+}
+
+impl NewObject {
+    /// An internal record that deletes depend on, and that a full device therefore accepts.
+    fn reserved() -> NewObject {
+        NewObject { listing: vec![(ObjectRecord::RESERVED.into(), "true".into())], ..NewObject::default() }
+    }
 }
 
 /// The coordinator of all reads and writes.
@@ -377,5 +386,20 @@ impl Store {
     /// Seconds since 1970 now.
     pub fn now(&self) -> u64 {
         self.clock.wall_micros() / 1_000_000
+    }
+
+    /// Seconds since 1970 that have certainly passed, for deletions. It is 0 while the time is unconfirmed.
+    pub(crate) fn confirmed_now(&self) -> u64 {
+        self.clock.confirmed_micros() / 1_000_000
+    }
+
+    /// The time from which a relative expiry counts. A clock that may be slow must not shorten it.
+    pub(crate) fn latest_now(&self) -> u64 {
+        if self.confirmed_now() > 0 { self.now() } else { self.now().max(self.clock.last().seconds()) }
+    }
+
+    /// The time by which expired objects are hidden.
+    pub(crate) fn expiry_now(&self) -> u64 {
+        Some(self.confirmed_now()).filter(|now| *now > 0).unwrap_or_else(|| self.now())
     }
 }

@@ -147,7 +147,7 @@ impl Store {
     ) -> Result<(ObjectRecord, Option<Bytes>), StoreError> {
         match stored {
             Some(StoredVersion { version: Version::Live(record), inline, .. })
-                if record.expires_at.is_none() || !record.expired(self.now()) =>
+                if record.expires_at.is_none() || !record.expired(self.expiry_now()) =>
             {
                 let inline = inline.filter(|_| matches!(record.layout, Layout::Inline));
                 Ok((record, inline))

@@ -69,7 +69,7 @@ impl Store {
         let mut up = up.filter(|(health, _)| *health != Health::Down);
         let rank = up.position(|(health, at)| health == Health::Local && at == device);
         let rank = rank.unwrap_or(replicas.len()) as u64;
-        self.now() >= since.seconds() + self.reaper.load().delay + rank * TAKEOVER
+        self.confirmed_now() >= since.seconds() + self.reaper.load().delay + rank * TAKEOVER
     }
 
     /// Deletes everything in an account that was deleted, and then its record. Afterwards nothing of it is

@@ -104,6 +104,16 @@ impl Store {
         }
     }
 
+    /// Whether every member runs a release after e5b74ca. False while that cannot be read.
+    pub async fn members_are_upgraded(&self) -> bool {
+        let known = self.upgrade.0.load_full();
+        known.peers.is_empty()
+            || self
+                .levels()
+                .await
+                .is_ok_and(|levels| behind(levels.as_ref(), &known.peers, JOURNAL).is_empty())
+    }
+
     /// Whether every member understands journal records. After one `true` it does no I/O until the members change.
     pub(super) async fn has_journal(&self) -> Result<bool, StoreError> {
         let known = self.upgrade.0.load_full();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kodiak_storage_api::jobs::{Job, JobKind, Jobs, LocalDevice, Pace, Tally};
-use kodiak_storage_api::{DeviceIndex, Replica, StorageNode, Work, WorkItem, WorkKind};
+use kodiak_storage_api::{DeviceIndex, Replica, StorageNode, Work, WorkId, WorkItem, WorkKind};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -38,6 +38,10 @@ struct Worker {
     wait: u64,
     /// Whether the last round failed: said once, not with every round.
     failing: bool,
+    /// Where the next retry of unfinished items begins.
+    retry_after: Option<WorkId>,
+    /// The last item that has had a first attempt.
+    new_after: Option<WorkId>,
 }
 
 /// How long some work is left to others at first, seconds.
@@ -61,6 +65,7 @@ struct Round {
     taken: usize,
     /// Those that are done.
     done: usize,
+    last: Option<WorkId>,
     /// Why one of the others failed.
     failure: Option<StoreError>,
 }
@@ -79,6 +84,18 @@ impl Store {
         if self.splits_listings() {
             tokio::spawn(self.clone().keep_listings(stop.clone()));
         }
+        self.run_queues(node, devices, (jobs, rate), waits, stop);
+    }
+
+    /// The part of [`Store::run_workers`] that belongs to devices, for those that are attached later.
+    pub fn run_queues(
+        self: &Arc<Self>,
+        node: &Arc<dyn StorageNode>,
+        devices: &[LocalDevice],
+        (jobs, rate): (&Jobs, u64),
+        waits: Waits,
+        stop: &watch::Receiver<bool>,
+    ) {
         for device in devices {
             for (kind, job, wait) in [
                 (WorkKind::Totals, JobKind::Totals, 0),
@@ -95,6 +112,8 @@ impl Store {
                     pace: Pace::new(rate),
                     wait,
                     failing: false,
+                    retry_after: None,
+                    new_after: None,
                 };
                 tokio::spawn(worker.work(stop.clone()));
             }
@@ -127,14 +146,7 @@ impl Worker {
     /// Works the queue off, as far as that goes now.
     async fn pass(&mut self) {
         let mut begun = false;
-        let failure = loop {
-            match self.round(&mut begun).await {
-                // There is more, and it goes on.
-                Ok(Round { taken: BATCH, done: 1.., failure: None }) => {}
-                Ok(round) => break round.failure,
-                Err(error) => break Some(error),
-            }
-        };
+        let failure = self.rounds(&mut begun).await.unwrap_or_else(Some);
         if let Some(error) = failure.as_ref().filter(|_| !self.failing) {
             tracing::warn!(kind = ?self.kind, %error, "background job failed; will retry");
         }
@@ -147,12 +159,48 @@ impl Worker {
         self.job.end(failure.map(|error| error.to_string()));
     }
 
+    /// Retries at most one batch with unfinished items, and then takes all new items behind them. Returns the failure
+    /// of an item, if there was one.
+    async fn rounds(&mut self, begun: &mut bool) -> Result<Option<StoreError>, StoreError> {
+        let mut round = loop {
+            match self.round(self.retry_after.clone(), begun).await? {
+                Round { done: BATCH, .. } => {}
+                round => break round,
+            }
+        };
+        let mut failure = round.failure.take();
+        self.retry_after =
+            round.last.clone().filter(|_| round.taken == BATCH && self.kind != WorkKind::Totals);
+        while self.retry_after.is_some() {
+            self.new_after = self.new_after.take().into_iter().chain(round.last).max_by(|a, b| a.0.cmp(&b.0));
+            if round.taken < BATCH {
+                break;
+            }
+            round = self.round(self.new_after.clone(), begun).await?;
+            failure = failure.or(round.failure.take());
+        }
+        Ok(failure)
+    }
+
     /// One batch of a device's queue. Items that cannot be done yet stay for a later round.
-    async fn round(&self, begun: &mut bool) -> Result<Round, StoreError> {
+    async fn round(&self, after: Option<WorkId>, begun: &mut bool) -> Result<Round, StoreError> {
         let Worker { store, kind, replica, .. } = self;
-        let due = store.now().saturating_sub(self.wait);
-        let items = replica.node.next_work(replica.device, *kind, due, BATCH).await?;
-        let mut round = Round { taken: items.len(), done: 0, failure: None };
+        let due = match kind {
+            WorkKind::Expire | WorkKind::Reap => store.confirmed_now(),
+            // Items are dated by timestamps, which stay ahead after a fast clock has been set back.
+            _ if self.wait == 0 => store.now().max(store.clock.last().seconds()),
+            _ => store.now().saturating_sub(self.wait),
+        };
+        let items = match after {
+            None => replica.node.next_work(replica.device, *kind, due, BATCH).await?,
+            Some(after) => replica.node.work_after(replica.device, *kind, due, BATCH, after).await?,
+        };
+        let mut round = Round {
+            taken: items.len(),
+            done: 0,
+            last: items.last().map(|item| item.id.clone()),
+            failure: None,
+        };
         if items.is_empty() {
             return Ok(round);
         }

@@ -88,7 +88,7 @@ impl SwiftFront {
         symlink::refuse_on_post(call)?;
         let container = self.container_for(call, Want::Write).await?;
         refuse_if_match(call)?;
-        let meta = metadata::object_meta(&call.headers, self.store.now())?;
+        let meta = metadata::object_meta(&call.headers, self.store.latest_now())?;
         let content_type = header(&call.headers, "content-type").filter(|t| !t.is_empty()).map(str::to_owned);
         let edit = move |headers: &mut Vec<(String, String)>| {
             headers.retain(|(name, _)| {

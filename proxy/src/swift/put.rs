@@ -30,7 +30,7 @@ impl SwiftFront {
 
     /// What the request's headers store.
     pub(super) fn new_object(&self, call: &Call) -> Result<NewObject, SwiftError> {
-        let meta = metadata::object_meta(&call.headers, self.store.now())?;
+        let meta = metadata::object_meta(&call.headers, self.store.latest_now())?;
         let name = call.target.object.as_deref().unwrap_or("");
         let content_type = metadata::content_type(&call.headers, name)?;
         Ok(NewObject {

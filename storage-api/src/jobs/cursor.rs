@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A small file in a device's folder. It may be lost or old: that costs a pass at most, which is why it is not
-/// synced. A device without a folder remembers nothing.
+/// A small file in a device's folder. It may be lost or old: that costs a pass at most.
+/// A device without a folder remembers nothing.
 pub struct Cursor<T> {
     file: Option<PathBuf>,
     of: PhantomData<T>,
@@ -33,11 +33,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     pub async fn save(&self, at: &T) -> std::io::Result<()> {
         let Some(file) = self.file.clone() else { return Ok(()) };
         let bytes = serde_json::to_vec(at)?;
-        let write = move || {
-            let aside = file.with_extension("tmp");
-            fs::write(&aside, bytes)?;
-            fs::rename(&aside, &file)
-        };
+        let write = move || kodiak_fs::replace(&file, &bytes, kodiak_fs::PRIVATE);
         tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other)?
     }
 }

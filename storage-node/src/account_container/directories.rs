@@ -11,12 +11,14 @@ use kodiak_storage_api::{
     Partition, PolicyIndex, Row, Stats, Timestamp,
 };
 use parking_lot::{Mutex, MutexGuard};
+use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 
 use crate::account_container::records::RecordCache;
 use crate::account_container::rows::{RowChange, row_key, stored_row};
 use crate::engine::index::{
-    DIRECTORY_KEY, Family, Index, WriteBatch, decode, directory_key, encode, parse_directory_key, row_name,
+    DIRECTORY_KEY, Family, Index, WriteBatch, decode, directory_key, encode, may_wait, parse_directory_key,
+    row_name,
 };
 use crate::engine::needle::Location;
 use crate::replica::digests::{directory_place, row_place, row_timestamp};
@@ -42,6 +44,8 @@ pub struct Head {
     totals: Stats,
     /// Of a listing that is split.
     bounds: Option<Arc<Bounds>>,
+    /// The batch that queued its totals has failed.
+    is_unsaved: bool,
 }
 
 impl Head {
@@ -75,6 +79,8 @@ fn doomed_key(key: &DirectoryKey, since: Timestamp) -> [u8; 8 + DIRECTORY_KEY] {
 }
 
 const SHARDS: usize = 64;
+/// How long another device's writer waits for a lock.
+const BRIEFLY: std::time::Duration = std::time::Duration::from_millis(100);
 /// Heads a shard keeps; beyond, it starts afresh (they are re-read from the index).
 const HEADS_PER_SHARD: usize = 1024;
 
@@ -192,6 +198,7 @@ impl Directories {
                 policy: directory.policy,
                 totals: stats,
                 bounds: directory.bounds().map(Arc::new),
+                is_unsaved: false,
             };
             shard.insert(*key, head);
         }
@@ -248,7 +255,12 @@ impl Directories {
         rows: impl Iterator<Item = &'r Row>,
         fence: Fence,
     ) -> Result<(), NodeError> {
-        let mut shard = self.lock(self.shard_of(key));
+        let shard = &self.shards[self.shard_of(key)];
+        let mut shard = if may_wait() {
+            shard.lock()
+        } else {
+            shard.try_lock_for(BRIEFLY).ok_or(NodeError::Overloaded)?
+        };
         let Some(head) = self.head(&mut shard, key)? else { return Err(NodeError::NoDirectory) };
         let mut change = RowChange {
             index: &self.index,
@@ -274,13 +286,21 @@ impl Directories {
             }
         }
         let RowChange { key: bytes, mut batch, totals, .. } = change;
-        if head.container && totals != head.totals && self.changed.lock().insert(*key) {
+        let changed =
+            || if may_wait() { Some(self.changed.lock()) } else { self.changed.try_lock_for(BRIEFLY) };
+        // A second attempt follows one that has queued the container in memory only.
+        if head.container
+            && totals != head.totals
+            && (changed().ok_or(NodeError::Overloaded)?.insert(*key) || head.is_unsaved)
+        {
+            head.is_unsaved = true;
             batch.put_cf(self.index.family(Family::Changed), bytes, []);
         }
         if !batch.is_empty() {
             batch.put_cf(self.index.family(Family::Totals), bytes, encode(&totals));
             self.index.write(batch)?;
         }
+        head.is_unsaved &= totals == head.totals;
         head.totals = totals;
         match (moved, refused) {
             (true, _) => Err(NodeError::Moved),
@@ -396,14 +416,16 @@ impl Directories {
         Ok(told)
     }
 
-    /// Takes up to `limit` containers whose totals have changed, those first that were taken before
+    /// Takes up to `limit` containers whose totals have changed, those last that were taken before
     /// and not delivered. Later changes queue them again.
     pub fn take_changed(&self, limit: usize) -> Vec<DirectoryKey> {
         let (mut changed, mut taken) = (self.changed.lock(), self.taken.lock());
-        changed.extend(taken.drain());
-        taken.extend(changed.iter().take(limit));
-        changed.retain(|key| !taken.contains(key));
-        taken.iter().copied().collect()
+        let mut keys: Vec<DirectoryKey> = changed.iter().take(limit).copied().collect();
+        let undelivered = taken.iter().filter(|key| !changed.contains(key)).copied();
+        keys.extend(undelivered.choose_multiple(&mut rand::rng(), limit - keys.len()));
+        keys.iter().for_each(|key| _ = changed.remove(key));
+        taken.extend(&keys);
+        keys
     }
 
     fn is_told(&self, key: &DirectoryKey) -> bool {

@@ -257,7 +257,9 @@ pub fn device(device: &Device, rate: u64) {
             }
             Err(error) => {
                 tracing::warn!(device = device.shared.name, volume = number, %error, "compaction failed");
-                return;
+                if error == NodeError::Full || !device.shared.health.is_ok() {
+                    return;
+                }
             }
         }
     }

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Sender, TrySendError, bounded};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use kodiak_storage_api::{Assignment, Clock, NodeError};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -17,11 +17,12 @@ use crate::engine::apply::Applier;
 use crate::engine::devices::Devices;
 use crate::engine::folder::{Folder, INDEX, VOLUMES};
 use crate::engine::group::{Done, Request};
+use crate::engine::health::Failure;
 use crate::engine::index::{Index, IndexMemory, is_damaged, is_kept_closed};
 use crate::engine::recover::{self, Checkpoint, Replayed};
 use crate::engine::sources::{Opened, Sources};
 use crate::engine::volume::{FIRST_NEEDLE, Tail, VolumeLimits, VolumeSet};
-use crate::engine::writer::{Shared, Writer};
+use crate::engine::writer::{Shared, Writer, refuse};
 use crate::engine::{private, rows};
 use crate::node::{NodeSettings, OpenError};
 use crate::object::promise::Ceiling;
@@ -30,6 +31,8 @@ use crate::replica::held::Held;
 
 /// Requests that may wait for a device's writer; more are refused as overload.
 const QUEUE: usize = 4096;
+/// The limit instead, while the disk is slow and other replicas can take the writes.
+const SLOW_QUEUE: usize = 8;
 
 /// With less room than so many times what is kept for deletes, what was replaced goes at once.
 const SHORT: u64 = 4;
@@ -62,6 +65,11 @@ pub struct Device {
     sender: Mutex<Option<Sender<Request>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
+    requests: Weak<Receiver<Request>>,
+    /// The log position after the last record of [`Device::mark_synced`].
+    marked: Mutex<(u32, u64)>,
+    /// Counts the calls by which other replicas look for a difference.
+    pub inquiries: AtomicU64,
     /// See there.
     pub ceiling: Arc<Ceiling>,
     /// Which partitions it holds whole.
@@ -89,9 +97,30 @@ pub struct Lasting {
 impl Lasting {
     /// See [`crate::Node::adopt`].
     pub fn adopt(&self, assignments: &[Assignment]) -> Result<(), NodeError> {
+        let health = &self.folder.health;
+        self.folder.check_presence();
+        if health.failure() == Some(Failure::Out) {
+            return Ok(());
+        }
+        health.deadline.is_replicated.store(assignments.iter().all(|it| !it.alone), Ordering::Relaxed);
+        let Err(error) = self.save_assignments(assignments) else { return Ok(()) };
+        self.folder.probe();
+        if health.failure() < Some(Failure::ReadOnly) {
+            return Err(error);
+        }
+        // A dead disk must not keep the node on the old rings, and must not serve reads by them.
+        health.fail(Failure::Out, format!("{error}. Check the disk, or see `kodiak device replace --help`"));
+        Ok(())
+    }
+
+    fn save_assignments(&self, assignments: &[Assignment]) -> Result<(), NodeError> {
         self.held.adopt(assignments).map_err(|error| {
             NodeError::Unavailable(format!("cannot save the device's partition state: {error}"))
         })?;
+        if let Some(marker) = self.folder.lost_records().filter(|_| assignments.iter().all(|it| !it.alone)) {
+            // The backfill restores what was lost. The next rings try again after a failure.
+            let _ = self.folder.disk.remove(&marker);
+        }
         if self.held.missing().is_empty() {
             return Ok(());
         }
@@ -120,6 +149,7 @@ impl Found {
         let volumes = Arc::new(volumes.map_err(failed)?);
         let mut index = open_index(folder, &context.memory, &mut checkpoint)?;
         index.load_digests().map_err(node_failed)?;
+        index.operations = folder.health.deadline.operations.clone();
         let index = Arc::new(index);
         let opened =
             Opened { is_empty: volumes.all().is_empty(), is_rebuilt: checkpoint == Checkpoint::START };
@@ -165,12 +195,17 @@ impl Found {
         if self.replayed.lost > 0 {
             // Before there is a checkpoint after which nobody sees the damage any more.
             held.doubt().map_err(failed)?;
+            folder.set_unchecked(true);
+        }
+        if self.replayed.lost > self.replayed.quarantined {
+            folder.mark_lost_records().map_err(failed)?;
         }
         // The writer begins a new volume: everything in the ones that are there has been applied.
         *self.shared.applied.lock() = (volumes.next_number(), FIRST_NEEDLE);
         let (sender, requests) = bounded(QUEUE);
+        let requests = Arc::new(requests);
         let (node, tail) = (context.devices.clone(), Tail::new(volumes, limits));
-        let writer = Writer::new(self.shared.clone(), node, tail, requests, ceiling.clone());
+        let writer = Writer::new(self.shared.clone(), node, tail, requests.clone(), ceiling.clone());
         let thread = std::thread::Builder::new()
             .name(format!("write-{name}"))
             .spawn(move || writer.run())
@@ -182,6 +217,9 @@ impl Found {
             sender: Mutex::new(Some(sender)),
             thread: Mutex::new(Some(thread)),
             stopping: AtomicBool::new(false),
+            requests: Arc::downgrade(&requests),
+            marked: Mutex::default(),
+            inquiries: 0.into(),
             ceiling,
             held,
             courtesy: Courtesy::default(),
@@ -255,12 +293,53 @@ impl Device {
     pub async fn ask<T>(&self, request: impl FnOnce(Done<T>) -> Request) -> Result<T, NodeError> {
         let (done, answer) = oneshot::channel();
         self.send(request(done))?;
-        answer.await.unwrap_or_else(|_| Err(stopped()))
+        self.shared.health.unless_hung(answer).await?.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Runs a step that may wait for the disk on a blocking thread.
+    pub async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(&Device) -> Result<T, NodeError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let device = self.clone();
+        self.shared.health.blocking(move || step(&device)).await
+    }
+
+    /// See [`Health::detached`](crate::engine::health::Health::detached).
+    pub fn detached<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(&Device) -> Result<T, NodeError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let device = self.clone();
+        self.shared.health.detached(move || step(&device))
+    }
+
+    /// Fails the writes that a stuck writer has not taken, which frees their data.
+    pub fn refuse_queued(&self) {
+        for request in self.requests.upgrade().iter().flat_map(|requests| requests.try_iter()) {
+            refuse(request, self.shared.health.refusal());
+        }
+    }
+
+    /// Appends an empty record to an only replica. It shows a replay that damage before it is no torn write. Blocks.
+    pub fn mark_synced(&self) -> Result<(), NodeError> {
+        let position = *self.shared.applied.lock();
+        if self.held.has_only_replicas() && position.1 > FIRST_NEEDLE && position != *self.marked.lock() {
+            let (done, response) = oneshot::channel();
+            self.send(Request::DeleteBlocks(Vec::new(), done))?;
+            response.blocking_recv().map_err(|_| stopped())??;
+            *self.marked.lock() = *self.shared.applied.lock();
+        }
+        Ok(())
     }
 
     fn send(&self, request: Request) -> Result<(), NodeError> {
         let sender = self.sender.lock();
-        match sender.as_ref().ok_or_else(stopped)?.try_send(request) {
+        let sender = sender.as_ref().ok_or_else(stopped)?;
+        if sender.len() >= SLOW_QUEUE && self.shared.health.deadline.is_shedding() {
+            return Err(self.shared.health.too_slow());
+        }
+        match sender.try_send(request) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(_)) => Err(NodeError::Overloaded),
             Err(TrySendError::Disconnected(_)) => Err(stopped()),
@@ -286,10 +365,8 @@ impl Device {
     /// Ends the writer when it has answered everything that waits.
     pub fn join(&self) {
         self.sender.lock().take();
-        if let Some(thread) = self.thread.lock().take()
-            && thread.join().is_err()
-        {
-            tracing::error!(device = self.shared.name, "writer panicked");
+        if let Some(thread) = self.thread.lock().take() {
+            self.shared.health.join(thread);
         }
     }
 
@@ -350,6 +427,11 @@ impl Device {
     pub fn has_room_for_index(&self) -> bool {
         let needed = (self.shared.applier.index.in_memory() + MARGIN).min(self.reserve / 2);
         self.space().is_ok_and(|space| space.available > needed)
+    }
+
+    /// Whether it had no space for a few more blocks when it was last measured.
+    pub fn is_full(&self) -> bool {
+        self.folder.last_space().is_some_and(|space| space.available < self.reserve.saturating_add(16 << 20))
     }
 
     /// Whether its file system has little more left than is kept for deletes.

@@ -1,11 +1,11 @@
 //! The storage code's own I/O: a trait, so that tests can lose and tear unsynced writes.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice, IoSliceMut, Write};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags};
@@ -118,14 +118,7 @@ impl Disk for SystemDisk {
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(".new");
-        let new: PathBuf = path.with_file_name(name);
-        let mut file = private::create_file(&new)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)?;
-        self.sync_folder(path.parent().unwrap_or(Path::new(".")))
+        kodiak_fs::replace(path, content, private::FILE_MODE)
     }
 
     fn space(&self, folder: &Path) -> io::Result<Space> {

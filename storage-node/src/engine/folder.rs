@@ -5,14 +5,15 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::engine::disk::Disk;
+use crate::engine::disk::{Disk, Space};
 use crate::engine::fault::{self, Fault};
 use crate::engine::health::{Failure, Health};
-use crate::engine::private;
 use crate::engine::watched::Watched;
+use crate::engine::{ballast, private};
 use crate::node::{DeviceSettings, OpenError};
 
 /// The subfolder of the RocksDB index.
@@ -21,6 +22,10 @@ pub const INDEX: &str = "index";
 pub const VOLUMES: &str = "volumes";
 const LOCK: &str = "lock";
 const PROBE: &str = "probe";
+/// Marks a device that may have lost objects which nobody has looked for yet.
+const UNCHECKED: &str = "unchecked";
+/// Marks a device whose log had records that could not be identified. The operator deletes it.
+const LOST_RECORDS: &str = "lost-records";
 /// The descriptors that must be free before an index is flushed or opened. Either needs fewer.
 const SPARE_DESCRIPTORS: usize = 16;
 
@@ -38,6 +43,11 @@ pub struct Folder {
     lock: File,
     /// Concurrent probes would share one temporary file, and the loser would report a healthy disk as failed.
     probing: Mutex<()>,
+    space: Mutex<Option<Space>>,
+    /// Whether the file [`UNCHECKED`] exists.
+    is_unchecked: AtomicBool,
+    /// Whether the file [`LOST_RECORDS`] exists.
+    has_lost_records: AtomicBool,
 }
 
 impl Folder {
@@ -49,6 +59,8 @@ impl Folder {
     ) -> Result<Folder, OpenError> {
         let DeviceSettings { name, path } = device.clone();
         let failed = |error| OpenError::Io { device: name.clone(), source: fault::at_path(&path, &error) };
+        let operations = health.deadline.operations.clone();
+        let _operation = operations.begin();
         private::create_folder(&path.join(VOLUMES)).map_err(failed)?;
         let lock = private::create_file(&path.join(LOCK)).map_err(failed)?;
         match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
@@ -58,19 +70,82 @@ impl Folder {
             }
             Err(errno) => return Err(failed(errno.into())),
         }
-        private::tighten(&path, |name| name == LOCK || name.starts_with(INDEX) || name.ends_with(".json"));
+        private::tighten(&path, |name| {
+            [LOCK, ballast::FILE].contains(&name) || name.starts_with(INDEX) || name.ends_with(".json")
+        });
         private::tighten(&path.join(VOLUMES), |_| true);
         let disk: Arc<dyn Disk> = Arc::new(Watched::new(disk, health.clone()));
         // Log segments are only as durable as the names of the folders they are in.
         for named_in in [path.parent().unwrap_or(Path::new("/")), &path] {
             disk.sync_folder(named_in).map_err(failed)?;
         }
-        Ok(Folder { name, path, disk, health, lock, probing: Mutex::new(()) })
+        let [is_unchecked, has_lost_records] =
+            [UNCHECKED, LOST_RECORDS].map(|name| path.join(name).exists().into());
+        let folder = Folder {
+            name,
+            path,
+            disk,
+            health,
+            lock,
+            probing: Mutex::new(()),
+            space: Mutex::default(),
+            is_unchecked,
+            has_lost_records,
+        };
+        folder.measure();
+        Ok(folder)
+    }
+
+    /// Updates [`Folder::last_space`] and the ballast, and notices a deleted marker.
+    pub fn measure(&self) {
+        let space = self.disk.space(&self.path).ok();
+        *self.space.lock() = space;
+        if let Some(space) = space.filter(|_| self.health.failure() < Some(Failure::ReadOnly)) {
+            let _operation = self.health.deadline.operations.begin();
+            ballast::adjust(&self.path, space.available);
+            if self.lost_records().is_some_and(|marker| matches!(marker.try_exists(), Ok(false))) {
+                self.has_lost_records.store(false, Ordering::Release);
+            }
+        }
+    }
+
+    /// The file system's space a moment ago. Does not touch the disk.
+    pub fn last_space(&self) -> Option<Space> {
+        *self.space.lock()
+    }
+
+    /// The marker file, while any object on the device could be missing or outdated.
+    pub fn lost_records(&self) -> Option<PathBuf> {
+        self.has_lost_records.load(Ordering::Acquire).then(|| self.path.join(LOST_RECORDS))
+    }
+
+    /// See [`Folder::lost_records`].
+    pub fn mark_lost_records(&self) -> io::Result<()> {
+        self.disk
+            .replace(&self.path.join(LOST_RECORDS), b"")
+            .map(|()| self.has_lost_records.store(true, Ordering::Release))
+    }
+
+    /// Whether the node should look for lost objects.
+    pub fn is_unchecked(&self) -> bool {
+        self.is_unchecked.load(Ordering::Acquire)
+    }
+
+    /// Changes [`Folder::is_unchecked`], across restarts too if the disk allows it.
+    pub fn set_unchecked(&self, is_unchecked: bool) {
+        let path = self.path.join(UNCHECKED);
+        if self.is_unchecked.swap(is_unchecked, Ordering::AcqRel) != is_unchecked
+            && let Err(error) =
+                if is_unchecked { self.disk.replace(&path, b"") } else { self.disk.remove(&path) }
+        {
+            tracing::warn!(file = %path.display(), %error, "failed to update a marker file");
+        }
     }
 
     /// Takes the device out if the path no longer leads to the folder that was opened. Open files outlive their
     /// names, so writes to a wiped or detached disk would otherwise go on succeeding.
     pub fn check_presence(&self) {
+        let _operation = self.health.deadline.operations.begin();
         let file = self.path.join(LOCK);
         let same = fault::retry(|| {
             let (opened, named) = (self.lock.metadata()?, std::fs::metadata(&file)?);
@@ -87,8 +162,8 @@ impl Folder {
     /// Takes the device out because its files are gone.
     pub fn vanished(&self, evidence: &str) {
         let reason = format!(
-            "{} was wiped, unmounted or replaced while in use ({evidence}). Mount or replace the disk, then \
-             restart the node",
+            "{} was wiped, unmounted or replaced while in use ({evidence}). Mount the disk again, or see \
+             `kodiak device replace --help`",
             self.path.display()
         );
         self.health.fail(Failure::Out, reason);

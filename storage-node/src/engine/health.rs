@@ -5,20 +5,25 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use kodiak_storage_api::NodeError;
 use parking_lot::Mutex;
 
+use crate::engine::deadline::{Deadline, HUNG_TICKS};
+
 /// How far a device has failed, mildest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Failure {
     /// The index rejects writes but the log is intact. The node reopens the device.
     Stalled = 1,
-    /// A write or sync failed. The device serves only reads until the node restarts.
+    /// A write or sync failed. The device serves only reads until it is attached again.
     ReadOnly = 2,
-    /// The device serves nothing until the node restarts.
+    /// The device serves nothing until it is attached again.
     Out = 3,
 }
 
 /// Whether a device has failed, and why.
 pub struct Health {
-    name: String,
+    /// The device's name.
+    pub name: String,
+    /// Whether its disk responds. That is independent of a [`Failure`].
+    pub deadline: Deadline,
     /// Zero or a [`Failure`]. Changed only while `reason` is locked.
     level: AtomicU8,
     reason: Mutex<Option<String>>,
@@ -31,6 +36,7 @@ impl Health {
     pub fn new(name: &str) -> Health {
         Health {
             name: name.to_owned(),
+            deadline: Deadline::default(),
             level: 0.into(),
             reason: Mutex::new(None),
             suspect: false.into(),
@@ -50,7 +56,7 @@ impl Health {
 
     /// Whether the device accepts writes.
     pub fn is_ok(&self) -> bool {
-        self.failure().is_none()
+        self.failure().is_none() && !self.deadline.is_hung()
     }
 
     /// How often the device has failed. Each failure may have lost what its index had not flushed.
@@ -60,7 +66,18 @@ impl Health {
 
     /// What failed and what the operator should do.
     pub fn reason(&self) -> Option<String> {
-        self.reason.lock().clone()
+        let hung = || {
+            format!("its disk has not responded for {HUNG_TICKS} s. It returns to service when the disk does")
+        };
+        self.reason.lock().clone().or_else(|| self.deadline.is_hung().then(hung))
+    }
+
+    /// Advances the device's deadline by one tick.
+    pub fn tick(&self) {
+        if self.deadline.tick() {
+            self.failures.fetch_add(1, Ordering::AcqRel);
+            tracing::error!(device = self.name, reason = self.reason(), "device failed");
+        }
     }
 
     /// The response to a call that the failure prevents.
@@ -71,13 +88,21 @@ impl Health {
 
     /// Records a failure, unless one that is at least as severe is already recorded.
     pub fn fail(&self, failure: Failure, reason: String) {
-        let mut current = self.reason.lock();
-        if self.failure() < Some(failure) {
+        if self.record(failure, &reason) {
             tracing::error!(device = self.name, ?failure, reason, "device failed");
-            *current = Some(reason);
+        }
+    }
+
+    /// Like [`Health::fail`], without the log message. Returns whether anything changed.
+    pub fn record(&self, failure: Failure, reason: &str) -> bool {
+        let mut current = self.reason.lock();
+        let is_worse = self.failure() < Some(failure);
+        if is_worse {
+            *current = Some(reason.to_owned());
             self.failures.fetch_add(1, Ordering::AcqRel);
             self.level.store(failure as u8, Ordering::Release);
         }
+        is_worse
     }
 
     /// Records that the index rejects writes.
@@ -88,7 +113,7 @@ impl Health {
 
     /// Records a failed write or sync.
     pub fn write_failed(&self, error: &std::io::Error) {
-        let advice = "Check or replace the disk, then restart the node";
+        let advice = "Check the disk, or see `kodiak device replace --help`";
         self.fail(Failure::ReadOnly, format!("a write failed ({error}). {advice}"));
     }
 

@@ -25,8 +25,11 @@
 //! Integers in keys are big-endian, and a hash begins with its place: a partition, whatever the power of the
 //! ring, is one range of keys, and no key changes when the power grows.
 
+use std::cell::Cell;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kodiak_storage_api::{
     BlockKey, DataId, DirectoryKey, KeyHash, NodeError, ObjectKey, Place, PolicyIndex, Stamp, Timestamp,
@@ -38,6 +41,7 @@ use rocksdb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::engine::deadline::Operations;
 use crate::engine::fault::Fault;
 use crate::engine::needle::Location;
 use crate::engine::{private, tables};
@@ -158,6 +162,37 @@ pub struct Index {
     no_log: WriteOptions,
     cached_only: ReadOptions,
     grids: Grids,
+    no_wait: WriteOptions,
+    has_damage: AtomicBool,
+    /// Counts point reads and writes towards the device's deadline.
+    pub operations: Arc<Operations>,
+}
+
+thread_local! {
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Runs a step whose point reads and writes fail with [`NodeError::Overloaded`] instead of waiting for the disk.
+pub fn without_waiting<T>(step: impl FnOnce() -> T) -> T {
+    MAY_WAIT.set(false);
+    let result = step();
+    MAY_WAIT.set(true);
+    result
+}
+
+/// False inside [`without_waiting`].
+pub fn may_wait() -> bool {
+    MAY_WAIT.get()
+}
+
+/// All databases of a process share RocksDB's thread pools. With a thread for each, a hung disk stops only its own
+/// flushes and compactions.
+pub fn provide_threads(devices: usize) {
+    if let Ok(mut environment) = rocksdb::Env::new() {
+        let threads = devices.clamp(1, 256) as i32;
+        environment.set_background_threads(threads);
+        environment.set_high_priority_background_threads(threads);
+    }
 }
 
 /// Changes of the index that are applied at once, with the digests that they change.
@@ -234,8 +269,20 @@ impl Index {
         let db = DB::open_cf_descriptors(&options, folder, families)?;
         let mut no_log = WriteOptions::default();
         no_log.disable_wal(true);
+        let mut no_wait = WriteOptions::default();
+        no_wait.disable_wal(true);
+        no_wait.set_no_slowdown(true);
         let grids = Grids::default();
-        Ok(Index { folder: folder.to_owned(), db, no_log, cached_only: cached_only(), grids })
+        Ok(Index {
+            folder: folder.to_owned(),
+            db,
+            no_log,
+            cached_only: cached_only(),
+            grids,
+            no_wait,
+            has_damage: false.into(),
+            operations: Arc::default(),
+        })
     }
 
     /// Reads the digests that are kept. To be called before anything is written.
@@ -257,6 +304,10 @@ impl Index {
 
     /// A value; may read the disk.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, NodeError> {
+        if !may_wait() {
+            return self.get_cached(family, key)?.ok_or(NodeError::Overloaded);
+        }
+        let _operation = self.operations.begin();
         self.db.get_pinned_cf(self.family(family), key).map_err(|error| self.failed(error))
     }
 
@@ -294,7 +345,23 @@ impl Index {
 
     /// Applies a batch that changes no digests.
     pub fn write_plain(&self, batch: rocksdb::WriteBatch) -> Result<(), NodeError> {
-        self.db.write_opt(batch, &self.no_log).map_err(|error| self.failed(error))
+        let _operation = self.operations.begin();
+        self.db.write_opt(batch, if may_wait() { &self.no_log } else { &self.no_wait }).map_err(|error| {
+            match error.kind() {
+                ErrorKind::Incomplete => NodeError::Overloaded,
+                _ => self.failed(error),
+            }
+        })
+    }
+
+    /// Grows with every change.
+    pub fn sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    /// Whether the index is marked to be rebuilt when it is next opened.
+    pub fn has_damage(&self) -> bool {
+        self.has_damage.load(Ordering::Acquire)
     }
 
     /// Removes the keys from `from` to before `to`.
@@ -328,12 +395,13 @@ impl Index {
             return NodeError::Unavailable(format!("index: {error}"));
         }
         if !is_damaged(&self.folder) {
-            tracing::error!(index = %self.folder.display(), %error, "index is damaged: it will be rebuilt at the next start");
+            tracing::error!(index = %self.folder.display(), %error, "index is damaged: it will be rebuilt");
             let marker = private::create_file(&self.folder.join(DAMAGED));
             if let Err(error) = marker.and_then(|mut marker| marker.write_all(error.as_ref().as_bytes())) {
                 tracing::error!(%error, "failed to mark the index as damaged");
             }
         }
+        self.has_damage.store(is_damaged(&self.folder), Ordering::Release);
         NodeError::Corrupt(format!("index: {error}"))
     }
 

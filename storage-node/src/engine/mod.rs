@@ -1,7 +1,9 @@
 //! The storage engine of one device: log segments, the RocksDB index, recovery and compaction.
 
 pub(crate) mod apply;
+pub(crate) mod ballast;
 pub(crate) mod compact;
+pub(crate) mod deadline;
 pub(crate) mod device;
 pub(crate) mod devices;
 pub mod disk;

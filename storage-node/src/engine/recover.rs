@@ -11,7 +11,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{ItemKey, NodeError};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::apply::NewVersion;
@@ -25,6 +25,7 @@ use crate::engine::scan::{self, Found};
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
 use crate::replica::forget;
+use crate::replica::quarantine::Damage;
 
 const CHECKPOINT: &str = "checkpoint.json";
 const FORMAT: u32 = 1;
@@ -82,6 +83,8 @@ pub struct Replayed {
     /// Damaged places where something was on stable storage: not the last group, which a crash may have torn and
     /// nobody was told of.
     pub lost: u64,
+    /// Those among them that are known to be an object's data, and are reported as damaged.
+    pub quarantined: u64,
 }
 
 /// First pass: objects, blocks and directories into the index.
@@ -94,7 +97,21 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
         let (mut failure, mut torn) = (None, Vec::new());
         let walked = scan::walk(&volume, start, true, |header, found| {
             replayed.needles += 1;
-            match found.and_then(|found| verified(&header, found)) {
+            if let Ok(found) = &found
+                && let Err(error) = verify(&header, found)
+            {
+                match quarantine(shared, &volume, &header, found, error.to_string()) {
+                    Ok(is_durable) => replayed.quarantined += u64::from(is_durable),
+                    Err(error) => {
+                        failure = Some(error);
+                        return ControlFlow::Break(());
+                    }
+                }
+                replayed.damaged += 1;
+                torn.push(header.location.offset);
+                return ControlFlow::Continue(());
+            }
+            match found {
                 Ok(found) => match ensure_durable(&volume, &header, &found)
                     .and_then(|()| index_needle(shared, &header, &found, recent))
                 {
@@ -133,27 +150,54 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
     Ok(replayed)
 }
 
-fn verified<'a>(header: &Header, found: Found<'a>) -> Result<Found<'a>, NeedleError> {
+fn verify(header: &Header, found: &Found<'_>) -> Result<(), NeedleError> {
     // The data of a block may have been punched out after its deletion; a read verifies it anyway.
     if let Some(data) = found.data.filter(|_| header.kind != Kind::Block) {
         found.head.verify(0, data)?;
     }
-    Ok(found)
+    Ok(())
+}
+
+/// Indexes an object whose data is wrong as damaged, so that it reads neither as absent nor as its previous version.
+/// Returns false for a write that a crash may have torn, which is skipped.
+fn quarantine(
+    shared: &Shared,
+    volume: &Volume,
+    header: &Header,
+    found: &Found<'_>,
+    reason: String,
+) -> Result<bool, NodeError> {
+    tracing::warn!(device = shared.name, at = ?header.location, reason, "found a damaged log record");
+    if header.kind != Kind::Object || !was_synced(volume, header)? {
+        return Ok(false);
+    }
+    let ObjectMeta { key, stamp, .. } = found.head.decode().map_err(crate::engine::apply::damaged)?;
+    // An earlier copy of the same version may be intact.
+    if shared.applier.object(&key)?.is_none_or(|old| old.stamp.ballot < stamp.ballot) {
+        index_needle(shared, header, found, false)?;
+    }
+    let mut batch = WriteBatch::default();
+    Damage { key: ItemKey::Object(key), location: header.location, reason: Some(reason) }
+        .apply(shared, &mut batch)?;
+    shared.applier.index.write(batch).map(|()| true)
+}
+
+/// Whether a later group shows that a record's write had completed.
+fn was_synced(volume: &Volume, header: &Header) -> Result<bool, NodeError> {
+    let offset = header.location.offset;
+    let later = scan::walk(volume, header.location.end(), false, |next, _| {
+        if next.group > offset { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    Ok(later.map_err(|error| unreadable(volume.number, &error))?.synced > offset)
 }
 
 /// An object whose data is unreadable is indexed, so that reads fail and the auditor quarantines it. That is only
 /// right if its write completed: a torn, unacknowledged version must not replace an acknowledged one.
 fn ensure_durable(volume: &Volume, header: &Header, found: &Found<'_>) -> Result<(), NodeError> {
-    if found.data.is_some() || header.kind == Kind::Block {
+    if found.data.is_some() || header.kind == Kind::Block || was_synced(volume, header)? {
         return Ok(());
     }
     let offset = header.location.offset;
-    let later = scan::walk(volume, header.location.end(), false, |next, _| {
-        if next.group > offset { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    if later.map_err(|error| unreadable(volume.number, &error))?.synced > offset {
-        return Ok(());
-    }
     Err(unreadable(volume.number, &format!("read error in the last write, at offset {offset}")))
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use kodiak_storage_api::NodeError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::fault::{self, StateFile};
@@ -80,8 +80,8 @@ pub struct Opened {
 /// The sources of one device.
 pub struct Sources {
     folder: Arc<Folder>,
-    /// By device index. The device's own place is `None`.
-    peers: Vec<Option<Peer>>,
+    /// By device index. The device's own place is `None`, and so are those of detached devices.
+    peers: RwLock<Vec<Option<Arc<Peer>>>>,
     state: Mutex<State>,
     is_rebuilt: bool,
     /// The device has only been used by versions that always checkpointed all devices together.
@@ -90,7 +90,7 @@ pub struct Sources {
 
 impl Sources {
     /// Reads the file of a device. `names` are those of all configured devices.
-    pub fn open(folder: Arc<Folder>, names: &[String], opened: &Opened) -> io::Result<Sources> {
+    pub fn open(folder: Arc<Folder>, names: &[Option<String>], opened: &Opened) -> io::Result<Sources> {
         let read = fault::read_state::<Stored>(folder.disk.as_ref(), &folder.path.join(FILE))?;
         let is_legacy = matches!(read, StateFile::Missing) && !opened.is_empty;
         let (saved, unlisted) = match read {
@@ -103,7 +103,7 @@ impl Sources {
             }
         };
         let mut sources = saved.clone().map(|stored| stored.sources).unwrap_or_default();
-        for name in names.iter().filter(|name| **name != folder.name) {
+        for name in names.iter().flatten().filter(|name| **name != folder.name) {
             sources.entry(name.clone()).or_insert(Source { position: Checkpoint::START, entries: unlisted });
         }
         if opened.is_rebuilt {
@@ -111,18 +111,31 @@ impl Sources {
                 *source = Source { position: Checkpoint::START, entries: Entries::Unflushed };
             }
         }
-        let peer = |name: &String| {
-            let source = sources.get(name).filter(|_| *name != folder.name)?;
-            let flush = if source.entries == Entries::Unflushed { DIRTY } else { CLEAN };
-            Some(Peer { name: name.clone(), flush: flush.into(), pending: true.into() })
-        };
-        let peers = names.iter().map(peer).collect();
+
         let state = Mutex::new(State { current: Stored { format: FORMAT, sources }, saved });
-        Ok(Sources { folder, peers, state, is_rebuilt: opened.is_rebuilt, is_legacy })
+        let sources =
+            Sources { folder, peers: RwLock::default(), state, is_rebuilt: opened.is_rebuilt, is_legacy };
+        sources.follow(|| names.to_vec());
+        Ok(sources)
     }
 
-    fn peer(&self, source: usize) -> Option<&Peer> {
-        self.peers.get(source)?.as_ref()
+    /// Takes note of devices that were attached or detached. The log of a new one counts as not replayed.
+    pub fn follow(&self, names: impl FnOnce() -> Vec<Option<String>>) {
+        let mut state = self.state.lock();
+        let peer = |(index, name): (usize, &Option<String>)| {
+            let name = name.clone().filter(|name| *name != self.folder.name)?;
+            let new = Source { position: Checkpoint::START, entries: Entries::None };
+            let source = state.current.sources.entry(name.clone()).or_insert(new);
+            let flush = if source.entries == Entries::Unflushed { DIRTY } else { CLEAN };
+            self.peer(index)
+                .or_else(|| Some(Arc::new(Peer { name, flush: flush.into(), pending: true.into() })))
+        };
+        let peers = names().iter().enumerate().map(peer).collect();
+        *self.peers.write() = peers;
+    }
+
+    fn peer(&self, source: usize) -> Option<Arc<Peer>> {
+        self.peers.read().get(source)?.clone()
     }
 
     /// Decides where the replay of a source's log begins. `None` if it has been replayed already. `theirs` and
@@ -158,10 +171,10 @@ impl Sources {
 
     /// Fails if acknowledged listing entries may be only in a log that could not be replayed.
     pub fn ensure_complete(&self) -> Result<(), NodeError> {
-        let is_awaited = |peer: &&Peer| {
+        let is_awaited = |peer: &&Arc<Peer>| {
             peer.pending.load(Ordering::Acquire) && peer.flush.load(Ordering::Acquire) != CLEAN
         };
-        match self.peers.iter().flatten().find(is_awaited) {
+        match self.peers.read().iter().flatten().find(is_awaited) {
             None => Ok(()),
             Some(peer) => Err(NodeError::Unavailable(format!(
                 "container listings on device {} need the log of device {}: restore or replace that device",
@@ -174,20 +187,27 @@ impl Sources {
     /// put the entries and before it acknowledges them. Only the first call after a quiet flush writes the file.
     pub fn received(&self, source: usize) -> io::Result<()> {
         let Some(peer) = self.peer(source) else { return Ok(()) };
-        if peer.flush.swap(DIRTY, Ordering::AcqRel) != CLEAN {
+        if self.received_in_memory(source) {
             return Ok(());
         }
         let mut state = self.state.lock();
         if let Some(source) = state.current.sources.get_mut(&peer.name) {
             source.entries = Entries::Unflushed;
         }
-        self.store(&mut state).inspect_err(|_| peer.flush.store(CLEAN, Ordering::Release))
+        self.store(&mut state).map(|()| peer.flush.store(DIRTY, Ordering::Release))
+    }
+
+    /// Does the work of [`Sources::received`] and returns true, unless that needs the disk.
+    pub fn received_in_memory(&self, source: usize) -> bool {
+        let dirty = |flush| (flush != CLEAN).then_some(DIRTY);
+        self.peer(source)
+            .is_none_or(|peer| peer.flush.fetch_update(Ordering::AcqRel, Ordering::Acquire, dirty).is_ok())
     }
 
     /// Call before the index is flushed. Returns the sources that the flush will cover.
     pub fn begin_flush(&self) -> Vec<usize> {
         let mut covered = Vec::new();
-        for (index, peer) in self.peers.iter().enumerate() {
+        for (index, peer) in self.peers.read().iter().enumerate() {
             let Some(peer) = peer.as_ref().filter(|peer| !peer.pending.load(Ordering::Acquire)) else {
                 continue;
             };

@@ -143,7 +143,8 @@ impl VolumeSet {
         self.disk.sync_folder(&self.folder)
     }
 
-    fn path(&self, number: u32) -> PathBuf {
+    /// The file of a segment.
+    pub fn path(&self, number: u32) -> PathBuf {
         self.folder.join(format!("{number:08x}.vol"))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::engine::disk::{Disk, DiskFile, Space};
 use crate::engine::fault::{self, Fault};
-use crate::engine::health::Health;
+use crate::engine::health::{Failure, Health};
 
 /// A disk or one of its files. Writes and syncs are never retried.
 pub struct Watched<T: ?Sized> {
@@ -20,8 +20,9 @@ impl<T: ?Sized> Watched<T> {
         Watched { inner, health }
     }
 
-    fn noted<R>(&self, result: io::Result<R>) -> io::Result<R> {
-        result.inspect_err(|error| {
+    fn noted<R>(&self, operation: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
+        let _operation = self.health.deadline.operations.begin();
+        operation().inspect_err(|error| {
             let expected = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
                 || fault::is_unsupported(error);
             if !expected && matches!(Fault::of(error), Fault::BadBlock | Fault::Device) {
@@ -30,8 +31,16 @@ impl<T: ?Sized> Watched<T> {
         })
     }
 
+    /// Another disk may be mounted in the place of one that is out.
+    fn owns_paths(&self) -> io::Result<()> {
+        match self.health.failure() {
+            Some(Failure::Out) => Err(io::Error::other("the device is out of service")),
+            _ => Ok(()),
+        }
+    }
+
     fn retried<R>(&self, operation: impl FnMut() -> io::Result<R>) -> io::Result<R> {
-        self.noted(fault::retry(operation))
+        self.noted(|| fault::retry(operation))
     }
 
     fn file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
@@ -41,7 +50,8 @@ impl<T: ?Sized> Watched<T> {
 
 impl Disk for Watched<dyn Disk> {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.noted(self.inner.create(path)).map(|file| self.file(file))
+        self.owns_paths()?;
+        self.noted(|| self.inner.create(path)).map(|file| self.file(file))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -49,7 +59,8 @@ impl Disk for Watched<dyn Disk> {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.noted(self.inner.remove(path))
+        self.owns_paths()?;
+        self.noted(|| self.inner.remove(path))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
@@ -57,7 +68,7 @@ impl Disk for Watched<dyn Disk> {
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.noted(self.inner.sync_folder(folder))
+        self.noted(|| self.inner.sync_folder(folder))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -65,7 +76,8 @@ impl Disk for Watched<dyn Disk> {
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.noted(self.inner.replace(path, content))
+        self.owns_paths()?;
+        self.noted(|| self.inner.replace(path, content))
     }
 
     fn space(&self, folder: &Path) -> io::Result<Space> {
@@ -75,10 +87,12 @@ impl Disk for Watched<dyn Disk> {
 
 impl DiskFile for Watched<dyn DiskFile> {
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let _operation = self.health.deadline.operations.begin();
         self.inner.write_at(slices, offset)
     }
 
     fn write_pages_at(&self, pages: &[u8], offset: u64) -> io::Result<()> {
+        let _operation = self.health.deadline.operations.begin();
         self.inner.write_pages_at(pages, offset)
     }
 
@@ -100,23 +114,24 @@ impl DiskFile for Watched<dyn DiskFile> {
     }
 
     fn prefetch(&self, offset: u64) {
+        let _operation = self.health.deadline.operations.begin();
         self.inner.prefetch(offset);
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.noted(self.inner.sync())
+        self.noted(|| self.inner.sync())
     }
 
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.noted(self.inner.allocate(offset, len))
+        self.noted(|| self.inner.allocate(offset, len))
     }
 
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.noted(self.inner.punch(offset, len))
+        self.noted(|| self.inner.punch(offset, len))
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.noted(self.inner.truncate(len))
+        self.noted(|| self.inner.truncate(len))
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {

@@ -7,45 +7,43 @@ use crate::engine::apply::{FreedValue, Unlisted};
 use crate::engine::index::{Family, WriteBatch, decode, directory_key, parse_directory_key};
 use crate::engine::writer::Shared;
 
-/// The first items that are due.
-pub fn next(shared: &Shared, kind: WorkKind, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+/// The first items that are due and follow `after`. Every replaced block is due at [`u64::MAX`].
+pub fn next(
+    shared: &Shared,
+    kind: WorkKind,
+    now: u64,
+    limit: usize,
+    after: Option<WorkId>,
+) -> Result<Vec<WorkItem>, NodeError> {
+    let mut options = ReadOptions::default();
     match kind {
-        WorkKind::Expire => expiring(shared, now, limit),
-        WorkKind::Free => freed(shared, now, limit),
-        WorkKind::Totals => changed(shared, limit),
-        WorkKind::Reap => doomed(shared, now, limit),
-        WorkKind::Rows => unlisted(shared, now, limit),
+        // This queue is unordered, and puts new items first by itself.
+        WorkKind::Totals => return if after.is_some() { Ok(Vec::new()) } else { changed(shared, limit) },
+        WorkKind::Expire | WorkKind::Reap => options.set_iterate_upper_bound((now + 1).to_be_bytes()),
+        WorkKind::Free | WorkKind::Rows => options = until(now),
+    }
+    if let Some(WorkId(id)) = after {
+        options.set_iterate_lower_bound([id, vec![0]].concat());
+    }
+    match kind {
+        WorkKind::Expire => collect(shared, Family::Expiring, options, limit, |value| {
+            let (path, timestamp): (ObjectPath, Timestamp) = decode(value)?;
+            Ok(Work::Expire { path, timestamp })
+        }),
+        WorkKind::Reap => collect(shared, Family::Doomed, options, limit, |value| {
+            let (account, since): (String, Timestamp) = decode(value)?;
+            Ok(Work::Reap { account, since })
+        }),
+        WorkKind::Free => collect(shared, Family::Freed, options, limit, |value| {
+            let FreedValue { path, policy, extents } = decode(value)?;
+            Ok(Work::Free { path, policy, extents })
+        }),
+        _ => unlisted(shared, options, limit),
     }
 }
 
-fn expiring(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
-    let mut options = ReadOptions::default();
-    options.set_iterate_upper_bound((now + 1).to_be_bytes());
-    collect(shared, Family::Expiring, options, limit, |value| {
-        let (path, timestamp): (ObjectPath, Timestamp) = decode(value)?;
-        Ok(Work::Expire { path, timestamp })
-    })
-}
-
-fn doomed(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
-    let mut options = ReadOptions::default();
-    options.set_iterate_upper_bound((now + 1).to_be_bytes());
-    collect(shared, Family::Doomed, options, limit, |value| {
-        let (account, since): (String, Timestamp) = decode(value)?;
-        Ok(Work::Reap { account, since })
-    })
-}
-
-/// In the order in which they were replaced; all with [`u64::MAX`].
-fn freed(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
-    collect(shared, Family::Freed, until(now), limit, |value| {
-        let FreedValue { path, policy, extents } = decode(value)?;
-        Ok(Work::Free { path, policy, extents })
-    })
-}
-
-fn unlisted(shared: &Shared, now: u64, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
-    collect(shared, Family::Unlisted, until(now), limit, |value| {
+fn unlisted(shared: &Shared, options: ReadOptions, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    collect(shared, Family::Unlisted, options, limit, |value| {
         Ok(match decode(value)? {
             Unlisted::Object(path, policy, ballot) => Work::Row { path, policy, ballot },
             Unlisted::Copied(path, policy) => Work::Listed { path, policy },

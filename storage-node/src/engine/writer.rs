@@ -71,7 +71,7 @@ pub struct Writer {
     node: Arc<Devices>,
     tail: Tail,
     group: Group,
-    requests: Receiver<Request>,
+    requests: Arc<Receiver<Request>>,
     carried: Option<Request>,
     votes: Votes,
     ceiling: Arc<Ceiling>,
@@ -97,7 +97,7 @@ impl Writer {
         shared: Arc<Shared>,
         node: Arc<Devices>,
         tail: Tail,
-        requests: Receiver<Request>,
+        requests: Arc<Receiver<Request>>,
         ceiling: Arc<Ceiling>,
     ) -> Writer {
         let votes = Votes::after(ceiling.reached());
@@ -206,7 +206,11 @@ impl Writer {
                 stamp: write.stamp,
                 row: write.row.map(|row| row.directory),
             };
-            let urgent = write.version.may_use_reserve();
+            // Aborting an upload and expiring objects update the store's own records.
+            let is_bookkeeping = old.is_some_and(|old| !old.deleted)
+                && write.path.account().starts_with('\0')
+                && write.version.live().is_some_and(|record| record.size == 0);
+            let urgent = is_bookkeeping || write.version.may_use_reserve();
             let location = self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, urgent)?;
             Ok(Some((location, old)))
         })();
@@ -393,7 +397,8 @@ fn learn(old: Option<ObjectEntry>, ballot: Timestamp) -> Result<Vote, Refusal> {
     Ok(if there { Vote::Stored } else { Vote::Store })
 }
 
-fn refuse(request: Request, error: NodeError) {
+/// Responds to a request without performing it.
+pub fn refuse(request: Request, error: NodeError) {
     match request {
         Request::Directory(_, done) => drop(done.send(Err(error))),
         Request::Forget(_, done) => drop(done.send(Err(error))),

@@ -39,8 +39,7 @@ pub async fn block(device: &Arc<Device>, key: BlockKey, range: Range<u32>) -> Re
     if let Some(bytes) = request.attempt(device, Patience::Cached)? {
         return Ok(bytes);
     }
-    let device = device.clone();
-    blocking(move || request.attempt(&device, Patience::Blocking)).await
+    blocking(device, move |device| request.attempt(device, Patience::Blocking)).await
 }
 
 impl BlockRead {

@@ -76,6 +76,13 @@ impl Ceiling {
         self.state.lock().highest
     }
 
+    /// Like [`Ceiling::reached`], but never more than a restart would find. Peers take a lower value after a restart
+    /// for a rolled-back disk, which a failed write of the file must not cause.
+    pub fn reached_durably(&self) -> Timestamp {
+        let state = self.state.lock();
+        state.highest.min(state.durable)
+    }
+
     /// Bars every older ballot: the device has lost what it promised and accepted of some names, or never
     /// had it. Holds when this returns, and after a crash.
     pub fn bar(&self, ballot: Timestamp) -> Result<(), NodeError> {

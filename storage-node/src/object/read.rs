@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{NodeError, ObjectKey, StoredVersion};
+use kodiak_storage_api::{NodeError, ObjectKey, StoredVersion, Tree};
 
 use crate::engine::apply::damaged;
 use crate::engine::device::Device;
@@ -41,16 +41,15 @@ pub async fn object(
     if let Some(found) = object_attempt(device, &key, data, Patience::Cached)? {
         return Ok(found);
     }
-    let device = device.clone();
-    blocking(move || object_attempt(&device, &key, data, Patience::Blocking)).await
+    blocking(device, move |device| object_attempt(device, &key, data, Patience::Blocking)).await
 }
 
 /// Runs a step that may wait on a blocking thread.
-pub async fn blocking<T: Send + 'static>(
-    step: impl FnOnce() -> Attempt<T> + Send + 'static,
+pub(super) async fn blocking<T: Send + 'static>(
+    device: &Arc<Device>,
+    step: impl FnOnce(&Device) -> Attempt<T> + Send + 'static,
 ) -> Result<T, NodeError> {
-    let waited = tokio::task::spawn_blocking(step).await;
-    let found = waited.map_err(|error| NodeError::Unavailable(error.to_string()))??;
+    let found = device.blocking(step).await?;
     found.ok_or_else(|| NodeError::Unavailable("a blocking read returned no result".into()))
 }
 
@@ -92,7 +91,8 @@ fn stored(
     data: bool,
     patience: Patience,
 ) -> Attempt<StoredVersion> {
-    if entry.quarantined {
+    // The metadata has its own checksum. A delete needs it, and an only replica is never repaired.
+    if entry.quarantined && (data || !device.held.is_only_replica(Tree::Objects(key.policy))) {
         return Err(NodeError::Corrupt("the replica is quarantined".into()));
     }
     let location = &entry.location;

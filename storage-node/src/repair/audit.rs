@@ -7,6 +7,7 @@ use kodiak_storage_api::jobs::{Cursor, Job, JobKind, Jobs, LocalDevice, Pace, Ta
 use kodiak_storage_api::{DeviceIndex, Said};
 use tokio::sync::watch;
 
+use crate::engine::compact::live_bytes;
 use crate::node::Node;
 use crate::replica::audit::{AuditCursor, Audited};
 
@@ -14,7 +15,10 @@ use crate::replica::audit::{AuditCursor, Audited};
 const STEP: u64 = 4 << 20;
 /// Steps after which the position is kept.
 const KEEP_EVERY: u64 = 64;
-/// Rest between two rounds, and after an error.
+/// A round is followed by a rest this many times as long, so that a small store is not read all day.
+const REST_FACTOR: u32 = 30;
+const LONGEST_REST: Duration = Duration::from_secs(24 * 3600);
+/// The shortest rest between two rounds, and the rest after an error.
 const REST: Duration = Duration::from_secs(60);
 
 /// Audits devices until `stop` changes, each at most at `rate` bytes a second: a task a device.
@@ -65,6 +69,7 @@ impl Auditor {
         // A position that cannot be read costs a round, no more.
         let (mut position, said) = (self.cursor.load().unwrap_or_default(), Said::default());
         loop {
+            let (begun, mut rest) = (tokio::time::Instant::now(), REST);
             if let Err(error) = self.round(&mut position).await {
                 if said.is_news((), &error) {
                     tracing::warn!(device = self.device.name, %error, "audit interrupted; will resume later");
@@ -75,15 +80,16 @@ impl Auditor {
                 metrics::counter!("kodiak_audit_rounds_total", "device" => self.device.name.clone())
                     .increment(1);
                 self.job.end(None);
+                rest = (begun.elapsed() * REST_FACTOR).clamp(REST, LONGEST_REST);
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(rest).await;
         }
     }
 
     /// Reads everything, from a position on.
     async fn round(&self, position: &mut Position) -> Result<(), kodiak_storage_api::NodeError> {
         // Not exact: what is written meanwhile is read as well, what is deleted is not.
-        let all = self.node.live_bytes(self.device.index)?;
+        let all = self.node.at(self.device.index)?.blocking(|device| Ok(live_bytes(device))).await?;
         self.job.begin(Some(all.max(position.read)));
         self.job.advance(position.read);
         let mut steps = 0u64;

@@ -426,7 +426,7 @@ impl Healer {
         to: &Replica,
         mut keys: Vec<ItemKey>,
     ) -> Result<(u64, u64), NodeError> {
-        let (mut copied, mut bytes) = (0, 0);
+        let (mut copied, mut bytes, mut damage) = (0, 0, None);
         while !keys.is_empty() {
             let some: Vec<ItemKey> = keys.iter().take(COPIES_AT_ONCE).cloned().collect();
             let copies = read_items(from, &some).await?;
@@ -436,12 +436,19 @@ impl Healer {
             let asked: Vec<ItemKey> = keys.drain(..copies.len().min(keys.len())).collect();
             let writes = asked.into_iter().zip(copies).map(|(key, copy)| self.put(to, key, copy));
             for written in futures_util::future::join_all(writes).await {
-                let written = written?;
+                let written = match written {
+                    // One damaged item must not keep the others from being copied.
+                    Err(error @ NodeError::Corrupt(_)) => {
+                        damage = Some(error);
+                        continue;
+                    }
+                    written => written?,
+                };
                 copied += u64::from(written > 0);
                 bytes += written;
             }
         }
-        Ok((copied, bytes))
+        damage.map_or(Ok((copied, bytes)), Err)
     }
 
     async fn put(

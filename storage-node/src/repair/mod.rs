@@ -12,9 +12,11 @@ pub mod heal;
 pub(crate) mod on_demand;
 pub mod replicator;
 mod settle;
+mod tombstones;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kodiak_storage_api::jobs::{Cursor, Job, JobKind, Jobs, LocalDevice, Pace};
@@ -24,6 +26,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::engine::disk::{Disk, SystemDisk};
 use crate::engine::fault;
+use crate::node::Node;
 use heal::Healer;
 use replicator::{Pass, PassJobs};
 
@@ -49,8 +52,7 @@ pub struct RepairSettings {
     pub interval: u64,
     /// Seconds for which a version that no majority holds is left to its writer. Default 30.
     pub quiet: u64,
-    /// Seconds after which tombstones go, if all replicas have them. A device that was away for longer has
-    /// to be wiped. Default 7 days.
+    /// Seconds after which tombstones go, if all replicas have them. Default 7 days.
     pub reclaim_age: u64,
 }
 
@@ -82,6 +84,9 @@ const PASSES_OF_A_TURN: u64 = 4;
 /// A pass that has left something to do is followed by another this soon.
 const AGAIN: Duration = Duration::from_secs(2);
 
+/// A device without changes skips at most this many passes in a row.
+const MAX_SKIPPED: u32 = 120;
+
 /// The background repair of this process's devices.
 pub struct Repairer {
     settings: RepairSettings,
@@ -89,6 +94,8 @@ pub struct Repairer {
     map: CurrentMap,
     clock: Arc<Clock>,
     jobs: Arc<Jobs>,
+    local: OnceLock<Arc<Node>>,
+    is_upgraded: AtomicBool,
 }
 
 /// A device, its jobs, and what is remembered of it.
@@ -101,6 +108,17 @@ struct Device {
     /// When tombstones were looked for: seconds since 1970.
     reclaimed: Cursor<u64>,
     said: Said<&'static str>,
+    scans: tombstones::Scans,
+    /// Whether all nodes have kept tombstones for this device since its last complete pass, and the file that says so.
+    protected: (bool, Cursor<bool>),
+    idle: Option<Idle>,
+}
+
+/// The state in which a pass found nothing to do.
+struct Idle {
+    map: Arc<Map>,
+    changes: [u64; 3],
+    skipped: u32,
 }
 
 impl Repairer {
@@ -112,7 +130,54 @@ impl Repairer {
         clock: Arc<Clock>,
         jobs: Arc<Jobs>,
     ) -> Arc<Repairer> {
-        Arc::new(Repairer { settings, node: node.to_owned(), map, clock, jobs })
+        Arc::new(Repairer {
+            settings,
+            node: node.to_owned(),
+            map,
+            clock,
+            jobs,
+            local: OnceLock::new(),
+            is_upgraded: false.into(),
+        })
+    }
+
+    /// Lets the node's devices skip passes while nothing changes, and report possible losses to it. Call it before
+    /// [`Repairer::run`].
+    pub fn observe(&self, node: &Arc<Node>) {
+        let _ = self.local.set(node.clone());
+    }
+
+    /// Declares that no member runs a release that reclaims tombstones by their age alone.
+    pub fn all_nodes_upgraded(&self) {
+        self.is_upgraded.store(true, Ordering::Release);
+    }
+
+    /// Changes with every write to a device, every failure, and whenever another replica has found a difference.
+    fn changes(&self, local: &Replica) -> Option<[u64; 3]> {
+        let device = self.local.get()?.at(local.device).ok()?;
+        let inquiries = device.inquiries.load(Ordering::Relaxed);
+        Some([device.shared.applier.index.sequence(), device.shared.health.failures(), inquiries])
+    }
+
+    /// Replicas come to differ only when one of them changes. That one makes a pass, and wakes the others.
+    async fn pass_unless_idle(&self, device: &mut Device, healer: &Healer, local: &Replica) -> Option<Pass> {
+        let changes = self.changes(local);
+        if let Some(idle) = &mut device.idle
+            && Arc::ptr_eq(&idle.map, &healer.map)
+            && Some(idle.changes) == changes
+            && idle.skipped < MAX_SKIPPED
+        {
+            idle.skipped += 1;
+            device.jobs.end(device.jobs.begin(&healer.map).err().map(|error| error.to_string()));
+            return Some(Pass::default());
+        }
+        let pass = self.pass(device, healer, local).await;
+        let is_clean = pass.is_some_and(|pass| {
+            pass == Pass { partitions: pass.partitions, complete: true, ..Pass::default() }
+        });
+        let changes = changes.filter(|_| is_clean && device.protected.0);
+        device.idle = changes.map(|changes| Idle { map: healer.map.clone(), changes, skipped: 0 });
+        pass
     }
 
     /// Repairs until `stop` changes: a task a device.
@@ -130,8 +195,14 @@ impl Repairer {
 
     fn device(&self, device: LocalDevice) -> Device {
         let folder = device.folder.as_deref();
+        let mut jobs = PassJobs::of(&self.jobs, &device.name, self.settings.rate);
+        jobs.node = self.local.get().cloned();
+        let protected = Cursor::new(folder, "tombstones-kept");
         Device {
-            jobs: PassJobs::of(&self.jobs, &device.name, self.settings.rate),
+            jobs,
+            scans: tombstones::Scans::new(),
+            protected: (protected.load() == Some(true), protected),
+            idle: None,
             tombstones: self.jobs.job(JobKind::Tombstones, &device.name, self.settings.reclaim_rate),
             pace: Arc::new(Pace::new(self.settings.rate)),
             contact: Contact::load(folder, self.clock.wall_micros()),
@@ -146,7 +217,7 @@ impl Repairer {
         let mut device = self.device(device);
         let now = || self.clock.wall_micros() / 1_000_000;
         // A process that is often started again reclaims all the same.
-        let mut reclaimed = device.reclaimed.load().unwrap_or_else(now);
+        let mut reclaimed = device.reclaimed.load().unwrap_or(0);
         let (interval, mut rest) = (Duration::from_secs(self.settings.interval), Duration::ZERO);
         loop {
             let healer = Healer {
@@ -163,10 +234,12 @@ impl Repairer {
                 continue;
             };
             let local = Replica { node, device: device.device.index };
-            let pass = self.pass(&mut device, &healer, &local).await;
-            if pass.is_some() && now().saturating_sub(reclaimed) >= RECLAIM_EVERY.as_secs() {
+            let pass = self.pass_unless_idle(&mut device, &healer, &local).await;
+            if pass.is_some()
+                && now().abs_diff(reclaimed) >= RECLAIM_EVERY.as_secs().min(self.settings.reclaim_age)
+            {
                 reclaimed = now();
-                self.reclaim(&device, &healer, &local).await;
+                self.reclaim(&mut device, &healer, &local).await;
                 if let Err(error) = device.reclaimed.save(&reclaimed).await {
                     tracing::warn!(%error, "failed to save the time of the last tombstone scan");
                 }
@@ -189,14 +262,22 @@ impl Repairer {
     /// One pass; none if it ended early.
     async fn pass(&self, device: &mut Device, healer: &Healer, local: &Replica) -> Option<Pass> {
         let begun = self.clock.wall_micros();
-        let lost = begun.saturating_sub(device.contact.micros) > self.settings.reclaim_age * 1_000_000;
+        let in_ring = |tree| healer.map.devices(tree).is_ok_and(|mut all| all.any(|other| other.is(local)));
+        let is_protected = device.protected.0 && healer.map.trees().into_iter().any(in_ring);
+        let was_away = begun.saturating_sub(device.contact.micros) > self.settings.reclaim_age * 1_000_000;
+        let (may_be_stale, is_upgraded) =
+            (was_away && !is_protected, self.is_upgraded.load(Ordering::Acquire));
         let name = &device.device.name;
+        let pass = replicator::pass(healer, local, !may_be_stale, &device.jobs).await;
+        if pass.as_ref().is_ok_and(|pass| pass.complete) {
+            device.contact.note(begun).await;
+        }
+        if is_upgraded && !was_away && !device.protected.0 {
+            device.protected.0 = device.protected.1.save(&true).await.is_ok();
+        }
+        let lost = may_be_stale && pass.as_ref().is_ok_and(|pass| pass.waiting > 0 && pass.healed.away == 0);
         if lost && device.said.is_news("lost", &"") {
             tracing::error!(device = name, "{LOST}");
-        }
-        let pass = replicator::pass(healer, local, !lost, &device.jobs).await;
-        if !lost && pass.as_ref().is_ok_and(|pass| pass.complete) {
-            device.contact.note(begun).await;
         }
         let error = pass.as_ref().err().map(ToString::to_string);
         device.jobs.end(error.or_else(|| lost.then(|| LOST.to_owned())));
@@ -217,11 +298,20 @@ impl Repairer {
         }
     }
 
-    async fn reclaim(&self, device: &Device, healer: &Healer, local: &Replica) {
+    async fn reclaim(&self, device: &mut Device, healer: &Healer, local: &Replica) {
         let age = Duration::from_secs(self.settings.reclaim_age);
         let job = &device.tombstones;
         let pace = Pace::new(self.settings.reclaim_rate);
-        match replicator::reclaim(&healer.map, &self.clock, local, age, (job, &pace)).await {
+        match tombstones::reclaim_changed(
+            &healer.map,
+            &self.clock,
+            local,
+            age,
+            (job, &pace),
+            &mut device.scans,
+        )
+        .await
+        {
             Ok(dropped) => {
                 metrics::counter!("kodiak_repair_reclaimed_total", "device" => device.device.name.clone())
                     .increment(dropped);
@@ -240,14 +330,14 @@ impl Repairer {
 fn next_rest(pass: Option<&Pass>, last: Duration, interval: Duration) -> Duration {
     match pass {
         Some(pass) if pass.filled > 0 || pass.healed.copied > 0 => AGAIN,
-        Some(pass) if pass.missing == 0 => interval,
+        Some(pass) if pass.missing == 0 && pass.waiting == 0 => interval,
         Some(_) | None => (last * 2).max(AGAIN).min(interval),
     }
 }
 
 /// What is to be done with a device that was away for too long.
-const LOST: &str =
-    "offline for longer than tombstones are kept, so handoff revert is disabled; wipe the device";
+const LOST: &str = "it keeps handoffs that may be deleted objects, because tombstones may have been reclaimed while it was away. \
+    To hand them back anyway, delete contact.json in its folder and restart the node";
 
 fn note(device: &str, pass: &Pass) {
     let label = || device.to_owned();

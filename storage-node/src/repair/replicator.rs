@@ -2,34 +2,23 @@
 //!
 //! Partitions that it ought not to hold (it stands in for a device that was away, or they have moved) are
 //! given to their primaries, and dropped when all of these have them.
-//!
-//! **Tombstones** are reclaimed when they are older than [`super::RepairSettings::reclaim_age`] and all primaries
-//! have them. What could bring back the version before? Not a primary: each has the tombstone, or it would
-//! not be reclaimed. A device that is no primary might still hold it, from a time when it stood in or was
-//! one. In every pass such a device compares what it holds with a majority of the primaries, at least one
-//! of which has the tombstone until it is reclaimed, and drops or replaces it. A device whose last such
-//! pass began longer ago than the reclaim age might have missed that: it gives nothing away any more, says
-//! so, and has to be wiped.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use kodiak_storage_api::jobs::{Job, JobKind, Jobs, Pace, Tally, yielding};
-use kodiak_storage_api::{
-    BucketSet, Clock, Digest, Item, Map, NodeError, Partition, Partitions, Replica, Tree,
-};
+use kodiak_storage_api::jobs::{Job, JobKind, Jobs, Tally};
+use kodiak_storage_api::{Digest, Map, NodeError, Partition, Partitions, Replica, Tree};
 
 use super::fill;
-use super::heal::{Healed, Healer, PAGE, Slice, scan};
+use super::heal::{Healed, Healer, Slice};
+pub use super::tombstones::reclaim;
+use crate::node::Node;
 
 /// Partitions that are compared by one message.
-const PARTITIONS_AT_ONCE: u32 = 1 << 14;
+pub(super) const PARTITIONS_AT_ONCE: u32 = 1 << 14;
 /// Partitions that are healed at once: their writes share a device's syncs.
 const HEALED_AT_ONCE: usize = 16;
-/// Items that are dropped with one needle.
-const FORGET_AT_ONCE: usize = 500;
 
 /// What a pass has found and done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -57,6 +46,8 @@ pub struct PassJobs {
     heal: Arc<Job>,
     fragments: Arc<Job>,
     hand_back: Arc<Job>,
+    /// The device's node, if its idle devices skip passes. Other nodes then do so too.
+    pub(super) node: Option<Arc<Node>>,
 }
 
 impl PassJobs {
@@ -66,10 +57,11 @@ impl PassJobs {
             heal: jobs.job(JobKind::Heal, device, rate),
             fragments: jobs.job(JobKind::Fragments, device, rate),
             hand_back: jobs.job(JobKind::HandBack, device, rate),
+            node: None,
         }
     }
 
-    fn begin(&self, map: &Map) -> Result<(), NodeError> {
+    pub(super) fn begin(&self, map: &Map) -> Result<(), NodeError> {
         let (mut whole, mut cut) = (0, 0);
         for tree in map.trees() {
             *(if is_cut(map, tree)? { &mut cut } else { &mut whole }) += map.partitions(tree)?.len() as u64;
@@ -83,6 +75,17 @@ impl PassJobs {
     /// The pass has ended; early, if there is an error.
     pub fn end(&self, error: Option<String>) {
         [&self.heal, &self.fragments, &self.hand_back].into_iter().for_each(|job| job.end(error.clone()));
+    }
+
+    /// Asks for a search for lost objects.
+    async fn request_check(&self, local: &Replica) -> Result<(), NodeError> {
+        let Some(node) = &self.node else { return Ok(()) };
+        node.at(local.device)?
+            .blocking(|device| {
+                device.folder.set_unchecked(true);
+                Ok(())
+            })
+            .await
     }
 
     fn healing(&self, map: &Map, tree: Tree) -> Result<&Job, NodeError> {
@@ -119,9 +122,12 @@ struct Compared {
     foreign: Vec<Partition>,
     partitions: u64,
     away: usize,
+    /// The other replicas of partitions that differ, each with one of these.
+    involved: Vec<(Replica, Partition)>,
 }
 
-/// One pass. With `give`, foreign partitions are given to their primaries. Whoever calls ends the jobs.
+/// One pass. With `give`, foreign partitions are given to their primaries. Without it, only items that the primaries
+/// already have are dropped. The caller ends the jobs.
 pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs) -> Result<Pass, NodeError> {
     let mut pass = Pass { complete: true, ..Pass::default() };
     jobs.begin(&healer.map)?;
@@ -133,6 +139,10 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
         for some in healer.map.partitions(tree)?.chunks(PARTITIONS_AT_ONCE) {
             let compared = some.len() as u64;
             let found = compare(healer, (local, &missing), tree, some.clone()).await?;
+            for (replica, partition) in found.involved.iter().filter(|_| jobs.node.is_some()) {
+                // This wakes a replica that skips its passes because it has missed the write.
+                let _ = replica.node.buckets(replica.device, tree, *partition).await;
+            }
             // Those that differ are done when they are healed.
             job.advance(compared - found.differing.len() as u64);
             pass.partitions += found.partitions;
@@ -168,10 +178,18 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
                 whole.into_iter().partition(|partition| unvouched.contains(&(tree, *partition)));
             fill::filled(local, tree, whole, &mut pass).await?;
             if !doubtful.is_empty() {
+                jobs.request_check(local).await?;
                 fill::inherit(healer, local, (tree, &some), &doubtful, (&mut pass, job)).await?;
             }
-            for partition in found.foreign.into_iter().filter(|_| give) {
-                foreign(healer, local, Slice { tree, partition }, (&mut pass, &jobs.hand_back)).await;
+            for slice in found.foreign.into_iter().map(|partition| Slice { tree, partition }) {
+                if give {
+                    foreign(healer, local, slice, (&mut pass, &jobs.hand_back)).await;
+                } else {
+                    let (gone, stay) = healer.hand_back(slice, local).await.unwrap_or((0, 1));
+                    pass.handed_back += gone as u64;
+                    pass.waiting += stay as u64;
+                    pass.complete &= stay == 0;
+                }
             }
         }
     }
@@ -331,6 +349,13 @@ async fn compare(
             }
         }
         if differs {
+            for replica in replicas.iter().filter(|replica| !replica.is(local)) {
+                if peers.peer(replica).await.digests.is_some()
+                    && !compared.involved.iter().any(|(known, _)| known.is(replica))
+                {
+                    compared.involved.push((replica.clone(), partition));
+                }
+            }
             let is_turn = match healer.turn {
                 Some(turn) => peers.is_turn((local, missing), (partition, &replicas), turn).await,
                 None => true,
@@ -342,74 +367,4 @@ async fn compare(
     }
     compared.away = peers.known.iter().filter(|peer| peer.digests.is_none()).count();
     Ok(compared)
-}
-
-/// Drops tombstones older than `before` (microseconds) of the partitions whose first replica this device
-/// is, on all primaries, where these are equal. Answers how many.
-pub async fn reclaim(
-    map: &Arc<Map>,
-    clock: &Clock,
-    local: &Replica,
-    age: std::time::Duration,
-    (job, pace): (&Job, &Pace),
-) -> Result<u64, NodeError> {
-    let before = clock.wall_micros().saturating_sub(age.as_micros() as u64);
-    let mut slices = Vec::new();
-    for tree in map.trees().into_iter().filter(|tree| !matches!(tree, Tree::Blocks(_))) {
-        for (partition, digest) in local.node.digests(local.device, tree, map.partitions(tree)?).await? {
-            let primaries = map.replicas(tree, partition)?;
-            if primaries.first().is_some_and(|first| first.is(local)) {
-                slices.push((Slice { tree, partition }, digest, primaries));
-            }
-        }
-    }
-    job.begin(Some(slices.len() as u64));
-    let mut dropped = 0;
-    for (slice, digest, primaries) in slices {
-        if all_equal(&primaries, slice, digest).await {
-            let more = reclaim_partition(&primaries, slice, before, pace).await?;
-            job.count(Tally { changed: more, ..Tally::default() });
-            dropped += more;
-        } else {
-            job.count(Tally { waiting: 1, ..Tally::default() });
-        }
-        job.advance(1);
-    }
-    Ok(dropped)
-}
-
-/// Whether every primary answers, and has the same.
-async fn all_equal(primaries: &[Replica], slice: Slice, digest: Digest) -> bool {
-    for replica in primaries {
-        match replica.node.digests(replica.device, slice.tree, slice.partition.into()).await {
-            Ok(found) if found == [(slice.partition, digest)] => {}
-            _ => return false,
-        }
-    }
-    true
-}
-
-async fn reclaim_partition(
-    primaries: &[Replica],
-    slice: Slice,
-    before: u64,
-    pace: &Pace,
-) -> Result<u64, NodeError> {
-    let Some(first) = primaries.first() else { return Ok(0) };
-    let mut old: Vec<Item> = Vec::new();
-    scan(first, slice, (BucketSet::ALL, PAGE), |item| {
-        if item.deleted && item.timestamp.micros() < before {
-            old.push(item);
-        }
-        ControlFlow::Continue(())
-    })
-    .await?;
-    for items in old.chunks(FORGET_AT_ONCE) {
-        pace.take(items.len()).await;
-        for replica in primaries {
-            // If one fails, the others get the tombstone back from it.
-            yielding(|| replica.node.forget(replica.device, items.to_vec())).await?;
-        }
-    }
-    Ok(old.len() as u64)
 }

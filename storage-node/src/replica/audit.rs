@@ -44,13 +44,34 @@ pub async fn step(
     from: AuditCursor,
     limit: u64,
 ) -> Result<Audited, NodeError> {
-    let read = device.clone();
-    let (audited, damages) =
-        crate::object::read::blocking(move || read_some(&read, from, limit).map(Some)).await?;
+    let (audited, damages) = device.blocking(move |device| read_some(device, from, limit)).await?;
     for damage in damages {
         device.ask(|done| Request::Quarantine(Box::new(damage), done)).await?;
     }
     Ok(audited)
+}
+
+/// Audits one item ahead of its turn, after a failed read.
+pub async fn suspect(device: &std::sync::Arc<Device>, key: ItemKey) -> Result<(), NodeError> {
+    let find = move |device: &Device| {
+        let applier = &device.shared.applier;
+        let entry = match &key {
+            ItemKey::Object(key) => applier.object(key)?.map(|entry| (entry.location, entry.quarantined)),
+            ItemKey::Block(key) => applier.block(key)?.map(|entry| (entry.location, entry.quarantined)),
+            ItemKey::Directory(_) | ItemKey::Row(..) => None,
+        };
+        let Some((location, false)) = entry else { return Ok(None) };
+        Ok(match verify(device, &key, &location)? {
+            Verdict::Intact => None,
+            Verdict::Wrong(reason) | Verdict::Unreadable(reason) => {
+                Some(Damage { key, location, reason: Some(reason) })
+            }
+        })
+    };
+    if let Some(damage) = device.blocking(find).await? {
+        device.ask(|done| Request::Quarantine(Box::new(damage), done)).await?;
+    }
+    Ok(())
 }
 
 /// Damaged blocks of partitions that the device is no replica of: no repair would write them again, or give them back.
@@ -71,6 +92,18 @@ pub fn strays(device: &Device) -> Result<Vec<BlockKey>, NodeError> {
     }
     iterator.status().map_err(|error| index.failed(error))?;
     Ok(strays)
+}
+
+/// Counts the items that have been in quarantine since `before`, in microseconds.
+pub fn quarantined(device: &Device, before: u64) -> Result<u64, NodeError> {
+    let (index, mut count) = (&device.shared.applier.index, 0);
+    let mut iterator = index.iterate(Family::Quarantine, ReadOptions::default());
+    iterator.seek_to_first();
+    while let Some(value) = iterator.value() {
+        count += u64::from(decode::<Quarantined>(value)?.found.micros() <= before);
+        iterator.next();
+    }
+    iterator.status().map_err(|error| index.failed(error)).map(|()| count)
 }
 
 fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited, Vec<Damage>), NodeError> {
@@ -95,7 +128,7 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
                 Verdict::Wrong(reason) | Verdict::Unreadable(reason) => Some(reason),
             };
             // Compaction or a client may have replaced the item meanwhile, so the writer checks its location.
-            if reason.is_some() != quarantined {
+            if reason.is_some() != quarantined && !(quarantined && may_be_deleted(device, &item)) {
                 audited.damaged.extend(reason.is_some().then(|| item.clone()));
                 damages.push(Damage { key: item, location, reason });
             }
@@ -111,6 +144,13 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
         }
         at = AuditCursor { family: 1, after: Vec::new() };
     }
+}
+
+/// A quarantined handoff does not hold back the reclamation of tombstones, so releasing it could undo a delete.
+fn may_be_deleted(device: &Device, item: &ItemKey) -> bool {
+    let ItemKey::Object(key) = item else { return false };
+    let tree = Tree::Objects(key.policy);
+    !device.held.is_replica(tree, key.place()) && !device.held.is_only_replica(tree)
 }
 
 /// What the index says about an object or a block.

@@ -23,7 +23,10 @@ pub struct Held {
     share: RwLock<Share>,
     /// Whether anything is missing: the check of every read.
     filling: AtomicBool,
-    /// The assignments in force, once there are any. Changed only while `share` is locked.
+    /// The trees that have no other replica.
+    alone: RwLock<Vec<Tree>>,
+    /// The assignments in force, once there are any. Locked during a change, so that readers of `share` never
+    /// wait for the disk.
     adopted: Mutex<Option<Vec<Assignment>>>,
 }
 
@@ -64,41 +67,46 @@ impl Held {
             file,
             share: RwLock::new(share),
             filling: AtomicBool::new(false),
+            alone: RwLock::default(),
             adopted: Mutex::default(),
         })
     }
 
     /// See [`Share::doubted`]. On stable storage when this returns.
     pub fn doubt(&self) -> io::Result<()> {
-        let mut share = self.share.write();
-        let next = match &*self.adopted.lock() {
+        let adopted = self.adopted.lock();
+        let doubted = self.share.read().doubted();
+        self.replace(match &*adopted {
             // The device is being reopened, and the rings will not be adopted again.
-            Some(assignments) => share.doubted().adopt(assignments),
-            None => share.doubted(),
-        };
-        self.replace(&mut share, next)
+            Some(assignments) => doubted.adopt(assignments),
+            None => doubted,
+        })
     }
 
     /// See [`Share::adopt`]. On stable storage when this returns.
     pub fn adopt(&self, assignments: &[Assignment]) -> io::Result<()> {
-        let mut share = self.share.write();
-        let next = share.adopt(assignments);
-        self.replace(&mut share, next)?;
-        *self.adopted.lock() = Some(assignments.to_vec());
+        let mut adopted = self.adopted.lock();
+        let next = self.share.read().adopt(assignments);
+        self.replace(next)?;
+        *adopted = Some(assignments.to_vec());
+        *self.alone.write() = assignments.iter().filter(|it| it.alone).map(|it| it.tree).collect();
         Ok(())
     }
 
     /// See [`Share::filled`]. On stable storage when this returns.
     pub fn filled(&self, tree: Tree, partitions: &[Partition]) -> io::Result<()> {
-        let mut share = self.share.write();
-        let Some(next) = share.filled(tree, partitions) else { return Ok(()) };
-        self.replace(&mut share, next)
+        let _changing = self.adopted.lock();
+        let Some(next) = self.share.read().filled(tree, partitions) else { return Ok(()) };
+        self.replace(next)
     }
 
-    fn replace(&self, share: &mut Share, next: Share) -> io::Result<()> {
-        if (share.whole(), share.is_doubtful()) != (next.whole(), next.is_doubtful()) {
+    fn replace(&self, next: Share) -> io::Result<()> {
+        let differs =
+            |share: &Share| (share.whole(), share.is_doubtful()) != (next.whole(), next.is_doubtful());
+        if differs(&self.share.read()) {
             self.save(&next)?;
         }
+        let mut share = self.share.write();
         self.filling.store(!next.is_whole(), Ordering::Release);
         *share = next;
         Ok(())
@@ -122,6 +130,16 @@ impl Held {
     /// Whether the partition of a place is missing in one of these trees.
     pub fn is_missing(&self, trees: &[Tree], place: Place) -> bool {
         self.filling.load(Ordering::Acquire) && self.share.read().is_missing(trees, place)
+    }
+
+    /// Whether any tree has one replica.
+    pub fn has_only_replicas(&self) -> bool {
+        !self.alone.read().is_empty()
+    }
+
+    /// Whether the tree has one replica.
+    pub fn is_only_replica(&self, tree: Tree) -> bool {
+        self.alone.read().contains(&tree)
     }
 
     /// See [`Share::is_replica`].

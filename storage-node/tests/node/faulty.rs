@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 
 use kodiak_storage_node::disk::{Disk, DiskFile, Space, SystemDisk};
 use rustix::io::Errno;
@@ -31,7 +31,7 @@ type Rule = Box<dyn FnMut(&Path, &Operation) -> Option<Errno> + Send>;
 
 /// The system's disk, with a rule that picks the operations that fail.
 #[derive(Clone, Default)]
-pub struct FaultyDisk(Arc<Mutex<Option<Rule>>>);
+pub struct FaultyDisk(Arc<Mutex<Option<Rule>>>, Arc<(Mutex<Option<PathBuf>>, Condvar)>);
 
 struct FaultyFile {
     path: PathBuf,
@@ -53,6 +53,12 @@ impl FaultyDisk {
         });
     }
 
+    /// From now on, writes below a folder block. `None` lets them go on.
+    pub fn hang(&self, folder: Option<PathBuf>) {
+        *self.1.0.lock().unwrap() = folder;
+        self.1.1.notify_all();
+    }
+
     /// From now on nothing fails.
     pub fn heal(&self) {
         *self.0.lock().unwrap() = None;
@@ -63,6 +69,10 @@ impl FaultyDisk {
     }
 
     fn check(&self, path: &Path, operation: Operation) -> io::Result<()> {
+        let hangs = |folder: &mut Option<PathBuf>| {
+            !operation.is_read() && folder.as_ref().is_some_and(|it| path.starts_with(it))
+        };
+        drop(self.1.1.wait_while(self.1.0.lock().unwrap(), hangs));
         let errno = self.0.lock().unwrap().as_mut().and_then(|rule| rule(path, &operation));
         errno.map_or(Ok(()), |errno| Err(errno.into()))
     }

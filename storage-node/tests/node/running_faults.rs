@@ -6,7 +6,7 @@ use kodiak_storage_api::{Assignment, Begins, DeviceIndex, NodeError, Partitions,
 use rustix::io::Errno;
 
 use crate::faulty::{FaultyDisk, Operation};
-use crate::rig::{POWER, Rig, Spread, block, copy, eventually, files, put_block, settings};
+use crate::rig::{POWER, Rig, Spread, block, copy, eventually, files, locate, put_block, settings};
 
 fn everything() -> [Assignment; 1] {
     let partitions = Partitions::all(POWER).collect();
@@ -124,4 +124,56 @@ async fn a_file_system_without_fallocate_stores_and_deletes() {
     let rig = Rig::open_on(settings(folder.path(), 2), disk.shared());
     assert_eq!(spread.unavailable(&rig).await, 0);
     assert_eq!(rig.node.read_block(DeviceIndex(0), block(0), 0..1).await, Err(NodeError::NoBlock));
+}
+
+#[tokio::test]
+async fn a_disk_whose_writes_hang_is_taken_out_and_returns_with_the_new_rings() {
+    let (folder, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let (rig, mut spread) = running(folder.path(), &disk).await;
+    rig.node.checkpoint().unwrap();
+    disk.hang(Some(folder.path().join("d1")));
+    // Its listing entry needs a write to the hung disk.
+    let crossing = rig.paths_on(1, &format!("{}/crossing", spread.containers[0]), 1).remove(0);
+    let body = Spread::body(&crossing);
+    let blocks = futures_util::future::join_all((0..20).map(|index| put_block(&rig, index, b"block")));
+    let beside = async {
+        assert_eq!(rig.put(&crossing, &body).await, Err(NodeError::NoVote));
+        spread.put(&rig, "early", &[1]).await;
+        assert!(rig.failed().is_empty(), "the healthy device has waited for the deadline");
+    };
+    let (blocks, ()) = tokio::join!(blocks, beside);
+    spread.objects.push(crossing);
+    assert!(blocks.iter().all(|written| matches!(written, Err(NodeError::Unavailable(_)))));
+    assert_eq!(rig.failed(), ["d1"]);
+    rig.node.checkpoint().unwrap();
+    let [accounts] = everything();
+    let more =
+        Assignment { tree: Tree::Blocks(block(0).policy), begins: Begins::Lacking, ..accounts.clone() };
+    rig.node.adopt(DeviceIndex(0), &[accounts, more]).unwrap();
+
+    disk.hang(None);
+    eventually("the device returns", async || rig.failed().is_empty()).await;
+    assert_eq!(rig.node.status()[0].missing, 1 << POWER);
+    spread.put(&rig, "after", &[0, 1]).await;
+    drop(rig);
+    assert_eq!(spread.unavailable(&Rig::open(settings(folder.path(), 2))).await, 0);
+}
+
+#[tokio::test]
+async fn a_rebuilt_index_reports_a_rotten_last_write_instead_of_its_older_version() {
+    let folder = tempfile::tempdir().unwrap();
+    let (rig, device) = (Rig::open(settings(folder.path(), 1)), folder.path().join("d1"));
+    rig.create("a/c").await;
+    rig.node.adopt(DeviceIndex(0), &everything().map(|it| Assignment { alone: true, ..it })).unwrap();
+    rig.put("a/c/o", b"the older version").await.unwrap();
+    rig.put("a/c/o", b"the newer version").await.unwrap();
+    rig.stop();
+    let (segment, offset) = locate(&device, b"the newer version");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[offset as usize] ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+    std::fs::remove_dir_all(device.join("index")).unwrap();
+    let rig = Rig::open(settings(folder.path(), 1));
+    assert!(matches!(rig.get("a/c/o").await, Err(NodeError::Corrupt(_))));
+    assert!(rig.node.needs_check() && rig.node.lost_record_markers().is_empty());
 }

@@ -190,12 +190,11 @@ async fn rings_that_changed_before_adoption_cause_no_404() -> Result<()> {
     unavailable_objects(&store).await?;
     wait_until_data_has_moved(&store).await?;
     assert_complete(&store).await?;
-    // With nothing to move, repair stays off. That must not count as time offline at the next ring change.
+    // Repair also runs with nothing to move, so the time until the next ring change does not count as time offline.
     store.stop()?;
-    assert!(store.folder().join("d2/contact.json").exists());
     store.restart()?;
-    assert!(!store.folder().join("d2/contact.json").exists());
-    Ok(())
+    assert!(store.folder().join("d2/contact.json").exists());
+    assert_complete(&store).await
 }
 
 #[tokio::test]

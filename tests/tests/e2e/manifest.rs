@@ -7,21 +7,22 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 18] = [
-    ("kodiak-ring", &[]),
+const ALLOWED: [(&str, &[&str]); 19] = [
+    ("kodiak-fs", &[]),
+    ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
     ("kodiak-listener", &[]),
-    ("kodiak-storage-api", &["kodiak-ring"]),
-    ("kodiak-storage-node", &["kodiak-ring", "kodiak-storage-api"]),
-    ("kodiak-cluster", &["kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-storage-api", &["kodiak-fs", "kodiak-ring"]),
+    ("kodiak-storage-node", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-cluster", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-proxy", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-service", &["kodiak-auth", "kodiak-listener"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
     ("kodiak-volume", &["kodiak-auth", "kodiak-service"]),
-    ("kodiak-host", &[]),
+    ("kodiak-host", &["kodiak-fs"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
-    ("kodiak-compute", &["kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
+    ("kodiak-compute", &["kodiak-fs", "kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
     ("kodiak-dashboard", &["kodiak-auth", "kodiak-listener", "kodiak-service"]),
     (
         "kodiak",

@@ -143,6 +143,7 @@ impl NewMachine {
             object_rings: Vec::new(),
             protection: Vec::new(),
             mode: Vec::new(),
+            peers: Default::default(),
             folder: Some(FOLDER.into()),
             listen: Some(self.cluster_listen),
         };

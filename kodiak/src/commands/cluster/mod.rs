@@ -1,7 +1,7 @@
 //! `kodiak cluster`: makes machines a cluster, and looks at it.
 
 mod convert;
-mod dispersion;
+pub mod dispersion;
 mod init;
 mod jobs;
 mod join;
@@ -13,7 +13,7 @@ mod replicas;
 mod standalone;
 mod status;
 mod token;
-mod watch;
+pub mod watch;
 
 use anyhow::Result;
 use clap::Subcommand;

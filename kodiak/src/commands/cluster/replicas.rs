@@ -67,8 +67,10 @@ fn propose(folder: &Path, operator: &Operator, count: &ReplicaCount) -> Result<(
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let home = settings.cluster.folder.context("cluster.folder is missing in the configuration")?;
     let credentials = Home::new(&home).open(&operator.node)?.credentials;
-    let (peers, runtime) =
-        (TlsPeers::new(operator.map().cluster, credentials.client()?), operator::runtime()?);
+    let (peers, runtime) = (
+        TlsPeers::with_addresses(operator.map().cluster, credentials.client()?, settings.cluster.peers),
+        operator::runtime()?,
+    );
     let mut voters: Vec<_> = operator.map().voters().collect();
     voters.sort_by_key(|voter| voter.name != operator.node);
     let mut failures = Vec::new();

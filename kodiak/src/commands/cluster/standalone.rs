@@ -45,7 +45,10 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     let is_usable = |_: &str, name: &str| health.iter().any(|it| it.name == name && it.problem.is_none());
     let reported = readiness.map_or(0, |readiness| readiness.unavailable_partitions);
     let unavailable = partitions_without_quorum(&placement, is_usable).max(reported);
-    text += &describe_lost_quorum(unavailable);
+    // An only replica is served while it moves.
+    if ring.replicas() > 1 || health.iter().any(|it| it.problem.is_some()) {
+        text += &describe_lost_quorum(unavailable);
+    }
     if with_jobs {
         text += "\na single-node store reports background jobs as metrics: kodiak_job_* at ";
         text += metrics.unwrap_or("the metrics.listen address, while it is running");

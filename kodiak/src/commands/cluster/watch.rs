@@ -15,6 +15,7 @@ use crate::data;
 use crate::operator::Operator;
 use crate::output::{complain, say};
 use crate::progress::Progress;
+use crate::report::{Losses, Report};
 use crate::settings::Settings;
 
 pub const EXAMPLES: &str = "Examples:
@@ -24,7 +25,8 @@ pub const EXAMPLES: &str = "Examples:
 Works on a standalone node too. Interrupting the command does not stop the work. Exit codes:
   0  every node uses the newest rings, and no backfill, handoff or deferred move is left
   1  the command failed
-  2  the timeout has expired";
+  2  the timeout has expired
+  3  the work is complete, but objects are lost";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A poll reads every partition's digest, so a slow one is followed by a pause this many times as long.
@@ -63,6 +65,7 @@ struct Observation {
     waiting_for: Vec<String>,
     /// What the operator should know, although there is no data to move for it.
     warnings: Vec<String>,
+    objects: Losses,
     /// A node has not reported, so the counts may be too low.
     #[serde(skip)]
     is_partial: bool,
@@ -75,6 +78,17 @@ impl Observation {
 
     fn is_complete(&self) -> bool {
         self.remaining() == 0 && self.waiting_for.is_empty()
+    }
+
+    /// The reports must be read after the counts, because a check is requested before a backfill ends.
+    fn add_reports(&mut self, reports: &[Report]) {
+        self.objects = Losses::of(reports);
+        if self.is_complete() {
+            let leaving = reports.iter().flat_map(|report| &report.leaving);
+            self.waiting_for.extend(leaving.map(|name| format!("the removed device {name} is being closed")));
+            self.waiting_for
+                .extend(self.objects.check_pending.then(|| "the objects are being checked".into()));
+        }
     }
 
     /// Records why a node's counts are unknown.
@@ -124,6 +138,8 @@ pub fn run(arguments: Watch) -> Result<()> {
         let mut report = json!(last);
         (report["complete"], report["seconds_left"]) = (json!(last.is_complete()), json!(seconds_left));
         say!("{report:#}");
+    } else if let Some(alarm) = last.objects.alarm() {
+        say!("{alarm}");
     } else if last.is_complete() {
         say!(
             "All data is in place{}.",
@@ -138,7 +154,16 @@ pub fn run(arguments: Watch) -> Result<()> {
         ));
         std::process::exit(2);
     }
+    if last.objects.lost > 0 {
+        std::process::exit(3);
+    }
     Ok(())
+}
+
+/// Shows the progress of a cluster's moves until they are complete.
+pub fn wait_for_cluster(folder: &std::path::Path) -> Result<()> {
+    let poll = || members::observe(Operator::open(folder)?, &Settings::load(&folder.join(data::CONFIG))?);
+    follow(poll, &Progress::new("Partition moves", 0), None).map(drop)
 }
 
 /// Returns the last observation.

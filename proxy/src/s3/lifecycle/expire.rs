@@ -23,7 +23,7 @@ pub(super) async fn expire(
     let (account, name) = bucket.split_once('/').ok_or(StoreError::NoContainer)?;
     let bucket = store.container_record(account, name).await?;
     let lifecycle = store.setting::<Lifecycle>(&bucket)?.ok_or(StoreError::PreconditionFailed)?;
-    let (day, now) = (Day(store.lifecycle_settings().day), store.now());
+    let (day, now) = (Day(store.lifecycle_settings().day), store.confirmed_now());
     let (path, what) = match candidate {
         Candidate::Current { key } => {
             let path = ObjectPath::new(account, name, &key);
@@ -58,7 +58,7 @@ async fn abort(
     id: &str,
 ) -> Result<(), StoreError> {
     let (account, name) = bucket.name.split_once('/').ok_or(StoreError::NoContainer)?;
-    let (day, now) = (Day(store.lifecycle_settings().day), store.now());
+    let (day, now) = (Day(store.lifecycle_settings().day), store.confirmed_now());
     let upload = ObjectPath::new(&format!("{UPLOADS}{account}"), name, &format!("{key}\0{id}"));
     let mark = move |record: &mut ObjectRecord| {
         if !is_due(lifecycle.upload(&key, record.timestamp, day), now) {

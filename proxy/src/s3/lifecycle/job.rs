@@ -66,6 +66,9 @@ impl Worker {
         let mut failing = false;
         loop {
             tokio::time::sleep(pause).await;
+            if self.store.confirmed_now() == 0 {
+                continue;
+            }
             let failure = self.pass().await.err();
             if let Some(error) = failure.as_ref().filter(|_| !failing) {
                 tracing::warn!(%error, "lifecycle job failed; will retry");
@@ -107,7 +110,7 @@ impl Worker {
         let Some((bucket, lifecycle)) = self.rules(name).await? else {
             return self.retire(&entry).await.map(|()| false);
         };
-        let now = self.store.now();
+        let now = self.store.confirmed_now();
         let saved = entry.position.as_deref().and_then(|saved| serde_json::from_str(saved).ok());
         let mut progress =
             saved.unwrap_or(Progress { begun: now, failed: false, position: Position::default() });
@@ -126,7 +129,7 @@ impl Worker {
             return self.store.reschedule(&entry, 0, saved).await.map(|()| true);
         }
         let midnight = self.day.midnight_after(progress.begun, 0);
-        let due = if progress.failed { midnight.min(self.store.now() + RETRY) } else { midnight };
+        let due = if progress.failed { midnight.min(self.store.confirmed_now() + RETRY) } else { midnight };
         self.store.reschedule(&entry, due, None).await.map(|()| false)
     }
 
@@ -141,7 +144,7 @@ impl Worker {
 
     /// Removes the entry of a bucket that is gone or has no rules.
     async fn retire(&self, entry: &Scheduled) -> Result<(), StoreError> {
-        if entry.written.seconds() + ENTRY_GRACE > self.store.now() {
+        if entry.written.seconds() + ENTRY_GRACE > self.store.confirmed_now() {
             return Ok(());
         }
         self.store.unschedule(entry).await

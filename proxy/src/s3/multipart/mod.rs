@@ -86,7 +86,7 @@ impl S3Front {
         let bucket = self.bucket_record(call).await?;
         let policy = bucket.policy;
         self.check_class(call, policy)?;
-        let mut object = metadata::new_object(call, self.store.now())?;
+        let mut object = metadata::new_object(call, self.store.latest_now())?;
         self.lock_upload(call, &bucket, &mut object)?;
         if !call.is_anonymous() {
             object.listing.push((INITIATOR.into(), call.principal.user.clone()));

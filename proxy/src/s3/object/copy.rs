@@ -107,7 +107,8 @@ impl S3Front {
         }
         let mut write = self.store.begin_write(call, &bucket, call.path());
         write.admit(source.length()).await?;
-        let mut object = copied(metadata::new_object(call, self.store.now())?, source.record(), replace);
+        let mut object =
+            copied(metadata::new_object(call, self.store.latest_now())?, source.record(), replace);
         if !replace && object.expires_at.is_none() {
             object.expires_at = write.inherited_expiry(source.record())?;
         }

@@ -19,7 +19,7 @@ impl S3Front {
         let bucket = self.bucket_record(call).await?;
         let policy = bucket.policy;
         self.check_class(call, policy)?;
-        let mut object = metadata::new_object(call, self.store.now())?;
+        let mut object = metadata::new_object(call, self.store.latest_now())?;
         self.lock_upload(call, &bucket, &mut object)?;
         let condition = condition(call)?;
         let mut write = self.store.begin_write(call, &bucket, call.path());

@@ -119,7 +119,9 @@ impl Queue {
         let text = serde_json::to_string(entry).map_err(|error| StoreError::Corrupt(error.to_string()))?;
         let (path, policy) = self.locate(&entry.name())?;
         let staged = store.upload(path, policy, false).finish().await?;
-        let object = NewObject { headers: vec![(ENTRY.into(), text)], ..NewObject::default() };
+        let is_removal = matches!(entry.change.action, EventAction::Delete(_) | EventAction::Expire(_));
+        let blank = if is_removal { NewObject::reserved() } else { NewObject::default() };
+        let object = NewObject { headers: vec![(ENTRY.into(), text)], ..blank };
         store.commit(staged, object, Precondition::None).await.map(drop)
     }
 
@@ -177,7 +179,7 @@ impl Queue {
             }
         };
         let staged = store.upload(path, policy, false).finish().await?;
-        match store.commit(staged, NewObject::default(), unchanged).await {
+        match store.commit(staged, NewObject::reserved(), unchanged).await {
             Err(StoreError::PreconditionFailed) => Ok(false),
             taken => taken.map(|_| true),
         }

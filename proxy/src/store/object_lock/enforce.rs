@@ -11,6 +11,8 @@ use crate::store::{Edited, Store, StoreError, WhichVersion, is_delete_marker};
 pub(in crate::store) const DELETING: &str = "x-object-sysmeta-s3-lock-deleting";
 /// Seconds after which such a delete counts as abandoned.
 const DELETE_TIMEOUT: u64 = 60;
+/// Seconds by which the start of a default retention may be uncertain.
+const CLOCK_TOLERANCE: u64 = 60;
 /// Headers of Swift manifests and symlinks. Their content is stored in other objects, which a lock would not protect.
 pub(super) const INDIRECT: [&str; 3] =
     ["x-static-large-object", "x-object-manifest", "x-object-sysmeta-symlink-target"];
@@ -45,6 +47,11 @@ impl Store {
         self.clock.wall_micros() / 1000
     }
 
+    /// Only a confirmed time ends a retention.
+    fn confirmed_millis(&self) -> u64 {
+        self.clock.confirmed_micros() / 1000
+    }
+
     /// Changes the lock of a version in a bucket that has object lock. Delete markers count as missing.
     pub(crate) async fn change_lock(
         self: &Arc<Self>,
@@ -62,7 +69,7 @@ impl Store {
             if deleting.is_some_and(|since| store.now() < since + DELETE_TIMEOUT) {
                 return Err(StoreError::Refused("The version is being deleted.".into()));
             }
-            let lock = change.apply(ObjectLock::of(record), store.now_millis())?;
+            let lock = change.apply(ObjectLock::of(record), store.confirmed_millis())?;
             refuse_indirect(record, lock)?;
             lock.write_to(&mut record.headers);
             Ok(())
@@ -83,6 +90,13 @@ impl Store {
         let bucket = self.container_record(path.account(), path.container()).await?;
         let Some(configuration) = self.setting::<LockConfiguration>(&bucket)? else { return Ok(()) };
         let mut lock = ObjectLock::of(record);
+        // A retention can never be shortened, and one that starts in the past protects nothing.
+        let is_unconfirmed = self.now().abs_diff(self.confirmed_now()) > CLOCK_TOLERANCE;
+        if is_unconfirmed && configuration.default.is_some() && lock.retention.is_none() {
+            return Err(StoreError::Unavailable(
+                "this node's clock is not confirmed: see `kodiak status`".into(),
+            ));
+        }
         let default = configuration.default.map(|default| default.starting(self.now_millis()));
         lock.retention = lock.retention.or(default);
         refuse_indirect(record, lock)?;
@@ -96,7 +110,7 @@ impl Store {
         record: &ObjectRecord,
         bypass: Bypass,
     ) -> Result<(), StoreError> {
-        ObjectLock::of(record).check(self.now_millis(), bypass)
+        ObjectLock::of(record).check(self.confirmed_millis(), bypass)
     }
 }
 

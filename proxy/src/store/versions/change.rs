@@ -12,7 +12,7 @@ use tokio::sync::MutexGuard;
 use super::NULL;
 use super::journal::{KeyState, Step};
 use crate::store::register::Register;
-use crate::store::{Store, StoreError};
+use crate::store::{NewObject, Store, StoreError};
 
 /// Conflicts with other nodes before a request gives up, which takes about four seconds.
 const ATTEMPTS: u32 = 64;
@@ -151,13 +151,23 @@ impl Attempts<'_> {
     /// Moves an object without an id among the versions, in a change of its own, and links to it. Returns whether
     /// there was such an object: the caller must then start again.
     pub(super) async fn keep_null(&mut self, key: &KeyState) -> Result<bool, StoreError> {
-        let Some(object) = key.object().filter(|object| !object.expired(self.store.now())) else {
+        self.move_null(key, Vec::new()).await
+    }
+
+    /// [`Attempts::keep_null`] as the first step of a delete, which a full device accepts.
+    pub(super) async fn keep_null_for_delete(&mut self, key: &KeyState) -> Result<bool, StoreError> {
+        self.move_null(key, NewObject::reserved().listing).await
+    }
+
+    async fn move_null(&mut self, key: &KeyState, fields: Vec<(String, String)>) -> Result<bool, StoreError> {
+        let Some(object) = key.object().filter(|object| !object.expired(self.store.expiry_now())) else {
             return Ok(false);
         };
         let id = VersionId(object.timestamp);
         let mut version = ObjectRecord { expires_at: None, ..object.clone() };
         version.listing.push((NULL.into(), "true".into()));
         let mut plan = Plan::head(link_to(&version, id, id.0, object.expires_at));
+        version.listing.extend(fields);
         plan.steps.push(Step::Add(id, version));
         plan.inline.clone_from(&key.inline);
         self.commit(key, Ok((plan, ()))).await.map(|_| true)

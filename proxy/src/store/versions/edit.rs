@@ -170,7 +170,7 @@ impl Store {
         key: &KeyState,
         edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
     ) -> Result<(Plan, ObjectRecord), StoreError> {
-        let mut head = key.current(self.now()).cloned().ok_or(StoreError::NoObject)?;
+        let mut head = key.current(self.expiry_now()).cloned().ok_or(StoreError::NoObject)?;
         let Some(id) = key.linked() else {
             rewritten(&mut head, edit)?;
             return Ok((Plan::object(key, &mut head, self.clock.now()), head));

@@ -81,12 +81,12 @@ impl Store {
             loop {
                 let key = attempts.read().await?;
                 let mut current = key.head.live().cloned().ok_or(StoreError::NoObject)?;
-                require(!current.expired(store.now()))?;
+                require(!current.expired(store.expiry_now()))?;
                 if let Some(id) = key.linked() {
                     current = store.version_record(&key, id).await?;
                 }
                 require(due(&current))?;
-                if mode == Mode::Keep && attempts.keep_null(&key).await? {
+                if mode == Mode::Keep && attempts.keep_null_for_delete(&key).await? {
                     continue;
                 }
                 let planned = store.plan_delete(&key, mode).await;

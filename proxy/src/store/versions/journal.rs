@@ -119,6 +119,10 @@ impl KeyState {
     /// The journal record that commits this state.
     pub(super) fn journal(&self, kind: Pending, before: &KeyState) -> Result<Draft, StoreError> {
         let mut journal = Journal { head: self.head.clone(), steps: self.steps.clone() };
+        let mut listing = kind.fields(self.is_listed(before));
+        if let Some(Step::Add(_, added)) = self.steps.last() {
+            listing.extend(added.listing.iter().find(|(name, _)| name == ObjectRecord::RESERVED).cloned());
+        }
         let (size, layout) = match journal.with_data() {
             Some(record) => (record.size, std::mem::replace(&mut record.layout, Layout::Inline)),
             None => (0, Layout::Inline),
@@ -130,7 +134,7 @@ impl KeyState {
             etag: String::new(),
             content_type: String::new(),
             headers: vec![(JOURNAL.into(), json)],
-            listing: kind.fields(self.is_listed(before)),
+            listing,
             expires_at: self.head.live().and_then(|head| head.expires_at),
             layout,
         };

@@ -97,7 +97,7 @@ impl Store {
     ) -> Result<bool, WriteError> {
         let Some(location) = Location::of(container) else { return Ok(false) };
         if *condition != Precondition::None
-            && !condition.holds(Some(&self.head(path, container.policy).await?), self.now())
+            && !condition.holds(Some(&self.head(path, container.policy).await?), self.expiry_now())
         {
             return Err(StoreError::PreconditionFailed.into());
         }
@@ -156,7 +156,7 @@ impl Stack<'_> {
             opened => opened?,
         };
         let record = object.record();
-        if !condition.holds(Some(record), self.store.now()) {
+        if !condition.holds(Some(record), self.store.expiry_now()) {
             return Err(StoreError::PreconditionFailed.into());
         }
         let archive = self.archive().await?;

@@ -151,13 +151,13 @@ pub(super) fn is_version(path: &ObjectPath) -> bool {
 }
 
 /// Where a version of an object is.
-fn version_path(object: &ObjectPath, id: VersionId) -> ObjectPath {
+pub(super) fn version_path(object: &ObjectPath, id: VersionId) -> ObjectPath {
     let name = format!("{}{}", versions_prefix(object.object()), id.inverted());
     ObjectPath::new(object.account(), &versions_container(object.container()), &name)
 }
 
 /// The object and the version that a name among the versions is of.
-fn parse_version(name: &str) -> Option<(&str, VersionId)> {
+pub(super) fn parse_version(name: &str) -> Option<(&str, VersionId)> {
     let (object, id) = name.strip_prefix('\0')?.rsplit_once('\0')?;
     Some((object, VersionId::from_inverted(id)?))
 }

@@ -164,7 +164,7 @@ impl Store {
         key: &KeyState,
         which: WhichVersion,
     ) -> Result<Option<VersionId>, StoreError> {
-        let exists = key.current(self.now()).is_some();
+        let exists = key.current(self.expiry_now()).is_some();
         match which {
             WhichVersion::Id(id) => Ok(Some(id)),
             _ if exists && key.object().is_some() => Ok(None),

@@ -69,12 +69,12 @@ impl Store {
             loop {
                 let key = attempts.read().await?;
                 if condition != Precondition::None {
-                    let current = key.current(store.now()).ok_or(StoreError::NoObject)?;
-                    if !condition.holds(Some(current), store.now()) {
+                    let current = key.current(store.expiry_now()).ok_or(StoreError::NoObject)?;
+                    if !condition.holds(Some(current), store.expiry_now()) {
                         return Err(StoreError::PreconditionFailed);
                     }
                 }
-                if mode == Mode::Keep && attempts.keep_null(&key).await? {
+                if mode == Mode::Keep && attempts.keep_null_for_delete(&key).await? {
                     continue;
                 }
                 let planned = store.plan_delete(&key, mode).await;
@@ -94,11 +94,11 @@ impl Store {
     ) -> Result<(Plan, Deletion), StoreError> {
         let id = VersionId(self.clock.now());
         let mut plan = Plan::head(Version::Deleted(id.0));
-        let existed = key.current(self.now()).is_some();
+        let existed = key.current(self.expiry_now()).is_some();
         if mode == Mode::Replace {
             return Ok((plan, Deletion { existed, ..NOTHING }));
         }
-        let mut marker = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
+        let mut marker = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::reserved() };
         if mode == Mode::ReplaceNull {
             marker.listing.push((NULL.into(), "true".into()));
             self.replace_null(key, true, &mut plan).await?;
@@ -118,7 +118,7 @@ impl Store {
         let mut attempts = self.attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
-            let removed = condition.removable(key.head.live(), self.now())?.clone();
+            let removed = condition.removable(key.head.live(), self.expiry_now())?.clone();
             let plan = Plan::head(Version::Deleted(self.clock.now()));
             if let Some(removed) = attempts.commit(&key, Ok((plan, removed))).await? {
                 return Ok(removed);
@@ -138,12 +138,12 @@ impl Store {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
-                if key.current(store.now()).is_none() {
+                if key.current(store.expiry_now()).is_none() {
                     // An interrupted delete may have left its listing entry.
                     Register::of(&store, &path, policy)?.show().await?;
                     return Err(StoreError::NoObject);
                 }
-                if attempts.keep_null(&key).await? {
+                if attempts.keep_null_for_delete(&key).await? {
                     continue;
                 }
                 let planned = store.plan_unlink(&key).await;
@@ -227,7 +227,7 @@ impl Store {
                         store.plan_erase(&key, &nulls, Removal { promote: true, bypass }, Erase::Nulls).await
                     }
                 };
-                let visible = object.is_some_and(|object| !object.expired(store.now()));
+                let visible = object.is_some_and(|object| !object.expired(store.expiry_now()));
                 match attempts.commit(&key, planned).await {
                     Ok(None) => {}
                     Ok(Some(marker)) => {
@@ -258,7 +258,10 @@ impl Store {
                 Erase::ById if key.object().is_some_and(|object| object.timestamp == id.0) => {
                     return Err(StoreError::NoObject);
                 }
-                Erase::ById => self.version_record(key, *id).await?,
+                Erase::ById => match self.version_record(key, *id).await {
+                    Err(StoreError::NoObject) => Box::pin(self.lost_version(key, *id)).await?,
+                    record => record?,
+                },
             };
             self.require_unlocked(&record, bypass)?;
             plan.erase(*id, record);
@@ -279,6 +282,21 @@ impl Store {
             }
         }
         Ok((plan, marker))
+    }
+
+    /// What a delete erases of a version that has no record. A lost disk can leave its link and its listing entry.
+    async fn lost_version(&self, key: &KeyState, id: VersionId) -> Result<ObjectRecord, StoreError> {
+        // In the available mode, a read can miss a record that exists.
+        if self.map().mode(key.policy)? != kodiak_storage_api::Mode::Available {
+            if let Some(link) = key.head.live().filter(|_| key.linked() == Some(id)) {
+                return Ok(link.clone());
+            }
+            let path = version_path(&key.path, id);
+            if self.has_listing_entry(&path).await? {
+                Register::of(self, &path, key.policy)?.show().await?;
+            }
+        }
+        Err(StoreError::NoObject)
     }
 
     pub(super) async fn plan_promotion(

@@ -140,7 +140,7 @@ impl Store {
             let mut attempts = store.attempts(&change.path, change.policy).await?;
             loop {
                 let key = attempts.read().await?;
-                change.holds(key.stamp.map(|_| &key.head), store.now())?;
+                change.holds(key.stamp.map(|_| &key.head), store.expiry_now())?;
                 if mode == Mode::Keep && attempts.keep_null(&key).await? {
                     continue;
                 }

@@ -10,9 +10,10 @@ use super::{Guards, Shared, Writer};
 use crate::account_container::directories::{Directories, Fence};
 use crate::engine::apply::NewVersion;
 use crate::engine::compact;
+use crate::engine::deadline::Deadline;
 use crate::engine::devices::Slot;
 use crate::engine::group::Item;
-use crate::engine::index::WriteBatch;
+use crate::engine::index::{WriteBatch, without_waiting};
 use crate::replica::forget;
 
 impl Writer {
@@ -58,13 +59,32 @@ impl Writer {
     /// Puts the listing entries of objects in this device's log into their container, on any device of the node.
     /// If that device fails, the objects are stored all the same. [`NodeError::NoVote`] tells the coordinator so,
     /// and it sends the entries to the container's replicas itself.
-    fn put_rows<'r>(&self, target: RowTarget, rows: impl Iterator<Item = &'r Row>) -> Result<(), NodeError> {
+    fn put_rows<'r>(
+        &self,
+        target: RowTarget,
+        rows: impl Iterator<Item = &'r Row> + Clone,
+    ) -> Result<(), NodeError> {
         if usize::from(target.device.0) == self.shared.number {
             return self.shared.directories.put_rows(&target.directory, rows, Fence::Up);
         }
         let device = self.node.slot(target.device).ok().and_then(Slot::writable).ok_or(NodeError::NoVote)?;
-        match device.shared.directories.put_rows(&target.directory, rows, Fence::Up) {
-            Ok(()) => device.shared.sources.received(self.shared.number).map_err(|_| NodeError::NoVote),
+        let (other, source) = (&device.shared, self.shared.number);
+        // This thread must not wait for the other device's disk, which may hang.
+        let put = match without_waiting(|| {
+            other.directories.put_rows(&target.directory, rows.clone(), Fence::Up)
+        }) {
+            Ok(()) if other.sources.received_in_memory(source) => Ok(()),
+            Ok(()) | Err(NodeError::Overloaded) => {
+                let (shared, rows) = (other.clone(), rows.cloned().collect::<Vec<Row>>());
+                other.health.detached_until(Deadline::is_slow, move || {
+                    shared.directories.put_rows(&target.directory, rows.iter(), Fence::Up)?;
+                    shared.sources.received(source).map_err(|_| NodeError::NoVote)
+                })
+            }
+            Err(error) => Err(error),
+        };
+        match put {
+            Ok(()) => Ok(()),
             Err(error @ (NodeError::NoDirectory | NodeError::Moved)) => Err(error),
             Err(_) => Err(NodeError::NoVote),
         }

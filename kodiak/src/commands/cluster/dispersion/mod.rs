@@ -4,9 +4,11 @@ mod assess;
 
 use std::path::PathBuf;
 use std::process::exit;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args;
+use kodiak_cluster::message::NodeStatus;
 use kodiak_ring::{Partition, PolicyIndex};
 use kodiak_storage_api::{Placement, Protection, Tree};
 use serde::Serialize;
@@ -14,6 +16,7 @@ use serde_json::json;
 
 use crate::operator::Operator;
 use crate::output::say;
+use crate::report::Losses;
 use crate::settings::Settings;
 use crate::{data, serve};
 use assess::{Assessment, Found, Wanted, assess};
@@ -25,10 +28,11 @@ Queries every device. Exit codes:
   0  every replica is in place
   1  the command failed, for example because no node responded
   2  some replicas are missing, but every partition is available
-  3  some partitions are unavailable";
+  3  some partitions are unavailable, or objects are lost";
 
 /// Partitions that are named, of each ring.
 const NAMED: usize = 10;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See [`super::ClusterCommand::Dispersion`].
 #[derive(Args, Debug)]
@@ -46,6 +50,7 @@ pub fn run(arguments: DispersionReport) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     let mut operator = Operator::open(&folder)?;
     operator.refresh()?;
+    let losses = losses(&operator);
     let map = operator.map().clone();
     let answers = operator.holdings();
     let failed = failed_devices(&operator);
@@ -74,7 +79,7 @@ pub fn run(arguments: DispersionReport) -> Result<()> {
         say!(
             "{:#}",
             json!({ "epoch": map.epoch.0, "silent": silent, "failed": failed, "behind": behind, "rings": rings,
-                "missing": verdict.missing, "unavailable": verdict.unavailable })
+                "missing": verdict.missing, "unavailable": verdict.unavailable, "objects": losses })
         );
     } else {
         say!("map {}: {} of {} nodes responded", map.epoch, answers.len() - silent.len(), answers.len());
@@ -82,12 +87,34 @@ pub fn run(arguments: DispersionReport) -> Result<()> {
         failed.iter().for_each(|it| say!("  device {} of {} has FAILED", it.device, it.node));
         behind.iter().for_each(|who| say!("  {who}: retry shortly"));
         rings.iter().for_each(|ring| say!("{}", describe(ring)));
-        say!("{}", verdict.text());
+        if verdict.missing > 0 || losses.lost == 0 && !losses.check_pending {
+            say!("{}", verdict.text());
+        }
+        let pending =
+            losses.check_pending.then(|| "Objects may be lost: the check has not finished.".to_owned());
+        losses.alarm().or(pending).inspect(|text| say!("{text}"));
     }
     match verdict {
         Verdict { unavailable: 1.., .. } => exit(3),
+        _ if losses.lost > 0 => exit(3),
+        _ if losses.check_pending => exit(2),
         Verdict { missing: 1.., .. } => exit(2),
         Verdict { .. } => Ok(()),
+    }
+}
+
+/// Gives a pending check a moment, unless it has to wait for a device.
+fn losses(operator: &Operator) -> Losses {
+    let begun = Instant::now();
+    loop {
+        let losses = Losses::of(&operator.reports());
+        let is_complete =
+            |status: &NodeStatus| status.devices.iter().all(|device| !device.failed && device.missing == 0);
+        let can_run = || operator.statuses().iter().all(|status| status.as_ref().is_ok_and(is_complete));
+        if !losses.check_pending || begun.elapsed() > CHECK_TIMEOUT || !can_run() {
+            return losses;
+        }
+        std::thread::sleep(Duration::from_millis(250));
     }
 }
 
@@ -108,7 +135,7 @@ fn failed_devices(operator: &Operator) -> Vec<Failed> {
 }
 
 /// Everything that has replicas.
-fn wanted(placement: &Placement) -> Vec<Wanted> {
+pub fn wanted(placement: &Placement) -> Vec<Wanted> {
     let majority = |replicas: usize| replicas / 2 + 1;
     let mut all = Vec::new();
     for (name, tree, ring) in [

@@ -49,6 +49,7 @@ pub fn observe(mut operator: Operator, settings: &Settings) -> Result<Observatio
                 .push(format!("device {name} of {0} is not in the rings yet: restart {0}", own.name));
         }
     }
+    seen.add_reports(&operator.reports());
     Ok(seen)
 }
 

@@ -7,8 +7,10 @@ use kodiak_ring::RingBuilder;
 
 use super::Observation;
 use crate::commands::cluster::standalone::fetch_readiness;
-use crate::running;
 use crate::settings::Settings;
+use crate::{local, running};
+
+const RINGS_CHANGED: &str = "the ring files have changed. Restart the node to apply them";
 
 /// Asks the server, and compares its rings with the ring files.
 ///
@@ -17,6 +19,19 @@ use crate::settings::Settings;
 pub fn observe(folder: &Path, settings: &Settings) -> Result<Observation> {
     let mut seen = Observation::default();
     add_rings(&mut seen, settings)?;
+    if let Ok(Some(status)) = local::ask::<local::Status>(settings, &local::Request::Status) {
+        seen.missing = status.holdings.iter().map(|holding| holding.lacking.len() as u64).sum();
+        seen.handoffs = status.holdings.iter().map(|holding| holding.for_others).sum();
+        if status.rings != running::ring_digest(settings) {
+            seen.lacks_report(RINGS_CHANGED.into());
+        }
+        for (name, problem) in &status.report.failures {
+            seen.lacks_report(format!("device {name} has failed: {problem}"));
+        }
+        seen.add_reports(&[status.report]);
+        return Ok(seen);
+    }
+    // The node is down, or runs an older release.
     let Some(endpoints) = running::endpoints(folder) else {
         seen.lacks_report("the node is down. Start it with `kodiak up`".into());
         return Ok(seen);
@@ -26,7 +41,7 @@ pub fn observe(folder: &Path, settings: &Settings) -> Result<Observation> {
     )?;
     match running::rings_have_changed(folder, settings) {
         Some(false) => {}
-        Some(true) => seen.lacks_report("the ring files have changed. Restart the node to apply them".into()),
+        Some(true) => seen.lacks_report(RINGS_CHANGED.into()),
         None => seen.lacks_report("the server does not report which rings it uses. Restart it".into()),
     }
     match fetch_readiness(settings, &metrics) {

@@ -1,0 +1,74 @@
+//! `kodiak check`: lists lost and damaged objects.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use kodiak_proxy::store::{Finding, Inspection};
+use serde_json::json;
+
+use crate::data;
+use crate::local::{self, NOT_RUNNING, Request};
+use crate::output::say;
+use crate::settings::Settings;
+
+const EXAMPLES: &str = "Examples:
+  kodiak check --data /srv/kodiak
+  kodiak check --deep --json
+
+Checks the whole store through the running node, and changes nothing. Exit codes:
+  0  nothing is lost or damaged
+  1  the command failed
+  2  some copies are damaged, or some objects could not be checked
+  3  some objects are lost";
+
+/// See `kodiak check --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Check {
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// Read every copy of all data. Otherwise only the damage that the auditor has found is seen.
+    #[arg(long)]
+    deep: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command.
+pub fn run(arguments: Check) -> Result<()> {
+    let settings = Settings::load(&arguments.data.unwrap_or_else(data::default_folder).join(data::CONFIG))?;
+    // The list is printed as it comes, because it has no limit.
+    let mut opening = Some("{\"objects\": [");
+    let print = |Finding { name, version, lost, reason, .. }| {
+        let state = if lost { "lost" } else { "damaged" };
+        if arguments.json {
+            let entry = json!({ "name": name, "version": version, "state": state, "reason": reason });
+            return say!("{}{entry}", opening.take().unwrap_or(","));
+        }
+        say!("{state:8}{name:?}{}: {reason}", version.map(|id| format!(" version {id}")).unwrap_or_default());
+    };
+    let result = local::ask_with_findings(&settings, &Request::Check { deep: arguments.deep }, print)?;
+    let Inspection { checked, lost, damaged, unknown, .. } = result.context(NOT_RUNNING)?;
+    if arguments.json {
+        let totals =
+            json!({ "checked": checked, "lost": lost, "damaged": damaged, "complete": unknown == 0 });
+        say!("{}],{}", opening.unwrap_or_default(), &totals.to_string()[1..]);
+    } else {
+        say!("Checked {checked} objects and buckets: {lost} lost, {damaged} damaged.");
+        if unknown > 0 {
+            say!(
+                "The check is incomplete, because devices are unreachable or being backfilled. See `kodiak status`."
+            );
+        }
+        if lost > 0 {
+            say!("Upload each lost object again, or delete it. Create each lost bucket again.");
+        }
+    }
+    match (lost, damaged + unknown) {
+        (0, 0) => Ok(()),
+        _ => std::process::exit(if lost > 0 { 3 } else { 2 }),
+    }
+}

@@ -1,0 +1,91 @@
+//! How many more disks or nodes may fail.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use kodiak_storage_api::{Placement, Tree};
+use serde::Serialize;
+
+use super::Node;
+use crate::commands::cluster::dispersion::wanted;
+
+/// Failures that the worst partition survives: so many disks, or so many nodes.
+#[derive(Clone, Copy, Serialize)]
+pub struct Margin {
+    pub disks: usize,
+    pub nodes: usize,
+}
+
+/// Counts only replicas that are reachable and backfilled.
+#[derive(Serialize)]
+pub struct Margins {
+    pub without_outage: Margin,
+    pub without_data_loss: Margin,
+    #[serde(skip)]
+    pub unavailable_partitions: usize,
+}
+
+/// A node, and a file system on it. A device whose file system is unknown counts as a disk of its own.
+type Disk<'a> = (&'a str, Result<u64, &'a str>);
+
+/// How many of the largest groups can go while `needed` replicas remain.
+fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
+    let mut groups = BTreeMap::new();
+    replicas.for_each(|group| *groups.entry(group).or_insert(0) += 1);
+    let mut sizes: Vec<usize> = groups.into_values().collect();
+    sizes.sort_unstable();
+    (1..sizes.len()).filter(|kept| sizes[..*kept].iter().sum::<usize>() >= needed).count()
+}
+
+impl Margin {
+    fn limit(&mut self, replicas: &[Disk<'_>], needed: usize) {
+        self.disks = self.disks.min(survives(replicas.iter(), needed));
+        self.nodes = self.nodes.min(survives(replicas.iter().map(|(node, _)| node), needed));
+    }
+}
+
+pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
+    let mut working = HashMap::new();
+    for (node, status) in
+        nodes.iter().filter_map(|node| Some((node.name.as_str(), node.status.as_ref().ok()?)))
+    {
+        for holding in &status.holdings {
+            let name = holding.device.as_str();
+            let disk: Disk<'_> = (node, status.report.file_systems.get(name).copied().ok_or(name));
+            working
+                .insert((node, name, holding.tree), (disk, holding.lacking.iter().collect::<HashSet<_>>()));
+        }
+    }
+    let all = Margin { disks: usize::MAX, nodes: usize::MAX };
+    let mut margins = Margins { without_outage: all, without_data_loss: all, unavailable_partitions: 0 };
+    for wanted in wanted(placement) {
+        let is_blocks = matches!(wanted.tree, Tree::Blocks(_));
+        for partition in wanted.ring.all_partitions() {
+            let primaries = wanted.ring.primaries(partition).take(wanted.replicas);
+            let up: Vec<_> = primaries
+                .filter_map(|it| working.get(&(it.node.as_str(), it.name.as_str(), wanted.tree)))
+                .collect();
+            let complete = up.iter().filter(|(_, lacking)| !lacking.contains(&partition.number()));
+            let complete: Vec<Disk<'_>> = complete.map(|(disk, _)| *disk).collect();
+            // One or two replicas are served while they are backfilled.
+            let serving = if wanted.replicas <= 2 { up.len() } else { complete.len() };
+            margins.unavailable_partitions += usize::from(serving < wanted.needed);
+            margins.without_outage.limit(&complete, wanted.needed);
+            margins.without_data_loss.limit(&complete, if is_blocks { wanted.needed } else { 1 });
+        }
+    }
+    margins
+}
+
+#[cfg(test)]
+mod tests {
+    use super::survives;
+
+    #[test]
+    fn the_worst_failures_count() {
+        for (groups, needed, expected) in
+            [("abc", 2, 1), ("abc", 1, 2), ("aab", 2, 0), ("aaa", 1, 0), ("aabbcc", 4, 1), ("", 1, 0)]
+        {
+            assert_eq!(survives(groups.chars(), needed), expected, "{groups} {needed}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! `kodiak status`: the health of the store on one screen.
+
+mod margin;
+mod summary;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use clap::Args;
+use kodiak_storage_api::Placement;
+
+use crate::local::{self, Request};
+use crate::operator::Operator;
+use crate::output::{complain, say};
+use crate::settings::Settings;
+use crate::{data, serve};
+use summary::{Health, Summary};
+
+const EXAMPLES: &str = "Examples:
+  kodiak status --data /srv/kodiak
+  kodiak status --json
+
+Exit codes:
+  0  healthy, or unprotected: everything works, but one failed disk would lose data
+  1  the command failed
+  2  degraded: something is being repaired, or needs attention
+  3  critical: some data is unavailable or lost";
+
+/// See `kodiak status --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Status {
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// A node, and what it reports or why it does not.
+pub struct Node {
+    name: String,
+    devices: usize,
+    status: Result<local::Status, String>,
+}
+
+/// Runs the command.
+pub fn run(arguments: Status) -> Result<()> {
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let (placement, nodes) = gather(&folder, &Settings::load(&folder.join(data::CONFIG))?)?;
+    let summary = Summary::of(&placement, &nodes, crate::recovery::kit::reminder(&folder));
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&summary)?)
+    } else {
+        say!("{summary}")
+    }
+    match summary.health {
+        Health::Healthy | Health::Unprotected => Ok(()),
+        Health::Degraded => std::process::exit(2),
+        Health::Critical => std::process::exit(3),
+    }
+}
+
+fn gather(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node>)> {
+    if settings.cluster.folder.is_none() {
+        let status = local::ask(settings, &Request::Status)?.ok_or_else(|| "it is not running".into());
+        anyhow::ensure!(
+            status.is_ok() || crate::running::endpoints(folder).is_none(),
+            "the running node does not respond to this release's commands. Restart it"
+        );
+        let node =
+            Node { name: settings.cluster.node.clone(), devices: settings.storage.devices.len(), status };
+        return Ok((serve::placement(settings)?, vec![node]));
+    }
+    let mut operator = Operator::open(folder)?;
+    // With every node down, the stored map has to do.
+    let _ = operator.refresh();
+    for name in settings.cluster.peers.keys().filter(|name| operator.map().member(name).is_none()) {
+        complain(format_args!("Warning: cluster.peers names {name}, which is not a member."));
+    }
+    let responses = operator.statuses().into_iter().zip(operator.holdings()).zip(operator.reports());
+    let nodes = operator.map().members.iter().zip(responses).map(|(member, ((status, holdings), report))| {
+        let status = status.and_then(|it| {
+            Ok(local::Status { devices: it.devices, holdings: holdings?.1, report, rings: String::new() })
+        });
+        Node { name: member.name.clone(), devices: member.devices.len(), status }
+    });
+    Ok((operator.map().placement(serve::key(settings)?)?, nodes.collect()))
+}

@@ -1,0 +1,213 @@
+//! Turns the nodes' reports into a verdict and advice.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+
+use bytesize::ByteSize;
+use kodiak_storage_api::Placement;
+use serde::Serialize;
+
+use super::Node;
+use super::margin::{Margin, Margins, margins};
+use crate::object_plane::standalone::has_single_copies;
+use crate::report::Losses;
+
+/// A disk that is fuller than this percentage needs attention.
+const NEARLY_FULL: u64 = 90;
+/// Further advice is only in the JSON.
+const LINES_OF_ADVICE: usize = 10;
+
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    Healthy,
+    Unprotected,
+    Degraded,
+    Critical,
+}
+
+#[derive(Default, Serialize)]
+struct Count {
+    up: usize,
+    total: usize,
+}
+
+/// The raw space of the file systems that are in service.
+#[derive(Default, Serialize)]
+struct Space {
+    size_bytes: u64,
+    available_bytes: u64,
+    fullest_percent: u64,
+}
+
+/// Partition replicas that are on their way.
+#[derive(Default, Serialize)]
+struct Repair {
+    backfill: usize,
+    handoffs: u64,
+    /// Partitions whose replicas differ. A write in progress counts too.
+    out_of_sync: usize,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+pub struct Summary {
+    pub health: Health,
+    nodes: Count,
+    devices: Count,
+    may_fail: Margins,
+    unavailable_partitions: usize,
+    space: Space,
+    repair: Repair,
+    objects: Losses,
+    needs_recovery_kit: bool,
+    /// What to do next, the most urgent first.
+    advice: Vec<String>,
+}
+
+fn used_percent(size: u64, available: u64) -> u64 {
+    (u128::from(size.saturating_sub(available)) * 100).checked_div(size.into()).unwrap_or(0) as u64
+}
+
+fn out_of_sync(nodes: &[Node]) -> usize {
+    let mut partitions = HashMap::new();
+    for holding in nodes.iter().flat_map(|node| &node.status).flat_map(|status| &status.holdings) {
+        for (partition, digest) in &holding.whole {
+            let (first, differs) = partitions.entry((holding.tree, partition)).or_insert((digest, false));
+            *differs |= *first != digest;
+        }
+    }
+    partitions.values().filter(|(_, differs)| *differs).count()
+}
+
+impl Summary {
+    pub fn of(placement: &Placement, nodes: &[Node], reminder: Option<String>) -> Summary {
+        let objects = Losses::of(nodes.iter().flat_map(|node| &node.status).map(|status| &status.report));
+        let may_fail = margins(placement, nodes);
+        let mut summary = Summary {
+            health: Health::Healthy,
+            nodes: Count { up: 0, total: nodes.len() },
+            devices: Count::default(),
+            unavailable_partitions: may_fail.unavailable_partitions,
+            may_fail,
+            space: Space::default(),
+            repair: Repair::default(),
+            objects,
+            needs_recovery_kit: reminder.is_some(),
+            advice: Vec::from_iter(objects.alarm()),
+        };
+        nodes.iter().for_each(|node| summary.add(node));
+        summary.repair.out_of_sync = out_of_sync(nodes);
+        if summary.repair.backfill > 0 || objects.check_pending {
+            summary.advice.push("Wait for the repair before you stop a node: `kodiak cluster watch`.".into());
+        }
+        if objects.damaged > 0 {
+            summary
+                .advice
+                .push("Some copies are damaged and wait for repair. List them with `kodiak check`.".into());
+        }
+        summary.health = match summary.may_fail.without_data_loss.disks {
+            _ if objects.lost > 0 || summary.unavailable_partitions > 0 => Health::Critical,
+            _ if !summary.advice.is_empty() => Health::Degraded,
+            0 => Health::Unprotected,
+            _ => Health::Healthy,
+        };
+        if has_single_copies(placement) {
+            summary.advice.push("Data with one replica is lost with its disk. Keep a backup, or add replicas (docs/growing.md).".into());
+        } else if let Health::Unprotected = summary.health {
+            summary.advice.push(
+                "Replicas share a disk. Move devices to disks of their own with `kodiak device replace`."
+                    .into(),
+            );
+        }
+        summary.advice.extend(reminder);
+        summary
+    }
+
+    fn add(&mut self, Node { name: node, devices, status }: &Node) {
+        self.devices.total += status.as_ref().map_or(*devices, |status| status.devices.len().max(*devices));
+        let status = match status {
+            Ok(status) => status,
+            Err(problem) => return self.advice.push(format!("Node {node} is down ({problem}). Start it.")),
+        };
+        self.nodes.up += 1;
+        self.repair.handoffs += status.holdings.iter().map(|holding| holding.for_others).sum::<u64>();
+        let mut disks = BTreeMap::new();
+        for device in &status.devices {
+            let name = &device.name;
+            if device.failed {
+                let reason = status.report.failures.get(name).map_or("see the node's log", String::as_str);
+                self.advice.push(format!("Device {name} of node {node} has failed: {reason}."));
+                continue;
+            }
+            self.devices.up += 1;
+            self.repair.backfill += device.missing;
+            disks.entry(status.report.file_systems.get(name).ok_or(name)).or_insert(device);
+        }
+        for device in disks.into_values() {
+            let percent = used_percent(device.total, device.available);
+            self.space.size_bytes += device.total;
+            self.space.available_bytes += device.available;
+            self.space.fullest_percent = self.space.fullest_percent.max(percent);
+            if percent >= NEARLY_FULL {
+                self.advice.push(format!("Device {} of node {node} is {percent}% full. Delete objects, or run `kodiak device add`.", device.name));
+            }
+        }
+        self.advice.extend(status.report.problems.iter().map(|problem| format!("Node {node}: {problem}.")));
+    }
+}
+
+impl fmt::Display for Margin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        match (self.disks, self.nodes) {
+            (0, _) => f.write_str("nothing"),
+            (disks, 0) => f.write_str(&count(disks, "disk")),
+            (disks, nodes) => write!(f, "{} or {}", count(disks, "disk"), count(nodes, "node")),
+        }
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Summary { health, nodes, devices, may_fail, space, repair, objects, advice, .. } = self;
+        write!(f, "Health    {}", format!("{health:?}").to_lowercase())?;
+        if self.unavailable_partitions > 0 {
+            write!(f, ": {} partitions are unavailable", self.unavailable_partitions)?;
+        }
+        write!(
+            f,
+            "\nUp        {} of {} nodes, {} of {} devices",
+            nodes.up, nodes.total, devices.up, devices.total
+        )?;
+        if nodes.up > 0 {
+            write!(
+                f,
+                "\nMay fail  {} without an outage, {} without data loss",
+                may_fail.without_outage, may_fail.without_data_loss
+            )?;
+            let (size, available) = (space.size_bytes, space.available_bytes);
+            write!(
+                f,
+                "\nSpace     {}% used, {} free of {}",
+                used_percent(size, available),
+                ByteSize(available),
+                ByteSize(size)
+            )?;
+            write!(f, "; the fullest disk has {}%", space.fullest_percent)?;
+            write!(
+                f,
+                "\nRepair    {} partitions to backfill, {} handoffs to move, {} partitions out of sync",
+                repair.backfill, repair.handoffs, repair.out_of_sync
+            )?;
+            let pending = if objects.check_pending { "; a check is pending" } else { "" };
+            write!(f, "\nObjects   {} known to be lost, {} damaged{pending}", objects.lost, objects.damaged)?;
+        }
+        f.write_str(if advice.is_empty() { "\n\nNothing to do." } else { "\n\nNext:" })?;
+        advice.iter().take(LINES_OF_ADVICE).try_for_each(|line| write!(f, "\n- {line}"))?;
+        match advice.len().saturating_sub(LINES_OF_ADVICE) {
+            0 => Ok(()),
+            more => write!(f, "\n- {more} more: see --json."),
+        }
+    }
+}

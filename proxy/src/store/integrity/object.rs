@@ -1,0 +1,173 @@
+//! Checks the record and the blocks of one object on their devices.
+
+use kodiak_storage_api::{
+    BlockKey, Layout, ListQuery, NodeError, ObjectPath, ObjectRecord, PolicyIndex, Replica, StoredVersion,
+    Tree,
+};
+
+use super::Finding;
+use crate::store::{KeyError, Store, StoreError};
+
+/// What the devices say about the copies of a record or a block.
+#[derive(Default)]
+struct Copies {
+    intact: usize,
+    is_damaged: bool,
+    failure: Option<NodeError>,
+}
+
+impl Copies {
+    fn add<T>(&mut self, read: Result<Option<T>, NodeError>) -> Option<T> {
+        match read {
+            Ok(copy) => return copy.inspect(|_| self.intact += 1),
+            Err(NodeError::NoBlock) => {}
+            Err(NodeError::Corrupt(_)) => self.is_damaged = true,
+            Err(error) => self.failure = Some(error),
+        }
+        None
+    }
+
+    /// Fails if a device that did not respond could change the answer.
+    fn are_fewer_than(&self, needed: usize) -> Result<bool, NodeError> {
+        self.failure.clone().filter(|_| self.intact < needed).map_or(Ok(self.intact < needed), Err)
+    }
+}
+
+impl Store {
+    /// A finding counts only if it repeats, because a client or a rebalance may move things between two reads.
+    pub(super) async fn inspect_object(
+        &self,
+        path: &ObjectPath,
+        reads_data: bool,
+    ) -> Result<Option<Finding>, StoreError> {
+        match self.inspect_once(path, reads_data).await? {
+            Some(_) => self.inspect_once(path, reads_data).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn has_lost_its_bucket(&self, path: &ObjectPath) -> bool {
+        let is_internal = path.account().starts_with('\0');
+        !is_internal && self.container_is_unknown(path.container_path()).await.unwrap_or(false)
+    }
+
+    /// Why the master key of an encrypted object is unavailable, if it is.
+    async fn missing_key(&self, record: &ObjectRecord) -> Result<Option<String>, StoreError> {
+        match self.data_key(record, None).await {
+            Err(KeyError::Unavailable(reason)) => Ok(Some(reason)),
+            Err(KeyError::Store(error)) => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether a record cannot be read, and no listing leads the search to it.
+    pub(super) async fn is_unlisted_loss(
+        &self,
+        path: &ObjectPath,
+        record: &ObjectRecord,
+    ) -> Result<bool, StoreError> {
+        Ok(self.has_lost_its_bucket(path).await
+            || self.missing_key(record).await?.is_some() && !self.has_listing_entry(path).await?)
+    }
+
+    async fn inspect_once(&self, path: &ObjectPath, reads_data: bool) -> Result<Option<Finding>, StoreError> {
+        let (copies, newest) = self.record_copies(path, reads_data).await?;
+        let lost = |reason: &str| Ok(Some(Finding::new(path, true, reason)));
+        if copies.are_fewer_than(1)? {
+            return match copies.is_damaged {
+                true => lost("every copy of its record is damaged"),
+                false if self.has_listing_entry(path).await? => lost("its record is gone"),
+                false => Ok(None),
+            };
+        }
+        let Some((policy, stored)) = newest else { return Ok(None) };
+        let Some(record) = stored.version.live() else { return Ok(None) };
+        if let Some(reason) = self.missing_key(record).await? {
+            return lost(&reason);
+        }
+        if self.has_lost_its_bucket(path).await {
+            return lost("its bucket is gone. Create the bucket again to read it by name");
+        }
+        let extents = if let Layout::Extents(extents) = &record.layout { &extents[..] } else { &[] };
+        let needed = self.map().codec(policy)?.map_or(1, |codec| codec.code().data());
+        let mut is_damaged = copies.is_damaged;
+        for extent in extents {
+            for index in 0..extent.blocks() {
+                let key = self.map().block(policy, extent.data, index)?;
+                let copies = self.block_copies(key, needed, reads_data).await?;
+                if copies.are_fewer_than(needed)? {
+                    let now = self.record_copies(path, false).await?.1;
+                    let is_replaced = now.is_none_or(|(_, now)| now.stamp.origin != stored.stamp.origin);
+                    return if is_replaced { Ok(None) } else { lost("part of its data is gone or damaged") };
+                }
+                is_damaged |= copies.is_damaged;
+            }
+        }
+        Ok(is_damaged.then(|| Finding::new(path, false, "a copy is damaged")))
+    }
+
+    pub(in crate::store) async fn has_listing_entry(&self, path: &ObjectPath) -> Result<bool, StoreError> {
+        let query = ListQuery { prefix: path.object().to_owned(), limit: 1, ..ListQuery::default() };
+        match self.list_stored(path.account(), path.container(), query).await {
+            Err(StoreError::NoContainer) => Ok(false),
+            page => Ok(page?.entries.first().is_some_and(|entry| entry.name() == path.object())),
+        }
+    }
+
+    /// Asks in every policy, because internal containers hold objects of all. Handoffs are asked last.
+    async fn record_copies(
+        &self,
+        path: &ObjectPath,
+        data: bool,
+    ) -> Result<(Copies, Option<(PolicyIndex, StoredVersion)>), StoreError> {
+        let (map, mut copies, mut versions) = (self.current_map(), Copies::default(), Vec::new());
+        for everywhere in [false, true] {
+            for tree in map.trees() {
+                let Tree::Objects(policy) = tree else { continue };
+                let key = map.object(path, policy)?;
+                let replicas = match everywhere {
+                    false => map.object_replicas(policy, key.place())?,
+                    true => map.devices(tree)?.cloned().collect(),
+                };
+                // An only replica returns the metadata of a quarantined record.
+                let data = data || map.object_replicas(policy, key.place())?.len() == 1;
+                for replica in replicas {
+                    let read = replica.node.read_object(replica.device, key, data).await;
+                    versions.extend(copies.add(read).map(|stored| (policy, stored)));
+                }
+            }
+            if copies.intact > 0 {
+                break;
+            }
+        }
+        Ok((copies, versions.into_iter().max_by_key(|(_, stored)| stored.stamp.ballot)))
+    }
+
+    async fn block_copies(&self, key: BlockKey, needed: usize, data: bool) -> Result<Copies, StoreError> {
+        let (mut copies, mut absent) = (Copies::default(), Vec::new());
+        for (replica, key) in self.copies(key)? {
+            if copies.add(probe(&replica, key, data).await).is_none() && !absent.contains(&key) {
+                absent.push(key);
+            }
+        }
+        let map = self.current_map();
+        let devices: Vec<&Replica> = map.devices(Tree::Blocks(key.policy))?.collect();
+        for key in absent {
+            for device in &devices {
+                if copies.intact >= needed || copies.add(probe(device, key, data).await).is_some() {
+                    break;
+                }
+            }
+        }
+        Ok(copies)
+    }
+}
+
+async fn probe(replica: &Replica, key: BlockKey, data: bool) -> Result<Option<()>, NodeError> {
+    let info = replica.node.block_infos(replica.device, vec![key]).await?.pop().flatten();
+    if info.is_none() || data {
+        // A read also tells a quarantined block from one that is absent.
+        replica.node.read_block(replica.device, key, 0..info.map_or(1, |info| info.len)).await?;
+    }
+    Ok(Some(()))
+}

@@ -1,0 +1,67 @@
+//! Signs of lost data on the devices, and the files that the rest of the program keeps on them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kodiak_storage_api::{DeviceIndex, NodeError};
+
+use super::Node;
+use crate::engine::device::Device;
+use crate::engine::devices::Slot;
+use crate::engine::fault;
+use crate::parallel;
+use crate::replica::audit;
+
+impl Node {
+    /// Whether a device has lost log records, or was backfilled without enough replicas to prove it complete.
+    pub fn needs_check(&self) -> bool {
+        self.devices.open().any(|device| device.folder.is_unchecked())
+    }
+
+    /// Resets [`Node::needs_check`].
+    pub async fn begin_check(&self) {
+        for device in self.devices.open().collect::<Vec<_>>() {
+            // A device that fails keeps its request.
+            let _ = device
+                .blocking(|device| {
+                    device.folder.set_unchecked(false);
+                    Ok(())
+                })
+                .await;
+        }
+    }
+
+    /// Counts the items of a device that have been in quarantine for at least `age`.
+    pub async fn quarantined(&self, device: DeviceIndex, age: Duration) -> Result<u64, NodeError> {
+        let device = self.at(device)?;
+        let now = device.shared.clock.wall_micros().max(device.shared.clock.last().micros());
+        device
+            .blocking(move |device| audit::quarantined(device, now.saturating_sub(age.as_micros() as u64)))
+            .await
+    }
+
+    /// The marker files of devices whose logs had records that could not be identified.
+    pub fn lost_record_markers(&self) -> Vec<PathBuf> {
+        self.devices.open().filter_map(|device| device.folder.lost_records()).collect()
+    }
+
+    /// Replaces a file in the folder of every working device. Failures are logged. Blocks.
+    pub fn copy_to_devices(&self, name: &'static str, content: &[u8]) {
+        let devices: Vec<_> =
+            self.devices.slots().filter(|slot| slot.health.is_ok()).filter_map(Slot::responsive).collect();
+        let content: Arc<[u8]> = content.into();
+        parallel::map(&devices, |device| {
+            let content = content.clone();
+            let written = device.detached(move |Device { folder, .. }| {
+                folder
+                    .disk
+                    .replace(&folder.path.join(name), &content)
+                    .map_err(|error| fault::response(&error))
+            });
+            if let Err(error) = written {
+                tracing::warn!(device = device.shared.name, %error, "failed to write {name}");
+            }
+        });
+    }
+}

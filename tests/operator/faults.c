@@ -1,0 +1,59 @@
+/* Preloaded into a node. The symlinks in $FAULTS switch faults on, and can be replaced atomically:
+ *   clock -> SECONDS   shifts the wall clock
+ *   hang -> PREFIX     blocks reads and syncs of the files below a path
+ *   full -> PREFIX     fails renames below a path with ENOSPC */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+static int target(const char *folder, const char *name, char *value) {
+    char link[PATH_MAX];
+    snprintf(link, sizeof link, "%s/%s", folder, name);
+    int saved = errno;
+    ssize_t length = readlink(link, value, PATH_MAX - 1);
+    errno = saved;
+    value[length < 0 ? 0 : length] = 0;
+    return length > 0;
+}
+
+static int affects(const char *fault, const char *path) {
+    char prefix[PATH_MAX];
+    return target(getenv("FAULTS"), fault, prefix) && strncmp(path, prefix, strlen(prefix)) == 0;
+}
+
+static void await_disk(int file) {
+    char number[16], path[PATH_MAX];
+    snprintf(number, sizeof number, "%d", file);
+    target("/proc/self/fd", number, path);
+    while (affects("hang", path)) usleep(50000);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    char shift[PATH_MAX];
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME && target(getenv("FAULTS"), "clock", shift)) time->tv_sec += atol(shift);
+    return result;
+}
+
+ssize_t pread64(int file, void *buffer, size_t size, off64_t offset) {
+    await_disk(file);
+    return syscall(SYS_pread64, file, buffer, size, offset);
+}
+
+int fsync(int file) {
+    await_disk(file);
+    return syscall(SYS_fsync, file);
+}
+
+int rename(const char *from, const char *to) {
+    if (!affects("full", to)) return renameat(AT_FDCWD, from, AT_FDCWD, to);
+    errno = ENOSPC;
+    return -1;
+}

@@ -1,0 +1,105 @@
+"""A node loses its data folder, or a cluster its addresses."""
+
+import shutil
+
+import pytest
+from nodes import wait_until
+from stores import advice, assert_stored, cluster, configure, fill, metric, summary
+
+SECRET = {"KODIAK_PASSPHRASE": "correct horse"}
+
+
+def take_disks(node, to):
+    """Kills the node, and leaves nothing of it but its disks, under other names."""
+    node.kill()
+    to.mkdir()
+    folders = sorted((file.parent for file in node.folder.glob("*/identity")), reverse=True)
+    disks = [folder.rename(to / f"disk {number}") for number, folder in enumerate(folders)]
+    shutil.rmtree(node.folder)
+    return disks
+
+
+def test_an_old_kit_and_the_disks_rebuild_a_standalone_node(new_node, root):
+    node, kit = new_node().up("--devices", 2), root / "kit"
+    node.cli("recovery", "create", root / "first", **SECRET)
+    assert not summary(node)["needs_recovery_kit"] and "kodiak recovery create" in node.log_text()
+    node.stop()
+    (root / "root.key").write_text("7c" * 32)
+    (root / "root.key").chmod(0o600)
+    configure(node, "proxy.encryption", root_key=str(root / "root.key"))
+    assert "have changed" in advice(node.up())
+    node.cli("recovery", "create", kit, **SECRET)
+    assert b"7c7c" not in kit.read_bytes() and kit.stat().st_mode & 0o077 == 0
+
+    objects = fill(node)
+    node.s3().create_bucket(Bucket="secret")
+    node.s3().put_object(Bucket="secret", Key="key", Body=b"text", ServerSideEncryption="AES256")
+    node.keystone(node.admin_token()).create("/projects", project={"name": "after-the-kit"})
+    node.stop()
+    node.up()
+    wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
+    node.cli("device", "add", "d3", node.folder / "d3")
+    node.cli("cluster", "watch")
+    assert "kodiak recovery" not in node.cli("up").stdout
+
+    new, restore = new_node("new"), ("recovery", "restore", kit)
+    assert "in use" in new.cli(*restore, node.folder / "d1", check=False, **SECRET).stderr
+    disks = take_disks(node, root / "disks")
+    (root / "root.key").unlink()
+    assert "passphrase is wrong" in new.cli(*restore, *disks, check=False, KODIAK_PASSPHRASE="another one").stderr
+    assert "not mounted" in new.cli(*restore, *disks, root, check=False, **SECRET).stderr
+    (root / "passphrase").write_bytes(b"\xef\xbb\xbfcorrect horse\r\n")
+    new.cli(*restore, *disks, "--passphrase-file", root / "passphrase")
+    assert "already has a node" in new.cli(*restore, *disks, check=False, **SECRET).stderr
+
+    assert_stored(new.up(), objects)
+    assert new.s3().get_object(Bucket="secret", Key="key")["Body"].read() == b"text"
+    assert "after-the-kit" in new.keystone(new.admin_token())("GET", "/projects").text
+    assert summary(new)["health"] == "unprotected" and not summary(new)["needs_recovery_kit"]
+
+
+@pytest.mark.long
+def test_a_whole_cluster_is_rebuilt_at_new_addresses(new_node, root):
+    old = cluster(new_node, devices=2)
+    for node in old:
+        node.cli("recovery", "create", root / f"{node.name}.kit", **SECRET)
+    old[0].cli("cluster", "policy", "add", "coded", "--erasure", "2+1")
+    old[0].cli("cluster", "watch")
+    objects = fill(old[0]) | fill(old[1], "coded", "coded")
+    # Each node takes the port of another, so every address in the map leads to the wrong node.
+    ports = [member["address"].split(":")[1] for member in old[0].status()["members"]]
+    addresses = {node.name: f"localhost:{port}" for node, port in zip(old, ports[1:] + ports[:1], strict=True)}
+    disks = [take_disks(node, root / f"{node.name}.disks") for node in old]
+
+    new = [new_node(f"new-{node.name}") for node in old]
+    mixed = new[0].cli("recovery", "restore", root / "n1.kit", *disks[1], check=False, **SECRET)
+    assert "disk of node n2" in mixed.stderr
+    for node, name, own in zip(new, addresses, [*disks[:2], disks[2][:1]], strict=True):
+        node.cli("recovery", "restore", root / f"{name}.kit", *own, **SECRET)
+        configure(node, "cluster", listen=addresses[name])
+        configure(node, "cluster.peers", **addresses)
+        node.up()
+    new[2].cli("device", "replace", "d1", root / "empty")
+    new[0].cli("cluster", "watch")
+    wait_until("the map has the new addresses", lambda: all(
+        addresses[it["name"]].endswith(it["address"].split(":")[-1]) for it in new[0].status()["members"]
+    ))
+    new[0].kill()
+    assert_stored(new[2], objects)
+
+
+@pytest.mark.long
+def test_one_disk_of_three_restores_the_control_plane(new_node, root):
+    node, new = new_node().up("--replicas", 3), new_node("new")
+    node.cli("recovery", "create", root / "kit", **SECRET)
+    wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
+    objects = fill(node)
+    wait_until("every replica has it", lambda: summary(node)["repair"]["out_of_sync"] == 0)
+    restore = "recovery", "restore", root / "kit", take_disks(node, root / "disks")[0]
+    for _ in range(2):
+        assert "kodiak identity restore" in new.cli(*restore, check=False, **SECRET).stderr
+    for name in "d1", "d2":
+        new.cli("device", "replace", name, root / name, "--force")
+    new.cli("identity", "restore")
+    assert_stored(new.up(), objects)
+    assert new.admin_token()
