@@ -42,11 +42,10 @@ class Server:
         check("ip", "address", "add", f"{CLIENT}/24", "dev", "lan")
         check("ip", "link", "set", "lan", "up")
         check("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image / "disk", folder / "disk")
-        qemu = ["qemu-system-x86_64", "-accel", "tcg,thread=single,tb-size=1024", "-M", "q35", "-cpu", CPU, "-m", "4G"]
+        qemu = ["qemu-system-x86_64", "-accel", "tcg,tb-size=1024", "-machine", "q35", "-cpu", CPU, "-m", "4096"]
         qemu += ["-nodefaults", "-display", "none", "-serial", f"file:{self.console}", "-device", "virtio-rng-pci"]
-        # QEMU's nested SVM freezes now and then with two busy CPUs, so the second stays offline until a test needs it.
         qemu += ["-smp", "2", "-kernel", image / "kernel", "-initrd", image / "initrd"]
-        qemu += ["-append", f"{BOOT} maxcpus=1 systemd.default_timeout_start_sec={TIMEOUT}"]
+        qemu += ["-append", f"{BOOT} systemd.default_timeout_start_sec={TIMEOUT}"]
         qemu += ["-drive", f"file={folder / 'disk'},if=virtio,cache=unsafe"]
         qemu += ["-nic", "tap,ifname=lan,script=no,downscript=no,model=virtio-net-pci"]
         self.qemu = subprocess.Popen(qemu)

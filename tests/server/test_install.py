@@ -245,7 +245,6 @@ def test_a_reboot_shuts_the_guest_down_and_starts_it_again(server, cloud, guest)
 
 
 def test_kvm_accepts_several_queues_and_hyper_v_features(server, boot):
-    server.run("sudo chcpu --enable 1; sudo systemctl restart kodiak")
     created, _ = boot("windows", vcpus=2, properties=[("os_type", "windows")], availability_zone="nova")
     arguments = server.run(f"pgrep --list-full --full '^/usr/bin/qemu.*guest={created}'")
     assert '"mq":true' in arguments and "hv-synic=on" in arguments and "base=localtime" in arguments
