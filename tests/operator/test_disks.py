@@ -153,7 +153,7 @@ def small_disk(folder, size):
 def test_a_disk_that_fills_during_its_backfill_can_be_removed(new_node, root, replicas):
     node = new_node().up("--replicas", replicas, "--devices", replicas)
     objects = fill(node, count=200)
-    with small_disk(root / "small", "20m") as small:
+    with small_disk(root / "small", "30m") as small:
         assert "too full" in node.cli("device", "replace", "d1", small, check=False).stderr
         wait_until("status says why", lambda: "too full" in advice(node))
         node.cli("device", "add", "large", root / "large")
