@@ -1,0 +1,53 @@
+"""The manual's links resolve, its indexes list every page, and its metrics are those of the source."""
+
+import re
+from collections import Counter
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+
+
+def prose(page):
+    """The page without its code blocks, whose comments look like headings."""
+    return re.sub(r"^ *```.*?^ *```", "", page.read_text(), flags=re.M | re.S)
+
+
+def links(page):
+    """Yields the file and the anchor of each relative link."""
+    for target in re.findall(r"\]\((?!\w+:)([^)\s]+)\)", prose(page)):
+        path, _, anchor = target.partition("#")
+        yield (page.parent / path).resolve() if path else page, anchor
+
+
+def anchors(page):
+    """The anchors that GitHub gives the headings. It numbers repeated ones."""
+    headings = re.findall(r"^#+ (.+)", prose(page), re.M)
+    slugs = Counter(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings)
+    return {f"{slug}-{n}" if n else slug for slug, count in slugs.items() for n in range(count)}
+
+
+def test_every_link_resolves():
+    broken = [
+        f"{page.relative_to(ROOT)}: {file}#{anchor}"
+        for page in [*ROOT.glob("*.md"), *DOCS.rglob("*.md")]
+        for file, anchor in links(page)
+        if not file.exists() or (anchor and file.suffix == ".md" and anchor not in anchors(file))
+    ]
+    assert not broken, "\n".join(broken)
+
+
+def test_every_page_is_in_an_index():
+    listed = {file for index in DOCS.rglob("README.md") for file, _ in links(index)}
+    assert set(DOCS.rglob("*.md")) - listed - {DOCS / "README.md"} == set()
+
+
+def test_the_reference_has_exactly_the_metrics_of_the_source():
+    recorded = set()
+    for file in ROOT.glob("*/src/**/*.rs"):
+        for kind, name in re.findall(r'\b(counter|gauge|histogram)!\(\s*(?:"(\w+)")?', file.read_text()):
+            assert name, f"{file}: name each metric with a string literal, so that this test finds it"
+            recorded.add((name, kind))
+    documented = re.findall(r"^\| `(\w+)[^`]*` \| (\w+) \|", (DOCS / "metrics.md").read_text(), re.M)
+    assert recorded
+    assert set(documented) == recorded
