@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::{FixedUser, MAX_USER};
 use kodiak_compute::ProcessRole;
-use kodiak_proxy::s3::{S3Settings, WebsiteSettings};
+use kodiak_proxy::s3::S3Settings;
 use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::{
     BucketNames, EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity,
@@ -30,6 +30,7 @@ use crate::object_plane::webhooks::WebhookSettings;
 use crate::roles::{self, Role, Roles};
 
 pub mod units;
+mod website;
 
 /// Everything that `kodiak run` needs. Relative paths are relative to the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,7 +156,7 @@ pub struct ProxySettings {
     pub s3: S3Section,
     /// Static websites.
     #[serde(default)]
-    pub website: WebsiteSettings,
+    pub website: website::WebsiteSection,
     /// Which regions and zones are asked first, `"r1z1=100, r1=200"`, the lower the sooner. Default: this
     /// machine's zone, its region, all others.
     #[serde(default)]
@@ -188,8 +189,11 @@ pub struct ProxySettings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct S3Section {
-    /// The region that signatures must name.
+    /// The region that buckets report.
     pub region: String,
+    /// Refuses signatures and location constraints that name another region.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub check_region: bool,
     /// Domains whose first label is a bucket.
     pub domains: Vec<String>,
     /// Not written by default, so that an older release can still read the file.
@@ -204,7 +208,7 @@ fn is_per_account(names: &BucketNames) -> bool {
 impl Default for S3Section {
     fn default() -> S3Section {
         let S3Settings { region, domains } = S3Settings::default();
-        S3Section { region, domains, bucket_names: BucketNames::default() }
+        S3Section { region, check_region: false, domains, bucket_names: BucketNames::default() }
     }
 }
 
@@ -385,9 +389,7 @@ impl Settings {
             self.host.check(&compute::host_role(self)).map_err(anyhow::Error::msg)?;
         }
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
-        if let Err(why) = self.proxy.website.check(&self.proxy.s3.front().domains) {
-            bail!("proxy.website.domains: {why}");
-        }
+        website::check(self)?;
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -266,7 +266,7 @@ MEMBERS = {
     "MaxBuckets": Expected(1, hides="<Name>BUCKET-empty<"),
     "BucketRegion": Expected("elsewhere-1", fails="InvalidArgument"),
     # Bucket settings.
-    "CreateBucketConfiguration.LocationConstraint": Expected("elsewhere-1", fails="InvalidLocationConstraint"),
+    "CreateBucketConfiguration.LocationConstraint": Expected("us-east-1:unknown", fails="InvalidLocationConstraint"),
     "CreateBucketConfiguration.Tags.Key": Expected("new-tag", shows="new-tag"),
     "CreateBucketConfiguration.Tags.Value": Expected(
         "new-value", shows="new-value", also={"CreateBucketConfiguration": {"Tags": [{"Key": "new-tag"}]}}),

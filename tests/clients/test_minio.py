@@ -3,14 +3,17 @@
 import datetime
 import filecmp
 import io
+import json
 import random
+from xml.etree import ElementTree
 
 import minio
 import pytest
 import requests
-from minio.commonconfig import REPLACE, ComposeSource, CopySource, Tags
+from minio.commonconfig import REPLACE, ComposeSource, CopySource, SnowballObject, Tags
 from minio.deleteobjects import DeleteObject
 from minio.error import S3Error
+from signing import UNSIGNED, Signer
 
 
 def body(size, seed=3):
@@ -152,3 +155,106 @@ def test_missing_things_have_their_codes(client, bucket):
     assert client.get_bucket_encryption(bucket) is None
     assert client.get_bucket_lifecycle(bucket) is None
     assert code(client.get_bucket_replication, "minio-none") == "NoSuchBucket"
+
+
+def signed(store, method, path, headers=()):
+    signer = Signer(store.endpoints["s3"])
+    return signer.send(method, path, signer.headers(method, path, UNSIGNED, headers))
+
+
+def allow_everyone(s3, bucket, resources):
+    """`resources` maps each action to the part of its ARN after the bucket."""
+    statements = [
+        {"Effect": "Allow", "Principal": "*", "Action": f"s3:{action}", "Resource": f"arn:aws:s3:::{bucket}{rest}"}
+        for action, rest in resources.items()
+    ]
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statements}))
+
+
+def test_health_routes_need_no_credentials(store):
+    url = store.endpoints["s3"]["url"] + "/minio/health/"
+    for name in "live", "ready", "cluster", "cluster/read", "cluster?maintenance=false":
+        for method in "GET", "HEAD":
+            response = requests.request(method, url + name)
+            assert (response.status_code, response.text) == (200, ""), (method, name)
+    assert requests.get(url + "cluster?maintenance=true").status_code == 501
+    assert requests.get(url + "other").status_code == requests.put(url + "live").status_code == 403
+
+
+def test_a_bucket_named_minio_keeps_its_keys(client, s3, store, bucket):
+    url, names = store.endpoints["s3"]["url"], ("health/live", "admin/v3/info")
+    assert signed(store, "GET", "/minio/admin/v3/info").code == "NotImplemented"
+    client.make_bucket("minio")
+    for name in names:
+        assert code(client.get_object, "minio", name) == "NoSuchKey"
+        assert requests.get(client.presigned_get_object("minio", name)).status_code == 404
+        put(client, "minio", name, b"mine")
+        assert read(client, "minio", name) == b"mine"
+    assert signed(store, "PUT", "/minio/admin/v3/info", {"user-agent": "madmin-go/3.0.70"}).code == "NotImplemented"
+    private = requests.get(f"{url}/minio/health/live")
+    assert (private.status_code, private.text) == (200, "")
+    assert requests.get(f"{url}/minio/health/live", headers={"Host": f"{bucket}.localhost"}).status_code == 403
+    allow_everyone(s3, "minio", {"GetObject": "/*"})
+    assert requests.get(f"{url}/minio/health/ready").status_code == 200
+    for name in names:
+        assert requests.get(f"{url}/minio/{name}").text == "mine"
+        client.remove_object("minio", name)
+    client.remove_bucket("minio")
+
+
+def test_extensions_that_would_change_the_result_are_refused(client, store, bucket):
+    put(client, bucket, "k", b"kept")
+    archive = [SnowballObject("inner", data=io.BytesIO(b"x"), length=1)]
+    assert code(client.upload_snowball_objects, bucket, archive) == "NotImplemented"
+    for method, suffix, headers in [
+        ("GET", "?events=s3%3AObjectCreated%3A%2A", {}),
+        ("GET", "?replication-metrics=2", {}),
+        ("GET", "/k?lambdaArn=redact", {}),
+        ("GET", "/k", {"x-minio-extract": "true"}),
+        ("PUT", "/k", {"x-minio-source-mtime": "2020-01-01T00:00:00Z"}),
+        ("DELETE", "/k", {"x-minio-force-delete": "true"}),
+    ]:
+        assert signed(store, method, f"/{bucket}{suffix}", headers).code == "NotImplemented", (suffix, headers)
+    assert signed(store, "DELETE", f"/{bucket}", {"x-minio-force-delete": "true"}).code == "BucketNotEmpty"
+    assert [(listed.object_name, listed.size) for listed in client.list_objects(bucket)] == [("k", 4)]
+
+
+def test_reduced_redundancy_means_the_class_of_the_bucket(s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k", StorageClass="REDUCED_REDUNDANCY")
+    s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k", StorageClass="REDUCED_REDUNDANCY")
+    s3.create_multipart_upload(Bucket=bucket, Key="parts", StorageClass="REDUCED_REDUNDANCY")
+    assert [listed["StorageClass"] for listed in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["STANDARD"] * 2
+
+
+def put_marked(s3, bucket, key, mark):
+    s3.put_object(Bucket=bucket, Key=key, Metadata={"my-mark": mark, "not&xml": "x"}, Tagging=f"mark={mark}")
+
+
+def marks(listing, element="Contents"):
+    entries = ElementTree.fromstring(listing).findall("{*}" + element)
+    return [(each.findtext("{*}UserMetadata/{*}X-Amz-Meta-My-Mark"), each.findtext("{*}UserTags")) for each in entries]
+
+
+def test_a_listing_has_metadata_and_tags_on_request(s3, store, bucket):
+    keys = [str(number) for number in range(10, 30)]
+    for key in ["0/below", *keys]:
+        put_marked(s3, bucket, key, key)
+    path, expected = f"/{bucket}?delimiter=%2F&", [(key, f"mark={key}") for key in keys]
+    assert marks(signed(store, "GET", path + "list-type=2").body) == [(None, None)] * len(keys)
+    assert marks(signed(store, "GET", path + "list-type=2&metadata=true").body) == expected
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    put_marked(s3, bucket, "10", "new")
+    s3.delete_object(Bucket=bucket, Key="10")
+    versions = signed(store, "GET", path + "versions&metadata=true").body
+    assert marks(versions, "Version") == [("new", "mark=new"), *expected]
+
+
+def test_a_listing_has_only_the_metadata_that_the_caller_may_read(s3, store, bucket):
+    for key in "abc":
+        put_marked(s3, bucket, key, key)
+    allow_everyone(s3, bucket, {"ListBucket": "", "GetObject": "/a", "GetObjectTagging": "/b"})
+    listing = requests.get(f"{store.endpoints['s3']['url']}/{bucket}?list-type=2&metadata=true").content
+    assert marks(listing) == [("a", None), (None, "mark=b"), (None, None)]
+    link = s3.generate_presigned_url("list_objects", {"Bucket": bucket}) + "&list-type=2"
+    assert "AWSAccessKeyId" in link and requests.get(link).ok
+    assert requests.get(link + "&metadata=true").status_code == 403

@@ -249,6 +249,14 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket, store):
     assert configuration(s3, bucket) == before
 
 
+def test_minios_read_events_are_accepted_only_beside_others(s3, bucket, events):
+    assert error(subscribe, s3, bucket, rule(events=["s3:ObjectAccessed:*"])) == "NotImplemented"
+    subscribe(s3, bucket, rule(events=["s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"]))
+    s3.put_object(Bucket=bucket, Key="k")
+    s3.head_object(Bucket=bucket, Key="k")
+    assert len(events(1)) == 1
+
+
 def test_a_redirect_is_a_failure_and_is_not_followed(s3, bucket, receiver):
     receiver.statuses["/moved"] = 307
     assert error(subscribe, s3, bucket, rule("moved")) == "InvalidArgument"

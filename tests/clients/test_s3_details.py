@@ -2,21 +2,61 @@
 
 import base64
 import hashlib
+import json
 import urllib.parse
 
 import pytest
 import requests
-from signing import UNSIGNED, Signer, crc32
+from conftest import configured
+from signing import SIGNED_CHUNKS, UNSIGNED, Signer, crc32, mac
 
 
 def begin(s3, bucket, key, **options):
     return s3.create_multipart_upload(Bucket=bucket, Key=key, **options)["UploadId"]
 
 
-def test_a_wrong_region_is_corrected_in_a_header(store, bucket):
-    signer = Signer(store.endpoints["s3"] | {"region": "elsewhere-1"})
-    response = signer.send("HEAD", f"/{bucket}", signer.headers("HEAD", f"/{bucket}", UNSIGNED))
-    assert (response.status, response.headers["x-amz-bucket-region"]) == (400, "us-east-1")
+def region_errors(store, bucket, region):
+    """The error codes for a region in a location constraint, a header, a URL, signed chunks and a form."""
+    endpoint, path = store.endpoints["s3"], f"/{bucket}/k"
+    own, signer = Signer(endpoint), Signer(endpoint | {"region": region})
+    body = f"<CreateBucketConfiguration><LocationConstraint>{region}</LocationConstraint></CreateBucketConfiguration>"
+    length = {"x-amz-decoded-content-length": 1}
+    responses = [
+        own.send("PUT", f"/{bucket}", own.headers("PUT", f"/{bucket}", UNSIGNED), body.encode()),
+        signer.send("PUT", path, signer.headers("PUT", path, UNSIGNED)),
+        signer.send("PUT", signer.presign(path, 600, "PUT")),
+        signer.send("PUT", path, signer.headers("PUT", path, SIGNED_CHUNKS, length), signer.chunks([b"x"])),
+    ]
+    fields = {"key": "k", "x-amz-algorithm": "AWS4-HMAC-SHA256", "x-amz-date": signer.time}
+    fields["x-amz-credential"] = f"{signer.access}/{signer.scope}"
+    conditions = [{"bucket": bucket}, *({name: value} for name, value in fields.items())]
+    policy = base64.b64encode(json.dumps({"expiration": "2101-01-01T00:00:00Z", "conditions": conditions}).encode())
+    fields |= {"policy": policy, "x-amz-signature": mac(signer.key, policy.decode()).hex()}
+    form = requests.Request("POST", endpoint["url"], data=fields, files={"file": b"x"}).prepare()
+    responses.append(signer.send("POST", f"/{bucket}", {"content-type": form.headers["Content-Type"]}, form.body))
+    return [response.code for response in responses]
+
+
+@pytest.mark.parametrize("region", ["us-east-1", "eu-west-1", "auto", ""])
+def test_any_region_is_accepted(store, s3, region):
+    bucket = f"region-{region or 'empty'}"
+    assert region_errors(store, bucket, region) == [None] * 5
+    assert s3.head_bucket(Bucket=bucket)["BucketRegion"] == "us-east-1"
+
+
+def test_check_region_refuses_a_wrong_region_and_corrects_it_in_a_header(tmp_path):
+    with configured(tmp_path / "data", "\n[proxy.s3]\ncheck_region = true\n") as store:
+        assert region_errors(store, "strict", "us-east-1") == [None] * 5
+        assert region_errors(store, "strict", "elsewhere-1") == [
+            "InvalidLocationConstraint",
+            "AuthorizationHeaderMalformed",
+            "AuthorizationQueryParametersError",
+            "AuthorizationHeaderMalformed",
+            "InvalidArgument",
+        ]
+        signer = Signer(store.endpoints["s3"] | {"region": "elsewhere-1"})
+        response = signer.send("HEAD", "/strict", signer.headers("HEAD", "/strict", UNSIGNED))
+        assert (response.status, response.headers["x-amz-bucket-region"]) == (400, "us-east-1")
 
 
 def test_a_location_keeps_the_addressing_style(s3, store, bucket):

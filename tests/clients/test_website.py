@@ -5,6 +5,8 @@ import json
 import pytest
 import requests
 from botocore.exceptions import ClientError
+from conftest import KODIAK, configured
+from signing import UNSIGNED, Signer
 
 INDEX = {"IndexDocument": {"Suffix": "index.html"}}
 WITH_ERRORS = INDEX | {"ErrorDocument": {"Key": "error.html"}}
@@ -143,3 +145,28 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket):
         with pytest.raises(ClientError, match=code):
             s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=configuration)
     assert s3.get_bucket_website(Bucket=bucket)["ErrorDocument"] == WITH_ERRORS["ErrorDocument"]
+
+
+def test_a_custom_host_serves_only_its_website(tmp_path):
+    hosts = '\n[proxy.website]\nhosts = { "www.example.com" = "blog" }\n'
+    with configured(tmp_path / "data", hosts) as store:
+        signer = Signer(store.endpoints["s3"])
+        site = "<WebsiteConfiguration><IndexDocument><Suffix>info</Suffix></IndexDocument></WebsiteConfiguration>"
+        for path, acl, body in ("", "private", ""), ("?website", "private", site), ("/info", "public-read", "page"):
+            headers = signer.headers("PUT", f"/blog{path}", UNSIGNED, {"x-amz-acl": acl})
+            assert signer.send("PUT", f"/blog{path}", headers, body.encode()).status == 200
+        for host in "blog.s3-website.localhost", "www.example.com", "WWW.example.com.:8080":
+            assert [signer.send("GET", path, {"host": host}).body for path in ("/", "/info")] == [b"page"] * 2
+            assert signer.send("GET", "/minio/health/live", {"host": host}).status == 403
+            assert signer.send("PUT", "/info", {"host": host}).status == 405
+        for host in "blog", "example.com", "a.www.example.com":
+            assert signer.send("GET", "/", {"host": host}).code == "AccessDenied"
+
+    config = store.data / "kodiak.toml"
+    text = 'name = "node.example.com"\n' + config.read_text()
+    text = text.replace("[proxy]\n", '[proxy]\npublic_url = "http://S3.example.com:9000"\n')
+    own = dict.fromkeys(("localhost", "blog.localhost", "node.example.com", "s3.example.com"), "Kodiak's own names")
+    invalid = dict.fromkeys(("127.0.0.1", "example.com:80", "Example.com", "localhost.", ""), "lowercase host name")
+    for host, message in (own | invalid).items():
+        config.write_text(text.replace("www.example.com", host))
+        assert message in store.run(KODIAK, "run", "--config", config, check=False), host

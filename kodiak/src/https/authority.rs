@@ -46,7 +46,10 @@ impl Authority {
             ca_key,
             certificate: tls.certificate,
             key: tls.key,
-            names: names::wanted(settings),
+            names: names::wanted(settings)
+                .into_iter()
+                .chain(settings.proxy.website.hosts.keys().cloned())
+                .collect(),
         })
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use async_trait::async_trait;
 use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
 use kodiak_listener::Listener;
-use kodiak_proxy::s3::S3Front;
+use kodiak_proxy::s3::{HealthCheck, S3Front};
 use kodiak_proxy::server::{self, Fronts, ServerSettings};
 use kodiak_proxy::store::Store;
 use kodiak_proxy::swift::SwiftFront;
@@ -14,6 +15,7 @@ use kodiak_service::context::Verifier;
 use tokio::sync::watch;
 
 use crate::endpoints::{S3, Swift};
+use crate::metrics::{Sources, why_no_traffic};
 use crate::object_plane::placement::key_bytes;
 use crate::object_plane::users::{Users, admin_account};
 use crate::public_name::published;
@@ -33,6 +35,7 @@ impl Proxy {
         listener: Listener,
         store: &Arc<Store>,
         keystone: Option<Arc<dyn Verifier>>,
+        sources: Arc<Sources>,
     ) -> Result<Proxy> {
         let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
         let life = TokenLife(Duration::from_secs(proxy.token_life));
@@ -46,13 +49,29 @@ impl Proxy {
         let swift = SwiftFront::new(store.clone(), users.clone(), proxy.swift.clone());
         let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
         s3.enable_limited_keys(&key);
-        s3.serve_websites(proxy.website.clone());
+        s3.serve_websites(proxy.website.front());
+        s3.serve_website_hosts(proxy.website.hosts.clone());
+        s3.serve_health(sources);
+        if !proxy.s3.check_region {
+            s3.accept_any_region();
+        }
         Ok(Proxy { listener, fronts: Fronts { swift, s3 }, server: proxy.server.clone() })
     }
 
     /// Serves until `stopped` changes, then drains the connections.
     pub async fn serve(self, stopped: watch::Receiver<bool>) {
         server::serve_on(self.listener, self.fronts, self.server, stopped).await;
+    }
+}
+
+#[async_trait]
+impl HealthCheck for Sources {
+    fn node_problem(&self) -> Option<&'static str> {
+        why_no_traffic(self)
+    }
+
+    async fn has_quorum(&self) -> bool {
+        self.probe.check().await.ready
     }
 }
 

@@ -48,7 +48,7 @@ pub fn signed_request(target: &str, headers: &str) {
     let Ok(query) = super::query::parse(parts.uri.query().unwrap_or("")) else { return };
     let (secret, now) = (Secret::new("secret"), 1_700_000_000);
     if let Ok(Some(claim)) = Claim::parse(&parts, &query) {
-        let verified = claim.verify(&parts, &secret, &SigningKeys::default(), ("us-east-1", now));
+        let verified = claim.verify(&parts, &secret, &SigningKeys::default(), (Some("us-east-1"), now));
         assert!(verified.is_err(), "forged: {target} {headers}");
     }
     if let Ok(Some(claim)) = super::auth::sigv2::Claim::parse(&parts, &query) {

@@ -19,6 +19,7 @@ pub mod fuzzing;
 mod keys;
 mod lifecycle;
 mod lock;
+mod minio;
 mod multipart;
 mod notification;
 mod object;
@@ -35,6 +36,8 @@ mod tags;
 mod website;
 mod xml;
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -56,6 +59,7 @@ use operation::Operation;
 
 pub use auth::client::AdminClient;
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
+pub use minio::HealthCheck;
 pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -65,7 +69,7 @@ const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct S3Settings {
-    /// The region that signatures must name.
+    /// The region that signatures must name, unless [`S3Front::accept_any_region`] is called.
     pub region: String,
     /// Domains whose first label is a bucket (virtual-host style). Default: `localhost`.
     pub domains: Vec<String>,
@@ -85,6 +89,9 @@ pub struct S3Front {
     keys: SigningKeys,
     root_key: OnceLock<keys::RootKey>,
     websites: OnceLock<WebsiteSettings>,
+    website_hosts: OnceLock<BTreeMap<String, String>>,
+    health: OnceLock<Arc<dyn HealthCheck>>,
+    any_region: AtomicBool,
 }
 
 impl S3Front {
@@ -101,7 +108,23 @@ impl S3Front {
             keys: SigningKeys::default(),
             root_key: OnceLock::new(),
             websites: OnceLock::new(),
+            website_hosts: OnceLock::new(),
+            health: OnceLock::new(),
+            any_region: AtomicBool::new(false),
         })
+    }
+
+    /// Accepts any region in signatures and location constraints. Responses and policies keep the configured one.
+    pub fn accept_any_region(&self) {
+        self.any_region.store(true, Ordering::Relaxed);
+    }
+
+    fn required_region(&self) -> Option<&str> {
+        (!self.any_region.load(Ordering::Relaxed)).then_some(&self.settings.region)
+    }
+
+    fn accepts_region(&self, region: &str) -> bool {
+        self.required_region().is_none_or(|required| required == region)
     }
 
     async fn answer(
@@ -123,6 +146,7 @@ impl S3Front {
             return Box::pin(self.post_object(parts, body)).await;
         }
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
+        minio::refuse_event_stream(&query)?;
         let sender = self.authenticate(&mut parts, &query).await?;
         let mut call = Call::new(parts, query, &self.settings, sender)?;
         let is_admin = call.bucket.is_none() && (call.has(KEYRING_ROUTE) || call.has(keys::ROUTE));
@@ -247,8 +271,15 @@ impl Front for S3Front {
         let waits = parts.headers.contains_key(EXPECT);
         let no_continue = waits && body.length() == Some(0);
         let mut cors = CorsState::of(&parts);
+        let route = self.minio_route(&parts);
         let request = Request::from_parts(parts, ());
-        let mut response = match self.answer(request, &mut body, &mut cors, &context.id).await {
+        let answer = match route {
+            None => self.answer(request, &mut body, &mut cors, &context.id).await,
+            Some(route) => {
+                Box::pin(self.answer_minio(route, request, &mut body, &mut cors, &context.id)).await
+            }
+        };
+        let mut response = match answer {
             Ok(response) => response,
             Err(error) => {
                 tracing::debug!(id = context.id, code = error.code, message = error.message(), "refused");

@@ -115,6 +115,12 @@ const BUCKET: Subresources = Subresources {
         "metadataJournalTable",
         "metadataTable",
         "session",
+        // MinIO's extensions.
+        "replication-check",
+        "replication-metrics",
+        "replication-reset",
+        "replication-reset-cancel",
+        "replication-reset-status",
     ],
 };
 
@@ -122,7 +128,7 @@ const OBJECT: Subresources = Subresources {
     served: |name| {
         matches!(name, "acl" | "attributes" | "legal-hold" | "retention" | "tagging" | "uploadId" | "uploads")
     },
-    unsupported: &["annotation", "encryption", "renameObject", "restore", "select", "torrent"],
+    unsupported: &["annotation", "encryption", "lambdaArn", "renameObject", "restore", "select", "torrent"],
 };
 
 impl Operation {

@@ -25,6 +25,7 @@ enum Kind {
     Checksum,
     CopyRange,
     ContentRange,
+    ForceDelete,
     Condition(Condition),
     /// Accepted only with these values, which ask for what Kodiak does anyway.
     Only(&'static [&'static str]),
@@ -50,6 +51,8 @@ impl Kind {
                 "if-none-match" => Kind::Condition(Condition::NoneMatch),
                 "if-modified-since" | "if-unmodified-since" => Kind::Condition(Condition::Date),
                 "content-range" => Kind::ContentRange,
+                "x-minio-force-delete" => Kind::ForceDelete,
+                _ if name.starts_with("x-minio-") => Kind::Only(&["false"]),
                 _ if EXPIRY_HEADERS.contains(&name) => Kind::Supported,
                 _ => Kind::Harmless,
             },
@@ -111,6 +114,8 @@ impl Kind {
             "grant-read" | "grant-write" | "grant-read-acp" | "grant-write-acp" | "grant-full-control" => {
                 Kind::Supported
             }
+            // Asks MinIO to unpack the uploaded tar file.
+            "meta-snowball-auto-extract" => Kind::Only(&["false"]),
             _ if name.starts_with("meta-") => Kind::Supported,
             _ if name.strip_prefix("checksum-").and_then(Algorithm::parse).is_some() => Kind::Checksum,
             _ => Kind::Unsupported,
@@ -150,6 +155,8 @@ pub(super) fn check(call: &Call, operation: Operation) -> Result<(), S3Error> {
             Kind::Checksum | Kind::CopyRange => operation != Operation::CopyObject,
             // A partial PUT would replace the object with the fragment.
             Kind::ContentRange => operation != Operation::PutObject,
+            // A bucket that would need force fails with BucketNotEmpty.
+            Kind::ForceDelete => operation == Operation::DeleteBucket || value == "false",
             // Caches add HTTP's conditions to any read, and a full response is a valid reply to them.
             Kind::Condition(Condition::Match | Condition::NoneMatch | Condition::Date) if call.is_read() => {
                 true

@@ -38,11 +38,11 @@ impl S3Front {
     }
 
     /// Refuses an object that asks for another class than its bucket's. `STANDARD`, which many tools say
-    /// unasked, means the bucket's.
+    /// unasked, means the bucket's. So does `REDUCED_REDUNDANCY`, MinIO's only other class.
     pub(super) fn check_class(&self, call: &Call, policy: PolicyIndex) -> Result<(), S3Error> {
         let policies = self.store.policies();
         match call.header(HEADER) {
-            None | Some(STANDARD) => Ok(()),
+            None | Some(STANDARD | "REDUCED_REDUNDANCY") => Ok(()),
             Some(asked) if find(&policies, asked).is_some_and(|(index, _)| index == policy) => Ok(()),
             Some(_) => Err(invalid(format!(
                 "The storage class is not valid: this bucket uses {}.",
@@ -54,7 +54,7 @@ impl S3Front {
     /// The policy of a bucket that is to be made.
     pub(super) fn chosen_policy(&self, call: &Call, location: Option<&str>) -> Result<PolicyIndex, S3Error> {
         let (region, named) = location.unwrap_or("").split_once(':').unwrap_or((location.unwrap_or(""), ""));
-        if !region.is_empty() && region != self.settings.region {
+        if !region.is_empty() && !self.accepts_region(region) {
             return Err(bad_location("The location constraint is not this cluster's region."));
         }
         let policies = self.store.policies();

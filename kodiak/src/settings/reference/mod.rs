@@ -108,6 +108,9 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
         if path == "compute.roles" {
             key.default = Some(json!(kodiak_compute::Settings::default().roles));
         }
+        if path == "proxy.s3.check_region" {
+            key.default = Some(json!(crate::settings::S3Section::default().check_region));
+        }
         if path == "host.backend" {
             key.default = Some(json!(kodiak_host::Settings::default().backend));
         }

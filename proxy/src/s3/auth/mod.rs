@@ -85,7 +85,7 @@ impl S3Front {
             Sender { payload: unchained_payload(parts)?, ..sender }
         } else if let Some(claim) = Claim::parse(parts, query)? {
             let (credential, scope) = self.key_holder(&claim.access_key).await?;
-            let now = (self.settings.region.as_str(), self.store.now());
+            let now = (self.required_region(), self.store.now());
             let verified = claim.verify(parts, &credential.secret, &self.keys, now)?;
             let merged = presigned::merge_v4(parts, query)?;
             let payload = match claim.payload {

@@ -25,6 +25,8 @@ const MAX_EXPIRES: i64 = 7 * 24 * 3600;
 const MAX_KEYS: usize = 10_000;
 /// A signing key is for one date, and valid presigned URLs span this many dates.
 const DAYS_PER_KEY: usize = 8;
+/// The client chooses the date and region. A key is not cached if they are longer than this together.
+const MAX_CACHED_SCOPE: usize = 72;
 
 /// What a request says of its signer, not yet believed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,13 +188,13 @@ impl Claim {
         })
     }
 
-    /// Checks scope, time and signature; `now` in seconds since 1970.
+    /// Checks scope, time and signature; `now` in seconds since 1970. Without `region`, any region is valid.
     pub(in crate::s3) fn verify(
         &self,
         parts: &Parts,
         secret: &Secret,
         keys: &SigningKeys,
-        (region, now): (&str, u64),
+        (region, now): (Option<&str>, u64),
     ) -> Result<Verified, S3Error> {
         let malformed = if self.expires.is_some() { malformed_query } else { malformed };
         let mut scope = self.scope.split('/');
@@ -201,7 +203,7 @@ impl Claim {
         else {
             return Err(malformed("The credential scope must be date/region/s3/aws4_request."));
         };
-        if of != region {
+        if let Some(region) = region.filter(|region| *region != of) {
             let message = format!("The region '{of}' is wrong; expecting '{region}'");
             let code = malformed("").code;
             let error = S3Error::new(http::StatusCode::BAD_REQUEST, code, message).with("Region", region);
@@ -343,6 +345,9 @@ impl SigningKeys {
             return known.key;
         }
         let key = signing_key(secret, date, region);
+        if date.len() + region.len() > MAX_CACHED_SCOPE {
+            return key;
+        }
         let mut keys = self.keys.write();
         if keys.len() >= MAX_KEYS {
             keys.clear();
@@ -381,7 +386,7 @@ mod tests {
         let query = crate::s3::query::parse(parts.uri.query().unwrap_or("")).expect("a query");
         let claim = Claim::parse(parts, &query)?.expect("a signature");
         assert_eq!(claim.access_key, ACCESS);
-        claim.verify(parts, &secret(), &SigningKeys::default(), ("us-east-1", now))
+        claim.verify(parts, &secret(), &SigningKeys::default(), (Some("us-east-1"), now))
     }
 
     const EMPTY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
@@ -398,6 +403,19 @@ mod tests {
             ("authorization", authorization.as_str()),
         ];
         parts("/test.txt", &headers)
+    }
+
+    #[test]
+    fn the_key_cache_stays_small_whatever_regions_clients_name() {
+        let keys = SigningKeys::default();
+        for region in (0..200).map(|length| "r".repeat(length)) {
+            assert_eq!(
+                keys.get(ACCESS, &secret(), "20130524", &region),
+                signing_key(&secret(), "20130524", &region)
+            );
+        }
+        let cached: usize = keys.keys.read()[ACCESS].iter().map(|key| key.region.len()).sum();
+        assert!(cached <= DAYS_PER_KEY * MAX_CACHED_SCOPE, "{cached} bytes");
     }
 
     #[test]

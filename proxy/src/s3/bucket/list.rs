@@ -2,6 +2,7 @@
 
 use kodiak_storage_api::{Entry, ListQuery, Page, Row};
 
+use super::list_metadata::ListedMetadata;
 use crate::access::{LISTED_OWNER, Ownership};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
@@ -56,11 +57,13 @@ impl<'a> Listing<'a> {
         xml.value("IsTruncated", truncated);
     }
 
-    fn entries(&self, xml: &mut Xml, page: &Page, with_owner: bool) {
+    fn entries(&self, xml: &mut Xml, page: &Page, with_owner: bool, metadata: Vec<ListedMetadata>) {
+        let mut metadata = metadata.into_iter();
         for entry in &page.entries {
             if let Entry::Row(row) = entry {
                 xml.open("Contents");
                 self.fields(xml, row, with_owner);
+                metadata.next().unwrap_or_default().write(xml);
                 xml.close("Contents");
             }
         }
@@ -129,7 +132,7 @@ impl S3Front {
                 xml.element("NextMarker", &listing.text(last.name()));
             }
         });
-        listing.entries(&mut xml, &page, true);
+        listing.entries(&mut xml, &page, true, Vec::new());
         xml.answer("ListBucketResult")
     }
 
@@ -143,6 +146,11 @@ impl S3Front {
             None => after.map(str::to_owned),
         };
         let page = self.page(&listing, marker).await?;
+        let objects = || {
+            let rows = page.entries.iter().filter(|entry| matches!(entry, Entry::Row(_)));
+            rows.map(|entry| (entry.name(), None)).collect()
+        };
+        let metadata = self.listed_metadata(call, objects).await?;
         let mut xml = Xml::root("ListBucketResult");
         let next = page.entries.last().filter(|_| page.truncated);
         listing.head(&mut xml, page.truncated, |xml| {
@@ -157,7 +165,7 @@ impl S3Front {
             }
             xml.value("KeyCount", page.entries.len());
         });
-        listing.entries(&mut xml, &page, call.query("fetch-owner") == Some("true"));
+        listing.entries(&mut xml, &page, call.query("fetch-owner") == Some("true"), metadata);
         xml.answer("ListBucketResult")
     }
 }

@@ -1,9 +1,11 @@
 //! ListObjectVersions.
 
 use super::list::Listing;
+use super::list_metadata::ListedMetadata;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
+use crate::s3::object::versions::Requested;
 use crate::s3::xml::Xml;
 use crate::store::{VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning};
 
@@ -14,6 +16,8 @@ impl S3Front {
         let (key_marker, query) = query(call, listing.max_keys)?;
         let of = (call.account(), call.bucket());
         let page = self.store.list_versions(of, Versioning::of(&bucket), &query).await?;
+        let objects = || page.entries.iter().filter_map(key_and_version).collect();
+        let mut metadata = self.listed_metadata(call, objects).await?.into_iter();
         let mut xml = Xml::root("ListVersionsResult");
         let next = page.entries.last().filter(|_| page.truncated);
         listing.head(&mut xml, page.truncated, |xml| {
@@ -30,7 +34,9 @@ impl S3Front {
         });
         for entry in &page.entries {
             match entry {
-                VersionEntry::Version(row) => version(&mut xml, &listing, row),
+                VersionEntry::Version(row) => {
+                    version(&mut xml, &listing, row, metadata.next().unwrap_or_default())
+                }
                 VersionEntry::Prefix(prefix) => {
                     xml.open("CommonPrefixes");
                     xml.element("Prefix", &listing.text(prefix));
@@ -69,7 +75,12 @@ fn query(call: &Call, limit: usize) -> Result<(&str, VersionQuery), S3Error> {
     Ok((key_marker.unwrap_or(""), query))
 }
 
-fn version(xml: &mut Xml, listing: &Listing<'_>, version: &VersionRow) {
+fn key_and_version(entry: &VersionEntry) -> Option<(&str, Option<Requested>)> {
+    let VersionEntry::Version(version) = entry else { return None };
+    Some((entry.name(), Some(version.id.filter(|_| !version.null).map_or(Requested::Null, Requested::Id))))
+}
+
+fn version(xml: &mut Xml, listing: &Listing<'_>, version: &VersionRow, metadata: ListedMetadata) {
     let element = if version.marker { "DeleteMarker" } else { "Version" };
     let id = version.id.filter(|_| !version.null).map_or_else(|| "null".to_owned(), |id| id.to_string());
     xml.open(element);
@@ -79,6 +90,7 @@ fn version(xml: &mut Xml, listing: &Listing<'_>, version: &VersionRow) {
         listing.marker_fields(xml, &version.row);
     } else {
         listing.fields(xml, &version.row, true);
+        metadata.write(xml);
     }
     xml.close(element);
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod configuration;
 mod list;
+mod list_metadata;
 mod list_versions;
 mod versioning;
 

@@ -38,6 +38,9 @@ const FAMILIES: [(&str, &[&str]); 9] = [
 ];
 /// Event types without a family. These never occur either.
 const SINGLE: [&str; 3] = ["ReducedRedundancyLostObject", "LifecycleTransition", "IntelligentTiering"];
+/// MinIO's events for reads, which never occur. `mc event add` includes them by default, so they are accepted beside
+/// other events.
+const READS: &str = "s3:ObjectAccessed:*";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -160,10 +163,15 @@ impl Configuration {
         }
         let mut events: Vec<String> = Vec::new();
         for event in self.event.iter().map(|event| event.trim()) {
-            check_event(event)?;
+            if event != READS {
+                check_event(event)?;
+            }
             if !events.iter().any(|other| other == event) {
                 events.push(event.to_owned());
             }
+        }
+        if events == [READS] {
+            return Err(unsupported("s3:ObjectAccessed events"));
         }
         let id =
             self.id.filter(|id| !id.is_empty()).unwrap_or_else(|| hex::encode(rand::random::<[u8; 16]>()));

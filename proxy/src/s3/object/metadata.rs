@@ -17,7 +17,7 @@ use crate::store::{LISTED_MODIFIED, MODIFIED, NewObject};
 /// Longest user metadata, names and values together.
 const MAX_METADATA: usize = 2048;
 /// Headers that are kept as they come.
-const KEPT: [&str; 5] =
+pub(in crate::s3) const KEPT: [&str; 5] =
     ["cache-control", "content-disposition", "content-language", "expires", "x-robots-tag"];
 /// Whether a checksum is of the whole or of the parts' checksums.
 pub(in crate::s3) const CHECKSUM_TYPE: &str = "x-object-sysmeta-s3-checksum-type";

@@ -194,7 +194,7 @@ impl S3Front {
         let scope = fields.get("x-amz-credential").ok_or_else(missing)?;
         let scope: Vec<&str> = scope.split('/').collect();
         let [access_key, date, region, "s3", "aws4_request"] = scope[..] else { return Err(missing()) };
-        if fields.get("x-amz-algorithm") != Some("AWS4-HMAC-SHA256") || region != self.settings.region {
+        if fields.get("x-amz-algorithm") != Some("AWS4-HMAC-SHA256") || !self.accepts_region(region) {
             return Err(S3Error::invalid_argument(
                 "The form must be signed with AWS4-HMAC-SHA256 for this cluster's region.",
             ));

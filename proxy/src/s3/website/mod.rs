@@ -3,6 +3,8 @@
 mod configuration;
 mod serve;
 
+use std::collections::BTreeMap;
+
 use http::{HeaderMap, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 
@@ -61,9 +63,18 @@ impl S3Front {
         self.websites.get_or_init(|| settings);
     }
 
+    /// Serves a bucket's website on each of these lowercase host names. Only the first call has an effect.
+    pub fn serve_website_hosts(&self, buckets_by_host: BTreeMap<String, String>) {
+        self.website_hosts.get_or_init(|| buckets_by_host);
+    }
+
     /// The bucket whose website this host name serves.
     pub(super) fn website_of_host(&self, host: &str) -> Option<String> {
-        bucket_of_host(host, &self.websites.get()?.domains)
+        let custom = self.website_hosts.get().filter(|hosts| !hosts.is_empty()).and_then(|hosts| {
+            let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+            hosts.get(&name.trim_end_matches('.').to_ascii_lowercase())
+        });
+        custom.cloned().or_else(|| bucket_of_host(host, &self.websites.get()?.domains))
     }
 
     pub(super) fn website_bucket(&self, headers: &HeaderMap) -> Option<String> {
