@@ -86,8 +86,8 @@ def cluster(new_node, count=3, devices=1, sections=()):
 
 
 def summary(node):
-    """The output of `kodiak status`."""
-    done = node.cli("status", "--json", check=False)
+    """The output of `kodiak status`, however full the disk of this machine is."""
+    done = node.cli("status", "--max-used", 100, "--json", check=False)
     assert done.stdout, done.stderr
     status = json.loads(done.stdout)
     assert done.returncode == {"degraded": 2, "critical": 3}.get(status["health"], 0)

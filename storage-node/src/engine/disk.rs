@@ -123,7 +123,9 @@ impl Disk for SystemDisk {
 
     fn space(&self, folder: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(folder)?;
-        Ok(Space { available: stat.f_bavail * stat.f_frsize, total: stat.f_blocks * stat.f_frsize })
+        // As in `df`, blocks that are reserved for others count neither as used nor as free.
+        let usable = stat.f_blocks.saturating_sub(stat.f_bfree) + stat.f_bavail;
+        Ok(Space { available: stat.f_bavail * stat.f_frsize, total: usable * stat.f_frsize })
     }
 }
 

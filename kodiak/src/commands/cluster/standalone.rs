@@ -81,8 +81,9 @@ fn device_health(settings: &Settings, readiness: Option<&Readiness>) -> Result<V
 fn describe(device: &DeviceSettings, health: &DeviceHealth) -> (Value, String) {
     // An empty mount point would show the free space of its parent file system.
     let space = rustix::fs::statvfs(&device.path).ok().filter(|_| health.problem.is_none());
-    let (available, total) =
-        space.map_or((0, 0), |it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize));
+    let (available, total) = space.map_or((0, 0), |it| {
+        (it.f_bavail * it.f_frsize, (it.f_blocks.saturating_sub(it.f_bfree) + it.f_bavail) * it.f_frsize)
+    });
     let mut text = match &health.problem {
         Some(problem) => format!("\n{:8} FAILED: {problem}", device.name),
         None => format!("\n{:8} {:8.1} GiB free of {:.1}", device.name, gib(available), gib(total)),

@@ -36,6 +36,9 @@ pub struct Status {
     /// Print JSON.
     #[arg(long)]
     json: bool,
+    /// A disk that is fuller than this needs attention.
+    #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u64).range(..=100))]
+    max_used: u64,
 }
 
 /// A node, and what it reports or why it does not.
@@ -49,7 +52,8 @@ pub struct Node {
 pub fn run(arguments: Status) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     let (placement, nodes) = gather(&folder, &Settings::load(&folder.join(data::CONFIG))?)?;
-    let summary = Summary::of(&placement, &nodes, crate::recovery::kit::reminder(&folder));
+    let summary =
+        Summary::of(&placement, &nodes, crate::recovery::kit::reminder(&folder), arguments.max_used);
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
     } else {

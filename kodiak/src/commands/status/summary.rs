@@ -12,8 +12,6 @@ use super::margin::{Margin, Margins, margins};
 use crate::object_plane::standalone::has_single_copies;
 use crate::report::Losses;
 
-/// A disk that is fuller than this percentage needs attention.
-const NEARLY_FULL: u64 = 90;
 /// Further advice is only in the JSON.
 const LINES_OF_ADVICE: usize = 10;
 
@@ -81,7 +79,7 @@ fn out_of_sync(nodes: &[Node]) -> usize {
 }
 
 impl Summary {
-    pub fn of(placement: &Placement, nodes: &[Node], reminder: Option<String>) -> Summary {
+    pub fn of(placement: &Placement, nodes: &[Node], reminder: Option<String>, max_used: u64) -> Summary {
         let objects = Losses::of(nodes.iter().flat_map(|node| &node.status).map(|status| &status.report));
         let may_fail = margins(placement, nodes);
         let mut summary = Summary {
@@ -96,7 +94,7 @@ impl Summary {
             needs_recovery_kit: reminder.is_some(),
             advice: Vec::from_iter(objects.alarm()),
         };
-        nodes.iter().for_each(|node| summary.add(node));
+        nodes.iter().for_each(|node| summary.add(node, max_used));
         summary.repair.out_of_sync = out_of_sync(nodes);
         if summary.repair.backfill > 0 || objects.check_pending {
             summary.advice.push("Wait for the repair before you stop a node: `kodiak cluster watch`.".into());
@@ -124,7 +122,7 @@ impl Summary {
         summary
     }
 
-    fn add(&mut self, Node { name: node, devices, status }: &Node) {
+    fn add(&mut self, Node { name: node, devices, status }: &Node, max_used: u64) {
         self.devices.total += status.as_ref().map_or(*devices, |status| status.devices.len().max(*devices));
         let status = match status {
             Ok(status) => status,
@@ -149,7 +147,7 @@ impl Summary {
             self.space.size_bytes += device.total;
             self.space.available_bytes += device.available;
             self.space.fullest_percent = self.space.fullest_percent.max(percent);
-            if percent >= NEARLY_FULL {
+            if percent > max_used {
                 self.advice.push(format!("Device {} of node {node} is {percent}% full. Delete objects, or run `kodiak device add`.", device.name));
             }
         }
