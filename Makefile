@@ -3,6 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
+	standalone image release advisories container arm64 bench-container \
 	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
@@ -32,6 +33,7 @@ SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_
 SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
+EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
@@ -58,8 +60,18 @@ package: server ## Build a Debian package in target/debian
 	@scripts/packages dpkg-dev
 	@$(ENV) scripts/package "$$CARGO_TARGET_DIR/release/kodiak" "$$CARGO_TARGET_DIR/debian"
 
+standalone: packages ## Build a binary that needs no libvirt in target/standalone
+	@scripts/standalone
+
+image: standalone ## Build the container image in target/image.tar.gz
+	@$(ENV) scripts/image "$$CARGO_TARGET_DIR/image.tar.gz"
+
+release: packages ## Build the package, the tarball, the image and the chart in target/dist, with checksums
+	@scripts/packages dpkg-dev
+	@scripts/release
+
 up: server ## Build and start Kodiak on this machine, and print its credentials
-	@scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
+	@[ "$$(uname -m)" != x86_64 ] || scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
 	@scripts/novnc "$$(scripts/data-folder $(ARGS))/novnc" || echo "Warning: noVNC is missing, so consoles will not open in a browser." >&2
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" up -d $(ARGS)
 
@@ -75,7 +87,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator server-test applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
+	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator server-test container applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -89,6 +101,10 @@ rustdoc: dev ## Build the API documentation, and fail on a broken link
 licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0
 	@$(ENV) cargo deny --locked check licenses sources
+
+advisories: ## Check the dependencies against the RustSec database (needs the internet)
+	@scripts/cargo-tool cargo-deny 0.19.0
+	@$(ENV) cargo deny --locked check advisories
 
 unit: dev ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
 	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
@@ -121,6 +137,13 @@ operator: dev ## Test installation, growth, roles and database failures (the pac
 server-test: dev ## Install the package on an emulated Debian server with systemd and KVM (needs root)
 	@scripts/packages qemu-system-x86 qemu-utils iproute2 openssh-client dpkg-dev
 	@tests/server/run tests/server
+
+container: image ## Run the image and the Helm chart's pods with podman (needs root)
+	@tests/container/run tests/container
+
+arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
+	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \
+		scripts/pytest -n 2 --dist loadfile $(EMULATED:%=tests/clients/test_%.py)
 
 cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@scripts/packages $(CLOUD_PACKAGES)
@@ -236,6 +259,11 @@ bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,0
 
 bench-s3: build ## Measure the cost of bucket policies and encryption (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-container: image ## Measure the image's size, its start, and its memory in 256 MiB (needs root)
+	@scripts/build --bin kodiak-bench
+	@scripts/packages podman runc iproute2
+	@$(ENV) scripts/isolated bench/container/footprint.py "$$CARGO_TARGET_DIR/image.tar.gz" "$$CARGO_TARGET_DIR/release"
 
 bench-dashboard: build ## Measure the dashboard's page times, first load and upload memory
 	@$(ENV) bench/dashboard/run "$$CARGO_TARGET_DIR/release" $(ARGS)

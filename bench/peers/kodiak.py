@@ -20,7 +20,7 @@ class Kodiak:
         self.hosts = hosts or dict.fromkeys(NODES, Host())
 
     def install(self):
-        return install.output_of(self.program, "version").split()[-1]
+        return install.output_of(self.program, "version").split()[1]
 
     def start(self, daemons, folder, *options):
         data = folder / "data"

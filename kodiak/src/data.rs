@@ -53,25 +53,45 @@ pub struct Shape {
     pub identity: SocketAddr,
     /// The addresses that were given for the other services.
     pub services: Addresses,
+    /// The services to enable besides the object store. `None` means all.
+    pub enabled: Option<Vec<String>>,
 }
 
 impl Shape {
-    /// Checks the counts.
+    fn has(&self, service: &str) -> bool {
+        self.enabled.as_ref().is_none_or(|names| names.iter().any(|name| name == service))
+    }
+
+    fn is_store_only(&self) -> bool {
+        self.enabled.is_some() && self.has("none")
+    }
+
+    /// Checks the counts and the services.
     pub fn check(&self) -> Result<()> {
         let (devices, replicas) = (self.devices, self.replicas);
         ensure!(devices > 0 && replicas > 0, "--devices and --replicas must be at least 1");
         ensure!(replicas <= devices, "{replicas} replicas need {replicas} devices, but there are {devices}");
+        ensure!(
+            !self.is_store_only() || self.enabled.iter().flatten().all(|name| name == "none"),
+            "--services none cannot be combined with other services"
+        );
+        ensure!(!self.has("compute") || self.has("image"), "--services compute requires image too");
         Ok(())
     }
 }
 
 /// Refuses a folder without a configuration that is nevertheless not new.
-fn check_unused(data: &Path) -> Result<()> {
+pub fn check_unused(data: &Path) -> Result<()> {
     let (folder, device) = (data.display(), Slot { device: "d1".into(), path: data.join("d1") });
     let is_device_list = |name: &str| name.starts_with("devices-") && name.ends_with(".json");
     ensure!(
         !data.join(crate::recovery::restore::DRAFT).exists(),
         "`kodiak recovery restore` has not completed in {folder}. Run that command again"
+    );
+    ensure!(
+        !data.join(".minio.sys").exists(),
+        "{folder} holds MinIO's data, which Kodiak cannot read. Use an empty directory or volume, and copy the objects \
+         as docs/from-minio.md describes"
     );
     let mut entries = fs::read_dir(data).into_iter().flatten().flatten();
     ensure!(
@@ -141,10 +161,12 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     let mut settings = settings(cluster, devices, (shape.listen, shape.metrics), vec![administrator()]);
     // The printed Swift and S3 keys and the identity administrator then list the same buckets.
     let admin_account = settings.users.first().map(|user| user.account.clone());
-    settings.identity =
-        Some(kodiak_identity::Settings { listen: shape.identity, admin_account, ..Default::default() });
+    if !shape.is_store_only() {
+        settings.identity =
+            Some(kodiak_identity::Settings { listen: shape.identity, admin_account, ..Default::default() });
+    }
     let mut notes = Vec::new();
-    for service in SERVICES {
+    for service in SERVICES.iter().filter(|service| shape.has(service.name)) {
         let given = shape.services.0.get(service.name).copied();
         let listen = given.unwrap_or_else(|| service.default_address(shape.listen));
         notes.extend((service.enable)(&mut settings, NewService { folder: data, listen })?);
@@ -191,6 +213,16 @@ pub fn write_settings(data: &Path, settings: &Settings) -> Result<()> {
     let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let synced = File::open(parent).and_then(|parent| parent.sync_all());
     synced.with_context(|| format!("cannot sync directory {}", parent.display()))
+}
+
+/// Changes keys of the configuration, and keeps the rest of its text. An unchanged file is not written.
+pub fn edit_settings(data: &Path, edit: impl FnOnce(&mut toml_edit::DocumentMut)) -> Result<()> {
+    let file = data.join(CONFIG);
+    let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let mut document: toml_edit::DocumentMut = text.parse().context("cannot parse kodiak.toml")?;
+    edit(&mut document);
+    let edited = document.to_string();
+    if edited == text { Ok(()) } else { write_secret(&file, edited.as_bytes()) }
 }
 
 fn make_ring(path: &Path, devices: &[String], replicas: u16, seed: u64) -> Result<()> {

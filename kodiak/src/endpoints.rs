@@ -151,6 +151,23 @@ impl Endpoints {
         format!("{trust}{first}{store}{identity}{hints}Metrics  {metrics}{}", warning.unwrap_or_default())
     }
 
+    /// The addresses, for output that may end up in a log.
+    pub fn describe_without_secrets(&self, folder: &Path) -> String {
+        let mut urls = Vec::from_iter(self.s3.iter().map(|s3| ("s3", &s3.url)));
+        urls.extend(self.swift.iter().map(|swift| ("swift", &swift.auth_url)));
+        urls.extend(self.services.iter().map(|(name, url)| (name.trim_end_matches("_url"), url)));
+        urls.extend(self.metrics.iter().map(|url| ("metrics", url)));
+        let mut lines: Vec<String> = urls.into_iter().map(|(name, url)| format!("{name:10} {url}")).collect();
+        lines.push(format!("\nThe credentials are in {}.", folder.join(FILE).display()));
+        lines.extend(
+            self.ca_file
+                .iter()
+                .map(|file| format!("Clients must trust the certificate authority {}.", file.display())),
+        );
+        lines.extend(self.control_plane.iter().map(|problem| format!("Warning: control plane {problem}")));
+        lines.join("\n")
+    }
+
     fn describe_store(&self, ca_file: Option<&str>) -> String {
         let (Some(swift), Some(s3)) = (&self.swift, &self.s3) else { return String::new() };
         let (scheme, host) = s3.url.split_once("://").unwrap_or_default();
@@ -173,10 +190,10 @@ S3     {url}
 ",
             auth = swift.auth_url,
             user = swift.user,
-            key = swift.key,
+            key = shell_word(&swift.key),
             url = s3.url,
             access = s3.access_key,
-            secret = s3.secret_key,
+            secret = shell_word(&s3.secret_key),
             region = s3.region,
         )
     }

@@ -5,6 +5,7 @@
 
 mod account;
 mod admin;
+mod bootstrap;
 mod clock;
 mod commands;
 mod control_plane;
@@ -15,6 +16,7 @@ mod https;
 mod key_file;
 mod listeners;
 mod local;
+mod memory;
 mod metrics;
 mod object_plane;
 mod operator;
@@ -46,6 +48,10 @@ fn version() -> &'static str {
     if *AHEAD { concat!(env!("CARGO_PKG_VERSION"), "+ahead") } else { env!("CARGO_PKG_VERSION") }
 }
 
+/// The version and the commit that it was built from.
+static LONG_VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} ({})", version(), env!("KODIAK_BUILD_COMMIT")));
+
 const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
   kodiak up --data /srv/kodiak -d    start in the background, with another data directory
@@ -55,7 +61,7 @@ const EXAMPLES: &str = "Examples:
 /// Object storage (Swift, S3) with identity (Keystone), image (Glance), volume (Cinder), network (Neutron) and
 /// compute (Nova) services.
 #[derive(Parser, Debug)]
-#[command(name = "kodiak", version = version(), after_help = EXAMPLES)]
+#[command(name = "kodiak", version = LONG_VERSION.as_str(), after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -69,6 +75,8 @@ enum Command {
     Down(commands::down::Down),
     /// Show the store's health, how many disks or nodes may fail, and what to do next.
     Status(commands::status::Status),
+    /// Check that this node is ready, for the probes of a container.
+    Health(commands::health::Health),
     /// List lost and damaged objects by name.
     Check(commands::check::Check),
     /// Write a recovery kit, or rebuild a node from one and its disks.
@@ -125,7 +133,7 @@ enum Command {
     Completions(commands::completions::Completions),
     /// Write the man pages to a directory.
     Manpages(commands::manpages::Manpages),
-    /// Print the version.
+    /// Print the version and the commit.
     #[command(after_help = "Example: kodiak version")]
     Version,
 }
@@ -136,12 +144,18 @@ fn main() -> std::process::ExitCode {
             commands::cluster::mark_rejected_join();
             commands::host::mark_rejected_join();
         }
+        if bootstrap::is_in_image() && std::env::args_os().nth(1).is_some_and(|word| word == "server") {
+            output::complain(format_args!(
+                "`server` is MinIO's command. Remove the command: this image starts without one.\n"
+            ));
+        }
         error.exit()
     });
     let done = match arguments.command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
         Command::Status(status) => commands::status::run(status),
+        Command::Health(health) => commands::health::run(health),
         Command::Check(check) => commands::check::run(check),
         Command::Recovery(recovery) => commands::recovery::run(recovery),
         Command::Clock(clock) => commands::clock::run(clock),
@@ -164,7 +178,7 @@ fn main() -> std::process::ExitCode {
         Command::Completions(shell) => commands::completions::run(shell, Arguments::command()),
         Command::Manpages(pages) => commands::manpages::run(pages, Arguments::command()),
         Command::Version => {
-            output::say!("kodiak {}", version());
+            output::say!("kodiak {}", *LONG_VERSION);
             Ok(())
         }
     };

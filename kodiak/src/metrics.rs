@@ -159,7 +159,7 @@ async fn readiness(sources: &Sources) -> (u16, String) {
 }
 
 /// Why another node would serve clients better. It calls nothing, so a few dead nodes cannot fail all others.
-fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
+pub fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
     if !sources.is_serving.load(Ordering::Relaxed) {
         return Some("the node is starting or stopping");
     }

@@ -3,9 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use rustls::pki_types::ServerName;
-use toml_edit::DocumentMut;
 
 use crate::data;
 use crate::settings::Settings;
@@ -28,10 +27,7 @@ pub fn save(folder: &Path, name: &str) -> Result<()> {
     if Settings::load(&file)?.name.as_deref() == Some(name) {
         return Ok(());
     }
-    let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-    let mut document: DocumentMut = text.parse().context("cannot parse kodiak.toml")?;
-    document["name"] = toml_edit::value(name);
-    data::write_secret(&file, document.to_string().as_bytes())
+    data::edit_settings(folder, |document| document["name"] = toml_edit::value(name))
 }
 
 /// The `HOST:PORT` that clients are given for a listener. It is never a wildcard address.

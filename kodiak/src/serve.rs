@@ -3,7 +3,8 @@
 //! 1. Everything that can fail locally: certificates, devices, keys and every listener.
 //! 2. The other cluster members hear of this start.
 //! 3. The control plane gets one attempt to start. If its database is down, it continues in the background.
-//! 4. The proxy accepts connections.
+//! 4. The requested buckets get one attempt too. The node is not ready until they exist.
+//! 5. The proxy accepts connections.
 //!
 //! A member registers with the cluster in step 2, but on its first start only after step 3. Registering gives a new
 //! member a vote and a share of the data, so nothing that can fail may follow it.
@@ -12,9 +13,11 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kodiak_listener::Transport;
+use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::Store;
 use kodiak_service::keystone::Keystone;
 use kodiak_service::log::Log;
@@ -23,6 +26,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
+use crate::bootstrap::{Bootstrap, formation};
 use crate::control_plane::services::Environment;
 use crate::control_plane::state::State;
 use crate::control_plane::supervisor::Supervisor;
@@ -41,20 +45,26 @@ use crate::object_plane::readiness::Probe;
 use crate::object_plane::{bucket_names, jobs, webhooks};
 use crate::recovery::mirror::Mirror;
 use crate::settings::Settings;
-use crate::{https, local, metrics, process};
+use crate::{https, local, memory, metrics, process};
 
 /// Serves until SIGTERM or SIGINT. `publish` is called once the node serves, and again whenever the state of the
 /// control plane changes. In a `folder` of `kodiak up` identity gets its administrator.
 pub fn serve(
-    settings: Settings,
+    mut settings: Settings,
     folder: Option<&Path>,
+    bootstrap: &Bootstrap,
     publish: impl FnMut(&Endpoints) -> Result<()>,
 ) -> Result<()> {
     let log = process::log();
     process::raise_file_limit();
+    memory::fit();
+    memory::scale_default(
+        &mut settings.proxy.server.max_connections,
+        ServerSettings::default().max_connections,
+    );
     let (recorder, transport) = (metrics::install()?, https::start(&settings)?);
     let process = Process { settings: &settings, folder, log, recorder, transport };
-    with_object_plane(&settings, async |plane| Box::pin(process.run(plane, publish)).await)
+    with_object_plane(&settings, async |plane| Box::pin(process.run(plane, bootstrap, publish)).await)
 }
 
 /// What exists before the devices are open.
@@ -67,7 +77,12 @@ struct Process<'a> {
 }
 
 impl Process<'_> {
-    async fn run(self, plane: ObjectPlane, publish: impl FnMut(&Endpoints) -> Result<()>) -> Result<()> {
+    async fn run(
+        self,
+        plane: ObjectPlane,
+        bootstrap: &Bootstrap,
+        publish: impl FnMut(&Endpoints) -> Result<()>,
+    ) -> Result<()> {
         let Process { settings, folder, log, recorder, transport } = self;
         let ObjectPlane { store, node, jobs, member, time, mirror, gate } = plane;
         let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
@@ -103,7 +118,9 @@ impl Process<'_> {
             transport,
         };
         let supervisor = Supervisor::new(environment, state, endpoints);
-        let proxy = listeners.proxy.map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier()));
+        let proxy = listeners
+            .proxy
+            .map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone()));
         let (proxy, hooks) = (proxy.transpose()?, webhooks::build(&settings.proxy.webhooks)?);
         configure(&store, settings);
 
@@ -112,7 +129,18 @@ impl Process<'_> {
             Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
             None => None,
         };
-        let server = Server { settings, folder, store, sources, supervisor, member, stop, mirror, gate };
+        let server = Server {
+            settings,
+            folder,
+            store,
+            sources,
+            supervisor,
+            member,
+            stop,
+            mirror,
+            gate,
+            formed: Arc::default(),
+        };
         let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
         if !is_first_start {
             server.register().await;
@@ -123,7 +151,7 @@ impl Process<'_> {
             tokio::spawn(metrics::serve(listener, server.sources.clone()));
         }
         let object_plane = async {
-            let served = server.serve(proxy, is_first_start, publish).await;
+            let served = server.serve(proxy, is_first_start, bootstrap, publish).await;
             server.stop.send_replace(true);
             served
         };
@@ -146,6 +174,13 @@ fn configure(store: &Arc<Store>, settings: &Settings) {
     store.set_lifecycle(settings.proxy.lifecycle);
 }
 
+async fn serve_once_formed(proxy: Proxy, formed: Arc<Notify>, mut stopped: watch::Receiver<bool>) {
+    tokio::select! {
+        () = formed.notified() => proxy.serve(stopped).await,
+        _ = stopped.changed() => {}
+    }
+}
+
 /// A node whose local resources are all in place.
 struct Server<'a> {
     settings: &'a Settings,
@@ -157,6 +192,8 @@ struct Server<'a> {
     stop: watch::Sender<bool>,
     mirror: Arc<Mirror>,
     gate: Arc<Gate>,
+    /// Notified once the node is not, or no longer, part of a cluster that is forming.
+    formed: Arc<Notify>,
 }
 
 impl Server<'_> {
@@ -174,6 +211,7 @@ impl Server<'_> {
         &self,
         proxy: Option<Proxy>,
         is_first_start: bool,
+        bootstrap: &Bootstrap,
         publish: impl FnMut(&Endpoints) -> Result<()>,
     ) -> Result<()> {
         let (mut terminate, mut interrupt) =
@@ -189,11 +227,15 @@ impl Server<'_> {
                 self.register().await;
                 registered.notify_one();
             }
-            serving = proxy.map(|proxy| tokio::spawn(proxy.serve(self.stop.subscribe())));
-            self.sources.is_serving.store(true, Ordering::Relaxed);
+            let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
+            serving = proxy.map(|proxy| {
+                tokio::spawn(serve_once_formed(proxy, self.formed.clone(), self.stop.subscribe()))
+            });
+            self.sources.is_serving.store(obstacle.is_none(), Ordering::Relaxed);
             let commands = local::server::bind(self.settings);
             tokio::select! {
                 failed = self.keep_publishing(publish) => failed,
+                Err(error) = Box::pin(self.become_ready(bootstrap, obstacle)) => Err(error),
                 never = Box::pin(local::server::serve(commands, sources, &devices)) => Ok(never),
                 never = Box::pin(devices.supervise()) => Ok(never),
                 never = Box::pin(sources.losses.run()) => Ok(never),
@@ -225,6 +267,32 @@ impl Server<'_> {
             serving.await.context("the proxy server task failed")?;
         }
         ended
+    }
+
+    /// Tries the last steps of the start, and returns why the node is not ready yet.
+    async fn obstacle(&self, bootstrap: &Bootstrap) -> Result<Option<String>> {
+        if let Some((folder, membership)) = self.folder.zip(self.sources.membership.as_ref())
+            && !formation::finish(folder, &membership.map(), &self.store, &self.sources.probe).await?
+        {
+            return Ok(Some("the cluster is still forming".into()));
+        }
+        let obstacle = bootstrap.create_buckets(self.settings, &self.store).await?;
+        self.formed.notify_one();
+        Ok(obstacle)
+    }
+
+    async fn become_ready(&self, bootstrap: &Bootstrap, mut obstacle: Option<String>) -> Result<()> {
+        let mut logged = String::new();
+        while let Some(why) = obstacle {
+            if why != logged {
+                tracing::warn!("not ready yet: {why}");
+                logged = why;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            obstacle = self.obstacle(bootstrap).await?;
+        }
+        self.sources.is_serving.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Only the first failure to publish is an error: a full disk must not stop a node that serves.

@@ -136,7 +136,16 @@ pub async fn serve_on(
     };
     let (swift, s3) = (Meters::new(fronts.swift.name()), Meters::new(fronts.s3.name()));
     let shared = Arc::new(Shared { swift, s3, fronts, settings, large_reads: LargeReads::default() });
-    listener.run(limits, stop, move |accepted| connection(shared.clone(), accepted)).await;
+    listener.run(limits, stop, move |accepted| boxed_connection(shared.clone(), accepted)).await;
+}
+
+/// An `async fn` is compiled in the crate that polls it. Boxing keeps the request path in this crate, which is optimised more.
+#[inline(never)]
+fn boxed_connection(
+    shared: Arc<Shared>,
+    accepted: Connection,
+) -> futures_util::future::BoxFuture<'static, ()> {
+    Box::pin(connection(shared, accepted))
 }
 
 async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: Connection) {

@@ -37,7 +37,7 @@ struct Spares {
 impl Spares {
     /// Frees the oldest spares beyond the limit. Under load, buffers return in bursts and are needed again at once.
     fn trim(&mut self) {
-        let limit = (IDLE + 4 * self.in_use).min((ALL / BLOCK_SIZE).saturating_sub(self.in_use));
+        let limit = (IDLE + 4 * self.in_use).min(Buffers::count().saturating_sub(self.in_use));
         self.list.drain(..self.list.len().saturating_sub(limit));
     }
 }
@@ -60,11 +60,16 @@ pub struct Buffer {
 
 impl Default for Buffers {
     fn default() -> Buffers {
-        Buffers { room: Arc::new(Semaphore::new(ALL / BLOCK_SIZE)), idle: Idle::default() }
+        Buffers { room: Arc::new(Semaphore::new(Buffers::count())), idle: Idle::default() }
     }
 }
 
 impl Buffers {
+    /// The number of buffers under this process's memory limit.
+    pub fn count() -> usize {
+        crate::budget::scaled(ALL / BLOCK_SIZE).max(IDLE)
+    }
+
     /// An empty buffer; waits while all are in use, and if that takes long: [`NodeError::Overloaded`].
     pub async fn take(&self) -> Result<Buffer, NodeError> {
         self.take_with(BLOCK_SIZE).await

@@ -249,12 +249,28 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket, store):
     assert configuration(s3, bucket) == before
 
 
-def test_minios_read_events_are_accepted_only_beside_others(s3, bucket, events):
-    assert error(subscribe, s3, bucket, rule(events=["s3:ObjectAccessed:*"])) == "NotImplemented"
-    subscribe(s3, bucket, rule(events=["s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"]))
-    s3.put_object(Bucket=bucket, Key="k")
+def test_reads_cause_minios_events(s3, swift, bucket, events):
+    subscribe(s3, bucket, rule(events=["s3:ObjectAccessed:*"]))
+    s3.put_object(Bucket=bucket, Key="k", Body=b"12345")
+    assert error(s3.get_object, Bucket=bucket, Key="missing") == "NoSuchKey"
     s3.head_object(Bucket=bucket, Key="k")
-    assert len(events(1)) == 1
+    s3.get_object(Bucket=bucket, Key="k")["Body"].read()
+    swift.get_object(bucket, "k")
+    assert summary(records := events(3)) == [(f"ObjectAccessed:{name}", "k") for name in ("Head", "Get", "Get")]
+    assert {record["s3"]["object"]["size"] for record in records} == {5}
+
+
+def test_readers_cannot_fill_the_backlog(s3, bucket, receiver, store):
+    once = client(store.endpoints)
+    once.put_object(Bucket=bucket, Key="read")
+    subscribe(s3, bucket, rule("small", events=["s3:ObjectAccessed:*", "s3:ObjectCreated:*"]))
+    receiver.statuses["/small"] = 503
+    for _ in range(6):
+        once.head_object(Bucket=bucket, Key="read")
+    once.put_object(Bucket=bucket, Key="written")
+    del receiver.statuses["/small"]
+    until(lambda: receiver.keys(bucket) == {"read", "written"})
+    until(lambda: metric(store.endpoints, "kodiak_notification_backlog", "small") == 0)
 
 
 def test_a_redirect_is_a_failure_and_is_not_followed(s3, bucket, receiver):

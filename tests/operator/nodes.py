@@ -143,11 +143,11 @@ class Node:
         """For failure reports only: what fits depends on the length of paths."""
         return self.log_text()[-4000:]
 
-    def s3(self) -> Any:
+    def s3(self, **other_keys: str) -> Any:
         """A boto3 client for the static administrator. It does not retry."""
         s3 = self.endpoints()["s3"]
         config = Config(proxies={}, connect_timeout=5, read_timeout=30, retries={"max_attempts": 0})
-        keys = {"aws_access_key_id": s3["access_key"], "aws_secret_access_key": s3["secret_key"]}
+        keys = {"aws_access_key_id": s3["access_key"], "aws_secret_access_key": s3["secret_key"]} | other_keys
         return boto3.client("s3", endpoint_url=s3["url"], region_name=s3["region"], config=config, **keys)
 
     def admin_token(self) -> str:

@@ -5,10 +5,11 @@ import os
 import re
 import shutil
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
-from nodes import wait_until
+from nodes import Api, wait_until
 from probes import health, open_files
 from stores import advice, cluster, configure, fault, fill, metric, refusal, summary, swift
 
@@ -113,7 +114,8 @@ def test_lost_fragments_are_reported_by_every_command(new_node, root):
 def test_status_and_probes_as_nodes_fail(new_node):
     first, *others = cluster(new_node, 5)
     assert summary(first)["health"] == "healthy"
-    assert "1 disk or 1 node without an outage, 2 disks or 2 nodes without data loss" in first.cli("status").stdout
+    text = first.cli("status", "--max-used", 100).stdout
+    assert "1 disk or 1 node without an outage, 2 disks or 2 nodes without data loss" in text
     others.pop().kill()
     assert (summary(first)["health"], summary(first)["may_fail"]["without_outage"]["nodes"]) == ("degraded", 0)
     assert "Node n5 is down" in advice(first) and first.cli("check", check=False).returncode == 2
@@ -121,8 +123,11 @@ def test_status_and_probes_as_nodes_fail(new_node):
     wait_until("a partition has no quorum", lambda: not health(first, "/readyz").ok)
     first.kill()
     assert summary(first.up())["health"] == "critical" and health(first, "/readyz/node").ok
+    minio = Api(first.endpoints()["s3"]["url"] + "/minio/health/")
+    assert [minio.send("GET", name).status_code for name in ("live", "ready", "cluster")] == [200, 200, 503]
     others.pop().kill()
     wait_until("the node is in a minority", lambda: "cut off" in health(first, "/readyz/node").text)
+    assert [minio.send("GET", name).status_code for name in ("live", "ready", "cluster")] == [200, 503, 503]
 
 
 @pytest.mark.long
@@ -197,3 +202,13 @@ def test_lost_versions_and_keys_are_named_and_can_be_cleared(new_node, root, dev
     for bucket, key, version in stored:
         assert api.send("DELETE", f"/{bucket}/{key}?version-id={version}").status_code in (204, 404)
     assert not lost_versions()
+
+
+def test_fullness_agrees_with_df(new_node):
+    node = new_node().up("--services", "none")
+    percent = summary(node)["space"]["fullest_percent"]
+    by_df = subprocess.check_output(["df", "--output=pcent", node.folder], text=True).split()[1]
+    # df rounds up, and other tests write to the same disk.
+    assert abs(percent - int(by_df.rstrip("%"))) <= 3
+    warned = node.cli("status", "--max-used", 0, check=False)
+    assert percent == 0 or (warned.returncode, "% full" in warned.stdout) == (2, True)

@@ -1,12 +1,13 @@
 //! `kodiak enable`: adds services to an existing data folder.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use crate::control_plane::descriptor::{Descriptor, NewService, SERVICES, member_address};
+use crate::control_plane::descriptor::{Descriptor, NewService, SERVICES, member_address, port_or_free};
 use crate::data;
 use crate::output::say;
 use crate::settings::Settings;
@@ -34,6 +35,13 @@ pub fn run(arguments: Enable) -> Result<()> {
     let mut settings = Settings::load(&file)?;
     let before = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let (mut text, mut report) = (before.clone(), Vec::new());
+    if settings.cluster.folder.is_none() && !settings.has_services() && settings.proxy.keystone.is_none() {
+        let listen = port_or_free(settings.proxy.listen, data::identity_port(settings.proxy.listen));
+        let admin_account = settings.users.first().map(|user| user.account.clone());
+        let identity = kodiak_identity::Settings { listen, admin_account, ..Default::default() };
+        text = format!("{text}\n{}", toml::to_string_pretty(&BTreeMap::from([("identity", identity)]))?);
+        report.push(format!("Enabled identity on {listen}."));
+    }
     for service in
         SERVICES.iter().filter(|service| arguments.services.iter().any(|name| name == service.name))
     {

@@ -12,6 +12,7 @@ pub mod device;
 pub mod doctor;
 pub mod down;
 pub mod enable;
+pub mod health;
 pub mod host;
 pub mod identity;
 pub mod key;

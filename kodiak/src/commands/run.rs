@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 use clap::Args;
 
+use crate::bootstrap::Bootstrap;
 use crate::data;
 use crate::running::{self, Registration};
 use crate::settings::Settings;
@@ -34,7 +35,8 @@ pub fn run(arguments: Run) -> Result<()> {
     }
     // Read under the lock, since its last holder may have changed the file.
     let settings = Settings::load(&arguments.config)?;
-    crate::serve::serve(settings, None, |endpoints| {
+    Bootstrap::warn_if_set("with `kodiak run`: use `kodiak up`");
+    crate::serve::serve(settings, None, &Bootstrap::default(), |endpoints| {
         for error in registrations.iter().filter_map(|registration| registration.publish(endpoints).err()) {
             tracing::debug!("{error:#}");
         }

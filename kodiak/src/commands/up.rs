@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 
+use crate::bootstrap::{Bootstrap, is_in_image};
 use crate::commands::addresses::Addresses;
 use crate::commands::host;
 use crate::control_plane::descriptor::SERVICES;
@@ -31,13 +33,22 @@ const EXAMPLES: &str = "Examples:
   kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json
 The first start saves the addresses in kodiak.toml. Later, they override it for one run.
 An option that cannot take effect prints a warning.
-In the data directory of a hypervisor host, this starts the host's agent. See `kodiak host join`.";
+In the data directory of a hypervisor host, this starts the host's agent. See `kodiak host join`.
+
+Environment, read at every start:
+  KODIAK_ACCESS_KEY, KODIAK_SECRET_KEY   replace the administrator's keys; NAME_FILE reads one from a file
+  KODIAK_BUCKETS=a,b                     creates these buckets before the node is ready
+The container image has other defaults: see docs/containers.md.";
+
+/// The image serves S3 and the dashboard on MinIO's ports.
+const IMAGE_S3: u16 = 9000;
+const IMAGE_DASHBOARD: u16 = 9001;
 
 /// How long a start in the background may take before it is given up.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// See `kodiak up --help`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = EXAMPLES)]
 pub struct Up {
     /// Data directory, created on first start. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
@@ -50,7 +61,7 @@ pub struct Up {
     listen: Option<SocketAddr>,
     /// Host name or IP address by which clients reach this node. Every published URL and the certificate use it. It
     /// is saved in kodiak.toml. Default: the listen address, or for 0.0.0.0 the machine's main address.
-    #[arg(long, value_name = "HOST", value_parser = public_name::parse)]
+    #[arg(long, env = "KODIAK_NAME", value_name = "HOST", value_parser = public_name::parse)]
     name: Option<String>,
     /// Listen address for metrics. Default: the --listen address with its port plus 1, unless that is the
     /// cluster port.
@@ -61,6 +72,10 @@ pub struct Up {
     identity: Option<SocketAddr>,
     #[command(flatten)]
     services: Addresses,
+    /// Comma-separated services to run besides the object store. Each includes identity. First start only. Default: all.
+    #[arg(long = "services", env = "KODIAK_SERVICES", value_name = "LIST", value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(["none", "identity"].into_iter().chain(SERVICES.iter().map(|it| it.name))))]
+    enabled: Option<Vec<String>>,
     /// Number of devices to create as subdirectories of the data directory. First start only. Default: 3.
     #[arg(long)]
     devices: Option<u16>,
@@ -85,16 +100,25 @@ impl Up {
     }
 
     fn shape(&self) -> Shape {
-        let listen = self.listen.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 8080)));
+        let default = if is_in_image() { ([0; 4], IMAGE_S3) } else { ([127, 0, 0, 1], 8080) };
+        let listen = self.listen.unwrap_or(default.into());
         let at = |port| SocketAddr::new(listen.ip(), if listen.port() == 0 { 0 } else { port });
-        Shape {
+        let mut shape = Shape {
             devices: self.devices.unwrap_or(3),
             replicas: self.replicas.unwrap_or(1),
             listen,
             metrics: self.metrics.unwrap_or(at(listen.port().wrapping_add(1))),
             identity: self.identity.unwrap_or(at(data::identity_port(listen))),
             services: self.services.clone(),
+            enabled: self.enabled.clone(),
+        };
+        if is_in_image() {
+            shape.devices = self.devices.unwrap_or(shape.replicas);
+            shape.metrics = self.metrics.unwrap_or(at(listen.port().wrapping_add(2)));
+            shape.services.0.entry("dashboard").or_insert(at(IMAGE_DASHBOARD));
+            shape.enabled.get_or_insert_with(|| vec!["dashboard".into()]);
         }
+        shape
     }
 
     fn override_addresses(&self, settings: &mut Settings) {
@@ -134,6 +158,15 @@ impl Up {
 
 /// Starts the store, or says that it runs.
 pub fn run(arguments: Up) -> Result<()> {
+    start(arguments, &Bootstrap::from_environment()?)
+}
+
+/// Serves an existing data folder in the foreground.
+pub fn serve_folder(folder: PathBuf, bootstrap: &Bootstrap) -> Result<()> {
+    start(Up { data: Some(folder), ..Up::default() }, bootstrap)
+}
+
+fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
     let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
     let shape = arguments.shape();
     if !folder.exists() {
@@ -144,7 +177,9 @@ pub fn run(arguments: Up) -> Result<()> {
     if host::folder::is_host(&folder) {
         return up_host(&folder, &arguments);
     }
-    let Some(lock) = running::lock_unless_serving(&folder)? else { return already(&folder, &arguments) };
+    let Some(lock) = running::lock_unless_serving(&folder)? else {
+        return already(&folder, &arguments, bootstrap);
+    };
     if let Some(notes) = data::create(&folder, &shape)? {
         tell!(
             "Created a store in {}: {} devices, {} replicas. {notes}",
@@ -152,6 +187,13 @@ pub fn run(arguments: Up) -> Result<()> {
             shape.devices,
             shape.replicas
         );
+        if is_in_image() {
+            // The container's own address is rarely reachable from a browser.
+            public_name::save(&folder, "localhost")?;
+        }
+    }
+    if let Some(keys) = &bootstrap.keys {
+        keys.save(&folder)?;
     }
     if let Some(name) = &arguments.name {
         public_name::save(&folder, name)?;
@@ -168,25 +210,29 @@ pub fn run(arguments: Up) -> Result<()> {
     }
     if arguments.detach {
         drop(registration);
-        return detach(&folder, &arguments);
+        return detach(&folder, &arguments, bootstrap);
     }
     let mut announced = false;
-    serve::serve(settings, Some(&folder), |endpoints| {
+    serve::serve(settings, Some(&folder), bootstrap, |endpoints| {
         match registration.publish(endpoints) {
             // A node must start on a full disk, or nothing could be deleted.
             Err(error) if is_full(&folder) => tracing::warn!("{error:#}"),
             published => published?,
         }
         if !std::mem::replace(&mut announced, true) {
-            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder));
+            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder, bootstrap));
         }
         Ok(())
     })
 }
 
-fn describe(endpoints: &Endpoints, folder: &Path) -> String {
-    endpoints.describe()
-        + &crate::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
+fn describe(endpoints: &Endpoints, folder: &Path, bootstrap: &Bootstrap) -> String {
+    let text = if bootstrap.hides_secrets() {
+        endpoints.describe_without_secrets(folder)
+    } else {
+        endpoints.describe()
+    };
+    text + &crate::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
 }
 
 fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
@@ -195,11 +241,13 @@ fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
         ("replicas", arguments.replicas.is_some()),
         ("name", arguments.name.is_some()),
         ("tls", arguments.tls),
+        ("services", arguments.enabled.is_some()),
     ];
     let others = others.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
     for name in arguments.addresses().into_iter().map(|(name, _)| name).chain(others) {
         complain(format_args!("Warning: --{name} has no effect on a hypervisor host."));
     }
+    Bootstrap::warn_if_set("on a hypervisor host");
     host::agent::up(folder, arguments.detach)
 }
 
@@ -207,10 +255,14 @@ fn is_full(folder: &Path) -> bool {
     rustix::fs::statvfs(folder).is_ok_and(|space| space.f_bavail * space.f_frsize < 64 << 10)
 }
 
-fn already(folder: &Path, arguments: &Up) -> Result<()> {
+fn already(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
     let Some(endpoints) = running::endpoints(folder) else {
         bail!("another process is starting, stopping or changing the store in {}", folder.display())
     };
+    if endpoints.pid == std::process::id() {
+        bail!("another container is using the store in {}: stop it, or use another volume", folder.display());
+    }
+    bootstrap.check_applied(folder)?;
     if arguments.tls && !endpoints.uses_tls() {
         bail!(
             "Kodiak is running without HTTPS. Stop it first: kodiak down --keep-guests --data {}",
@@ -222,18 +274,23 @@ fn already(folder: &Path, arguments: &Up) -> Result<()> {
     if let Err(error) = compared {
         complain(format_args!("Warning: no option takes effect, and the next start would fail: {error:#}"));
     }
-    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, describe(&endpoints, folder));
+    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, describe(&endpoints, folder, bootstrap));
     Ok(())
 }
 
-fn detach(folder: &Path, arguments: &Up) -> Result<()> {
+fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
     let log = folder.join("kodiak.log");
     let out = OpenOptions::new().create(true).append(true).open(&log);
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
+    let earlier = out.metadata()?.len() as usize;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("up").arg("--data").arg(folder);
     for (name, address) in arguments.addresses() {
         command.arg(format!("--{name}")).arg(address.to_string());
+    }
+    // These are saved already, and a file may be a pipe that can be read only once.
+    for name in ["NAME", "SERVICES", "ACCESS_KEY", "SECRET_KEY", "ACCESS_KEY_FILE", "SECRET_KEY_FILE"] {
+        command.env_remove(format!("KODIAK_{name}"));
     }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out).process_group(0);
     let mut child = command.spawn().context("cannot start the store")?;
@@ -245,12 +302,13 @@ fn detach(folder: &Path, arguments: &Up) -> Result<()> {
                 "Kodiak is up, process {}; it logs to {}.\n\n{}",
                 endpoints.pid,
                 log.display(),
-                describe(&endpoints, folder)
+                describe(&endpoints, folder, bootstrap)
             );
             return Ok(());
         }
         if let Some(status) = child.try_wait()? {
-            let text = std::fs::read_to_string(&log).unwrap_or_default();
+            let bytes = std::fs::read(&log).unwrap_or_default();
+            let text = String::from_utf8_lossy(bytes.get(earlier..).unwrap_or_default());
             let last: Vec<&str> = text.lines().rev().take(5).collect();
             let last: Vec<&str> = last.into_iter().rev().collect();
             bail!("the server exited ({status}):\n{}", last.join("\n"));

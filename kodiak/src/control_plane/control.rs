@@ -31,7 +31,11 @@ pub async fn open_database(settings: &Settings, store: &Arc<Store>) -> Result<Da
 /// Opens the chunks of a database, without their background work.
 pub async fn open_chunks(settings: &Settings, store: &Arc<Store>, database: Database) -> Result<Chunks> {
     let objects = Arc::new(Inside::new(store.clone(), CHUNKS));
-    Chunks::open(settings.chunks.clone(), database, objects).await.context("cannot open the chunk store")
+    let mut chunks = settings.chunks.clone();
+    if chunks.memory == kodiak_service::chunks::ChunkSettings::default().memory {
+        chunks.memory = kodiak_storage_api::budget::scaled(chunks.memory as usize) as u64;
+    }
+    Chunks::open(chunks, database, objects).await.context("cannot open the chunk store")
 }
 
 /// The control plane's common parts while they run.

@@ -1,7 +1,7 @@
 //! HTTPS and trusted proxies for the client listeners: loading, renewal and SIGHUP.
 
 mod authority;
-mod names;
+pub mod names;
 mod settings;
 
 use std::net::SocketAddr;
@@ -151,4 +151,15 @@ pub fn command_client(settings: &Settings) -> Result<reqwest::Client> {
         None => builder.tls_certs_only([]),
     };
     Ok(builder.build()?)
+}
+
+/// A client for health checks on this machine. It sends no secret, and does not verify the certificate: a renewal or an
+/// edit of `kodiak.toml` must not get a container killed.
+pub fn probe_client() -> Result<reqwest::Client> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Ok(reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .tls_danger_accept_invalid_certs(true)
+        .build()?)
 }

@@ -56,8 +56,9 @@ pub fn with_object_plane<T>(
         Some(machine) => machine.excluded.clone(),
         None => standalone::check_devices(settings)?,
     };
-    let node = Node::open_degraded(settings.storage.clone(), time.clock.clone(), &excluded)
-        .context("cannot open the storage node")?;
+    let node =
+        Node::open_degraded(crate::memory::storage(settings.storage.clone()), time.clock.clone(), &excluded)
+            .context("cannot open the storage node")?;
     time.devices_are_open();
     let done = runtime.block_on(async { work(open(settings, machine, node.clone(), time).await?).await });
     // What was acknowledged is durable already; this makes the next start quick.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use kodiak_storage_api::budget::scaled;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Progress, RequestBody, RequestBodyError};
@@ -15,7 +16,8 @@ const SHARED: usize = 96 << 20;
 /// Bodies that may grow to their limit, 8 MiB, without further grants.
 const RESERVED_SLOTS: usize = 4;
 
-pub(super) static MEMORY: LazyLock<BodyMemory> = LazyLock::new(|| BodyMemory::new(SHARED, RESERVED_SLOTS));
+pub(super) static MEMORY: LazyLock<BodyMemory> =
+    LazyLock::new(|| BodyMemory::new(scaled(SHARED).max(8 << 20), scaled(RESERVED_SLOTS)));
 
 pub(super) struct BodyMemory {
     /// One permit for each byte.

@@ -1,5 +1,8 @@
 //! The budget of the manifests of large objects that are being read.
 
+use std::sync::LazyLock;
+
+use kodiak_storage_api::budget::scaled;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::store::StoreError;
@@ -8,7 +11,7 @@ use crate::store::StoreError;
 const UNMETERED: usize = 512 << 10;
 
 /// One permit for each byte.
-static MANIFESTS: Semaphore = Semaphore::const_new(256 << 20);
+static MANIFESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(scaled(256 << 20).max(32 << 20)));
 
 /// One manifest's share of the budget.
 #[derive(Default)]

@@ -41,7 +41,7 @@ pub(super) struct DownloadMemory {
 
 impl Default for DownloadMemory {
     fn default() -> DownloadMemory {
-        DownloadMemory::new(BUDGET)
+        DownloadMemory::new(kodiak_storage_api::budget::scaled(BUDGET))
     }
 }
 

@@ -13,7 +13,7 @@ use quick_cache::sync::Cache;
 use super::{Store, StoreError};
 
 /// The total size of the stored text of all cached settings.
-const CACHE_BYTES: u64 = 32 << 20;
+const CACHE_BYTES: usize = 32 << 20;
 const EXPECTED_ENTRIES: usize = 4096;
 /// The weight of an entry besides its text.
 const ENTRY_BYTES: u64 = 512;
@@ -54,7 +54,11 @@ pub(super) struct SettingsCache(Cache<Key, Parsed, BySize>);
 
 impl Default for SettingsCache {
     fn default() -> SettingsCache {
-        SettingsCache(Cache::with_weighter(EXPECTED_ENTRIES, CACHE_BYTES, BySize))
+        SettingsCache(Cache::with_weighter(
+            EXPECTED_ENTRIES,
+            kodiak_storage_api::budget::scaled(CACHE_BYTES).max(CACHE_BYTES / 4) as u64,
+            BySize,
+        ))
     }
 }
 

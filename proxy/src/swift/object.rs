@@ -69,7 +69,19 @@ impl SwiftFront {
             object.unlock(None).await?;
         }
         let answer = self.get_opened(call, &object).await;
-        self.stamp_read(call, &container, &object, answer)
+        let response = self.stamp_read(call, &container, &object, answer)?;
+        if response.status().is_success() && self.store.reports_reads(&container) {
+            let version = header(response.headers(), "x-object-version-id");
+            let (path, origin) = (call.object_path()?, crate::store::Actor::origin(call));
+            Box::pin(self.store.report_read(
+                (&container, &path),
+                (object.record(), version),
+                call.method == Method::HEAD,
+                origin,
+            ))
+            .await;
+        }
+        Ok(response)
     }
 
     /// Answers with an object that is no link.

@@ -114,7 +114,9 @@ impl Drop for ReadBuffer {
     fn drop(&mut self) {
         let Some(Home { pool, class }) = self.home else { return };
         let mut idle = pool.0.lock();
-        if idle.bytes + self.memory.len() <= MAX_IDLE_BYTES {
+        if idle.bytes + self.memory.len()
+            <= kodiak_storage_api::budget::scaled(MAX_IDLE_BYTES).max(MAX_IDLE_BYTES / 3)
+        {
             idle.bytes += self.memory.len();
             idle.classes[class].push(std::mem::take(&mut self.memory));
         }

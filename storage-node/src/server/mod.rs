@@ -120,7 +120,21 @@ impl Server {
     }
 
     /// Serves until it is told to stop; calls that are under way then are answered.
-    pub async fn run(self: Arc<Self>, listener: TcpListener, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self: Arc<Self>, listener: TcpListener, stop: watch::Receiver<bool>) {
+        self.boxed_accept(listener, stop).await;
+    }
+
+    /// An `async fn` is compiled in the crate that polls it. Boxing keeps the request path in this crate, which is optimised more.
+    #[inline(never)]
+    fn boxed_accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        stop: watch::Receiver<bool>,
+    ) -> futures_util::future::BoxFuture<'static, ()> {
+        Box::pin(self.accept(listener, stop))
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, mut stop: watch::Receiver<bool>) {
         let room = Arc::new(Semaphore::new(self.settings.connections));
         let graceful = GracefulShutdown::new();
         loop {

@@ -58,6 +58,19 @@ pub struct Init {
 
 /// Begins a cluster. The configuration is written last: a folder without it was never used.
 pub fn run(arguments: Init) -> Result<()> {
+    let folder = arguments.machine.folder();
+    create(arguments)?;
+    say!("Start this node:   kodiak up --data {}", folder.display());
+    say!("Add another node:  kodiak cluster token --data {}", folder.display());
+    Ok(())
+}
+
+/// Creates a cluster that serves only objects.
+pub(super) fn create_store(machine: MachineArguments, node: String, replicas: u16) -> Result<()> {
+    create(Init { machine, node, replicas, part_power: data::PART_POWER, min_part_hours: 0, database: None })
+}
+
+fn create(arguments: Init) -> Result<()> {
     let Init { machine, node, replicas, part_power, min_part_hours, database } = arguments;
     let folder = machine.folder();
     let home = Home::new(&folder.join(FOLDER));
@@ -112,8 +125,7 @@ pub fn run(arguments: Init) -> Result<()> {
     let shown = folder.display();
     say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
     say!("{services}");
-    say!("Start this node:   kodiak up --data {shown}");
-    say!("Add another node:  kodiak cluster token --data {shown}");
+
     Ok(())
 }
 

@@ -105,6 +105,21 @@ pub fn mark_rejected_join() {
 /// Makes this machine a member. The configuration is written last: until then the same command may be repeated.
 pub fn run(arguments: Join) -> Result<()> {
     let folder = arguments.machine.folder();
+    let roles = join(arguments)?;
+    say!("Start this node:   kodiak up --data {}", folder.display());
+    if roles.has(Role::Storage) {
+        say!("Watch it fill:     kodiak cluster watch --data {}", folder.display());
+    }
+    Ok(())
+}
+
+/// Joins with all roles.
+pub(super) fn with_token(machine: MachineArguments, node: String, token: Secret) -> Result<()> {
+    join(Join { machine, node, roles: None, proxy_url: None, token: Some(token) }).map(drop)
+}
+
+fn join(arguments: Join) -> Result<Roles> {
+    let folder = arguments.machine.folder();
     let home = mark(&folder)?;
     let (token, roles) = (arguments.token()?, arguments.roles()?);
     let Join { machine, node, proxy_url, .. } = arguments;
@@ -154,11 +169,7 @@ pub fn run(arguments: Join) -> Result<()> {
     for note in notes {
         say!("{note}");
     }
-    say!("Start this node:   kodiak up --data {}", folder.display());
-    if settings.roles.has(Role::Storage) {
-        say!("Watch it fill:     kodiak cluster watch --data {}", folder.display());
-    }
-    Ok(())
+    Ok(settings.roles)
 }
 
 fn needs_control_plane(roles: &Roles) -> bool {

@@ -44,6 +44,24 @@ pub struct MachineArguments {
 }
 
 impl MachineArguments {
+    /// A node with one device, in its data folder.
+    pub fn with_one_device(
+        data: PathBuf,
+        listen: SocketAddr,
+        cluster_listen: SocketAddr,
+    ) -> MachineArguments {
+        MachineArguments {
+            data: Some(data),
+            listen: listen.to_string(),
+            metrics: None,
+            cluster_listen: cluster_listen.to_string(),
+            zone: 1,
+            region: 1,
+            devices: Some(1),
+            device: Vec::new(),
+        }
+    }
+
     pub fn folder(&self) -> PathBuf {
         self.data.clone().unwrap_or_else(data::default_folder)
     }

@@ -11,6 +11,7 @@ mod power;
 mod rebalance;
 mod replicas;
 mod standalone;
+mod start;
 mod status;
 mod token;
 pub mod watch;
@@ -39,6 +40,9 @@ pub enum ClusterCommand {
     /// Join this node to a cluster; `kodiak up` then adds its devices to the rings.
     #[command(after_help = join::EXAMPLES)]
     Join(join::Join),
+    /// Create or join a cluster from a shared secret and a list of peers, and serve in the foreground.
+    #[command(after_help = start::EXAMPLES)]
+    Start(start::Start),
     /// List, add and change storage policies.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
@@ -68,6 +72,7 @@ pub fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::Init(arguments) => init::run(arguments),
         ClusterCommand::Token(arguments) => token::run(arguments),
         ClusterCommand::Join(arguments) => join::run(arguments),
+        ClusterCommand::Start(arguments) => start::run(arguments),
         ClusterCommand::Policy(command) => policy::run(command),
         ClusterCommand::IncreasePartPower(arguments) => power::run(arguments),
         ClusterCommand::Rebalance(arguments) => rebalance::run(arguments),

@@ -31,6 +31,16 @@ pub struct MakeToken {
     json: bool,
 }
 
+/// Creates a token and registers it with the cluster.
+pub(super) fn issue(operator: &mut Operator, minutes: u64) -> Result<JoinToken> {
+    let expires = seconds() + minutes * 60;
+    let up = operator.map().members.iter().filter(|member| member.address.port() != 0);
+    let members = up.map(|member| (member.name.clone(), member.address)).collect();
+    let token = JoinToken::new(operator.map().cluster, operator.authority(), expires, members);
+    operator.change(Change::AddToken { hash: token.hash(), expires })?;
+    Ok(token)
+}
+
 /// Makes a token; the cluster keeps its hash.
 pub fn run(arguments: MakeToken) -> Result<()> {
     ensure!(
@@ -39,13 +49,9 @@ pub fn run(arguments: MakeToken) -> Result<()> {
         arguments.minutes
     );
     let mut operator = Operator::open(&arguments.data.unwrap_or_else(data::default_folder))?;
-    let expires = seconds() + arguments.minutes * 60;
-    let up = operator.map().members.iter().filter(|member| member.address.port() != 0);
-    let members = up.map(|member| (member.name.clone(), member.address)).collect();
-    let token = JoinToken::new(operator.map().cluster, operator.authority(), expires, members);
-    operator.change(Change::AddToken { hash: token.hash(), expires })?;
+    let token = issue(&mut operator, arguments.minutes)?;
     if arguments.json {
-        say!("{:#}", json!({ "token": token.text(), "expires": expires }));
+        say!("{:#}", json!({ "token": token.text(), "expires": token.expires }));
         return Ok(());
     }
     say!(

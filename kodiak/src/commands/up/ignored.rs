@@ -14,7 +14,7 @@ use crate::roles::Role;
 use crate::serve;
 use crate::settings::Settings;
 
-/// `--devices` and `--replicas`, where they differ from the existing store.
+/// `--devices`, `--replicas` and `--services`, where they differ from the existing store.
 pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     let devices = settings.storage.devices.len();
@@ -31,6 +31,15 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
                 "--replicas {wanted} has no effect after the first start: the replica count is {replicas}. \
                  See `kodiak cluster set-replicas --help`"
             ));
+        }
+    }
+    if let Some(wanted) = &arguments.enabled {
+        let has = |name: &str| wanted.iter().any(|wanted| wanted == name);
+        if has("none") == settings.identity.is_some()
+            || SERVICES.iter().any(|it| has(it.name) != (it.address)(settings).is_some())
+        {
+            warnings
+                .push("--services has no effect after the first start. See `kodiak enable --help`".into());
         }
     }
     Ok(warnings)

@@ -16,7 +16,9 @@ const MAX_FILTER: usize = 1024;
 
 /// Event families and their members, as in S3's API model. Kodiak has no restore, replication or annotations, so
 /// rules for those are valid and never match.
-const FAMILIES: [(&str, &[&str]); 9] = [
+const FAMILIES: [(&str, &[&str]); 10] = [
+    // An extension of MinIO.
+    ("ObjectAccessed", &["*", "Get", "Head"]),
     ("ObjectCreated", &["*", "Put", "Post", "Copy", "CompleteMultipartUpload"]),
     ("ObjectRemoved", &["*", "Delete", "DeleteMarkerCreated"]),
     ("LifecycleExpiration", &["*", "Delete", "DeleteMarkerCreated"]),
@@ -38,9 +40,6 @@ const FAMILIES: [(&str, &[&str]); 9] = [
 ];
 /// Event types without a family. These never occur either.
 const SINGLE: [&str; 3] = ["ReducedRedundancyLostObject", "LifecycleTransition", "IntelligentTiering"];
-/// MinIO's events for reads, which never occur. `mc event add` includes them by default, so they are accepted beside
-/// other events.
-const READS: &str = "s3:ObjectAccessed:*";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -163,15 +162,10 @@ impl Configuration {
         }
         let mut events: Vec<String> = Vec::new();
         for event in self.event.iter().map(|event| event.trim()) {
-            if event != READS {
-                check_event(event)?;
-            }
+            check_event(event)?;
             if !events.iter().any(|other| other == event) {
                 events.push(event.to_owned());
             }
-        }
-        if events == [READS] {
-            return Err(unsupported("s3:ObjectAccessed events"));
         }
         let id =
             self.id.filter(|id| !id.is_empty()).unwrap_or_else(|| hex::encode(rand::random::<[u8; 16]>()));

@@ -3,6 +3,7 @@
 //! A bucket's multipart uploads and versions are in hidden containers that are named after it. They are separate
 //! records, so a crash or a request in flight can leave them behind.
 
+mod ensure;
 #[cfg(test)]
 mod tests;
 

@@ -23,6 +23,8 @@ pub(crate) enum EventAction {
     DeleteTags,
     PutAcl,
     PutRetention,
+    Get,
+    Head,
 }
 
 impl EventAction {
@@ -41,6 +43,8 @@ impl EventAction {
             EventAction::DeleteTags => &["ObjectTagging:Delete"],
             EventAction::PutAcl => &["ObjectAcl:Put"],
             EventAction::PutRetention => &["ObjectRetention:Put"],
+            EventAction::Get => &["ObjectAccessed:Get"],
+            EventAction::Head => &["ObjectAccessed:Head"],
         }
     }
 
@@ -51,10 +55,14 @@ impl EventAction {
         }
     }
 
-    /// Whether it changes only metadata.
+    pub(super) fn is_read(self) -> bool {
+        matches!(self, EventAction::Get | EventAction::Head)
+    }
+
+    /// Whether it changes at most metadata.
     pub(super) fn is_edit(self) -> bool {
         use EventAction::{DeleteTags, PutAcl, PutRetention, PutTags};
-        matches!(self, PutTags | DeleteTags | PutAcl | PutRetention)
+        matches!(self, PutTags | DeleteTags | PutAcl | PutRetention) || self.is_read()
     }
 }
 

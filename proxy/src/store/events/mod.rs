@@ -24,7 +24,7 @@ mod webhook;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use kodiak_storage_api::{Directory, ObjectPath, Timestamp, Version};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Timestamp, Version};
 use parking_lot::Mutex;
 
 pub(crate) use entry::{EventAction, EventOrigin};
@@ -119,6 +119,34 @@ impl Store {
         Box::pin(self.enqueue(&rules, change)).await
     }
 
+    /// Whether a rule of the bucket may select reads.
+    pub(crate) fn reports_reads(&self, bucket: &Directory) -> bool {
+        let selects =
+            |rule: &EventRule| rule.events.iter().any(|event| event.starts_with("s3:ObjectAccessed:"));
+        matches!(self.setting::<EventRules>(bucket), Ok(Some(rules)) if rules.0.iter().any(selects))
+    }
+
+    /// Queues the event of a GET or HEAD. If that fails, the event is dropped and the read goes on.
+    pub(crate) async fn report_read(
+        self: &Arc<Self>,
+        (bucket, path): (&Directory, &ObjectPath),
+        (record, version): (&ObjectRecord, Option<&str>),
+        is_head: bool,
+        origin: EventOrigin,
+    ) {
+        let action = if is_head { EventAction::Head } else { EventAction::Get };
+        let queued = async {
+            let Some(pending) = self.announce(bucket, path, action, || origin).await?.0 else {
+                return Ok(());
+            };
+            let (time, version) = (self.clock.now(), version.map(str::to_owned));
+            pending.confirm(Some(Outcome { time, version, ..pending.change.created(record, None) })).await
+        };
+        if let Err(error) = queued.await {
+            tracing::debug!(%error, "dropped the event of a read");
+        }
+    }
+
     async fn enqueue(self: &Arc<Self>, rules: &EventRules, change: Change) -> Result<Announced, StoreError> {
         let mut entries = Vec::new();
         for (index, rule) in rules.0.iter().enumerate() {
@@ -179,6 +207,10 @@ impl Pending {
             Some(Effect::Edited(version)) => Some(self.edited(version).await),
             None => None,
         };
+        self.confirm(outcome).await
+    }
+
+    async fn confirm(&self, outcome: Option<Outcome>) -> Result<(), StoreError> {
         for (queue, entry) in &self.entries {
             if let Some(confirmed) = entry.confirmed(outcome.as_ref()) {
                 queue.put(&self.store, &confirmed).await?;

@@ -64,20 +64,30 @@ impl Queue {
     pub(super) async fn admit(&self, store: &Store, action: &EventAction) -> Result<(), StoreError> {
         // Another node may be able to deliver to a webhook that this one does not know.
         let limit = store.webhook(&self.name).map_or(DEFAULT_BACKLOG, |webhook| webhook.max_backlog);
+        // Readers must not be able to fill the backlog, which would stop writes.
+        let limit = if action.is_read() { limit / 2 } else { limit };
         if let Some(count) = &mut *self.count.lock()
             && count.read.elapsed() < RECOUNT
-            && count.backlog < limit
         {
-            count.backlog += 1;
-            return Ok(());
+            if count.backlog < limit {
+                count.backlog += 1;
+                return Ok(());
+            }
+            if action.is_read() {
+                return Err(self.refuse(action));
+            }
         }
         let backlog = self.note(&container(store, &self.name).await?, 1);
         // A refused expiry would stay at the head of its device's queue and block those of all other tenants.
         if backlog < limit || matches!(action, EventAction::Expire(_)) {
             return Ok(());
         }
-        self.count_outcome("refused");
-        Err(StoreError::Overloaded)
+        Err(self.refuse(action))
+    }
+
+    fn refuse(&self, action: &EventAction) -> StoreError {
+        self.count_outcome(if action.is_read() { "dropped" } else { "refused" });
+        StoreError::Overloaded
     }
 
     /// Reads the number of entries.

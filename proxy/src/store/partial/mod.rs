@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kodiak_storage_api::{BLOCK_SIZE, Buffer, Buffers, Extent, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{BLOCK_SIZE, Buffer, Buffers, Extent, ObjectPath, PolicyIndex, budget};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -27,8 +27,6 @@ use super::upload::Blocks;
 use super::{SharedStore, StoreError};
 use crate::memory::{self, Pool};
 
-/// Block buffers that may wait for clients: half of them. The others are always available for writes.
-const DIRECT_BUFFERS: usize = 32;
 /// The unit in which memory is granted. It divides the block size.
 const PAGE: usize = 64 << 10;
 /// Total size of the pages of all uploads.
@@ -49,7 +47,8 @@ pub(super) struct UploadMemory {
 
 impl Default for UploadMemory {
     fn default() -> UploadMemory {
-        UploadMemory::new(DIRECT_BUFFERS, PAGE_BUDGET / PAGE)
+        // Half of the block buffers may wait for clients. The others are always available for writes.
+        UploadMemory::new(Buffers::count() / 2, budget::scaled(PAGE_BUDGET / PAGE))
     }
 }
 

@@ -1,0 +1,64 @@
+//! Reads environment variables, and secrets that may be in a file instead.
+
+use std::collections::HashSet;
+use std::env::{self, VarError};
+use std::fs::File;
+use std::io::Read;
+
+use anyhow::{Context, Result, bail, ensure};
+
+const MAX_LENGTH: usize = 256;
+/// Found in the placeholders of manuals and templates, once punctuation is removed.
+const PLACEHOLDERS: [&str; 6] =
+    ["minioadmin", "miniosecret", "changeme", "examplekey", "yoursecret", "yourpassword"];
+
+/// The value of a variable.
+pub fn text(name: &str) -> Result<Option<String>> {
+    match env::var(name) {
+        Ok(value) => Ok(Some(value)),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => bail!("{name} is not valid UTF-8"),
+    }
+}
+
+/// The value of `NAME`, or the content of the file that `NAME_FILE` names, without surrounding white space.
+pub fn secret(name: &str) -> Result<Option<String>> {
+    let file_variable = format!("{name}_FILE");
+    let (value, source) = match (text(name)?, text(&file_variable)?) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => bail!("both {name} and {file_variable} are set: remove one"),
+        (Some(value), None) => (value, name.to_owned()),
+        (None, Some(path)) => {
+            // The message leaves the path out, because it may be the secret by mistake.
+            let (mut value, source) = (String::new(), format!("the file that {file_variable} names"));
+            let read = File::open(path).and_then(|file| file.take(4096).read_to_string(&mut value));
+            read.with_context(|| format!("cannot read {source}"))?;
+            (value, source)
+        }
+    };
+    let value = value.trim_start_matches('\u{feff}').trim();
+    ensure!(!value.is_empty(), "{source} is empty");
+    ensure!(
+        value.len() <= MAX_LENGTH && value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()),
+        "{source} must be one line of at most {MAX_LENGTH} printable ASCII characters"
+    );
+    Ok(Some(value.to_owned()))
+}
+
+/// Refuses a secret that is short, repetitive or well known.
+pub fn check_strength(name: &str, secret: &str, min_length: usize) -> Result<()> {
+    let letters = secret.to_lowercase().replace(|c: char| !c.is_ascii_alphabetic(), "");
+    let words = ["password", "secret", "admin", "minio", "kodiak", "root", "key"];
+    let problem = if secret.len() < min_length {
+        format!("it has fewer than {min_length} characters")
+    } else if secret.bytes().collect::<HashSet<_>>().len() < 6 {
+        "it has fewer than 6 different characters".into()
+    } else if PLACEHOLDERS.iter().any(|known| letters.contains(known))
+        || secret.len() < 24 && words.iter().fold(letters, |rest, word| rest.replace(word, "")).is_empty()
+    {
+        "it is a well-known value, or easy to guess".into()
+    } else {
+        return Ok(());
+    };
+    bail!("{name} is too weak: {problem}. Generate one with `openssl rand -hex 20`")
+}

@@ -1,0 +1,245 @@
+//! `kodiak cluster start`: the same command for every start of every node, as a StatefulSet needs it.
+//!
+//! Only the first peer creates a cluster, and only after every other peer has said that it has none. A peer that does
+//! not respond may be a member, so silence never leads to a second cluster.
+
+mod channel;
+mod discovery;
+
+use std::collections::HashSet;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::Args;
+use kodiak_auth::Secret;
+use kodiak_cluster::disk::IDENTITY;
+use kodiak_cluster::map::check_name;
+use tokio::signal::unix::{SignalKind, signal};
+use toml_edit::{Item, value};
+
+use super::{FOLDER, MachineArguments, init, join};
+use crate::bootstrap::formation::{MARKER, REPLICAS};
+use crate::bootstrap::{Bootstrap, variables};
+use crate::output::complain;
+use crate::settings::{Settings, units};
+use crate::{data, operator, public_name};
+use discovery::{Discovery, Response};
+
+pub const EXAMPLES: &str = "Example:
+  KODIAK_CLUSTER_SECRET_FILE=/run/secrets/cluster kodiak cluster start --node n1 --address 10.0.0.1 \\
+      --listen 0.0.0.0:9000 --peer n1=n1.example.net --peer n2=n2.example.net --peer n3=n3.example.net
+Give every node the same peers, ports and KODIAK_CLUSTER_SECRET, of at least 32 characters. The secret admits new nodes.
+The cluster serves Swift and S3 with three replicas. The keys and buckets of `kodiak up --help` apply too.";
+
+const SECRET: &str = "KODIAK_CLUSTER_SECRET";
+const RETRY: Duration = Duration::from_secs(1);
+
+/// See [`super::ClusterCommand::Start`].
+#[derive(Args, Debug)]
+pub struct Start {
+    /// Data directory. It holds the node's one device. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// This node's name among the peers.
+    #[arg(long)]
+    node: String,
+    /// A node of the cluster, this one included. Name at least three: repeat it, or separate them with commas.
+    #[arg(long = "peer", required = true, value_name = "NAME=HOST", value_parser = peer, value_delimiter = ',')]
+    peers: Vec<(String, String)>,
+    /// IP address at which the peers reach this node. It may change between starts.
+    #[arg(long, value_name = "IP")]
+    address: IpAddr,
+    /// Listen address (HOST:PORT) for Swift and S3.
+    #[arg(long, default_value = "127.0.0.1:9000", value_parser = units::resolve)]
+    listen: SocketAddr,
+    /// Listen address (HOST:PORT) for metrics.
+    #[arg(long, default_value = "127.0.0.1:9002", value_parser = units::resolve)]
+    metrics: SocketAddr,
+    /// Host name or IP address in the URLs that this node publishes.
+    #[arg(long, env = "KODIAK_NAME", value_name = "HOST", value_parser = public_name::parse)]
+    name: Option<String>,
+    /// Port for cluster traffic, on every node.
+    #[arg(long, default_value_t = 9003, value_parser = clap::value_parser!(u16).range(1..))]
+    cluster_port: u16,
+    /// Port at which new nodes ask to join, on every node.
+    #[arg(long, default_value_t = 9004, value_parser = clap::value_parser!(u16).range(1..))]
+    discovery_port: u16,
+}
+
+fn peer(text: &str) -> Result<(String, String)> {
+    let (name, host) = text.split_once('=').context("expected NAME=HOST")?;
+    check_name(name).map_err(|problem| anyhow!(problem))?;
+    Ok((name.into(), public_name::parse(host)?))
+}
+
+/// How a node without a cluster gets one.
+enum Step {
+    Create,
+    Join(Secret),
+}
+
+/// Creates or joins the cluster if this node has none, and then serves in the foreground.
+pub fn run(arguments: Start) -> Result<()> {
+    let Start { node, peers, address, discovery_port, .. } = &arguments;
+    let names: Vec<String> = peers.iter().map(|(name, _)| name.clone()).collect();
+    ensure!(
+        names.len() >= REPLICAS.into(),
+        "a cluster needs at least {REPLICAS} peers. For one node, use `kodiak up`"
+    );
+    ensure!(names.iter().collect::<HashSet<_>>().len() == names.len(), "two peers have the same name");
+    ensure!(names.contains(node), "--node {node} is not among the peers: add --peer {node}=HOST");
+    ensure!(
+        !address.is_unspecified(),
+        "--address {address} is a wildcard: use an address that the peers can reach"
+    );
+    ensure!(std::env::var_os("KODIAK_DATABASE").is_none(), "KODIAK_DATABASE requires `kodiak cluster init`");
+    ensure!(
+        variables::text("KODIAK_SERVICES")?.is_none_or(|list| list == "none"),
+        "this cluster serves only Swift and S3: remove KODIAK_SERVICES"
+    );
+    let secret = variables::secret(SECRET)?.with_context(|| format!("set {SECRET} or {SECRET}_FILE"))?;
+    variables::check_strength(SECRET, &secret, 32)?;
+    let bootstrap = Bootstrap::from_environment()?;
+
+    let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
+    data::make_folder(&folder)?;
+    let discovery = Arc::new(Discovery {
+        node: node.clone(),
+        peers: names,
+        folder: folder.clone(),
+        secret: Secret::new(secret),
+        listen: SocketAddr::new(*address, *discovery_port),
+        is_empty: false.into(),
+    });
+    discovery.clone().serve()?;
+    while !folder.join(data::CONFIG).exists() {
+        discard_attempt(&folder)?;
+        discovery.is_empty.store(true, Ordering::SeqCst);
+        let Some(step) = operator::runtime()?.block_on(arguments.wait_for_step(&discovery))? else {
+            return Ok(());
+        };
+        discovery.is_empty.store(false, Ordering::SeqCst);
+        arguments.take(step, &folder)?;
+    }
+    arguments.save_addresses(&folder)?;
+    crate::commands::up::serve_folder(folder, &bootstrap)
+}
+
+fn lock(folder: &Path) -> Result<data::Lock> {
+    crate::running::lock_unless_serving(folder)?
+        .with_context(|| format!("another process is using {}", folder.display()))
+}
+
+/// Removes what an interrupted attempt has left, and refuses a folder that has ever served.
+fn discard_attempt(folder: &Path) -> Result<()> {
+    let (_lock, device) = (lock(folder)?, folder.join("d1"));
+    let mut entries = std::fs::read_dir(&device).into_iter().flatten().flatten();
+    if folder.join(MARKER).exists()
+        && !folder.join(data::CONFIG).exists()
+        && entries.all(|it| it.file_name() == IDENTITY)
+    {
+        let files = [device.join(IDENTITY), folder.join(data::PLACEMENT_KEY)].map(std::fs::remove_file);
+        for removed in files.into_iter().chain([std::fs::remove_dir_all(folder.join(FOLDER))]) {
+            if removed.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+                return removed
+                    .with_context(|| format!("cannot undo an interrupted join in {}", folder.display()));
+            }
+        }
+    }
+    data::check_unused(folder)?;
+    ensure!(
+        !folder.join(data::PLACEMENT_KEY).exists(),
+        "{} has a placement key, but no {}. Restore that file, or see `kodiak recovery`",
+        folder.display(),
+        data::CONFIG
+    );
+    Ok(())
+}
+
+impl Start {
+    /// Returns `None` if the process is told to stop.
+    async fn wait_for_step(&self, discovery: &Discovery) -> Result<Option<Step>> {
+        // The first process of a container ignores signals that it does not handle.
+        if std::process::id() != 1 {
+            return Ok(Some(self.poll_peers(discovery).await));
+        }
+        let (mut terminate, mut interrupt) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        Ok(tokio::select! {
+            step = self.poll_peers(discovery) => Some(step),
+            _ = terminate.recv() => None,
+            _ = interrupt.recv() => None,
+        })
+    }
+
+    async fn poll_peers(&self, discovery: &Discovery) -> Step {
+        let (first, mut reported) = (&discovery.peers[0], Vec::new());
+        loop {
+            let mut problems = Vec::new();
+            for (name, host) in self.peers.iter().filter(|(name, _)| *name != self.node) {
+                match discovery.ask(name, host).await {
+                    Ok(Response::Token(token)) => return Step::Join(token),
+                    Ok(Response::Empty) if name == first => {
+                        problems.push(format!("{name}: it has not created the cluster yet"))
+                    }
+                    Ok(Response::Empty) => {}
+                    Err(error) => problems.push(format!("{name}: {error:#}")),
+                }
+            }
+            if problems.is_empty() && self.node == *first {
+                return Step::Create;
+            }
+            for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
+                complain(format_args!("Waiting for peer {problem}."));
+            }
+            reported = problems;
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    fn take(&self, step: Step, folder: &Path) -> Result<()> {
+        data::write_secret(&folder.join(MARKER), b"")?;
+        let machine = MachineArguments::with_one_device(
+            folder.into(),
+            self.listen,
+            (self.address, self.cluster_port).into(),
+        );
+        let Step::Join(token) = step else { return init::create_store(machine, self.node.clone(), REPLICAS) };
+        if let Err(error) = join::with_token(machine, self.node.clone(), token) {
+            complain(format_args!("Cannot join yet: {error:#}."));
+            std::thread::sleep(RETRY);
+        }
+        Ok(())
+    }
+
+    /// The server and the other commands read the addresses from `kodiak.toml`.
+    fn save_addresses(&self, folder: &Path) -> Result<()> {
+        let (_lock, cluster) = (lock(folder)?, Settings::load(&folder.join(data::CONFIG))?.cluster);
+        let shown = folder.display();
+        ensure!(
+            cluster.folder.is_some(),
+            "{shown} holds a single node's store: start it with `kodiak up`, or see docs/growing.md"
+        );
+        ensure!(cluster.node == self.node, "{shown} belongs to node {}, not to {}", cluster.node, self.node);
+        let others = self.peers.iter().filter(|(name, _)| *name != self.node);
+        let peers =
+            others.map(|(name, host)| (name.clone(), format!("{host}:{}", self.cluster_port))).collect();
+        data::edit_settings(folder, |document| {
+            document["cluster"]["listen"] =
+                value(SocketAddr::new(self.address, self.cluster_port).to_string());
+            document["proxy"]["listen"] = value(self.listen.to_string());
+            document["metrics"]["listen"] = value(self.metrics.to_string());
+            if cluster.peers != peers {
+                document["cluster"]["peers"] = Item::Table(peers.into_iter().collect());
+            }
+            if let Some(name) = &self.name {
+                document["name"] = value(name);
+            }
+        })
+    }
+}

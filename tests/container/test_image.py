@@ -1,0 +1,66 @@
+"""The image under podman."""
+
+import json
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+from conftest import SECRET, client
+from nodes import Api, wait_until
+
+KEYS = ["--env=KODIAK_ACCESS_KEY=admin", f"--env=KODIAK_SECRET_KEY={SECRET}", "--env=KODIAK_BUCKETS=one"]
+VOLUME = "--volume=data:/data"
+
+
+def start(podman, name, *options):
+    podman.create(name, VOLUME, *options)
+    podman("start", name)
+    wait_until("it is healthy", lambda: podman("healthcheck", "run", name, check=False).returncode == 0)
+
+
+def refusal(podman, name, *options, arguments=()):
+    podman.create(name, VOLUME, *options, arguments=arguments)
+    assert podman("start", "--attach", name, check=False).returncode != 0
+    return podman.log(name)
+
+
+def test_data_outlives_a_killed_container_and_new_keys(podman):
+    start(podman, "first", *KEYS)
+    client().put_object(Bucket="one", Key="k", Body=b"kept")
+    assert podman("exec", "first", "id", "-u").stdout == "10001\n"
+    assert "password" in Api("http://127.0.0.1:9001")("GET").text
+    assert "another container" in refusal(podman, "twin", *KEYS)
+    podman("kill", "first")
+
+    start(podman, "second", "--env=MINIO_ROOT_USER=minio", f"--env=MINIO_ROOT_PASSWORD={SECRET}")
+    assert client(access_key="minio").get_object(Bucket="one", Key="k")["Body"].read() == b"kept"
+    podman("exec", "second", "kodiak", "check")
+    podman("stop", "second")
+    assert podman("wait", "second").stdout == "0\n"
+    assert not any(SECRET in podman.log(name) for name in ("first", "twin", "second"))
+
+
+def test_generated_secrets_stay_out_of_the_log(podman):
+    start(podman, "node")
+    endpoints = json.loads(podman("exec", "node", "cat", "/data/endpoints.json").stdout)
+    log = podman.log("node")
+    assert "Kodiak is up" in log
+    assert endpoints["s3"]["secret_key"] not in log and endpoints["identity"]["password"] not in log
+
+
+def test_minios_defaults_and_command_are_refused(podman):
+    defaults = ["--env=MINIO_ROOT_USER=minioadmin", "--env=MINIO_ROOT_PASSWORD=minioadmin"]
+    assert "MINIO_ROOT_PASSWORD is too weak" in refusal(podman, "weak", *defaults)
+    assert "MinIO's command" in refusal(podman, "command", arguments=("server", "/data"))
+
+
+def test_transfers_larger_than_the_memory_limit(podman):
+    start(podman, "node", *KEYS, "--env=KODIAK_SERVICES=none", "--memory=256m", "--memory-swap=256m")
+    s3, content = client(), random.Random(1).randbytes(12 << 20)
+
+    def round_trip(number):
+        s3.put_object(Bucket="one", Key=str(number), Body=content)
+        return s3.get_object(Bucket="one", Key=str(number))["Body"].read() == content
+
+    with ThreadPoolExecutor(64) as pool:
+        assert all(pool.map(round_trip, range(64)))
+    assert "limit=256.0 MiB" in podman.log("node")
