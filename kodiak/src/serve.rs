@@ -27,6 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use crate::bootstrap::{Bootstrap, formation};
+use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::Environment;
 use crate::control_plane::state::State;
 use crate::control_plane::supervisor::Supervisor;
@@ -150,17 +151,7 @@ impl Process<'_> {
         if let Some(listener) = listeners.metrics {
             tokio::spawn(metrics::serve(listener, server.sources.clone()));
         }
-        let object_plane = async {
-            let served = server.serve(proxy, is_first_start, bootstrap, publish).await;
-            server.stop.send_replace(true);
-            served
-        };
-        let (served, ()) =
-            tokio::join!(object_plane, server.supervisor.run(listeners.control_plane, stopped));
-        if let Some(member) = server.member {
-            member.end().await;
-        }
-        served
+        server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
     }
 }
 
@@ -197,6 +188,28 @@ struct Server<'a> {
 }
 
 impl Server<'_> {
+    /// Runs the object plane and the control plane until both have stopped.
+    async fn run(
+        self,
+        proxy: Option<Proxy>,
+        listeners: Listeners,
+        is_first_start: bool,
+        bootstrap: &Bootstrap,
+        publish: impl FnMut(&Endpoints) -> Result<()>,
+    ) -> Result<()> {
+        let stopped = self.stop.subscribe();
+        let object_plane = async {
+            let served = self.serve(proxy, is_first_start, bootstrap, publish).await;
+            self.stop.send_replace(true);
+            served
+        };
+        let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
+        if let Some(member) = self.member {
+            member.end().await;
+        }
+        served
+    }
+
     /// Takes this node's place in the cluster, and starts the jobs of its devices.
     async fn register(&self) {
         if let Some(member) = &self.member {
