@@ -108,7 +108,7 @@ def test_a_store_without_services_can_gain_them(new_node):
     objects = fill(node, count=4)
     assert not {"identity", "dashboard", "image"} & set(node.endpoints())
     node.stop()
-    node.cli("enable", "image")
+    node.cli("enable", "identity", "image")
     assert node.up(*STORE_ONLY).glance(node.admin_token())("GET", "/images").json()["images"] == []
     assert "--services has no effect" in node.log_text()
     assert_stored(node, objects)

@@ -19,9 +19,9 @@ This appends a section with default settings to kodiak.toml for each service. Th
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Enable {
-    /// The services to add.
+    /// The services to add. Each requires identity.
     #[arg(required = true, value_name = "SERVICE")]
-    #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name).chain(["identity"])))]
     services: Vec<String>,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
@@ -35,7 +35,14 @@ pub fn run(arguments: Enable) -> Result<()> {
     let mut settings = Settings::load(&file)?;
     let before = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let (mut text, mut report) = (before.clone(), Vec::new());
-    if settings.cluster.folder.is_none() && !settings.has_services() && settings.proxy.keystone.is_none() {
+    let wants_identity = arguments.services.iter().any(|name| name == "identity");
+    if wants_identity && settings.identity.is_some() {
+        report.push("identity is already enabled.".into());
+    } else if wants_identity {
+        ensure!(
+            settings.cluster.folder.is_none(),
+            "cannot enable identity on one member of a cluster: see docs/cluster.md"
+        );
         let listen = port_or_free(settings.proxy.listen, data::identity_port(settings.proxy.listen));
         let admin_account = settings.users.first().map(|user| user.account.clone());
         let identity = kodiak_identity::Settings { listen, admin_account, ..Default::default() };
