@@ -83,7 +83,26 @@ impl RingBuilder {
             to_give += held.saturating_sub(target + tolerance);
             to_take += target.saturating_sub(held + tolerance);
         }
-        to_give.max(to_take) + of_nodes(&tree, self.crowded(&tree, &targets)).sum::<usize>()
+        to_give.max(to_take)
+            + of_nodes(&tree, self.crowded(&tree, &targets)).sum::<usize>()
+            + self.uneven(&tree, &targets)
+    }
+
+    /// Where replicas must share three or more nodes: those that a node lacks of its share of every partition.
+    fn uneven(&self, tree: &Tree, targets: &[u32]) -> usize {
+        let nodes: Vec<usize> =
+            of_nodes(tree, (0..targets.len()).collect()).filter(|node| targets[*node] > 0).collect();
+        if !(3..self.replicas as usize).contains(&nodes.len()) {
+            return 0;
+        }
+        let node_of =
+            |slot: &u16| Some(tree.domains[*tree.leaf.get(usize::from(*slot))? as usize].path[NODE] as usize);
+        let lacking = |row: &[u16], node: usize| {
+            let held = row.iter().filter(|slot| node_of(slot) == Some(node)).count();
+            (targets[node] as usize / self.partitions()).saturating_sub(held)
+        };
+        let rows = self.assignment.iter().flat_map(|assignment| assignment.slots.chunks(assignment.stride));
+        rows.map(|row| nodes.iter().map(|node| lacking(row, *node)).sum::<usize>()).sum()
     }
 
     /// The least [overload](RingBuilder::set_overload) with which no node has two replicas of a partition: small nodes

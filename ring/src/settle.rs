@@ -401,6 +401,16 @@ impl<'a> Plan<'a> {
                     break;
                 }
             }
+            // Three or more children can lack each other's slots in a cycle, which no swap of two resolves.
+            let needy = floors
+                .iter()
+                .copied()
+                .find(|&to| self.lacks(slot, to) && self.has_room(slot, to) && self.fits(slot, to));
+            if let Some(to) =
+                needy.filter(|_| self.within(slot, child) > self.most(child) && self.is_in(slot, child))
+            {
+                self.put(slot, to);
+            }
         }
     }
 

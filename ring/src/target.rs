@@ -6,7 +6,7 @@
 //! by the overload, allows. If every replica can have a node of its own within that, each has. Fractions are rounded from the top, so that a region that should hold
 //! exactly one replica of everything does; ties go to who holds more already, which saves moves.
 
-use crate::topology::{DomainId, ROOT, Tree};
+use crate::topology::{DomainId, NODE, ROOT, Tree};
 
 /// Tolerance for sums of shares.
 const EPSILON: f64 = 1e-6;
@@ -34,9 +34,18 @@ pub(crate) fn targets(wanted: &Wanted) -> Vec<u32> {
         .map(|&share| if share > 0.0 { (share * (1.0 + wanted.overload)).min(partitions) } else { 0.0 })
         .collect();
     let shares = wanted.tree.sum(|position| shares[position]);
-    // Where the overload lets every replica have a node of its own, no spread of zones is worth two on one node.
-    let apart = wanted.tree.sum_within(|position| caps[position], partitions);
-    let most = if apart[ROOT as usize] + EPSILON >= wanted.slots as f64 { partitions } else { f64::INFINITY };
+    // Nodes come before zones: none holds more replicas of a partition than the overload makes necessary.
+    let suffices = |most: &f64| {
+        wanted.tree.sum_within(|position| caps[position], *most)[ROOT as usize] + EPSILON
+            >= wanted.slots as f64
+    };
+    let mut node_limits =
+        (1..wanted.slots.div_ceil(wanted.partitions).max(2)).map(|count| count as f64 * partitions);
+    let most = node_limits.find(suffices).unwrap_or(f64::INFINITY);
+    // Nor does any hold two fewer than another, if it has the devices.
+    let floors = wanted
+        .tree
+        .sum_within(|position| caps[position], if most.is_finite() { most - partitions } else { 0.0 });
     let caps = wanted.tree.sum_within(|position| caps[position], most);
     let limit = |position: usize| if wanted.weights[position] > 0.0 { partitions } else { 0.0 };
     let limits = wanted.tree.sum_within(limit, most);
@@ -48,7 +57,9 @@ pub(crate) fn targets(wanted: &Wanted) -> Vec<u32> {
             continue;
         }
         let pick = |values: &[f64]| children.iter().map(|&child| values[child as usize]).collect::<Vec<_>>();
-        let exact = divide(f64::from(targets[id]), &pick(&shares), &pick(&caps), partitions);
+        let floors =
+            if wanted.tree.domains[id].tier < NODE { pick(&floors) } else { vec![0.0; children.len()] };
+        let exact = divide(f64::from(targets[id]), &pick(&shares), &floors, &pick(&caps), partitions);
         let current: Vec<u32> = children.iter().map(|&child| wanted.current[child as usize]).collect();
         let whole = round(targets[id], &exact, &current, &pick(&limits));
         for (&child, count) in children.iter().zip(whole) {
@@ -87,7 +98,7 @@ pub(crate) fn fair_shares(weights: &[f64], slots: f64, limit: f64) -> Vec<f64> {
 }
 
 /// Divides `total` in proportion to `shares`, each within its bounds (see the file's head).
-fn divide(total: f64, shares: &[f64], caps: &[f64], partitions: f64) -> Vec<f64> {
+fn divide(total: f64, shares: &[f64], floors: &[f64], caps: &[f64], partitions: f64) -> Vec<f64> {
     let room: f64 = caps.iter().sum();
     // Rounding above may have given this domain up to one replica more than its cap.
     let stretch = if room < total { total / room.max(EPSILON) } else { 1.0 };
@@ -98,8 +109,13 @@ fn divide(total: f64, shares: &[f64], caps: &[f64], partitions: f64) -> Vec<f64>
     while !fits(height) && caps.iter().any(|&cap| cap > height * partitions) {
         height += 1.0;
     }
-    let low: Vec<f64> = caps.iter().map(|cap| cap.min((height - 1.0) * partitions)).collect();
-    let high: Vec<f64> = caps.iter().map(|cap| cap.min(height * partitions)).collect();
+    let bounds = |height: f64| -> Vec<f64> {
+        caps.iter().zip(floors).map(|(cap, floor)| cap.min(height * partitions).max(*floor)).collect()
+    };
+    let (mut low, high) = (bounds(height - 1.0), bounds(height));
+    if low.iter().sum::<f64>() > total + EPSILON {
+        low = floors.to_vec();
+    }
     let at = |rate: f64| -> Vec<f64> {
         (0..shares.len()).map(|i| (rate * shares[i]).max(low[i]).min(high[i])).collect()
     };
