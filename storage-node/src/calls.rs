@@ -23,7 +23,7 @@ use crate::engine::writer::Shared;
 use crate::moving::{DIRECTORIES, Quorum};
 use crate::node::Node;
 use crate::object::{block, read};
-use crate::replica::{digests, trees};
+use crate::replica::{digests, log_order, trees};
 
 /// What a replica that is being filled says of rows: it knows neither what there is not, nor the bounds.
 fn without_vote(written: Result<(), NodeError>, durability: RowDurability) -> Result<(), NodeError> {
@@ -291,7 +291,10 @@ impl StorageNode for Node {
         let device = self.at(device)?;
         query.limit = device.courtesy.at_once(query.limit);
         let keys = device.courtesy.at_once(trees::KEYS_AT_ONCE);
-        let scan = move |device: &Device| trees::scan(&device.shared.applier.index, &query, keys);
+        let scan = move |device: &Device| match log_order::state(query.after.as_ref()) {
+            Some(state) => log_order::page(device, state, query.limit),
+            None => trees::scan(&device.shared.applier.index, &query, keys),
+        };
         device.courtesy.after_clients(device.blocking(scan)).await
     }
 
@@ -340,6 +343,10 @@ impl StorageNode for Node {
         partitions: Vec<Partition>,
     ) -> Result<(), NodeError> {
         let device = self.at(device)?;
+        // New replicas must not all depend on one disk's log. A client may be waiting for a single partition.
+        if tree == Tree::Containers && partitions.len() > 1 && self.devices.open().count() > 1 {
+            self.flush_listings().await;
+        }
         let fill = move |device: &Device| {
             let Shared { directories, applier, .. } = &*device.shared;
             let mut told = 0;

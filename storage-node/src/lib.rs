@@ -29,6 +29,7 @@ mod server;
 mod startup;
 
 pub use engine::disk;
+pub use engine::index_location::IndexSettings;
 pub use node::{DeviceSettings, DeviceStatus, FailedDevice, Node, NodeSettings, OpenError};
 pub use replica::audit::{AuditCursor, Audited};
 pub use server::{Body, Extension, Server, ServerSettings};

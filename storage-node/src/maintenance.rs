@@ -139,7 +139,7 @@ impl Maintenance {
     }
 
     /// Skips devices whose flush would fail, because that stalls the index. Returns whether nothing is left to do.
-    fn try_checkpoint(&self) -> bool {
+    pub fn try_checkpoint(&self) -> bool {
         let is_ready = |device: &Device| device.has_room_for_index() && device.folder.has_spare_descriptors();
         self.checkpoint_if(is_ready).inspect_err(|error| tracing::error!(%error, "checkpoint failed"))
             == Ok(true)

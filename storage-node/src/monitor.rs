@@ -99,7 +99,7 @@ fn check(slot: &Slot) {
     {
         slot.health.stall(&error);
     }
-    if device.shared.applier.index.has_damage() {
+    if device.shared.applier.index.has_damage() || lasting.folder.index_has_vanished() {
         slot.health
             .fail(Failure::Stalled, "the index is damaged. The node is rebuilding it from the log".into());
     }

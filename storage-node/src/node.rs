@@ -23,6 +23,7 @@ use crate::engine::devices::{Devices, Slot};
 use crate::engine::disk::{Disk, Space, SystemDisk};
 use crate::engine::group::Request;
 use crate::engine::health::Failure;
+use crate::engine::index_location::IndexSettings;
 use crate::maintenance::Maintenance;
 use crate::monitor;
 use crate::object::sweep::Snapshots;
@@ -213,7 +214,19 @@ impl Node {
         excluded: &[FailedDevice],
         disk: Arc<dyn Disk>,
     ) -> Result<Arc<Node>, OpenError> {
-        let opener = Opener::new(settings, clock);
+        Node::open_with_indexes(settings, IndexSettings::default(), clock, excluded, disk)
+    }
+
+    /// [`Node::open_degraded_on`] with the indexes on other paths.
+    pub fn open_with_indexes(
+        settings: NodeSettings,
+        index: IndexSettings,
+        clock: Arc<Clock>,
+        excluded: &[FailedDevice],
+        disk: Arc<dyn Disk>,
+    ) -> Result<Arc<Node>, OpenError> {
+        let mut opener = Opener::new(settings, clock);
+        opener.context.index = index;
         for slot in opener.context.devices.slots() {
             if let Some(device) = excluded.iter().find(|device| device.name == slot.settings.name) {
                 slot.health.fail(Failure::Out, device.reason.clone());

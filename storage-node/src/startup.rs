@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::engine::device::{Context, Found, Lasting};
 use crate::engine::devices::{Devices, Slot};
 use crate::engine::disk::Disk;
-use crate::engine::folder::{Folder, INDEX};
+use crate::engine::folder::Folder;
 use crate::engine::health::Failure;
 use crate::engine::index::{self, IndexMemory};
 use crate::engine::rows;
@@ -49,7 +49,10 @@ impl Opener {
     pub fn new(settings: NodeSettings, clock: Arc<Clock>) -> Opener {
         let memory = IndexMemory::new(settings.index_cache, settings.index_buffers);
         let devices = Arc::new(Devices::new(&settings.devices));
-        Opener { context: Context { settings, memory, clock, devices }, changes: Mutex::new(0) }
+        Opener {
+            context: Context { settings, index: Default::default(), memory, clock, devices },
+            changes: Mutex::new(0),
+        }
     }
 
     /// Opens every device that is not marked as out, replays its log and starts its writer.
@@ -66,7 +69,7 @@ impl Opener {
         }
         let mut recovered = self.recover(&folders);
         // An index whose damage showed only during the replay is rebuilt by a second attempt.
-        if folders.iter().any(|(_, folder)| index::is_damaged(&folder.path.join(INDEX))) {
+        if folders.iter().any(|(_, folder)| index::is_damaged(&folder.index_path())) {
             drop(recovered);
             recovered = self.recover(&folders);
         }

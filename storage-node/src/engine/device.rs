@@ -15,10 +15,11 @@ use tokio::sync::oneshot;
 use crate::account_container::directories::Directories;
 use crate::engine::apply::Applier;
 use crate::engine::devices::Devices;
-use crate::engine::folder::{Folder, INDEX, VOLUMES};
+use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::group::{Done, Request};
 use crate::engine::health::Failure;
 use crate::engine::index::{Index, IndexMemory, is_damaged, is_kept_closed};
+use crate::engine::index_location::IndexSettings;
 use crate::engine::recover::{self, Checkpoint, Replayed};
 use crate::engine::sources::{Opened, Sources};
 use crate::engine::volume::{FIRST_NEEDLE, Tail, VolumeLimits, VolumeSet};
@@ -46,6 +47,8 @@ const DAMAGED_SEGMENT_PAUSE: Duration = Duration::from_secs(3600);
 pub struct Context {
     /// The node's settings.
     pub settings: NodeSettings,
+    /// Where the indexes are kept.
+    pub index: IndexSettings,
     /// The memory of all indexes.
     pub memory: IndexMemory,
     /// The node's clock.
@@ -147,6 +150,7 @@ impl Found {
         let mut checkpoint = Checkpoint::load(folder.disk.as_ref(), &folder.path).map_err(failed)?;
         let volumes = VolumeSet::open(folder.disk.clone(), &folder.path.join(VOLUMES), checkpoint.volume);
         let volumes = Arc::new(volumes.map_err(failed)?);
+        folder.locate_index(&context.index).map_err(failed)?;
         let mut index = open_index(folder, &context.memory, &mut checkpoint)?;
         index.load_digests().map_err(node_failed)?;
         index.operations = folder.health.deadline.operations.clone();
@@ -235,7 +239,7 @@ fn open_index(
     memory: &IndexMemory,
     checkpoint: &mut Checkpoint,
 ) -> Result<Index, OpenError> {
-    let (name, path) = (&folder.name, folder.path.join(INDEX));
+    let (name, path) = (&folder.name, folder.index_path());
     let failed = |source| OpenError::Io { device: name.clone(), source };
     let is_lost = !path.join("CURRENT").try_exists().map_err(failed)? && *checkpoint != Checkpoint::START;
     // Before there is a new index: a crash while it is filled would leave it beside a checkpoint that
@@ -253,7 +257,8 @@ fn open_index(
         tracing::error!(device = name, "index is damaged: moving it aside and rebuilding it");
     } else {
         match open()? {
-            Ok(index) => return Ok(index),
+            Ok(index) if is_lost || index.sequence() >= folder.flushed_sequence() => return Ok(index),
+            Ok(_) => tracing::error!(device = name, "index is outdated: moving it aside and rebuilding it"),
             Err(error) if is_kept_closed(&error) => return Err(OpenError::index(name, &error)),
             Err(error) => {
                 tracing::error!(device = name, %error, "cannot open the index: moving it aside and rebuilding it");
@@ -409,8 +414,9 @@ impl Device {
         let Shared { sources, applier, name, number, .. } = &*self.shared;
         let failed = |error| NodeError::Unavailable(format!("checkpoint of device {name}: {error}"));
         let position = applied.get(*number).copied().flatten().ok_or_else(stopped)?;
-        let covered = sources.begin_flush();
+        let (covered, sequence) = (sources.begin_flush(), applier.index.sequence());
         applier.index.flush()?;
+        self.folder.renew_index_token(sequence).map_err(failed)?;
         sources.end_flush(&covered, applied).map_err(failed)?;
         position.save(self.folder.disk.as_ref(), &self.folder.path).map_err(failed)?;
         *self.shared.checkpoint.lock() = position;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::engine::disk::{Disk, Space};
 use crate::engine::fault::{self, Fault};
 use crate::engine::health::{Failure, Health};
+use crate::engine::index_location::IndexLocation;
 use crate::engine::watched::Watched;
 use crate::engine::{ballast, private};
 use crate::node::{DeviceSettings, OpenError};
@@ -39,6 +40,8 @@ pub struct Folder {
     pub disk: Arc<dyn Disk>,
     /// The device's health.
     pub health: Arc<Health>,
+    /// Where its index is.
+    pub index: IndexLocation,
     /// Keeps other processes out. While it is open, no other file can have its inode number.
     lock: File,
     /// Concurrent probes would share one temporary file, and the loser would report a healthy disk as failed.
@@ -87,6 +90,7 @@ impl Folder {
             disk,
             health,
             lock,
+            index: IndexLocation::default(),
             probing: Mutex::new(()),
             space: Mutex::default(),
             is_unchecked,

@@ -12,6 +12,7 @@ pub(crate) mod folder;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod index;
+pub(crate) mod index_location;
 pub(crate) mod needle;
 pub(crate) mod pool;
 pub(crate) mod private;

@@ -83,6 +83,13 @@ impl VolumeSet {
         self.open.read().get(&number).cloned()
     }
 
+    /// The segment and the offset at which the log continues from a position.
+    pub fn seek(&self, (number, offset): (u32, u64)) -> Option<(Arc<Volume>, u64)> {
+        let volume = self.open.read().range(number..).next()?.1.clone();
+        let offset = if volume.number == number { offset.max(FIRST_NEEDLE) } else { FIRST_NEEDLE };
+        Some((volume, offset))
+    }
+
     /// All volumes, oldest first.
     pub fn all(&self) -> Vec<Arc<Volume>> {
         self.open.read().values().cloned().collect()

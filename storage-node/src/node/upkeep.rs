@@ -1,5 +1,6 @@
 //! Signs of lost data on the devices, and the files that the rest of the program keeps on them.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,17 @@ impl Node {
     /// The marker files of devices whose logs had records that could not be identified.
     pub fn lost_record_markers(&self) -> Vec<PathBuf> {
         self.devices.open().filter_map(|device| device.folder.lost_records()).collect()
+    }
+
+    /// Ends the devices' dependence on each other's logs for the listing entries so far. A failure only delays that.
+    pub(crate) async fn flush_listings(&self) {
+        let maintenance = self.maintenance.clone();
+        let _ = tokio::task::spawn_blocking(move || maintenance.try_checkpoint()).await;
+    }
+
+    /// Why indexes are on their devices instead of their configured paths.
+    pub fn index_problems(&self) -> BTreeSet<String> {
+        self.devices.open().filter_map(|device| device.folder.index.problem.lock().clone()).collect()
     }
 
     /// Replaces a file in the folder of every working device. Failures are logged. Blocks.

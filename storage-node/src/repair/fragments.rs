@@ -2,7 +2,7 @@
 //! from others.
 //!
 //! The digests of blocks leave out which fragment it is, so devices that each hold theirs of the same
-//! blocks are equal. A device mends its own fragments; of those it holds for others it gives each its own.
+//! blocks are equal. A device that is being backfilled repairs only its own fragments. A handoff returns those it holds.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -77,9 +77,12 @@ impl Healer {
         for items in home.chunks(ROWS_AT_ONCE) {
             yielding(|| local.node.forget(local.device, items.to_vec())).await?;
         }
+        let is_backfilling = local.node.missing(local.device).await?.contains(&(slice.tree, slice.partition));
         for (block, fragments) in found {
             let targets: Vec<usize> = match mine {
-                Some(mine) => vec![mine],
+                Some(mine) if is_backfilling => vec![mine],
+                // The primaries take turns, and a missing fragment must not wait for that of its own.
+                Some(_) => (0..primaries.len()).collect(),
                 // What is held for others is theirs alone: nothing is computed for it.
                 None => fragments
                     .iter()
@@ -92,7 +95,7 @@ impl Healer {
                     continue;
                 }
                 if !fragments.contains_key(&target) && fragments.len() < codec.code().data() {
-                    healed.short += 1;
+                    healed.short += u64::from(Some(target) == mine);
                     continue;
                 }
                 match self.mend(codec, &replicas, block, &fragments, target).await {
@@ -123,6 +126,7 @@ impl Healer {
             None => self.computed(codec, replicas, block, fragments, target).await?,
         };
         let (to, bytes) = (&replicas[target], data.len() as u64);
+        self.pace.take(data.len()).await;
         let digest = *blake3::hash(&data).as_bytes();
         let write =
             BlockWrite { key: block.of_fragment(target), owner: info.owner, digest, data: vec![data] };
@@ -167,7 +171,7 @@ impl Healer {
         let Some(ItemCopy::Block { info, data }) = copies.pop().transpose()?.flatten() else {
             return Err(NodeError::NoBlock);
         };
-        self.pace.take(data.len()).await;
+
         if *blake3::hash(&data).as_bytes() != info.digest {
             return Err(NodeError::Corrupt("fragment does not match its digest".into()));
         }

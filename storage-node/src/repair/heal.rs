@@ -451,7 +451,7 @@ impl Healer {
         damage.map_or(Ok((copied, bytes)), Err)
     }
 
-    async fn put(
+    pub(super) async fn put(
         &self,
         to: &Replica,
         key: ItemKey,

@@ -11,6 +11,7 @@ mod hand_back;
 pub mod heal;
 pub(crate) mod on_demand;
 pub mod replicator;
+mod sequential;
 mod settle;
 mod tombstones;
 

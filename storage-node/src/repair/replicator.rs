@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use kodiak_storage_api::jobs::{Job, JobKind, Jobs, Tally};
-use kodiak_storage_api::{Digest, Map, NodeError, Partition, Partitions, Replica, Tree};
+use kodiak_storage_api::{Digest, Map, NodeError, Partition, Partitions, PolicyIndex, Replica, Tree};
+use parking_lot::Mutex;
 
 use super::fill;
 use super::heal::{Healed, Healer, Slice};
+use super::sequential::{Backfill, is_in_log, warn_of_fallback};
 pub use super::tombstones::reclaim;
 use crate::node::Node;
 
@@ -48,6 +50,8 @@ pub struct PassJobs {
     hand_back: Arc<Job>,
     /// The device's node, if its idle devices skip passes. Other nodes then do so too.
     pub(super) node: Option<Arc<Node>>,
+    /// The missing partitions that have had their sequential backfill.
+    prefilled: Mutex<HashSet<(Tree, Partition)>>,
 }
 
 impl PassJobs {
@@ -58,6 +62,7 @@ impl PassJobs {
             fragments: jobs.job(JobKind::Fragments, device, rate),
             hand_back: jobs.job(JobKind::HandBack, device, rate),
             node: None,
+            prefilled: Mutex::default(),
         }
     }
 
@@ -75,6 +80,28 @@ impl PassJobs {
     /// The pass has ended; early, if there is an error.
     pub fn end(&self, error: Option<String>) {
         [&self.heal, &self.fragments, &self.hand_back].into_iter().for_each(|job| job.end(error.clone()));
+    }
+
+    /// Runs the sequential backfill, once for each missing partition.
+    async fn prefill(
+        &self,
+        healer: &Healer,
+        local: &Replica,
+        missing: &HashSet<(Tree, Partition)>,
+    ) -> Result<Healed, NodeError> {
+        let mut wanted = missing - &self.prefilled.lock();
+        wanted.retain(|(tree, _)| is_in_log(*tree));
+        let healed = match &self.node {
+            Some(node) if !wanted.is_empty() => {
+                Backfill { healer, local, node }.run(wanted, &self.heal).await
+            }
+            _ => Ok(Healed::default()),
+        };
+        if healed == Err(NodeError::OldMap) {
+            return healed;
+        }
+        self.prefilled.lock().clone_from(missing);
+        Ok(healed.inspect_err(warn_of_fallback).unwrap_or_default())
     }
 
     /// Asks for a search for lost objects.
@@ -135,6 +162,9 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
     let mut unvouched = fill::unvouched(&healer.map, local, &missing).await?;
     let missing: HashSet<(Tree, Partition)> = missing.into_iter().collect();
     for tree in healer.map.trees() {
+        if tree == Tree::Objects(PolicyIndex(0)) {
+            pass.healed.add(jobs.prefill(healer, local, &missing).await?);
+        }
         let job = jobs.healing(&healer.map, tree)?;
         for some in healer.map.partitions(tree)?.chunks(PARTITIONS_AT_ONCE) {
             let compared = some.len() as u64;

@@ -1,8 +1,9 @@
 //! Reading everything that the index names, to find what has rotted before it is needed.
 //!
-//! In the order of the index, so that a needle whose head is gone is found too, and one in a volume that
-//! is gone. What is damaged is quarantined (see [`crate::replica::quarantine`]); replicas that have it intact bring
-//! it back.
+//! A round reads the log in disk order. It then scans the index for items whose header or segment is gone. Damaged items
+//! are [quarantined](crate::replica::quarantine), and repair replaces them.
+
+mod log;
 
 use bytes::Bytes;
 use kodiak_storage_api::{BlockKey, ItemKey, NodeError, Tree};
@@ -13,13 +14,16 @@ use crate::engine::fault::{self, Fault};
 use crate::engine::group::Request;
 use crate::engine::index::{BlockEntry, Family, ObjectEntry, decode, parse_block_key, parse_object_key};
 use crate::engine::needle::{BlockMeta, Kind, Location, ObjectMeta};
+use crate::replica::log_order::locate;
 use crate::replica::quarantine::{Damage, Quarantined};
 use crate::replica::trees::verified;
 
-/// Where an audit goes on: a family and a key of it.
+/// Where an audit continues: in the log, and then in the index.
 #[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditCursor {
+    #[serde(default)]
+    log: log::Progress,
     /// 0: records, 1: blocks.
     family: u8,
     after: Vec<u8>,
@@ -54,13 +58,7 @@ pub async fn step(
 /// Audits one item ahead of its turn, after a failed read.
 pub async fn suspect(device: &std::sync::Arc<Device>, key: ItemKey) -> Result<(), NodeError> {
     let find = move |device: &Device| {
-        let applier = &device.shared.applier;
-        let entry = match &key {
-            ItemKey::Object(key) => applier.object(key)?.map(|entry| (entry.location, entry.quarantined)),
-            ItemKey::Block(key) => applier.block(key)?.map(|entry| (entry.location, entry.quarantined)),
-            ItemKey::Directory(_) | ItemKey::Row(..) => None,
-        };
-        let Some((location, false)) = entry else { return Ok(None) };
+        let Some(location) = locate(device, &key)? else { return Ok(None) };
         Ok(match verify(device, &key, &location)? {
             Verdict::Intact => None,
             Verdict::Wrong(reason) | Verdict::Unreadable(reason) => {
@@ -109,6 +107,13 @@ pub fn quarantined(device: &Device, before: u64) -> Result<u64, NodeError> {
 fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited, Vec<Damage>), NodeError> {
     let (mut audited, mut damages) = (Audited::default(), Vec::new());
     let mut at = from;
+    while !at.log.is_done() {
+        damages.extend(at.log.advance(device, &mut audited, limit)?);
+        if audited.bytes >= limit || device.stopping() {
+            audited.next = Some(at);
+            return Ok((audited, damages));
+        }
+    }
     loop {
         let family = if at.family == 0 { Family::Objects } else { Family::Blocks };
         let mut options = ReadOptions::default();
@@ -122,8 +127,10 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
         while let Some((key, value)) = iterator.item() {
             let Entry { item, location, quarantined } = entry(family, key, value)?;
             audited.needles += 1;
-            audited.bytes += location.padded_len();
-            let reason = match verify(device, &item, &location)? {
+            let must_read = quarantined || at.log.has_missed(device, &location);
+            audited.bytes += if must_read { location.padded_len() } else { (key.len() + value.len()) as u64 };
+            let verdict = if must_read { verify(device, &item, &location)? } else { Verdict::Intact };
+            let reason = match verdict {
                 Verdict::Intact => None,
                 Verdict::Wrong(reason) | Verdict::Unreadable(reason) => Some(reason),
             };
@@ -133,7 +140,7 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
                 damages.push(Damage { key: item, location, reason });
             }
             if audited.bytes >= limit || device.stopping() {
-                audited.next = Some(AuditCursor { family: at.family, after: key.to_vec() });
+                audited.next = Some(AuditCursor { after: key.to_vec(), ..at });
                 return Ok((audited, damages));
             }
             iterator.next();
@@ -142,7 +149,7 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
         if at.family == 1 {
             return Ok((audited, damages));
         }
-        at = AuditCursor { family: 1, after: Vec::new() };
+        at = AuditCursor { family: 1, after: Vec::new(), ..at };
     }
 }
 

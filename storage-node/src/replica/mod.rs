@@ -5,5 +5,6 @@ pub(crate) mod courtesy;
 pub(crate) mod digests;
 pub(crate) mod forget;
 pub(crate) mod held;
+pub(crate) mod log_order;
 pub(crate) mod quarantine;
 pub(crate) mod trees;

@@ -21,6 +21,7 @@ use crate::engine::index::{
 use crate::engine::needle::{self, BlockMeta, Kind, Location, ObjectMeta};
 use crate::engine::volume::Volume;
 use crate::replica::digests::row_timestamp;
+use crate::replica::log_order::locate;
 
 /// Keys that one call looks at: bounds its time.
 pub const KEYS_AT_ONCE: usize = 50_000;
@@ -168,19 +169,26 @@ fn item(
     })
 }
 
-/// Whole items, until they are too many bytes.
+/// Whole items, until they are too many bytes. Those in the log are read in disk order.
 pub fn read_items(
     device: &Device,
     keys: &[ItemKey],
 ) -> Result<Vec<Result<Option<ItemCopy>, NodeError>>, NodeError> {
-    let (mut copies, mut bytes) = (Vec::new(), 0);
-    for key in keys {
-        let copy = read_item(device, key);
+    let (mut copies, mut in_log, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (number, key) in keys.iter().enumerate() {
+        let location = locate(device, key).ok().flatten();
+        let copy = if location.is_some() { Ok(None) } else { read_item(device, key) };
+        in_log.extend(location.map(|at| (at.volume, at.offset, number)));
+        bytes += location.map_or(0, |at| at.content_len());
         bytes += copy.as_ref().ok().and_then(Option::as_ref).map_or(64, ItemCopy::size);
         copies.push(copy);
         if bytes >= ITEMS_BYTES {
             break;
         }
+    }
+    in_log.sort_unstable();
+    for (_, _, number) in in_log {
+        copies[number] = read_item(device, &keys[number]);
     }
     Ok(copies)
 }

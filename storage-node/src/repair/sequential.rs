@@ -1,0 +1,255 @@
+//! Backfills a device in the order of its peers' logs.
+//!
+//! A partition's items are scattered over the whole log, so copying by partitions takes a seek for each. Here a few
+//! peers, the *guides*, list their logs instead. All logs are roughly in the order of the writes, so the other sources
+//! read sequentially too. This is only a head start: the usual comparison follows, and ends the backfill.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use kodiak_storage_api::jobs::{Job, yielding};
+use kodiak_storage_api::{
+    BlockInfo, BucketSet, Codec, ItemCopy, ItemKey, NodeError, Partition, Replica, ScanCursor, ScanQuery,
+    Tree,
+};
+
+use super::heal::{Healed, Healer, PAGE, read_items};
+use super::replicator::tally;
+use crate::engine::device::Device;
+use crate::replica::log_order;
+
+/// A log is worth reading if at least one in so many of its partitions is wanted.
+const SPARSEST: usize = 8;
+const MAX_GUIDES: usize = 8;
+const GUIDE_RETRIES: u32 = 3;
+/// Concurrent writes share a sync.
+const CONCURRENT_WRITES: usize = 512;
+
+type Slices = HashSet<(Tree, Partition)>;
+
+/// Another device of the rings.
+struct Peer {
+    replica: Replica,
+    /// How many partitions it is a primary of.
+    partitions: usize,
+    /// The wanted partitions that it has completely.
+    offers: Slices,
+}
+
+struct Guide {
+    peer: usize,
+    slices: Slices,
+    cursor: Option<ScanCursor>,
+    /// Failures in a row.
+    failures: u32,
+}
+
+/// An item that the device lacks, and what to read from which peers for it.
+struct Task {
+    key: ItemKey,
+    sources: Vec<(usize, ItemKey)>,
+    codec: Option<Arc<Codec>>,
+}
+
+/// The backfill of one local device.
+pub(super) struct Backfill<'a> {
+    pub(super) healer: &'a Healer,
+    pub(super) local: &'a Replica,
+    pub(super) node: &'a crate::Node,
+}
+
+impl Backfill<'_> {
+    /// Copies most records and blocks of the `wanted` partitions, or none if they are a small part of every log.
+    pub(super) async fn run(&self, wanted: Slices, job: &Job) -> Result<Healed, NodeError> {
+        let peers = self.peers(&wanted).await?;
+        let mut guides = choose_guides(&peers, wanted);
+        let (mut healed, mut tasks, mut copies) = (Healed::default(), Vec::new(), Vec::new());
+        while !guides.is_empty() || !tasks.is_empty() || !copies.is_empty() {
+            // The three stages use different disks.
+            let (listed, fetched, stored) =
+                tokio::join!(self.list(&peers, &mut guides), fetch(&peers, tasks), self.store(copies));
+            let stored = stored?;
+            job.count(tally(&stored));
+            healed.add(stored);
+            (tasks, copies) = (listed?, fetched);
+        }
+        Ok(healed)
+    }
+
+    async fn peers(&self, wanted: &Slices) -> Result<Vec<Peer>, NodeError> {
+        let (map, mut by_device) = (&self.healer.map, HashMap::new());
+        for tree in map.trees().into_iter().filter(|tree| is_in_log(*tree)) {
+            for partition in map.partitions(tree)? {
+                for replica in map.replicas(tree, partition)?.into_iter().filter(|it| !it.is(self.local)) {
+                    let key = (Arc::as_ptr(&replica.node).addr(), replica.device);
+                    let peer = by_device.entry(key).or_insert(Peer {
+                        replica,
+                        partitions: 0,
+                        offers: Slices::new(),
+                    });
+                    peer.partitions += 1;
+                    peer.offers.extend(wanted.get(&(tree, partition)));
+                }
+            }
+        }
+        let mut peers = Vec::new();
+        for mut peer in by_device.into_values().filter(|peer| !peer.offers.is_empty()) {
+            match peer.replica.node.missing(peer.replica.device).await {
+                Ok(lacking) => {
+                    peer.offers = &peer.offers - &Slices::from_iter(lacking);
+                    peers.push(peer);
+                }
+                Err(NodeError::OldMap) => return Err(NodeError::OldMap),
+                Err(_) => {}
+            }
+        }
+        Ok(peers)
+    }
+
+    /// Takes a page from each guide, which keeps them at about the same age of data.
+    async fn list(&self, peers: &[Peer], guides: &mut Vec<Guide>) -> Result<Vec<Task>, NodeError> {
+        let pages: Vec<_> =
+            guides.iter_mut().map(|guide| guide.next_page(&peers[guide.peer].replica)).collect();
+        let mut tasks = Vec::new();
+        for (page, guide) in join_all(pages).await.into_iter().zip(guides.iter()) {
+            tasks.extend(page?.into_iter().filter_map(|key| self.task(peers, guide, key)));
+        }
+        guides.retain(|guide| guide.cursor.is_some());
+        let keep_absent = move |device: &Device| {
+            tasks.retain(|task| matches!(log_order::locate(device, &task.key), Ok(None)));
+            Ok(tasks)
+        };
+        self.node.at(self.local.device)?.blocking(keep_absent).await
+    }
+
+    fn task(&self, peers: &[Peer], guide: &Guide, key: ItemKey) -> Option<Task> {
+        let map = &self.healer.map;
+        let (tree, fragment) = match key {
+            ItemKey::Object(object) => (Tree::Objects(object.policy), None),
+            ItemKey::Block(block) => {
+                (Tree::Blocks(block.policy), map.codec(block.policy).ok()?.zip(Some(block)))
+            }
+            ItemKey::Directory(_) | ItemKey::Row(..) => return None,
+        };
+        let slice = guide.slices.get(&(tree, map.partition_of(tree, key.place()).ok()?))?;
+        let Some((codec, mut block)) = fragment else {
+            return Some(Task { sources: vec![(guide.peer, key.clone())], key, codec: None });
+        };
+        block.index = block.number();
+        let primaries = map.replicas(tree, slice.1).ok()?;
+        let key_at = |device: &Replica| {
+            Some(ItemKey::Block(block.of_fragment(primaries.iter().position(|it| it.is(device))?)))
+        };
+        // Always the same peers, so that each reads densely.
+        let offering = peers.iter().enumerate().filter(|(_, peer)| peer.offers.contains(slice));
+        let mut sources: Vec<_> =
+            offering.filter_map(|(number, peer)| Some((number, key_at(&peer.replica)?))).collect();
+        // The guide has just read its fragment.
+        sources.sort_by_key(|(peer, _)| *peer != guide.peer);
+        let sources = sources.get(..codec.code().data())?.to_vec();
+        Some(Task { key: key_at(self.local)?, sources, codec: Some(codec) })
+    }
+
+    async fn store(&self, copies: Vec<(ItemKey, ItemCopy)>) -> Result<Healed, NodeError> {
+        let writes: Vec<_> =
+            copies.into_iter().map(|(key, copy)| self.healer.put(self.local, key, Ok(Some(copy)))).collect();
+        let (mut writes, mut healed) =
+            (stream::iter(writes).buffer_unordered(CONCURRENT_WRITES), Healed::default());
+        while let Some(written) = writes.next().await {
+            match written {
+                Err(NodeError::Corrupt(_)) => {}
+                written => healed.add(Healed { copied: 1, bytes: written?, ..Healed::default() }),
+            }
+        }
+        Ok(healed)
+    }
+}
+
+impl Guide {
+    /// A guide that keeps failing is given up.
+    async fn next_page(&mut self, replica: &Replica) -> Result<Vec<ItemKey>, NodeError> {
+        let (tree, partition, buckets) = (Tree::Accounts, Partition::new(0, 0), BucketSet::ALL);
+        let query = ScanQuery { tree, partition, buckets, after: self.cursor.take(), limit: PAGE };
+        let page = match yielding(|| replica.node.scan(replica.device, query.clone())).await {
+            Err(NodeError::OldMap) => return Err(NodeError::OldMap),
+            Err(_) if self.failures < GUIDE_RETRIES => {
+                (self.cursor, self.failures) = (query.after, self.failures + 1);
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                return Ok(Vec::new());
+            }
+            page => page.inspect_err(warn_of_fallback).unwrap_or_default(),
+        };
+        (self.cursor, self.failures) = (page.next, 0);
+        Ok(page.items.into_iter().map(|item| item.key).collect())
+    }
+}
+
+pub(super) fn warn_of_fallback(error: &NodeError) {
+    tracing::warn!(%error, "sequential backfill failed; continuing by partitions");
+}
+
+/// Whether repair reads a tree's items from the log. Accounts and containers come from the index.
+pub(super) fn is_in_log(tree: Tree) -> bool {
+    matches!(tree, Tree::Objects(_) | Tree::Blocks(_))
+}
+
+/// Repeatedly takes the peer that offers most of the remaining partitions.
+fn choose_guides(peers: &[Peer], mut remaining: Slices) -> Vec<Guide> {
+    let mut guides = Vec::new();
+    while guides.len() < MAX_GUIDES {
+        let dense =
+            peers.iter().enumerate().filter(|(_, peer)| peer.offers.len() * SPARSEST >= peer.partitions);
+        let best = dense
+            .map(|(number, peer)| (number, &peer.offers & &remaining))
+            .max_by_key(|(_, slices)| slices.len());
+        let Some((peer, slices)) = best.filter(|(_, slices)| !slices.is_empty()) else { break };
+        remaining = &remaining - &slices;
+        guides.push(Guide { peer, slices, cursor: Some(log_order::start()), failures: 0 });
+    }
+    guides
+}
+
+/// Leaves out the items whose sources cannot all be read.
+async fn fetch(peers: &[Peer], tasks: Vec<Task>) -> Vec<(ItemKey, ItemCopy)> {
+    let mut keys = vec![Vec::new(); peers.len()];
+    tasks.iter().flat_map(|task| &task.sources).for_each(|(peer, key)| keys[*peer].push(key.clone()));
+    let reads: Vec<_> = peers.iter().zip(keys).map(|(peer, keys)| read_all(&peer.replica, keys)).collect();
+    let mut read: Vec<_> = join_all(reads).await.into_iter().map(Vec::into_iter).collect();
+    let complete = move |task: Task| {
+        let mut copies: Vec<_> =
+            task.sources.into_iter().map(|(peer, key)| (key, read[peer].next().flatten())).collect();
+        let copy = match (task.codec, &task.key) {
+            (Some(codec), ItemKey::Block(key)) => reconstruct(&codec, copies, key.fragment()?)?,
+            _ => copies.pop()?.1?,
+        };
+        Some((task.key, copy))
+    };
+    tokio::task::spawn_blocking(move || tasks.into_iter().filter_map(complete).collect())
+        .await
+        .unwrap_or_default()
+}
+
+/// In the order of the keys. Ends early if the device fails.
+async fn read_all(replica: &Replica, keys: Vec<ItemKey>) -> Vec<Option<ItemCopy>> {
+    let mut copies = Vec::new();
+    while copies.len() < keys.len() {
+        match read_items(replica, &keys[copies.len()..keys.len().min(copies.len() + PAGE)]).await {
+            Ok(some) if !some.is_empty() => copies.extend(some.into_iter().map(|copy| copy.ok().flatten())),
+            _ => break,
+        }
+    }
+    copies
+}
+
+fn reconstruct(codec: &Codec, sources: Vec<(ItemKey, Option<ItemCopy>)>, wanted: usize) -> Option<ItemCopy> {
+    let (mut fragments, mut known) = (vec![None; codec.code().fragments()], None);
+    for source in sources {
+        let (ItemKey::Block(key), Some(ItemCopy::Block { info, data })) = source else { return None };
+        *fragments.get_mut(key.fragment()?)? = Some(data).filter(|data| blake3::hash(data) == info.digest);
+        known = Some(info);
+    }
+    let data = codec.rebuild(&fragments, wanted).ok()?;
+    Some(ItemCopy::Block { info: BlockInfo { digest: blake3::hash(&data).into(), ..known? }, data })
+}
