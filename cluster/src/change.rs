@@ -11,6 +11,7 @@ use crate::{ClusterMap, KeyDigest, MemberDevice, Mode, TokenHash};
 mod error;
 mod members;
 mod policies;
+mod protection;
 mod replicas;
 mod rings;
 mod standings;

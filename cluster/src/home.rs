@@ -198,8 +198,20 @@ impl Home {
     /// # Errors
     /// When a file cannot be written, or the rings name devices that the member lacks.
     pub fn convert(&self, conversion: Conversion) -> Result<Arc<ClusterMap>, HomeError> {
+        self.convert_with_default(conversion, 0)
+    }
+
+    /// Like [`Home::convert`], with the index of the default policy.
+    ///
+    /// # Errors
+    /// Also when there is no such policy.
+    pub fn convert_with_default(
+        &self,
+        conversion: Conversion,
+        default_policy: u16,
+    ) -> Result<Arc<ClusterMap>, HomeError> {
         let map = self.first_map(conversion)?;
-        self.create(&ClusterMap { epoch: map.epoch.next(), ..map })
+        self.create(&ClusterMap { epoch: map.epoch.next(), default_policy, ..map })
     }
 
     /// Map 0, which no node ever serves.

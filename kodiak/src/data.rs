@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use kodiak_auth::{FixedUser, Secret};
 use kodiak_cluster::disk::Slot;
-use kodiak_ring::{NewDevice, RingBuilder};
+use kodiak_storage_api::Protection;
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
 use rand::RngCore;
 use rustix::fs::{FlockOperation, flock};
@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use crate::commands::addresses::Addresses;
 use crate::commands::host;
 use crate::control_plane::descriptor::{NewService, SERVICES};
+use crate::layout::initial::{self, StorageOptions};
 use crate::settings::{ClusterSettings, LISTING_ROWS, MetricsSettings, ProxySettings, Settings};
 
 /// The configuration in a data folder.
@@ -41,10 +42,8 @@ pub const PART_POWER: u8 = 10;
 /// What the first start decides.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// Devices, as folders.
-    pub devices: u16,
-    /// Copies of everything, on as many devices.
-    pub replicas: u16,
+    /// The devices and their protection.
+    pub storage: StorageOptions,
     /// Where Swift and S3 are served.
     pub listen: SocketAddr,
     /// Where metrics are served.
@@ -68,9 +67,7 @@ impl Shape {
 
     /// Checks the counts and the services.
     pub fn check(&self) -> Result<()> {
-        let (devices, replicas) = (self.devices, self.replicas);
-        ensure!(devices > 0 && replicas > 0, "--devices and --replicas must be at least 1");
-        ensure!(replicas <= devices, "{replicas} replicas need {replicas} devices, but there are {devices}");
+        self.storage.check()?;
         ensure!(
             !self.is_store_only() || self.enabled.iter().flatten().all(|name| name == "none"),
             "--services none cannot be combined with other services"
@@ -136,13 +133,9 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     }
     check_unused(data)?;
     shape.check()?;
-    let (devices, replicas) = (shape.devices, shape.replicas);
     make_folder(data)?;
-    make_folder(&data.join("rings"))?;
-    let names = device_names(devices);
-    for (seed, ring) in ["account.ring", "container.ring", "object-0.ring"].into_iter().enumerate() {
-        make_ring(&data.join("rings").join(ring), &names, replicas, seed as u64)?;
-    }
+    let index = initial::index(shape.storage.index.as_deref(), &shape.storage.device)?;
+    let devices = shape.storage.create(data, NODE)?;
     make_placement_key(data)?;
     let cluster = ClusterSettings {
         node: NODE.into(),
@@ -150,15 +143,18 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         account_ring: Some("rings/account.ring".into()),
         container_ring: Some("rings/container.ring".into()),
         object_rings: vec!["rings/object-0.ring".into()],
-        protection: Vec::new(),
+        protection: Vec::from_iter(
+            Some(shape.storage.protection().0).filter(|it| *it != Protection::Replicated),
+        ),
+        default_policy: None,
         mode: Vec::new(),
         peers: Default::default(),
         folder: None,
         listen: None,
     };
-    let device = |name: &String| DeviceSettings { name: name.clone(), path: name.into() };
-    let devices = names.iter().map(device).collect();
+
     let mut settings = settings(cluster, devices, (shape.listen, shape.metrics), vec![administrator()]);
+    settings.index = index;
     // The printed Swift and S3 keys and the identity administrator then list the same buckets.
     let admin_account = settings.users.first().map(|user| user.account.clone());
     if !shape.is_store_only() {
@@ -225,15 +221,6 @@ pub fn edit_settings(data: &Path, edit: impl FnOnce(&mut toml_edit::DocumentMut)
     if edited == text { Ok(()) } else { write_secret(&file, edited.as_bytes()) }
 }
 
-fn make_ring(path: &Path, devices: &[String], replicas: u16, seed: u64) -> Result<()> {
-    let mut ring = RingBuilder::new(PART_POWER, f64::from(replicas), 0, seed)?;
-    for device in devices {
-        ring.add_device(NewDevice::new(1, 1, NODE, device).weight(100.0))?;
-    }
-    ring.rebalance(0)?;
-    ring.save(path).with_context(|| format!("cannot write the ring {}", path.display()))
-}
-
 /// A configuration with defaults for the rest; `addresses` are of the front door and of the metrics.
 pub fn settings(
     cluster: ClusterSettings,
@@ -267,6 +254,7 @@ pub fn settings(
         tls: None,
         forwarding: Default::default(),
         storage: NodeSettings { devices, ..Default::default() },
+        index: None,
         database: Default::default(),
         queue: Default::default(),
         chunks: Default::default(),

@@ -14,6 +14,7 @@ mod diagnosis;
 mod endpoints;
 mod https;
 mod key_file;
+mod layout;
 mod listeners;
 mod local;
 mod memory;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Reading;
 use crate::control_plane::state::State;
+use crate::layout::disks;
 use crate::metrics::Sources;
 use crate::object_plane::devices::stalled_error;
 
@@ -45,9 +46,13 @@ pub struct Report {
     pub failures: BTreeMap<String, String>,
     /// The file system of each device. Devices on the same one fail together.
     pub file_systems: BTreeMap<String, u64>,
+    /// The disk under each of those file systems.
+    pub disks: BTreeMap<String, u64>,
     /// Removed devices that are still open.
     pub leaving: Vec<String>,
     pub losses: Losses,
+    /// An only replica has lost log records, and the operator has not accepted that yet.
+    pub has_lost_records: bool,
 }
 
 /// The result of the last search for lost objects. A search covers the whole cluster.
@@ -101,6 +106,9 @@ impl Sources {
                 .chain(full_folder)
                 .chain(self.node.stalled_devices().iter().map(|name| stalled_error(name)))
                 .chain(self.losses.problems())
+                .chain(self.node.index_problems().into_iter().map(|problem| {
+                    format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
+                }))
                 .collect(),
             failures: self
                 .node
@@ -109,8 +117,10 @@ impl Sources {
                 .map(|device| (device.name, device.reason))
                 .collect(),
             file_systems: inventory.file_systems.clone(),
-            leaving: inventory.leaving.clone(),
+            disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
+leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
+has_lost_records: !self.node.lost_record_markers().is_empty(),
         }
     }
 

@@ -19,7 +19,7 @@ use kodiak_service::elsewhere::StoreSettings;
 use kodiak_service::keystone::KeystoneSettings;
 use kodiak_service::queue::QueueSettings;
 use kodiak_storage_api::{Mode, Protection, check_policy_name};
-use kodiak_storage_node::NodeSettings;
+use kodiak_storage_node::{IndexSettings, NodeSettings};
 use serde::{Deserialize, Serialize};
 
 use crate::control_plane::compute;
@@ -58,6 +58,9 @@ pub struct Settings {
     /// The storage node of this machine. Without the storage role it has no devices.
     #[serde(default)]
     pub storage: NodeSettings,
+    /// Other paths for the devices' indexes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<IndexSettings>,
     /// Where the services of the control plane keep their state.
     #[serde(default)]
     pub database: DatabaseSettings,
@@ -119,6 +122,9 @@ pub struct ClusterSettings {
     /// `"strict"`, which is the default, refuses; `"available"` lets others stand in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mode: Vec<Mode>,
+    /// The name of a standalone node's default policy, unless that is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_policy: Option<String>,
     /// Folder with the map and the certificates of a member; `kodiak cluster init` and `join` make it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<PathBuf>,
@@ -263,7 +269,9 @@ impl Settings {
             trusted.chain(settings.proxy.webhooks.values_mut().filter_map(|it| it.ca_file.as_mut()));
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
         let stores = settings.chunks.stores.values_mut().filter_map(StoreSettings::path_mut);
-        for file in rings.chain(devices).chain(state).chain(stores) {
+        let indexes =
+            settings.index.iter_mut().flat_map(|it| it.path.iter_mut().chain(it.devices.values_mut()));
+        for file in rings.chain(devices).chain(indexes).chain(state).chain(stores) {
             *file = folder.join(&*file);
         }
         if let Some(file) = &mut settings.proxy.encryption.root_key {
@@ -285,6 +293,18 @@ impl Settings {
             .folder
             .as_ref()
             .map_or_else(|| self.cluster.placement_key.with_file_name(name), |home| home.join(name))
+    }
+
+    /// The index of a standalone node's default policy.
+    pub fn default_policy(&self) -> Result<u16> {
+        let Some(name) = &self.cluster.default_policy else { return Ok(0) };
+        ensure!(
+            self.cluster.folder.is_none(),
+            "remove cluster.default_policy: use `kodiak cluster policy set --default`"
+        );
+        let index = self.proxy.swift.policies.iter().position(|policy| policy.eq_ignore_ascii_case(name));
+        Ok(index.with_context(|| format!("cluster.default_policy {name:?} is not in proxy.swift.policies"))?
+            as u16)
     }
 
     /// Whether any service of the control plane has a section.
@@ -372,6 +392,7 @@ impl Settings {
             protections <= rings,
             "cluster.protection has {protections} entries, but there are {rings} object rings"
         );
+        self.default_policy()?;
         let modes = self.cluster.mode.len();
         ensure!(modes <= rings, "cluster.mode has {modes} entries, but there are {rings} object rings");
         if let Some((service, _)) = descriptor::enabled(self).next() {

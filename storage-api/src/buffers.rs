@@ -19,7 +19,7 @@ const SLOW: Duration = Duration::from_secs(60);
 /// Buffers that stay when nobody needs them: what a few uploads keep busy.
 const IDLE: usize = 8;
 /// Alignment of memory that is written past the page cache.
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 
 /// Capacity of a buffer from [`Buffers::take_small`] before it grows. Fits 1 MiB of encrypted data.
 const SMALL: usize = (1 << 20) + PAGE;

@@ -15,6 +15,7 @@ use rusty_erasure::{Coder, Matrix};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeError;
+use crate::buffers::PAGE;
 
 /// Fragments of one block at most: more would cost more requests than they save room.
 pub const MAX_FRAGMENTS: u8 = 32;
@@ -56,8 +57,7 @@ impl ErasureCode {
         usize::from(self.data) + usize::from(self.parity)
     }
 
-    /// Fragments that are on stable storage when a block is acknowledged: half of the parity, rounded up,
-    /// is there beyond what a read needs, as a majority of replicas is beyond the one.
+    /// The fewest fragments with which a block is acknowledged while several disks or nodes are down.
     pub fn write_quorum(self) -> usize {
         usize::from(self.data) + usize::from(self.parity.div_ceil(2))
     }
@@ -139,11 +139,16 @@ impl Codec {
                 filled.into()
             })
             .collect();
-        let mut parity = vec![vec![0; len]; usize::from(self.code.parity)];
+        // Devices write page-aligned data without a copy.
+        let (stride, count) = (len.max(1).next_multiple_of(PAGE), usize::from(self.code.parity));
+        let mut parity = vec![0; stride * count + PAGE];
+        let begin = parity.as_ptr().align_offset(PAGE);
         let data: Vec<&[u8]> = fragments.iter().map(|fragment| &fragment[..]).collect();
-        let mut out: Vec<&mut [u8]> = parity.iter_mut().map(|fragment| &mut fragment[..]).collect();
+        let mut out: Vec<&mut [u8]> =
+            parity[begin..].chunks_mut(stride).take(count).map(|fragment| &mut fragment[..len]).collect();
         self.coder.encode(&data, &mut out).map_err(broken)?;
-        fragments.extend(parity.into_iter().map(Bytes::from));
+        let parity = Bytes::from(parity);
+        fragments.extend((0..count).map(|index| parity.slice(begin + index * stride..).slice(..len)));
         Ok(fragments)
     }
 

@@ -27,6 +27,7 @@ mod said;
 mod shards;
 mod share;
 mod time;
+mod tolerance;
 mod version;
 mod votes;
 
@@ -58,6 +59,7 @@ pub use shards::{
 };
 pub use share::{Assignment, Begins, Numbers, Share, Whole};
 pub use time::{Clock, Timestamp, Wall};
+pub use tolerance::Tolerance;
 pub use version::{VersionId, VersionIdError};
 pub use votes::{Accepted, Promise, Refusal, Stamp, Vote, Votes};
 

@@ -72,7 +72,7 @@ impl Policy {
     pub fn record_replicas(&self) -> usize {
         match self.protection {
             Protection::Replicated => self.ring.replicas(),
-            Protection::Erasure(code) => code.record_replicas(),
+            Protection::Erasure(code) => code.record_replicas().min(self.ring.replicas()),
         }
     }
 
@@ -116,7 +116,7 @@ pub enum PlacementError {
         /// Device of the ring.
         device: String,
     },
-    /// Fragments have no stand-ins that readers would find.
+    /// Erasure coding needs `strict` mode.
     #[error("an erasure-coded policy cannot be `available`: use `strict` mode or replication")]
     AvailableErasure,
     /// A fragment needs a device.
@@ -169,6 +169,8 @@ struct PlacedRing {
     /// By the ring's device ids.
     devices: Vec<Option<Replica>>,
     regions: usize,
+    /// Nodes that have a device with a weight.
+    nodes: usize,
 }
 
 impl PlacedRing {
@@ -186,7 +188,9 @@ impl PlacedRing {
             devices[id] = Some(Replica { node: node.clone(), device: index });
         }
         let regions: HashSet<u32> = ring.devices().map(|device| device.region).collect();
-        Ok(PlacedRing { ring, devices, regions: regions.len() })
+        let weighted = ring.devices().filter(|device| device.weight > 0.0);
+        let nodes = weighted.map(|device| &device.node).collect::<HashSet<_>>().len();
+        Ok(PlacedRing { ring, devices, regions: regions.len(), nodes })
     }
 
     fn replicas_of(&self, place: Place) -> Vec<Replica> {
@@ -217,6 +221,7 @@ pub struct Map {
     containers: PlacedRing,
     objects: Vec<PlacedPolicy>,
     policies: Arc<Policies>,
+    internal_policy: PolicyIndex,
 }
 
 struct PlacedPolicy {
@@ -227,7 +232,11 @@ struct PlacedPolicy {
 
 impl PlacedPolicy {
     fn new(policy: Policy, nodes: &Nodes) -> Result<PlacedPolicy, PlacementError> {
-        policy.check()?;
+        match policy.check() {
+            // The first nodes of a new cluster may have too few devices. Blocks are refused until the ring has grown.
+            Err(PlacementError::Fragments { code, replicas }) if replicas < code.fragments() => {}
+            checked => checked?,
+        }
         let codec = match policy.protection {
             Protection::Replicated => None,
             Protection::Erasure(code) => Some(Arc::new(Codec::new(code))),
@@ -243,6 +252,13 @@ impl Map {
             |policy: &Policy| PolicyLabel { name: policy.name.clone(), deprecated: policy.deprecated };
         let labels = placement.objects.iter().map(label).collect();
         let policies = Arc::new(Policies::new(labels, placement.default_policy));
+        let strength =
+            |index: u16| placement.objects.get(usize::from(index)).map(Policy::equivalent_replicas);
+        let internal_policy = if strength(placement.default_policy.0) < strength(0) {
+            PolicyIndex(0)
+        } else {
+            placement.default_policy
+        };
         let objects = placement.objects.into_iter().map(|policy| PlacedPolicy::new(policy, nodes));
         Ok(Map {
             key: placement.key,
@@ -251,7 +267,18 @@ impl Map {
             containers: PlacedRing::new(placement.containers, nodes)?,
             objects: objects.collect::<Result<_, _>>()?,
             policies,
+            internal_policy,
         })
+    }
+
+    /// The policy for new containers of the store's own data: the default, unless the first policy is safer.
+    pub fn internal_policy(&self) -> PolicyIndex {
+        self.internal_policy
+    }
+
+    /// Whether there are fewer nodes than a container has replicas.
+    pub fn containers_share_nodes(&self) -> bool {
+        self.containers.nodes < self.containers.ring.replicas()
     }
 
     /// The storage policies as clients see them.

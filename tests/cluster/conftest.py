@@ -23,7 +23,8 @@ def cluster(request):
     folder = pathlib.Path(tempfile.mkdtemp(prefix="kodiak-cluster-"))
     init = ("--database", DATABASE) if mark and mark.kwargs.get("with_database") else ()
     binary = mark.kwargs.get("binary", KODIAK) if mark else KODIAK
-    cluster = Cluster(folder, mark.args[0] if mark else 5, init=init, binary=binary)
+    layout = {key: value for key, value in mark.kwargs.items() if key in ("devices", "erasure")} if mark else {}
+    cluster = Cluster(folder, mark.args[0] if mark else 5, init=init, binary=binary, **layout)
     failed = request.session.testsfailed
     yield cluster
     if request.session.testsfailed > failed:
@@ -33,5 +34,5 @@ def cluster(request):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "machines(count, with_database, binary): how many nodes, and what they run")
+    config.addinivalue_line("markers", "machines(count, with_database, binary, devices, erasure): the nodes of a test")
     print(f"KODIAK_SEED={SEED}")

@@ -205,7 +205,8 @@ class Relay:
 class Cluster:
     """Machines in a row, the first of which began the cluster."""
 
-    def __init__(self, folder, count, devices=2, replicas=3, init=(), binary=KODIAK):
+    def __init__(self, folder, count, devices=2, replicas=3, init=(), binary=KODIAK, erasure=None):
+        protection = ("--erasure", erasure, "--part-power", 7) if erasure else ("--replicas", replicas)
         self.folder, self.devices, self.binary = folder, devices, binary
         sh("ip", "link", "add", "cluster", "type", "bridge")
         sh("ip", "address", "add", f"{NETWORK}.1/24", "dev", "cluster")
@@ -216,7 +217,7 @@ class Cluster:
             if number == 1:
                 machine.kodiak(
                     "cluster", "init", "--data", machine.data, *machine.listeners, "--node", machine.name,
-                    "--devices", devices, "--replicas", replicas, "--zone", number, *init,
+                    "--devices", devices, *protection, "--zone", number, *init,
                 )
                 machine.up()
             else:

@@ -108,7 +108,7 @@ pub enum ChangeError {
         /// The most.
         max: u16,
     },
-    /// The code's promise cannot be kept.
+    /// Only versions before 0.3.0 need a node for each fragment.
     #[error(
         "erasure code {code} needs {fragments} nodes, one per fragment, to tolerate the loss of {parity}, \
          but only {machines} nodes have devices with nonzero weight: add nodes (`kodiak cluster token`) in \
@@ -124,11 +124,11 @@ pub enum ChangeError {
         /// Machines that hold partitions.
         machines: usize,
     },
-    /// A code would lack machines.
+    /// An erasure code would survive fewer node failures.
     #[error(
-        "only {machines} nodes would remain, but policy {policy} ({code}) needs {fragments}, one per \
-         fragment: add a node first. Replace a lost node with `kodiak node replace`; until then, reads use \
-         the remaining fragments"
+        "policy {policy} ({code}) would survive fewer node failures with its {fragments} fragments on the remaining \
+         devices of {machines} nodes: add a node or a device first. Replace a lost one with `kodiak node replace` or \
+         `kodiak device replace`; until then, reads use the remaining fragments"
     )]
     FragmentsStay {
         /// The policy.

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::rings::{held, keep_fragments, keep_replicas, keep_whole, settle_rings};
+use super::protection::keep_fragments;
+use super::rings::{held, keep_replicas, keep_whole, settle_rings};
 use super::{Admission, ChangeError, Moment};
 use crate::map::check_name;
 use crate::{ClusterMap, MAX_MEMBERS, Member, MemberDevice, MemberState, Removed, Token, TokenHash};

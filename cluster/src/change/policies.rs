@@ -1,9 +1,10 @@
 //! Changes of the storage policies.
 
-use kodiak_ring::{RingBuilder, RingError};
+use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{Protection, check_policy_name};
 
-use super::rings::{Wanted, keep_apart, refuses, settle_ring};
+use super::protection::{devices_per_node, raise_metadata};
+use super::rings::{Wanted, refuses, settle_ring};
 use super::{ChangeError, Moment, NewPolicy, PolicyUpdate, Standings};
 use crate::{ClusterMap, Member, Mode, Policy, RingFile};
 
@@ -12,7 +13,7 @@ const MAX_POLICIES: usize = 32;
 /// Copies of a replicated policy at most.
 pub(super) const MAX_REPLICAS: u16 = 16;
 
-/// A policy begins. Nothing moves: only its own ring is made.
+/// Adds a policy with its own ring. If it needs more metadata replicas, later changes add them.
 pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(), ChangeError> {
     check_new_name(map, &new.name)?;
     if map.policies.len() >= MAX_POLICIES {
@@ -26,6 +27,16 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
         Protection::Replicated => return Err(ChangeError::Replicas { max: MAX_REPLICAS }),
         Protection::Erasure(code) => code.fragments() as u16,
     };
+    let devices: usize = devices_per_node(map).iter().sum();
+    if let Protection::Erasure(code) = new.protection
+        && devices < code.fragments()
+    {
+        let error = format!(
+            "erasure code {code} needs {replicas} devices, but the cluster has {devices}. Add devices or nodes, or choose \
+             a code with fewer fragments"
+        );
+        return Err(ChangeError::Ring { ring: new.name.clone(), error });
+    }
     let refuses = |error| refuses(&new.name, &error);
     let first = &map.policies[0].ring.builder().map_err(refuses)?;
     let (power, hours) = (new.part_power.unwrap_or(first.part_power()), first.min_part_hours());
@@ -43,18 +54,13 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
     let members: Vec<Member> = map.active().cloned().collect();
     // Nobody lacks anything of a ring that begins.
     let moment = Moment { now, standings: &Standings::default() };
-    let settled = settle_ring(&mut ring, &members, Wanted::of(&policy), moment);
-    policy.ring = match (settled, new.protection) {
-        (Ok(_), _) => RingFile::of(&ring),
-        // Said by what is looked at next, in words that help.
-        (Err(RingError::TooFewDevices { .. }), Protection::Erasure(_)) => policy.ring,
-        (Err(error), _) => return Err(refuses(error)),
-    };
-    keep_apart(map, &policy)?;
+    settle_ring(&mut ring, &members, Wanted::of(&policy), moment).map_err(refuses)?;
+    policy.ring = RingFile::of(&ring);
     if new.default {
         map.default_policy = map.policies.len() as u16;
     }
     map.policies.push(policy);
+    raise_metadata(map);
     Ok(())
 }
 

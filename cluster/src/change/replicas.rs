@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ChangeError;
 use super::policies::MAX_REPLICAS;
+use super::protection::{metadata_replicas, raise_metadata};
 use super::rings::refuses;
 use crate::{ClusterMap, RingFile};
 
@@ -27,7 +28,7 @@ impl ReplicaCount {
     /// # Errors
     /// When the count is out of range, a named policy cannot take it, or every ring has more replicas.
     pub fn apply(&self, map: &ClusterMap) -> Result<Option<ClusterMap>, ChangeError> {
-        if !(1..=MAX_REPLICAS).contains(&self.replicas) {
+        if !(1..=MAX_REPLICAS.max(metadata_replicas(map))).contains(&self.replicas) {
             return Err(ChangeError::Replicas { max: MAX_REPLICAS });
         }
         let mut next = map.clone();
@@ -48,6 +49,7 @@ impl ReplicaCount {
         if !applies {
             directories?;
         }
+        raise_metadata(&mut next);
         if next == *map {
             return Ok(None);
         }
@@ -64,9 +66,12 @@ impl ReplicaCount {
             let index = map.policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
             let index = index.ok_or_else(|| ChangeError::NoPolicy { name: name.clone() })?;
             let error = "the policy is erasure-coded, so it has no replica count".to_owned();
-            Some(index).filter(is_replicated).ok_or_else(|| ChangeError::Ring { ring: name.clone(), error })
+            // With the count that matches the code, only accounts and containers are meant.
+            let is_valid = is_replicated(&index) || self.replicas == metadata_replicas(map);
+            is_valid.then_some(index).ok_or_else(|| ChangeError::Ring { ring: name.clone(), error })
         };
-        self.policies.iter().map(find).collect()
+        let named: Vec<usize> = self.policies.iter().map(find).collect::<Result<_, _>>()?;
+        Ok(named.into_iter().filter(is_replicated).collect())
     }
 
     fn check_ring(&self, name: &str, file: &RingFile) -> Result<(), ChangeError> {

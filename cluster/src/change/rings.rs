@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kodiak_ring::{Device, NewDevice, Partition, RingBuilder, RingError, Standing};
+use kodiak_ring::{Device, NewDevice, RingBuilder, RingError, Standing};
 use kodiak_storage_api::Protection;
 
+use super::protection::keep_fragments;
 use super::{ChangeError, Moment, Standings};
 use crate::{ClusterMap, Member, Policy, RingFile};
 
@@ -16,7 +17,7 @@ const FRAGMENTS_APART: f64 = 1e6;
 /// evens devices out, and as many as comparing replicas has been measured with.
 pub(super) const MAX_PARTITIONS_EACH: f64 = 16_384.0;
 
-/// Refuses what leaves a ring fewer devices than it has replicas now, or a code fewer machines than fragments.
+/// Refuses what leaves a ring fewer devices than it has replicas now, or weakens an erasure code.
 pub(super) fn keep_replicas(map: &ClusterMap) -> Result<(), ChangeError> {
     keep_fragments(map)?;
     let left = map.members.iter().flat_map(|m| &m.devices).filter(|device| device.weight > 0).count();
@@ -27,62 +28,6 @@ pub(super) fn keep_replicas(map: &ClusterMap) -> Result<(), ChangeError> {
         }
     }
     Ok(())
-}
-
-/// Refuses what leaves an erasure code fewer machines than fragments. A lost one too is better left in the map than
-/// given up: what remains gives its objects back, and a ring without enough devices cannot be used at all.
-pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
-    let machines = machines(map);
-    for policy in &map.policies {
-        if let Protection::Erasure(code) = policy.protection
-            && machines < code.fragments()
-            // A converted standalone node starts with fewer, and must still be able to change its devices.
-            && machines < nodes_in_ring(policy)?
-        {
-            return Err(ChangeError::FragmentsStay {
-                policy: policy.name.clone(),
-                code: code.to_string(),
-                fragments: code.fragments(),
-                machines,
-            });
-        }
-    }
-    Ok(())
-}
-
-fn nodes_in_ring(policy: &Policy) -> Result<usize, ChangeError> {
-    let ring = policy.ring.ring().map_err(|error| refuses(&policy.name, &error))?;
-    let weighted = ring.devices().filter(|device| device.weight > 0.0);
-    Ok(weighted.map(|device| &device.node).collect::<BTreeSet<_>>().len())
-}
-
-/// Machines that hold partitions.
-fn machines(map: &ClusterMap) -> usize {
-    map.active().filter(|member| member.devices.iter().any(|device| device.weight > 0)).count()
-}
-
-/// Refuses a code whose fragments do not each have a machine of their own: with two on one, the loss of fewer
-/// machines than it has parity fragments could lose objects.
-pub(super) fn keep_apart(map: &ClusterMap, policy: &Policy) -> Result<(), ChangeError> {
-    let Protection::Erasure(code) = policy.protection else { return Ok(()) };
-    let (machines, fragments) = (machines(map), code.fragments());
-    let too_few = || ChangeError::TooFewMachines {
-        code: code.to_string(),
-        fragments,
-        parity: fragments - code.data(),
-        machines,
-    };
-    if machines < fragments {
-        return Err(too_few());
-    }
-    let ring = policy.ring.ring().map_err(|error| refuses(&policy.name, &error))?;
-    let apart = |partition: Partition| {
-        let mut nodes: Vec<&str> = ring.primaries(partition).map(|device| device.node.as_str()).collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes.len() == fragments
-    };
-    if ring.all_partitions().all(apart) { Ok(()) } else { Err(too_few()) }
 }
 
 /// Replicas of all rings on devices of which `on` says so, by node and name.
@@ -246,7 +191,7 @@ pub(super) fn increase_part_power(map: &mut ClusterMap, power: u8) -> Result<boo
 #[derive(Clone, Copy)]
 pub(super) struct Wanted {
     replicas: u16,
-    /// However few devices there are.
+    /// They are fragments, so the ring never shrinks.
     all: bool,
     /// A node has been admitted and has not started yet.
     expects_nodes: bool,
@@ -276,24 +221,28 @@ impl Wanted {
     /// Gives each replica a machine of its own whatever the machines weigh, if there are enough: two of three replicas are
     /// a majority, and a write that they have acknowledged would be lost with that one machine.
     fn spread(self, ring: &mut RingBuilder) -> Result<(), RingError> {
+        let weighted = ring.devices().filter(|(device, leaves)| device.weight > 0.0 && !leaves);
+        let nodes = weighted.map(|(device, _)| &device.node).collect::<BTreeSet<_>>().len();
+        // From three nodes on, an even spread leaves a majority when one fails.
+        let crowded = if nodes >= 3 { FRAGMENTS_APART } else { 0.0 };
         let overload =
-            if self.all { FRAGMENTS_APART } else { ring.overload_for_nodes_apart().unwrap_or(0.0) };
+            if self.all { FRAGMENTS_APART } else { ring.overload_for_nodes_apart().unwrap_or(crowded) };
         ring.set_overload(overload)
     }
 
     /// As many as there are devices for.
-    fn of_devices(self, members: &[Member]) -> f64 {
+    fn of_devices(self, members: &[Member], ring: &RingBuilder) -> f64 {
         let holding =
             members.iter().flat_map(|member| &member.devices).filter(|device| device.weight > 0).count();
-        let most = if self.all { f64::INFINITY } else { holding as f64 };
+        let most = if self.all { ring.replicas().max(holding as f64) } else { holding as f64 };
         f64::from(self.replicas).min(most).max(1.0)
     }
 
     /// The count that `ring` should reach with these members. While more nodes are expected, a ring in use does not
     /// outgrow the number of nodes: the copies would fill their disks, only to move again.
     fn target(self, members: &[Member], ring: &RingBuilder) -> f64 {
-        let possible = self.of_devices(members);
-        if !self.expects_nodes || !is_in_use(ring) {
+        let possible = self.of_devices(members, ring);
+        if self.all || !self.expects_nodes || !is_in_use(ring) {
             return possible;
         }
         let nodes = members.iter().filter(|member| member.devices.iter().any(|device| device.weight > 0));

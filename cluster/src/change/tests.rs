@@ -195,12 +195,15 @@ fn a_policy_begins_with_a_ring_of_its_own_and_moves_nothing_of_others() {
 }
 
 #[test]
-fn a_code_needs_a_machine_for_each_fragment_and_keeps_them() {
-    let map = testing::map(5, 1, 2, 6);
-    let refused = apply(&map, &policy("cold", "4+2", 0), NOW).unwrap_err();
-    assert!(matches!(&refused, ChangeError::TooFewMachines { machines: 5, fragments: 6, .. }), "{refused}");
-    assert!(refused.to_string().contains("kodiak cluster token"), "{refused}");
-    let map = make(&map, &testing::present(6, 2));
+fn a_code_needs_a_device_for_each_fragment_and_keeps_its_node_tolerance() {
+    let refused = apply(&testing::map(5, 0, 1, 6), &policy("cold", "4+2", 0), NOW).unwrap_err();
+    assert!(refused.to_string().contains("needs 6 devices, but the cluster has 5"), "{refused}");
+    let four = make(&testing::map(4, 0, 4, 6), &policy("cold", "4+2", 0));
+    assert_eq!((four.directory_replicas, four.policies[0].replicas), (5, 5));
+    let three = make(&four, &Change::Drain { name: "n4".into() });
+    let refused = apply(&three, &Change::Drain { name: "n3".into() }, NOW);
+    assert!(matches!(refused, Err(ChangeError::FragmentsStay { machines: 2, .. })));
+    let map = testing::map(6, 0, 2, 6);
     let map = make(&map, &policy("cold", "4+2", 0));
     assert!(apart(&map.policies[1]));
     for change in [

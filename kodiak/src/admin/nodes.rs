@@ -39,8 +39,8 @@ fn standalone(settings: &Settings, sources: &Sources) -> Result<Layout> {
     let listings =
         [("account", &settings.cluster.account_ring), ("container", &settings.cluster.container_ring)];
     let listings = listings.into_iter().filter_map(|(name, path)| Some((name.to_owned(), path.as_ref()?)));
-    let policies = settings.proxy.swift.policies.iter().map(|policy| format!("object ({policy})"));
-    let files = listings.chain(policies.zip(&settings.cluster.object_rings));
+    let policies = sources.inventory.lock().object_rings.clone();
+    let files = listings.chain(policies.iter().map(|(name, path)| (format!("object ({name})"), path)));
     let rings = files.map(|(name, path)| Ok(ring(name, &RingBuilder::load(path)?)));
     Ok(Layout { nodes: vec![node], rings: rings.collect::<Result<_>>()? })
 }

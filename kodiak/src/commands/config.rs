@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 
+use crate::data;
+use crate::layout::Shortfall;
 use crate::output::{complain, say};
 use crate::settings::Settings;
 
@@ -48,6 +50,9 @@ pub fn run(command: ConfigCommand) -> Result<()> {
     let settings = Settings::load(&file)?;
     let mut findings = Findings::default();
     storage::check(&settings, &mut findings);
+    let folder = file.parent().map(|folder| data::resolve(&folder.join("."))).unwrap_or_default();
+    // Unreadable rings have been reported above.
+    findings.warnings.extend(Shortfall::advice(&folder, &settings).ok().flatten());
     listeners::check(&settings, &mut findings);
     services::check(&settings, &mut findings);
     findings.warnings.iter().for_each(|warning| complain(format_args!("Warning: {warning}")));

@@ -14,6 +14,7 @@ use kodiak_storage_node::DeviceSettings;
 use crate::commands::cluster::watch::wait_for_cluster;
 use crate::commands::node::watch_hint;
 use crate::data;
+use crate::layout::disks;
 use crate::local::{self, Request};
 use crate::object_plane::devices::{self, DeviceChange, configuration};
 use crate::object_plane::{member, ring_files, standalone};
@@ -138,7 +139,7 @@ fn folder(data: Option<PathBuf>) -> PathBuf {
 }
 
 /// Has the running node make a change, and shows the moves that it waits for. Returns false if no node runs.
-fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) -> Result<bool> {
+pub fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) -> Result<bool> {
     let (request, progress) =
         (Request::Device(std::path::absolute(folder)?, change), Progress::new("Partition moves", 0));
     let Some(mut remaining) = local::ask::<u64>(settings, &request)? else { return Ok(false) };
@@ -172,6 +173,9 @@ fn add(arguments: Add) -> Result<()> {
             "Warning: creating {}, which does not exist. Is its disk mounted?",
             device.path.display()
         ));
+    }
+    if let Ok(Some(status)) = local::ask::<local::Status>(&settings, &Request::Status) {
+        disks::warn_if_taken(&slot, &status.report.disks);
     }
     // The first device turns on the storage role, which takes a restart.
     if !settings.storage.devices.is_empty() && change_running(&folder, &settings, DeviceChange::Add(device))?
@@ -227,10 +231,12 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
     match local::ask::<local::Status>(&settings, &Request::Status)? {
         None => replace_stopped(&folder, &settings, &devices::slot(&device), force)?,
         Some(status) if status.report.failures.contains_key(&name) => {
+            let slot = devices::slot(&device);
             ensure!(
                 change_running(&folder, &settings, DeviceChange::Replace { device, force })?,
                 local::NOT_RUNNING
             );
+            disks::warn_if_taken(&slot, &status.report.disks);
         }
         Some(status) => {
             let is_there = |it: &&DeviceSettings| data::resolve(&it.path) == data::resolve(&device.path);

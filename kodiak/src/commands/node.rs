@@ -125,7 +125,8 @@ fn warn_of_shared_replicas(map: &ClusterMap) {
     let stays = |member: &&Member| member.state != MemberState::Draining && !member.is_stateless();
     let nodes = map.active().filter(stays).count();
     let replicas = map.rings().map(|(_, _, replicas)| usize::from(replicas)).max().unwrap_or_default();
-    if nodes < replicas {
+    // Three nodes keep a majority of five or more replicas.
+    if nodes < replicas.min(3) {
         say!(
             "Warning: fewer nodes ({nodes}) than replicas ({replicas}) remain, so losing one node can end a quorum. \
              Add a node."

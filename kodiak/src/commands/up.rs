@@ -19,17 +19,20 @@ use crate::commands::host;
 use crate::control_plane::descriptor::SERVICES;
 use crate::data::{self, Shape};
 use crate::endpoints::Endpoints;
+use crate::layout::initial::StorageOptions;
+use crate::object_plane::member;
 use crate::output::{complain, say, tell};
 use crate::running::{self, Registration};
 use crate::settings::{Settings, units};
-use crate::{public_name, serve};
+use crate::{layout, public_name, serve};
 
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
   kodiak up -d                                     in the background
   kodiak up --tls                                  with HTTPS and a local certificate authority
   kodiak up --listen 0.0.0.0:8080 --name HOST      for other machines, which reach this one as HOST
-  kodiak up --data /srv/kodiak --devices 4 --replicas 2
+  kodiak up --device /disks/*                      on real disks, protected against a dead one
+  kodiak up --data /tmp/try --devices 6 --erasure 4+2
   kodiak up --data /tmp/try --listen 127.0.0.1:0   on a free port; see /tmp/try/endpoints.json
 The first start saves the addresses in kodiak.toml. Later, they override it for one run.
 An option that cannot take effect prints a warning.
@@ -76,12 +79,8 @@ pub struct Up {
     #[arg(long = "services", env = "KODIAK_SERVICES", value_name = "LIST", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(["none", "identity"].into_iter().chain(SERVICES.iter().map(|it| it.name))))]
     enabled: Option<Vec<String>>,
-    /// Number of devices to create as subdirectories of the data directory. First start only. Default: 3.
-    #[arg(long)]
-    devices: Option<u16>,
-    /// Replica count, at most --devices. First start only. Default: 1.
-    #[arg(long)]
-    replicas: Option<u16>,
+    #[command(flatten)]
+    storage: StorageOptions,
     /// Serve HTTPS on every listener. Unless kodiak.toml has a `[tls]` section, this adds one with a local
     /// certificate authority. Later starts then use HTTPS without the flag.
     #[arg(long)]
@@ -104,8 +103,7 @@ impl Up {
         let listen = self.listen.unwrap_or(default.into());
         let at = |port| SocketAddr::new(listen.ip(), if listen.port() == 0 { 0 } else { port });
         let mut shape = Shape {
-            devices: self.devices.unwrap_or(3),
-            replicas: self.replicas.unwrap_or(1),
+            storage: self.storage.clone(),
             listen,
             metrics: self.metrics.unwrap_or(at(listen.port().wrapping_add(1))),
             identity: self.identity.unwrap_or(at(data::identity_port(listen))),
@@ -113,7 +111,6 @@ impl Up {
             enabled: self.enabled.clone(),
         };
         if is_in_image() {
-            shape.devices = self.devices.unwrap_or(shape.replicas);
             shape.metrics = self.metrics.unwrap_or(at(listen.port().wrapping_add(2)));
             shape.services.0.entry("dashboard").or_insert(at(IMAGE_DASHBOARD));
             shape.enabled.get_or_insert_with(|| vec!["dashboard".into()]);
@@ -181,12 +178,13 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
         return already(&folder, &arguments, bootstrap);
     };
     if let Some(notes) = data::create(&folder, &shape)? {
-        tell!(
-            "Created a store in {}: {} devices, {} replicas. {notes}",
-            folder.display(),
-            shape.devices,
-            shape.replicas
-        );
+        let settings = Settings::load(&folder.join(data::CONFIG))?;
+        let devices = layout::count(shape.storage.device_count(), "device");
+        tell!("Created a store in {} with {devices}. {notes}", folder.display());
+        tell!("{}", layout::of_new_store(&settings)?);
+        if shape.storage.protection().1 > 1 {
+            layout::disks::warn_if_shared(&member::slots(&settings));
+        }
         if is_in_image() {
             // The container's own address is rarely reachable from a browser.
             public_name::save(&folder, "localhost")?;
@@ -237,8 +235,11 @@ fn describe(endpoints: &Endpoints, folder: &Path, bootstrap: &Bootstrap) -> Stri
 
 fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
     let others = [
-        ("devices", arguments.devices.is_some()),
-        ("replicas", arguments.replicas.is_some()),
+        ("devices", arguments.storage.devices.is_some()),
+        ("device", !arguments.storage.device.is_empty()),
+        ("replicas", arguments.storage.replicas.is_some()),
+        ("erasure", arguments.storage.erasure.is_some()),
+        ("index", arguments.storage.index.is_some()),
         ("name", arguments.name.is_some()),
         ("tls", arguments.tls),
         ("services", arguments.enabled.is_some()),

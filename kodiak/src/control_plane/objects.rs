@@ -13,7 +13,7 @@ use kodiak_storage_api::{Entry, ListQuery, ObjectPath, PolicyIndex};
 use tokio::sync::OnceCell;
 
 /// No user's: clients reach no account that begins with a dot.
-const ACCOUNT: &str = ".kodiak";
+pub const ACCOUNT: &str = ".kodiak";
 
 /// A container with what services keep.
 pub struct Inside {
@@ -31,8 +31,8 @@ impl Inside {
 
     async fn policy(&self) -> Result<PolicyIndex> {
         let made = self.policy.get_or_try_init(async || {
-            let default = self.store.policies().default_index();
-            let made = self.store.create_container(ACCOUNT, self.container, default, Vec::new()).await;
+            let policy = self.store.current_map().internal_policy();
+            let made = self.store.create_container(ACCOUNT, self.container, policy, Vec::new()).await;
             made.map(|(info, _)| info.directory.policy).map_err(failed)
         });
         made.await.copied()

@@ -2,6 +2,7 @@
 
 pub mod server;
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -33,6 +34,8 @@ pub enum Request {
     Status,
     /// The result is an `Inspection` without its findings, which come before it.
     Check { deep: bool },
+    /// The result is [`Contents`].
+    Contents,
     /// The result is the clock's remaining problem.
     ConfirmClock,
     /// Changes the node and the configuration in this data folder. The result is the number of partitions that must
@@ -48,6 +51,18 @@ pub struct Status {
     pub report: Report,
     /// The digest of the ring files that a standalone node uses.
     pub rings: String,
+}
+
+/// What decides which replica counts must be raised, and whether that fits.
+#[derive(Serialize, Deserialize)]
+pub struct Contents {
+    /// The indexes of the policies that hold internal objects.
+    pub internal_policies: BTreeSet<usize>,
+    /// On this node's devices.
+    pub stored_bytes: u64,
+    pub available_bytes: u64,
+    /// No member runs a version before 0.3.0.
+    pub is_upgraded: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,7 +110,8 @@ pub fn ask_with_findings<T: DeserializeOwned>(
             || owned.any(|path| path.metadata().is_ok_and(|file| file.uid() == user)),
         "user {user}, who owns none of the node's files, responds in its place"
     );
-    stream.set_read_timeout(matches!(request, Request::Status).then_some(STATUS_TIMEOUT))?;
+    stream
+        .set_read_timeout(matches!(request, Request::Status | Request::Contents).then_some(STATUS_TIMEOUT))?;
     writeln!(stream, "{}", serde_json::to_string(request)?).context(ENDED)?;
     for line in BufReader::new(stream).lines() {
         match serde_json::from_str(&line.context(ENDED)?).context(ENDED)? {

@@ -1,5 +1,6 @@
 //! The node's side of the command socket.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -9,13 +10,15 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
 
-use super::{Line, Request, Status, socket_name};
+use super::{Contents, Line, Request, Status, socket_name};
 use crate::metrics::Sources;
 use crate::object_plane::devices::Devices;
 use crate::object_plane::member;
 use crate::settings::Settings;
 
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REQUEST: u64 = 64 << 10;
 
 /// Another user can take the name first. That must not keep the node from starting.
@@ -68,11 +71,31 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
             json!(Status { devices: member::rooms(&sources.node), holdings, report: sources.report(), rings })
         }
         Request::Check { deep } => check(stream, sources, deep).await?,
+        Request::Contents => json!(contents(devices).await?),
         Request::ConfirmClock => {
             sources.time.confirm();
             json!(sources.time.problem())
         }
         Request::Device(folder, change) => json!(devices.change(folder, change).await?),
+    })
+}
+
+async fn contents(Devices { sources, store, .. }: &Devices<'_>) -> Result<Contents> {
+    // Without a quorum only the first policy is known. `kodiak status` later names any other that falls short.
+    let policies =
+        timeout(LOOKUP_TIMEOUT, store.internal_policies(crate::control_plane::objects::ACCOUNT)).await;
+    let policies =
+        policies.into_iter().flatten().flatten().map(|policy| policy.0.into()).chain([0]).collect();
+    let is_upgraded = timeout(LOOKUP_TIMEOUT, store.members_are_upgraded()).await.unwrap_or(false);
+    let (node, file_systems) = (sources.node.clone(), sources.inventory.lock().file_systems.clone());
+    let available: BTreeMap<_, _> =
+        node.status().iter().map(|it| (file_systems.get(&it.name), it.available)).collect();
+    let stored = move || node.device_indexes().filter_map(|device| node.live_bytes(device).ok()).sum();
+    Ok(Contents {
+        internal_policies: policies,
+        is_upgraded,
+        stored_bytes: tokio::task::spawn_blocking(stored).await?,
+        available_bytes: available.into_values().sum(),
     })
 }
 

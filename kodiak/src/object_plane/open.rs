@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kodiak_proxy::store::Store;
+use kodiak_storage_api::Clock;
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_api::remote::Gate;
-use kodiak_storage_node::Node;
+use kodiak_storage_node::disk::SystemDisk;
 use kodiak_storage_node::repair::forget_last_pass;
+use kodiak_storage_node::{FailedDevice, Node};
 
 use crate::clock::Timekeeper;
 use crate::object_plane::member::{Enlisted, Machine};
@@ -56,9 +58,7 @@ pub fn with_object_plane<T>(
         Some(machine) => machine.excluded.clone(),
         None => standalone::check_devices(settings)?,
     };
-    let node =
-        Node::open_degraded(crate::memory::storage(settings.storage.clone()), time.clock.clone(), &excluded)
-            .context("cannot open the storage node")?;
+    let node = open_node(settings, time.clock.clone(), &excluded)?;
     time.devices_are_open();
     let done = runtime.block_on(async { work(open(settings, machine, node.clone(), time).await?).await });
     // What was acknowledged is durable already; this makes the next start quick.
@@ -68,6 +68,14 @@ pub fn with_object_plane<T>(
         crate::process::skip_exit_handlers();
     }
     done
+}
+
+/// Opens the local devices, except the `excluded` ones.
+pub fn open_node(settings: &Settings, clock: Arc<Clock>, excluded: &[FailedDevice]) -> Result<Arc<Node>> {
+    let (storage, index) =
+        (crate::memory::storage(settings.storage.clone()), settings.index.clone().unwrap_or_default());
+    Node::open_with_indexes(storage, index, clock, excluded, Arc::new(SystemDisk))
+        .context("cannot open the storage node")
 }
 
 /// Does something with the store of one machine while it is down.

@@ -35,7 +35,7 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
                 Ok(policy)
             })
             .collect::<Result<_>>()?,
-        default_policy: PolicyIndex(0),
+        default_policy: PolicyIndex(settings.default_policy()?),
     })
 }
 

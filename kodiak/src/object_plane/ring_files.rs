@@ -3,6 +3,7 @@
 //! Each function computes all new rings before its caller saves any. A node starts with any mix of old and new
 //! files, and a repeated command changes only the files that are still old.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -84,6 +85,27 @@ pub fn with_device(settings: &Settings, new: &Slot) -> Result<Vec<RingFile>> {
         file.rebalance()?;
     }
     Ok(files)
+}
+
+/// The rings of accounts, containers and `policies` that have fewer than `replicas`, grown by one step.
+pub fn grown(settings: &Settings, replicas: usize, policies: &BTreeSet<usize>) -> Result<Vec<RingFile>> {
+    let mut changed = Vec::new();
+    for (position, mut file) in load(settings)?.into_iter().enumerate() {
+        let current = file.ring.replicas() as usize;
+        if current < replicas && position.checked_sub(2).is_none_or(|index| policies.contains(&index)) {
+            let devices = file.ring.devices().filter(|(device, _)| device.weight > 0.0).count();
+            ensure!(
+                replicas <= devices,
+                "{replicas} replicas need {replicas} devices, but {} has {devices}",
+                file.path.display()
+            );
+            // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
+            file.ring.set_replicas(replicas.min(2 * current) as f64)?;
+            file.rebalance()?;
+            changed.push(file);
+        }
+    }
+    Ok(changed)
 }
 
 /// The rings that have the device, rebalanced without it.

@@ -9,7 +9,7 @@ use kodiak_cluster::{ClusterId, DiskId, Home};
 use kodiak_proxy::store::Placement;
 use kodiak_ring::Ring;
 use kodiak_storage_api::Clock;
-use kodiak_storage_node::{FailedDevice, Node};
+use kodiak_storage_node::FailedDevice;
 use sha2::{Digest, Sha256};
 
 use crate::control_plane::identity::OPENRC;
@@ -252,7 +252,7 @@ pub fn may_hold_last_copy(placement: &Placement, node: &str, name: &str, failed:
 
 fn handoff_partitions(settings: &Settings, placement: &Placement, slot: &Slot) -> Result<u64> {
     let clock = Arc::new(Clock::system(serve::CLOCK));
-    let node = Node::open_degraded(settings.storage.clone(), clock, &check_devices(settings)?)?;
+    let node = super::open::open_node(settings, clock, &check_devices(settings)?)?;
     let count = || {
         if let Some(failed) = node.failed_devices().iter().find(|failed| failed.name == slot.device) {
             bail!("cannot verify that device {} is empty: {}", failed.name, failed.reason);

@@ -59,7 +59,7 @@ impl NodeState {
 
 /// Copies the node's state to its devices.
 pub struct Mirror {
-    settings: Settings,
+    settings: Mutex<Settings>,
     key: [u8; 32],
     node: Arc<Node>,
     clock: Arc<Clock>,
@@ -70,11 +70,16 @@ impl Mirror {
     pub fn new(settings: &Settings, node: Arc<Node>, clock: Arc<Clock>) -> Result<Mirror> {
         Ok(Mirror {
             key: placement::key_bytes(settings)?,
-            settings: settings.clone(),
+            settings: Mutex::new(settings.clone()),
             node,
             clock,
             saving: Mutex::default(),
         })
+    }
+
+    /// Includes the storage policies that were added since the start.
+    pub fn follow(&self, settings: &Settings) {
+        *self.settings.lock() = settings.clone();
     }
 
     /// Call it after a change of the files, before the change takes effect. Blocks, and logs failures.
@@ -89,24 +94,30 @@ impl Mirror {
     }
 
     fn collect(&self) -> Result<NodeState> {
-        let Settings { cluster, proxy, .. } = &self.settings;
+        let settings = self.settings.lock().clone();
+        let Settings { cluster, proxy, .. } = &settings;
         let rings = cluster.account_ring.iter().chain(&cluster.container_ring).chain(&cluster.object_rings);
         let policies = [
             ("policies", toml::Value::try_from(&proxy.swift.policies)?),
             ("protection", toml::Value::try_from(&cluster.protection)?),
             ("mode", toml::Value::try_from(&cluster.mode)?),
         ];
+        let default = cluster.default_policy.as_deref().map(|name| ("default_policy", name.into()));
         Ok(NodeState {
             written: self.clock.now(),
             devices: self.node.local_devices().into_iter().map(|device| device.name).collect(),
-            disks: std::fs::read(disk_list(&self.settings)?).ok(),
+            disks: std::fs::read(disk_list(&settings)?).ok(),
             register: cluster
                 .folder
                 .as_ref()
                 .map(|home| std::fs::read(Home::new(home).register()))
                 .transpose()?,
             rings: rings.filter(|_| cluster.folder.is_none()).map(std::fs::read).collect::<Result<_, _>>()?,
-            policies: policies.map(|(key, value)| format!("{key} = {value}\n")).concat(),
+            policies: policies
+                .into_iter()
+                .chain(default)
+                .map(|(key, value)| format!("{key} = {value}\n"))
+                .collect(),
         })
     }
 }

@@ -125,6 +125,7 @@ fn configure_rings(document: &mut DocumentMut, state: &NodeState) -> Result<Vec<
     (cluster["account_ring"], cluster["container_ring"]) = directories.map(value).into();
     cluster["object_rings"] = value(Array::from_iter(&objects));
     (cluster["protection"], cluster["mode"]) = (policies["protection"].clone(), policies["mode"].clone());
+    cluster["default_policy"] = policies.get("default_policy").cloned().unwrap_or_default();
     document["proxy"]["swift"]["policies"] = policies["policies"].clone();
     Ok(directories
         .map(String::from)

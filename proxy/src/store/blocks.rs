@@ -7,6 +7,7 @@
 //! `available` others stand in for those that fail, too. A write is acknowledged when a majority's number of devices has it on stable storage; the repair brings it home.
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use kodiak_storage_api::{
     BlockKey, BlockWrite, DataId, Extent, Health, Mode, NodeError, ObjectPath, PolicyIndex, Replica,
     STAND_INS, Seat, Tree,
@@ -93,12 +94,16 @@ impl Store {
         for extent in extents {
             for index in 0..extent.blocks() {
                 let key = self.map().block(policy, extent.data, index)?;
-                for (replica, key) in self.copies(key)? {
-                    if !failed.iter().any(|failed| replica.is(failed))
-                        && let Err(error) = replica.node.delete_blocks(replica.device, vec![key]).await
-                    {
+                let mut copies = self.copies(key)?;
+                copies.retain(|(replica, _)| !failed.iter().any(|failed| replica.is(failed)));
+                let deletes: Vec<_> = copies
+                    .iter()
+                    .map(|(replica, key)| replica.node.delete_blocks(replica.device, vec![*key]))
+                    .collect();
+                for (deleted, (replica, _)) in join_all(deletes).await.into_iter().zip(&copies) {
+                    if let Err(error) = deleted {
                         result = Err(error.into());
-                        failed.push(replica);
+                        failed.push(replica.clone());
                     }
                 }
             }

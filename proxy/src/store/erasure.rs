@@ -3,23 +3,23 @@
 //! A fragment's key names the upload that wrote it, and no upload is ever repeated: fragments of two
 //! writes cannot meet. Each is verified by its own checksums on its device.
 
+mod write;
+
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
-use kodiak_storage_api::{BlockKey, BlockWrite, Codec, Health, NodeError, ObjectPath, Replica};
+use kodiak_storage_api::{BlockKey, Codec, Health, Map, NodeError, Replica, Tree};
 
 use tokio::time::timeout;
 
-use super::{Store, StoreError, hedge, quorum};
-
-/// A block that is cut in less time than another thread takes to begin.
-const SMALL: usize = 64 << 10;
+use super::{Store, StoreError, hedge};
 
 /// A block, and who keeps its fragments.
 pub(super) struct Fragments {
+    map: Arc<Map>,
     pub(super) codec: Arc<Codec>,
     pub(super) key: BlockKey,
     /// By fragment.
@@ -29,45 +29,15 @@ pub(super) struct Fragments {
 }
 
 impl Fragments {
-    /// Cuts a block and stores its fragments: so many are on stable storage when this returns
-    /// ([`kodiak_storage_api::ErasureCode::write_quorum`]) that a read works without those of a minority
-    /// of the parity.
-    pub(super) async fn write(self, owner: &ObjectPath, block: Bytes) -> Result<(), StoreError> {
-        let codec = self.codec.clone();
-        let cut = move || {
-            let digest = |fragment: Bytes| (*blake3::hash(&fragment).as_bytes(), fragment);
-            codec.split(&block).map(|fragments| fragments.into_iter().map(digest).collect::<Vec<_>>())
-        };
-        let cut = match self.len {
-            ..=SMALL => cut()?,
-            // Off the async threads: a millisecond a block, for hashing more than for the code.
-            _ => {
-                let cut = tokio::task::spawn_blocking(cut).await;
-                cut.map_err(|error| StoreError::Unavailable(error.to_string()))??
-            }
-        };
-        let write = |fragment: usize, replica: Replica| {
-            let block = cut.get(fragment).map(|(digest, data)| BlockWrite {
-                key: self.key.of_fragment(fragment),
-                owner: owner.clone(),
-                digest: *digest,
-                data: vec![data.clone()],
-            });
-            async move {
-                let missing = || NodeError::Corrupt("more devices than fragments".into());
-                replica.node.write_block(replica.device, block.ok_or_else(missing)?).await
-            }
-        };
-        quorum::write_to(self.codec.code().write_quorum(), self.replicas.clone(), write).await?;
-        Ok(())
-    }
-
     /// Verified bytes of a range of the block: from the fragments that hold it, and what cannot be read
     /// from the same range of others.
     pub(super) async fn read(&self, range: Range<u32>) -> Result<Bytes, StoreError> {
         let len = self.codec.code().fragment_len(self.len);
         let range = range.start as usize..range.end as usize;
         let fragments = range.start / len..range.end.div_ceil(len);
+        if fragments.len() == self.codec.code().data() {
+            return Ok(self.read_whole(len).await?.slice(range));
+        }
         let within = |fragment: usize| {
             let (begin, end) = (fragment * len, (fragment + 1) * len);
             (range.start.max(begin) - begin) as u32..(range.end.min(end) - begin) as u32
@@ -80,6 +50,16 @@ impl Fragments {
         Ok(parts.concat().into())
     }
 
+    /// The block with its padding. Reads each fragment at most once, even if some have to be reconstructed.
+    async fn read_whole(&self, len: usize) -> Result<Bytes, NodeError> {
+        let (found, needed) = (self.gather(None, 0..len as u32).await?, self.codec.code().data());
+        let mut block = Vec::with_capacity(len * needed);
+        for fragment in 0..needed {
+            block.extend_from_slice(&self.decode(&found, fragment)?);
+        }
+        Ok(block.into())
+    }
+
     /// The fragment itself; or, if it cannot be read or is late, from the same range of others.
     async fn read_fragment(&self, fragment: usize, range: Range<u32>) -> Result<Bytes, NodeError> {
         let mut direct = pin!(self.fetch(fragment, range.clone()));
@@ -89,19 +69,10 @@ impl Fragments {
         };
         let late = match read {
             Ok(Ok(bytes)) => return Ok(bytes),
-            // That a node does not answer is said once, not with each fragment.
-            Ok(Err(error @ (NodeError::Unavailable(_) | NodeError::Overloaded))) => {
-                tracing::debug!(key = ?self.key, fragment, %error, "fragment read failed; reconstructing it");
-                false
-            }
-            Ok(Err(error)) => {
-                tracing::warn!(key = ?self.key, fragment, %error, "fragment read failed; reconstructing it");
-                false
-            }
+            Ok(Err(_)) => false,
             Err(_) => true,
         };
-        metrics::counter!("kodiak_fragments_rebuilt_total").increment(1);
-        let rebuilt = pin!(self.rebuild(fragment, range));
+        let rebuilt = pin!(async { self.decode(&self.gather(Some(fragment), range).await?, fragment) });
         if !late {
             return rebuilt.await;
         }
@@ -112,19 +83,50 @@ impl Fragments {
         }
     }
 
-    /// A range of a fragment from the same range of as many others as are needed.
-    async fn rebuild(&self, fragment: usize, range: Range<u32>) -> Result<Bytes, NodeError> {
+    /// The same range of enough fragments to decode, by fragment. The primary of `failed` is not asked again.
+    async fn gather(
+        &self,
+        failed: Option<usize>,
+        range: Range<u32>,
+    ) -> Result<Vec<Option<Bytes>>, NodeError> {
         let (all, needed) = (self.codec.code().fragments(), self.codec.code().data());
-        let others: Vec<usize> = (0..all).filter(|other| *other != fragment).collect();
-        let health: Vec<Health> = others.iter().map(|other| self.health(*other)).collect();
+        let others: Vec<usize> = (0..all).filter(|other| Some(*other) != failed).collect();
+        // Ranks parity last, even if it is nearer.
+        let rank = |other: &usize| if *other < needed { self.health(*other) } else { Health::Down };
+        let health: Vec<Health> = others.iter().map(rank).collect();
         let fetch = |index: usize| self.fetch(others[index], range.clone());
-        let (answers, errors) = hedge::ask(&health, needed, hedge::PIECE_SLACK, fetch).await;
-        if answers.len() < needed {
-            return Err(super::error::unread(errors));
-        }
+        let (answers, mut errors) = hedge::ask(&health, needed, hedge::PIECE_SLACK, fetch).await;
         let mut found = vec![None; all];
         answers.into_iter().for_each(|(index, bytes)| found[others[index]] = Some(bytes));
-        self.codec.rebuild(&found, fragment)
+        let suffice = |found: &[Option<Bytes>]| found.iter().flatten().count() >= needed;
+        for fragment in 0..all {
+            if found[fragment].is_none() && !suffice(&found) {
+                let (mut answers, failures) = self.search_handoffs(fragment, &range).await;
+                found[fragment] = answers.pop().map(|(_, bytes)| bytes);
+                errors.extend(failures);
+            }
+        }
+        if suffice(&found) { Ok(found) } else { Err(super::error::unread(errors)) }
+    }
+
+    async fn search_handoffs(&self, fragment: usize, range: &Range<u32>) -> hedge::Answers<Bytes> {
+        let (handoffs, key) = (self.handoffs(), self.key.of_fragment(fragment));
+        let health: Vec<Health> = handoffs.iter().map(|handoff| handoff.node.health()).collect();
+        let read = |index: usize| handoffs[index].node.read_block(handoffs[index].device, key, range.clone());
+        hedge::ask(&health, 1, hedge::PIECE_SLACK, read).await
+    }
+
+    fn handoffs(&self) -> Vec<Replica> {
+        let seats = self.map.near_seats(Tree::Blocks(self.key.policy), self.key.place).into_iter().flatten();
+        seats.filter(|seat| !seat.primary).map(|seat| seat.replica).collect()
+    }
+
+    fn decode(&self, found: &[Option<Bytes>], fragment: usize) -> Result<Bytes, NodeError> {
+        if let Some(bytes) = &found[fragment] {
+            return Ok(bytes.clone());
+        }
+        metrics::counter!("kodiak_fragments_rebuilt_total").increment(1);
+        self.codec.rebuild(found, fragment)
     }
 
     fn health(&self, fragment: usize) -> Health {
@@ -134,7 +136,11 @@ impl Fragments {
     async fn fetch(&self, fragment: usize, range: Range<u32>) -> Result<Bytes, NodeError> {
         let missing = || NodeError::Unavailable(format!("no device holds fragment {fragment}"));
         let replica = self.replicas.get(fragment).ok_or_else(missing)?;
-        replica.node.read_block(replica.device, self.key.of_fragment(fragment), range).await
+        let read = replica.node.read_block(replica.device, self.key.of_fragment(fragment), range).await;
+        read.inspect_err(|error| match error {
+            NodeError::Corrupt(_) => tracing::warn!(key = ?self.key, fragment, %error, "fragment is damaged"),
+            _ => tracing::debug!(key = ?self.key, fragment, %error, "fragment read failed"),
+        })
     }
 }
 
@@ -144,6 +150,6 @@ impl Store {
         let map = self.map();
         let Some(codec) = map.codec(key.policy)? else { return Ok(None) };
         let replicas = map.block_replicas(key.policy, key.place)?;
-        Ok(Some(Fragments { codec, key, replicas, len }))
+        Ok(Some(Fragments { map: Arc::clone(&map), codec, key, replicas, len }))
     }
 }

@@ -21,6 +21,7 @@ mod garbage;
 mod handoff;
 mod hedge;
 mod integrity;
+mod internal;
 mod lifecycle;
 mod listing;
 mod locks;

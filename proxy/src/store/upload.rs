@@ -23,7 +23,7 @@ use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
 use encrypt::Encrypting;
 
 /// Largest body that is kept with its record under an erasure code: records have more copies there than fragments have room.
-const CUT_FROM: usize = 64 << 10;
+const CUT_FROM: usize = 16 << 10;
 /// Pieces smaller than this are copied together: thousands of tiny ones would cost more than their bytes.
 const SMALL_PIECE: usize = 4096;
 /// Blocks of one upload that are hashed or written at once.

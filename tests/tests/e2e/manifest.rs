@@ -56,7 +56,7 @@ const ALLOWED: [(&str, &[&str]); 19] = [
             "kodiak-storage-node",
         ],
     ),
-    ("kodiak-bench", &["kodiak-ring", "kodiak-storage-api", "kodiak-storage-node"]),
+    ("kodiak-bench", &["kodiak-proxy", "kodiak-ring", "kodiak-storage-api", "kodiak-storage-node"]),
 ];
 
 #[test]

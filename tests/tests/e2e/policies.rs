@@ -68,16 +68,15 @@ fn repaired(cluster: &Cluster) -> Result<()> {
 
 #[tokio::test]
 async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_machines() -> Result<()> {
-    let (cluster, mut stores) = Cluster::of(5, &["--replicas", "5"])?;
+    let (cluster, mut stores) = Cluster::of(5, &[])?;
     cluster.wait("n1", |status| settled(status, 5))?;
     let cold = policy(&cluster, "n2", &["add", "cold", "--erasure", "4+2"]);
     let text = refused(&cold)?;
-    ensure!(text.contains("only 5 nodes") && text.contains("kodiak cluster token"), "{text}");
+    ensure!(text.contains("needs 6 devices, but the cluster has 5"), "{text}");
     stores.push(cluster.another("n6", 6)?);
     cluster.wait("n1", |status| settled(status, 6))?;
     let text = done(&cold)?;
-    ensure!(text.contains("erasure code 4+2"), "{text}");
-    // Nothing was ever written to it: nothing has to be filled before it answers.
+    ensure!(text.contains("cold (erasure code 4+2) survives any 2 disks or any 2 nodes"), "{text}");
     cluster.wait("n1", |status| settled(status, 6))?;
 
     let first = Client::log_in(&stores[0]).await?;
@@ -94,9 +93,7 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
     stores[4].kill()?;
     ensure!(available(&first).await? == OBJECTS, "one machine is missed");
     stores[5].kill()?;
-    // A record has three replicas, and where two of them were on these machines nobody knows the newest one.
-    let left = available(&first).await?;
-    ensure!(left > 0, "nothing is read from four fragments");
+    ensure!(available(&first).await? == OBJECTS, "two nodes are missed");
 
     // One comes back with an empty disk, and is filled from the fragments of the others.
     kodiak(&["device", "reset", "d1", "--data", &cluster.path("n6")])?;
@@ -107,7 +104,7 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
     stores[1].kill()?;
     // Two others are away: what is read now needs the fragments that were made again.
     let sixth = Client::log_in(&stores[5]).await?;
-    ensure!(available(&sixth).await? > 0, "nothing is read with the fragments that were made again");
+    ensure!(available(&sixth).await? == OBJECTS, "the rebuilt fragments do not suffice");
     stores[0].restart()?;
     stores[1].restart()?;
     cluster.wait("n6", |status| settled(status, 6))?;

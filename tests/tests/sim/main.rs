@@ -15,6 +15,7 @@ mod reaper;
 mod records;
 mod regions;
 mod shards;
+mod tolerance;
 mod world;
 
 use std::ops::Range;

@@ -126,8 +126,10 @@ fn only_the_selected_policies_change_and_none_is_reduced() {
         let next = count.apply(&map).map_err(|error| error.to_string())?.unwrap();
         Ok::<_, String>(next.rings().map(|(_, _, replicas)| replicas).collect::<Vec<_>>())
     };
-    assert_eq!(counts(count(2, &[])), Ok(vec![2, 2, 2, 2, 4, 3]));
-    assert_eq!(counts(count(2, &["GOLD"])), Ok(vec![2, 2, 2, 1, 4, 3]));
+    assert_eq!(counts(count(2, &[])), Ok(vec![3, 3, 3, 2, 4, 3]));
+    assert_eq!(counts(count(4, &["GOLD"])), Ok(vec![4, 4, 4, 1, 4, 3]));
+    let short = with_erasure_code(single_replica(0));
+    assert_eq!(count(3, &["cold"]).apply(&short).unwrap().unwrap().directory_replicas, 3);
     for (count, complaint) in [
         (count(2, &["four"]), "it has 4 replicas"),
         (count(4, &["cold"]), "erasure-coded"),
@@ -142,9 +144,10 @@ fn only_the_selected_policies_change_and_none_is_reduced() {
 }
 
 #[test]
-fn an_erasure_code_with_too_few_nodes_blocks_only_the_loss_of_a_node() {
+fn an_erasure_code_that_survives_no_node_only_keeps_its_devices() {
     let map = after(&with_erasure_code(single_replica(1)), &testing::present(2, 4));
     let map = after(&map, &Change::SetWeight { node: "n1".into(), device: "d1".into(), weight: 0 });
-    let drained = apply(&map, &Change::Drain { name: "n2".into() }, NOW);
-    assert!(matches!(drained, Err(ChangeError::FragmentsStay { .. })), "{drained:?}");
+    let map = after(&map, &Change::Drain { name: "n2".into() });
+    let drained = apply(&map, &Change::SetWeight { node: "n1".into(), device: "d2".into(), weight: 0 }, NOW);
+    assert!(matches!(drained, Err(ChangeError::TooFewDevices { left: 2, replicas: 3 })), "{drained:?}");
 }

@@ -24,7 +24,7 @@ use crate::data;
 use crate::object_plane::{member, standalone};
 use crate::output::{complain, say};
 use crate::settings::{Settings, units};
-use rings::Rings;
+pub(super) use rings::Rings;
 
 pub const EXAMPLES: &str = "Example:
   kodiak cluster convert --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081
@@ -127,7 +127,10 @@ fn create_cluster(
     };
     rings.assign_to(&member)?;
     let (accounts, containers, policies) = (rings.accounts(), rings.containers(), rings.policies(settings));
-    Ok(home.convert(Conversion { member, cluster, accounts, containers, policies })?)
+    Ok(home.convert_with_default(
+        Conversion { member, cluster, accounts, containers, policies },
+        settings.default_policy()?,
+    )?)
 }
 
 /// Accepts a repetition of the command, whose first run may have been killed after the commit point.

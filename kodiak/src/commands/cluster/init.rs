@@ -12,7 +12,7 @@ use kodiak_cluster::{
     ClusterId, Founding, Home, KeyDigest, Member, MemberDevice, MemberState, Mode, Policy, RingFile,
 };
 use kodiak_ring::RingBuilder;
-use kodiak_storage_api::Protection;
+use kodiak_storage_api::{ErasureCode, Protection};
 
 use super::{FOLDER, MachineArguments, seconds};
 use crate::control_plane::descriptor::{NewService, SERVICES};
@@ -20,12 +20,12 @@ use crate::object_plane::member;
 use crate::object_plane::shared::SharedIdentity;
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{data, key_file};
+use crate::{data, key_file, layout};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 --devices 4
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 \\
-      --device /disks/a --device /disks/b --replicas 3 --zone 1
+      --device /disks/* --erasure 4+2
   KODIAK_DATABASE='postgres://kodiak:PASSWORD@db.example.net/kodiak?sslmode=verify-full' kodiak cluster init …
 Next, run `kodiak up --data /srv/kodiak`, then `kodiak cluster token --data /srv/kodiak` for each new node.";
 
@@ -43,6 +43,10 @@ pub struct Init {
     /// Replica count, 1 to 16. Limited to the number of devices until more are added.
     #[arg(long, default_value_t = 3)]
     replicas: u16,
+    /// Erasure code as DATA+PARITY fragments, such as 4+2, instead of replicas. The whole cluster needs a device for each
+    /// fragment.
+    #[arg(long, value_name = "CODE", conflicts_with = "replicas")]
+    erasure: Option<ErasureCode>,
     /// Partition power: each ring has 2^N partitions. Aim for about 100 per device. Can be increased later.
     #[arg(long, default_value_t = data::PART_POWER)]
     part_power: u8,
@@ -67,11 +71,19 @@ pub fn run(arguments: Init) -> Result<()> {
 
 /// Creates a cluster that serves only objects.
 pub(super) fn create_store(machine: MachineArguments, node: String, replicas: u16) -> Result<()> {
-    create(Init { machine, node, replicas, part_power: data::PART_POWER, min_part_hours: 0, database: None })
+    create(Init {
+        machine,
+        node,
+        replicas,
+        erasure: None,
+        part_power: data::PART_POWER,
+        min_part_hours: 0,
+        database: None,
+    })
 }
 
 fn create(arguments: Init) -> Result<()> {
-    let Init { machine, node, replicas, part_power, min_part_hours, database } = arguments;
+    let Init { machine, node, replicas, erasure, part_power, min_part_hours, database } = arguments;
     let folder = machine.folder();
     let home = Home::new(&folder.join(FOLDER));
     if !folder.join(data::CONFIG).exists() {
@@ -87,10 +99,11 @@ fn create(arguments: Init) -> Result<()> {
     let devices = set_up_devices(&home, cluster, &node, &slots)?;
     data::make_placement_key(&folder)?;
     let ring = RingBuilder::new(part_power, 1.0, min_part_hours, u64::from(cluster.0[0]))?;
+    let protection = erasure.map_or(Protection::Replicated, Protection::Erasure);
     let policy = Policy {
         name: "Policy-0".into(),
-        protection: Protection::Replicated,
-        replicas,
+        protection,
+        replicas: erasure.map_or(replicas, |code| code.fragments() as u16),
         mode: Mode::Strict,
         ring: RingFile::of(&ring),
         deprecated: false,
@@ -109,7 +122,8 @@ fn create(arguments: Init) -> Result<()> {
     home.found(Founding {
         member,
         cluster,
-        directory_replicas: replicas,
+        directory_replicas: erasure
+            .map_or(replicas, |code| protection.equivalent_replicas(code.fragments()) as u16),
         policies: vec![policy],
         ring,
         now: seconds(),
@@ -124,8 +138,9 @@ fn create(arguments: Init) -> Result<()> {
     drop(lock);
     let shown = folder.display();
     say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
+    say!("{}", layout::of_new_store(&Settings::load(&folder.join(data::CONFIG))?)?);
+    layout::disks::warn_if_shared(&slots);
     say!("{services}");
-
     Ok(())
 }
 

@@ -166,6 +166,7 @@ fn join(arguments: Join) -> Result<Roles> {
     data::write_settings(&folder, &settings)?;
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
+    crate::layout::disks::warn_if_shared(&machine.slots());
     for note in notes {
         say!("{note}");
     }

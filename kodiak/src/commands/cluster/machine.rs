@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_cluster::disk::Slot;
-use kodiak_storage_node::DeviceSettings;
+use kodiak_storage_node::{DeviceSettings, IndexSettings};
 
 use super::FOLDER;
 use crate::data;
+use crate::layout::initial;
 use crate::settings::{ClusterSettings, Settings, units};
 
 /// The flags as they were typed. Host names are resolved later, so that `join` can mark its folder first.
@@ -39,8 +40,11 @@ pub struct MachineArguments {
     #[arg(long, conflicts_with = "device")]
     devices: Option<u16>,
     /// Empty directory to use as a device, normally the mount point of a dedicated file system. Repeatable.
-    #[arg(long)]
+    #[arg(long, num_args = 1..)]
     device: Vec<PathBuf>,
+    /// Directory for the devices' indexes, such as on an SSD. Default: each on its device.
+    #[arg(long, value_name = "PATH")]
+    index: Option<PathBuf>,
 }
 
 impl MachineArguments {
@@ -59,6 +63,7 @@ impl MachineArguments {
             region: 1,
             devices: Some(1),
             device: Vec::new(),
+            index: None,
         }
     }
 
@@ -89,27 +94,15 @@ impl MachineArguments {
         let next_port = if cluster_listen.port() == 0 { 0 } else { cluster_listen.port().wrapping_add(1) };
         let metrics = self.metrics.as_deref().map(|text| reachable("--metrics", text)).transpose()?;
         Ok(NewMachine {
-            folder,
             listen: reachable("--listen", &self.listen)?,
             metrics: metrics.unwrap_or(SocketAddr::from(([127, 0, 0, 1], next_port))),
             cluster_listen,
             zone: self.zone,
             region: self.region,
-            devices: self.device_settings()?,
+            devices: initial::devices(&folder, &self.device, self.devices.unwrap_or(3))?,
+            index: initial::index(self.index.as_deref(), &self.device)?,
+            folder,
         })
-    }
-
-    fn device_settings(&self) -> Result<Vec<DeviceSettings>> {
-        if self.device.is_empty() {
-            let names = data::device_names(self.devices.unwrap_or(3)).into_iter();
-            return Ok(names.map(|name| DeviceSettings { path: name.clone().into(), name }).collect());
-        }
-        let device = |(name, path): (String, &PathBuf)| {
-            let path = std::path::absolute(path)?;
-            Ok(DeviceSettings { name, path })
-        };
-        let names = data::device_names(self.device.len().try_into()?);
-        names.into_iter().zip(&self.device).map(device).collect()
     }
 }
 
@@ -140,6 +133,7 @@ pub struct NewMachine {
     pub region: u32,
     /// Relative paths are relative to `folder`.
     pub devices: Vec<DeviceSettings>,
+    index: Option<IndexSettings>,
 }
 
 impl NewMachine {
@@ -161,11 +155,15 @@ impl NewMachine {
             object_rings: Vec::new(),
             protection: Vec::new(),
             mode: Vec::new(),
+            default_policy: None,
             peers: Default::default(),
             folder: Some(FOLDER.into()),
             listen: Some(self.cluster_listen),
         };
-        data::settings(cluster, self.devices.clone(), (self.listen, self.metrics), Vec::new())
+        Settings {
+            index: self.index.clone(),
+            ..data::settings(cluster, self.devices.clone(), (self.listen, self.metrics), Vec::new())
+        }
     }
 }
 

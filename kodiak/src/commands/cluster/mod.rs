@@ -8,6 +8,7 @@ mod join;
 mod machine;
 mod policy;
 mod power;
+mod protect;
 mod rebalance;
 mod replicas;
 mod standalone;

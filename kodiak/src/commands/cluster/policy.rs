@@ -8,23 +8,27 @@ use kodiak_cluster::{Change, ClusterMap, NewPolicy, Policy, PolicyUpdate};
 use kodiak_storage_api::{ErasureCode, Mode, Protection};
 use serde_json::{Value, json};
 
+use super::convert::Rings;
+use super::protect;
 use crate::data;
 use crate::operator::Operator;
 use crate::output::say;
+use crate::settings::Settings;
 
 const LIST: &str = "Examples:
   kodiak cluster policy list --data /srv/kodiak
   kodiak cluster policy list --data /srv/kodiak --json";
 const ADD: &str = "Examples:
   kodiak cluster policy add two --replicas 2 --data /srv/kodiak
-  kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six nodes
+  kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six devices
   kodiak cluster policy add gold --replicas 3 --default --data /srv/kodiak
+Accounts, containers and the policies with internal data get as many replicas as match the new policy: five for 4+2.
 A container's policy is set at creation, by X-Storage-Policy or the S3 storage class, and cannot change.";
 const SET: &str = "Examples:
   kodiak cluster policy set gold --default --data /srv/kodiak
   kodiak cluster policy set Policy-0 --deprecated true --data /srv/kodiak    allow no new containers
   kodiak cluster policy set gold --name fast --data /srv/kodiak
-A policy's replica count, erasure code and mode cannot change. Copy the objects to a container with
+A policy's erasure code and mode cannot change. Copy the objects to a container with
 another policy instead.";
 
 /// See `kodiak cluster policy --help`.
@@ -73,6 +77,9 @@ pub struct Add {
     /// Partition power: the ring has 2^N partitions. Default: that of the first policy.
     #[arg(long)]
     part_power: Option<u8>,
+    /// Add the policy even if the further replicas may not fit.
+    #[arg(long)]
+    force: bool,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -119,20 +126,44 @@ fn open(data: Option<PathBuf>) -> Result<Operator> {
 }
 
 fn list(arguments: List) -> Result<()> {
-    let mut operator = open(arguments.data)?;
-    // With everybody down the map of this machine's disk has to do.
-    let _ = operator.refresh();
-    let map = operator.map();
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let listing = if settings.cluster.folder.is_some() {
+        let mut operator = Operator::open(&folder)?;
+        // With everybody down the map of this machine's disk has to do.
+        let _ = operator.refresh();
+        Listing::of(operator.map())
+    } else {
+        Listing {
+            epoch: 0,
+            policies: Rings::load(&settings)?.policies(&settings),
+            default: settings.default_policy()?,
+        }
+    };
+    let indexes = 0..listing.policies.len();
     if arguments.json {
         let policies: Vec<Value> =
-            (0..map.policies.len()).map(|index| describe_json(map, index)).collect::<Result<_>>()?;
-        say!("{:#}", json!({ "epoch": map.epoch.0, "policies": policies }));
+            indexes.map(|index| describe_json(&listing, index)).collect::<Result<_>>()?;
+        say!("{:#}", json!({ "epoch": listing.epoch, "policies": policies }));
         return Ok(());
     }
-    for index in 0..map.policies.len() {
-        say!("{}", describe(map, index)?);
+    for index in indexes {
+        say!("{}", describe(&listing, index)?);
     }
     Ok(())
+}
+
+/// The policies of a cluster or of a standalone node.
+struct Listing {
+    epoch: u64,
+    policies: Vec<Policy>,
+    default: u16,
+}
+
+impl Listing {
+    fn of(map: &ClusterMap) -> Listing {
+        Listing { epoch: map.epoch.0, policies: map.policies.clone(), default: map.default_policy }
+    }
 }
 
 /// Copies or fragments that a policy's ring has now.
@@ -140,11 +171,11 @@ fn replicas(policy: &Policy) -> Result<usize> {
     Ok(policy.ring.ring()?.replicas())
 }
 
-fn marks(map: &ClusterMap, index: usize) -> (bool, bool) {
-    (usize::from(map.default_policy) == index, map.policies[index].deprecated)
+fn marks(map: &Listing, index: usize) -> (bool, bool) {
+    (usize::from(map.default) == index, map.policies[index].deprecated)
 }
 
-fn describe(map: &ClusterMap, index: usize) -> Result<String> {
+fn describe(map: &Listing, index: usize) -> Result<String> {
     let policy = &map.policies[index];
     let kept = match policy.protection {
         Protection::Replicated if replicas(policy)? < usize::from(policy.replicas) => {
@@ -162,7 +193,7 @@ fn describe(map: &ClusterMap, index: usize) -> Result<String> {
     Ok(format!("{index:2} {:16} {kept}{mode}{mark}", policy.name))
 }
 
-fn describe_json(map: &ClusterMap, index: usize) -> Result<Value> {
+fn describe_json(map: &Listing, index: usize) -> Result<Value> {
     let policy = &map.policies[index];
     let (default, deprecated) = marks(map, index);
     let erasure = match policy.protection {
@@ -177,17 +208,14 @@ fn describe_json(map: &ClusterMap, index: usize) -> Result<Value> {
 }
 
 fn add(arguments: Add) -> Result<()> {
-    let Add { name, replicas, erasure, mode, default, part_power, data } = arguments;
+    let Add { name, replicas, erasure, mode, default, part_power, force, data } = arguments;
     let protection = erasure.map_or(Protection::Replicated, Protection::Erasure);
-    let replicas = replicas.unwrap_or_default();
-    let mut operator = open(data)?;
-    let new = NewPolicy { name: name.clone(), protection, replicas, part_power, default, mode };
-    operator.change(Change::AddPolicy(new))?;
-    show(&operator, &name)?;
-    if erasure.map_or(replicas < 3 && mode == Mode::Strict, |code| code.write_quorum() == code.fragments()) {
+    let new =
+        NewPolicy { name, protection, replicas: replicas.unwrap_or_default(), part_power, default, mode };
+    protect::add_policy(&data.unwrap_or_else(data::default_folder), new, force)?;
+    if replicas.is_some_and(|replicas| replicas < 3) && mode == Mode::Strict {
         say!(
-            "Writes need all devices of their partition. To keep writing while a node is down, use at \
-             least 3 replicas or 2 parity fragments."
+            "Writes need all devices of their partition. To keep writing while one is down, use at least 3 replicas."
         );
     }
     Ok(())
@@ -205,9 +233,13 @@ fn set(arguments: Set) -> Result<()> {
     show(&operator, &rename.unwrap_or(name))
 }
 
-fn show(operator: &Operator, name: &str) -> Result<()> {
+pub(super) fn show(operator: &Operator, name: &str) -> Result<()> {
     let map = operator.map();
     let found = map.policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
-    say!("Map {}:{}", map.epoch, describe(map, found.context("the policy is not in the newest map")?)?);
+    say!(
+        "Map {}:{}",
+        map.epoch,
+        describe(&Listing::of(map), found.context("the policy is not in the newest map")?)?
+    );
     Ok(())
 }

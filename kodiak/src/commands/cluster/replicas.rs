@@ -2,14 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use kodiak_cluster::change::ReplicaCount;
 use kodiak_cluster::message::CallError;
 use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
 
-use crate::commands::node::watch_hint;
+use super::protect;
+use crate::commands::device::change_running;
 use crate::data;
+use crate::object_plane::devices::DeviceChange;
 use crate::operator::{self, Operator};
 use crate::output::say;
 use crate::settings::Settings;
@@ -30,6 +32,9 @@ pub struct SetReplicas {
     /// policies.
     #[arg(long, value_name = "NAME")]
     policy: Vec<String>,
+    /// Raise the count even if the further replicas may not fit.
+    #[arg(long)]
+    force: bool,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -38,11 +43,32 @@ pub struct SetReplicas {
 /// Records the count in the map. The cluster then grows the rings by itself.
 pub fn run(arguments: SetReplicas) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
-    let mut operator = Operator::open(&folder)?;
+    let SetReplicas { replicas, policy: policies, force, .. } = arguments;
+    // The first policy follows the strongest one.
+    let first =
+        crate::serve::placement(&Settings::load(&folder.join(data::CONFIG))?)?.objects.swap_remove(0).name;
+    protect::check_raise(&folder, replicas.into(), force, |policy| {
+        policies.is_empty()
+            || policies.iter().chain([&first]).any(|name| name.eq_ignore_ascii_case(&policy.name))
+    })?;
+    set(&folder, ReplicaCount { replicas, policies })?;
+    protect::report(&folder)
+}
+
+/// On a standalone node, this returns when the replicas have been backfilled.
+pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    if settings.cluster.folder.is_none() {
+        ensure!(
+            change_running(folder, &settings, DeviceChange::SetReplicas(count))?,
+            crate::local::NOT_RUNNING
+        );
+        return Ok(());
+    }
+    let mut operator = Operator::open(folder)?;
     operator.refresh()?;
-    let count = ReplicaCount { replicas: arguments.replicas, policies: arguments.policy };
     if count.apply(operator.map())?.is_some() {
-        propose(&folder, &operator, &count)?;
+        propose(folder, &operator, &count)?;
         operator.refresh()?;
     }
     // The node that responded may not have learned the new map yet.
@@ -58,7 +84,7 @@ pub fn run(arguments: SetReplicas) -> Result<()> {
     if let Some(note) = shortage(map, usize::from(count.replicas)) {
         say!("{note}");
     }
-    say!("{}", watch_hint(&folder));
+
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use crate::{data, serve};
 
 pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     check_distinct(settings, findings);
+    check_index(settings, findings);
     let Some(placement) = findings.record(serve::placement(settings)) else { return };
     check_rings(settings, &placement, findings);
     let Some(unavailable) = findings.record(unavailable_disks(settings)) else { return };
@@ -22,6 +23,21 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     findings.warnings.extend(unavailable.iter().map(describe));
     if !unavailable.is_empty() && unavailable.len() == settings.storage.devices.len() {
         findings.errors.push("no device in storage.devices is available: mount at least one".into());
+    }
+}
+
+fn check_index(settings: &Settings, findings: &mut Findings) {
+    let Some(index) = &settings.index else { return };
+    for name in
+        index.devices.keys().filter(|name| settings.storage.devices.iter().all(|it| it.name != **name))
+    {
+        findings.warnings.push(format!("index.devices names {name}, which is not in storage.devices"));
+    }
+    for path in index.path.iter().chain(index.devices.values()).filter(|path| !path.is_dir()) {
+        findings.warnings.push(format!(
+            "the index path {} is not a directory, so a start keeps the indexes on their devices",
+            path.display()
+        ));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use kodiak_storage_api::{Placement, Tree};
+use kodiak_storage_api::{Placement, Tolerance, Tree};
 use serde::Serialize;
 
 use super::Node;
@@ -24,16 +24,14 @@ pub struct Margins {
     pub unavailable_partitions: usize,
 }
 
-/// A node, and a file system on it. A device whose file system is unknown counts as a disk of its own.
+/// A node, and a disk in it. A device whose disk is unknown counts as a disk of its own.
 type Disk<'a> = (&'a str, Result<u64, &'a str>);
 
 /// How many of the largest groups can go while `needed` replicas remain.
 fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
     let mut groups = BTreeMap::new();
     replicas.for_each(|group| *groups.entry(group).or_insert(0) += 1);
-    let mut sizes: Vec<usize> = groups.into_values().collect();
-    sizes.sort_unstable();
-    (1..sizes.len()).filter(|kept| sizes[..*kept].iter().sum::<usize>() >= needed).count()
+    Tolerance::of_spread(groups.into_values().collect(), needed).nodes
 }
 
 impl Margin {
@@ -50,7 +48,7 @@ pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
     {
         for holding in &status.holdings {
             let name = holding.device.as_str();
-            let disk: Disk<'_> = (node, status.report.file_systems.get(name).copied().ok_or(name));
+            let disk: Disk<'_> = (node, status.report.disks.get(name).copied().ok_or(name));
             working
                 .insert((node, name, holding.tree), (disk, holding.lacking.iter().collect::<HashSet<_>>()));
         }

@@ -3,12 +3,14 @@
 mod margin;
 mod summary;
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
 use kodiak_storage_api::Placement;
 
+use crate::layout::{self, PolicyLayout, Shortfall};
 use crate::local::{self, Request};
 use crate::operator::Operator;
 use crate::output::{complain, say};
@@ -48,12 +50,21 @@ pub struct Node {
     status: Result<local::Status, String>,
 }
 
+impl Node {
+    /// See [`crate::report::Report::has_lost_records`].
+    pub fn has_lost_records(&self) -> bool {
+        self.status.as_ref().is_ok_and(|status| status.report.has_lost_records)
+    }
+}
+
 /// Runs the command.
 pub fn run(arguments: Status) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
-    let (placement, nodes) = gather(&folder, &Settings::load(&folder.join(data::CONFIG))?)?;
-    let summary =
-        Summary::of(&placement, &nodes, crate::recovery::kit::reminder(&folder), arguments.max_used);
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (placement, nodes) = gather(&folder, &settings)?;
+    let (shortfall, reminder) =
+        (Shortfall::advice(&folder, &settings)?, crate::recovery::kit::reminder(&folder));
+    let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used);
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
     } else {
@@ -66,7 +77,29 @@ pub fn run(arguments: Status) -> Result<()> {
     }
 }
 
-fn gather(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node>)> {
+/// The policies, with the device sizes that the nodes report. A device that is down counts as the smallest.
+pub fn layouts(placement: &Placement, nodes: &[Node]) -> Vec<PolicyLayout> {
+    let mut sizes = HashMap::new();
+    for (node, status) in nodes.iter().filter_map(|node| Some((&node.name, node.status.as_ref().ok()?))) {
+        let file_system = |name: &String| status.report.file_systems.get(name);
+        for device in status.devices.iter().filter(|device| !device.failed) {
+            let own = file_system(&device.name);
+            let sharing = status
+                .devices
+                .iter()
+                .filter(|other| own.is_some() && file_system(&other.name) == own)
+                .count();
+            sizes.insert((node.clone(), device.name.clone()), device.total / sharing.max(1) as u64);
+        }
+    }
+    let smallest = sizes.values().min().unwrap_or(&0);
+    layout::policies(placement, |device| {
+        *sizes.get(&(device.node.clone(), device.name.clone())).unwrap_or(smallest)
+    })
+}
+
+/// The newest rings, and the report of each node.
+pub fn gather(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node>)> {
     if settings.cluster.folder.is_none() {
         let status = local::ask(settings, &Request::Status)?.ok_or_else(|| "it is not running".into());
         anyhow::ensure!(

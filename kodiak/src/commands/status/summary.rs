@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::Node;
 use super::margin::{Margin, Margins, margins};
+use crate::layout::{PolicyLayout, count};
 use crate::object_plane::standalone::has_single_copies;
 use crate::report::Losses;
 
@@ -53,6 +54,7 @@ pub struct Summary {
     pub health: Health,
     nodes: Count,
     devices: Count,
+    policies: Vec<PolicyLayout>,
     may_fail: Margins,
     unavailable_partitions: usize,
     space: Space,
@@ -79,13 +81,20 @@ fn out_of_sync(nodes: &[Node]) -> usize {
 }
 
 impl Summary {
-    pub fn of(placement: &Placement, nodes: &[Node], reminder: Option<String>, max_used: u64) -> Summary {
+    pub fn of(
+        placement: &Placement,
+        nodes: &[Node],
+        shortfall: Option<String>,
+        reminder: Option<String>,
+        max_used: u64,
+    ) -> Summary {
         let objects = Losses::of(nodes.iter().flat_map(|node| &node.status).map(|status| &status.report));
         let may_fail = margins(placement, nodes);
         let mut summary = Summary {
             health: Health::Healthy,
             nodes: Count { up: 0, total: nodes.len() },
             devices: Count::default(),
+            policies: super::layouts(placement, nodes),
             unavailable_partitions: may_fail.unavailable_partitions,
             may_fail,
             space: Space::default(),
@@ -95,6 +104,10 @@ impl Summary {
             advice: Vec::from_iter(objects.alarm()),
         };
         nodes.iter().for_each(|node| summary.add(node, max_used));
+        summary.advice.extend(shortfall);
+        summary
+            .advice
+            .extend(summary.policies.iter().filter(|it| it.missing_devices > 0).map(ToString::to_string));
         summary.repair.out_of_sync = out_of_sync(nodes);
         if summary.repair.backfill > 0 || objects.check_pending {
             summary.advice.push("Wait for the repair before you stop a node: `kodiak cluster watch`.".into());
@@ -157,7 +170,6 @@ impl Summary {
 
 impl fmt::Display for Margin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         match (self.disks, self.nodes) {
             (0, _) => f.write_str("nothing"),
             (disks, 0) => f.write_str(&count(disks, "disk")),
@@ -179,6 +191,7 @@ impl fmt::Display for Summary {
             nodes.up, nodes.total, devices.up, devices.total
         )?;
         if nodes.up > 0 {
+            self.policies.iter().try_for_each(|policy| write!(f, "\nPolicy    {policy}"))?;
             write!(
                 f,
                 "\nMay fail  {} without an outage, {} without data loss",

@@ -6,25 +6,26 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
+use kodiak_storage_api::Protection;
 
 use super::Up;
 use crate::control_plane::descriptor::SERVICES;
 use crate::endpoints::{Endpoints, shell_word};
 use crate::roles::Role;
-use crate::serve;
 use crate::settings::Settings;
+use crate::{data, serve};
 
-/// `--devices`, `--replicas` and `--services`, where they differ from the existing store.
+/// The options of the first start, where they differ from the existing store.
 pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     let devices = settings.storage.devices.len();
-    if let Some(wanted) = arguments.devices.filter(|wanted| usize::from(*wanted) != devices) {
+    if let Some(wanted) = arguments.storage.devices.filter(|wanted| usize::from(*wanted) != devices) {
         warnings.push(format!(
             "--devices {wanted} has no effect after the first start: this node's device count is {devices}. \
              See `kodiak device --help`"
         ));
     }
-    if let Some(wanted) = arguments.replicas {
+    if let Some(wanted) = arguments.storage.replicas {
         let replicas = serve::placement(settings)?.objects.first().map_or(0, |policy| policy.ring.replicas());
         if usize::from(wanted) != replicas {
             warnings.push(format!(
@@ -32,6 +33,33 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
                  See `kodiak cluster set-replicas --help`"
             ));
         }
+    }
+    let is_same = |one: &Path, other: &Path| data::resolve(one) == data::resolve(other);
+    for path in arguments
+        .storage
+        .device
+        .iter()
+        .filter(|path| !settings.storage.devices.iter().any(|it| is_same(&it.path, path)))
+    {
+        warnings.push(format!(
+            "--device {} has no effect after the first start. See `kodiak device add --help`",
+            path.display()
+        ));
+    }
+    if let Some(code) = arguments.storage.erasure
+        && serve::placement(settings)?
+            .objects
+            .first()
+            .is_none_or(|it| it.protection != Protection::Erasure(code))
+    {
+        warnings.push(format!(
+            "--erasure {code} has no effect after the first start. See `kodiak cluster policy add --help`"
+        ));
+    }
+    if let Some(path) = &arguments.storage.index
+        && !settings.index.iter().flat_map(|index| &index.path).any(|configured| is_same(configured, path))
+    {
+        warnings.push("--index has no effect after the first start. Set index.path in kodiak.toml".into());
     }
     if let Some(wanted) = &arguments.enabled {
         let has = |name: &str| wanted.iter().any(|wanted| wanted == name);

@@ -3,6 +3,7 @@
 //! Files change before the node does, in an order in which a start after a crash accepts them.
 
 pub mod configuration;
+mod policies;
 pub mod probe;
 mod removal;
 mod returning;
@@ -13,8 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use kodiak_cluster::MemberDevice;
+use kodiak_cluster::change::ReplicaCount;
 use kodiak_cluster::disk::Slot;
+use kodiak_cluster::{MemberDevice, NewPolicy};
 use kodiak_proxy::store::{Placement, Store};
 use kodiak_storage_api::StorageNode;
 use kodiak_storage_api::remote::Gate;
@@ -32,7 +34,7 @@ use crate::roles::Role;
 use crate::running::ring_digest;
 use crate::settings::Settings;
 
-/// A request of `kodiak device`.
+/// A request of `kodiak device`, or one that changes the rings of a standalone node.
 #[derive(Serialize, Deserialize)]
 pub enum DeviceChange {
     Add(DeviceSettings),
@@ -46,6 +48,8 @@ pub enum DeviceChange {
         name: String,
         force: bool,
     },
+    AddPolicy(NewPolicy),
+    SetReplicas(ReplicaCount),
 }
 
 /// What reports need to know of the devices, without touching a disk.
@@ -58,6 +62,8 @@ pub struct Inventory {
     pub removed: Vec<String>,
     /// The digest of the ring files in use.
     pub rings: String,
+    /// The object ring files of a standalone node, with the names of their policies.
+    pub object_rings: Vec<(String, PathBuf)>,
     /// Where the node keeps its own state.
     pub state_folder: PathBuf,
 }
@@ -69,10 +75,15 @@ impl Inventory {
         Inventory {
             file_systems,
             rings: ring_digest(settings),
+            object_rings: object_rings(settings),
             state_folder: settings.state_file("."),
             ..Inventory::default()
         }
     }
+}
+
+fn object_rings(settings: &Settings) -> Vec<(String, PathBuf)> {
+    settings.proxy.swift.policies.iter().cloned().zip(settings.cluster.object_rings.clone()).collect()
 }
 
 /// The devices of this process.
@@ -192,6 +203,8 @@ impl Devices<'_> {
                 self.replace(current, folder, device, force).await.map(|()| 0)
             }
             DeviceChange::Remove { name, force } => self.remove(current, folder, name, force).await,
+            DeviceChange::AddPolicy(new) => self.add_policy(current, folder, new).await,
+            DeviceChange::SetReplicas(count) => self.set_replicas(current, count).await,
         }
     }
 
@@ -307,7 +320,8 @@ impl Devices<'_> {
         let (has_changed, placement, digest) = current.with(save).await?;
         current.placement = placement;
         self.apply(current).await?;
-        self.sources.inventory.lock().rings = digest;
+        let mut inventory = self.sources.inventory.lock();
+        (inventory.rings, inventory.object_rings) = (digest, object_rings(&current.settings));
         Ok(has_changed)
     }
 

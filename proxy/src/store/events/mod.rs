@@ -21,6 +21,8 @@ mod schedule;
 mod tests;
 mod webhook;
 
+pub(super) use queue::ACCOUNT;
+
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 

@@ -14,7 +14,7 @@ use super::{DEFAULT_BACKLOG, Events};
 use crate::store::{NewObject, Precondition, Store, StoreError};
 
 /// No client can name an account that begins with NUL.
-const ACCOUNT: &str = "\0events";
+pub(in crate::store) const ACCOUNT: &str = "\0events";
 /// The container of the delivery leases. The name of a webhook has no dot.
 const LEASES: &str = ".leases";
 /// The header that holds an entry.
@@ -211,7 +211,7 @@ async fn head(
 async fn container(store: &Store, name: &str) -> Result<DirectoryInfo, StoreError> {
     match store.container(ACCOUNT, name).await {
         Err(StoreError::NoContainer) => {
-            let policy = store.policies().default_index();
+            let policy = store.map().internal_policy();
             Ok(store.create_container(ACCOUNT, name, policy, Vec::new()).await?.0)
         }
         info => info,

@@ -18,7 +18,7 @@ pub use adopt::{AdoptError, NameCollision};
 use super::{NewObject, Precondition, Store, StoreError};
 
 /// Clients cannot address an account whose name begins with a dot.
-const ACCOUNT: &str = ".names";
+pub(super) const ACCOUNT: &str = ".names";
 const CONTAINER: &str = "buckets";
 /// The header that holds an entry's value, which for a claim is the account.
 const VALUE: &str = "x-object-sysmeta-value";
@@ -235,7 +235,7 @@ impl Store {
     /// A policy in `available` mode could accept two claims of one name during a partition.
     fn registry_policy(&self) -> PolicyIndex {
         let policies = self.policies();
-        let default = policies.default_index();
+        let default = self.map().internal_policy();
         let mut candidates = [default].into_iter().chain(policies.iter().map(|(index, _)| index));
         candidates.find(|policy| !self.is_available(*policy)).unwrap_or(default)
     }

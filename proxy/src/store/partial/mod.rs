@@ -57,14 +57,6 @@ impl UploadMemory {
         let direct = Arc::new(Semaphore::new(direct));
         UploadMemory { buffers: Buffers::default(), direct, pages: Pool::new(pages) }
     }
-
-    async fn buffer(&self, position: Position) -> Result<Gathered, StoreError> {
-        let buffer = match position {
-            Position::First => self.buffers.take_small().await?,
-            Position::Later => self.buffers.take().await?,
-        };
-        Ok(Gathered { buffer, blake3: blake3::Hasher::new() })
-    }
 }
 
 /// A block's position in its upload. The first is often the only one, and short.
@@ -77,7 +69,8 @@ pub(super) enum Position {
 /// A block buffer and the digest of its contents.
 pub(super) struct Gathered {
     buffer: Buffer,
-    blake3: blake3::Hasher,
+    /// Absent under an erasure code, where each fragment gets its own digest.
+    blake3: Option<blake3::Hasher>,
 }
 
 impl Gathered {
@@ -85,13 +78,15 @@ impl Gathered {
     /// less than handing them to another thread.
     fn push<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let later = self.buffer.push(bytes);
-        self.blake3.update(&bytes[..bytes.len() - later.len()]);
+        if let Some(hasher) = &mut self.blake3 {
+            hasher.update(&bytes[..bytes.len() - later.len()]);
+        }
         later
     }
 
     /// The digest and the contents.
     pub(super) fn freeze(self) -> ([u8; 32], Bytes) {
-        (*self.blake3.finalize().as_bytes(), self.buffer.freeze())
+        (self.blake3.map_or([0; 32], |hasher| hasher.finalize().into()), self.buffer.freeze())
     }
 }
 
@@ -240,6 +235,16 @@ impl Partial {
         }
     }
 
+    async fn buffer(&self) -> Result<Gathered, StoreError> {
+        let buffers = &self.store.upload_memory.buffers;
+        let buffer = match self.position {
+            Position::First => buffers.take_small().await?,
+            Position::Later => buffers.take().await?,
+        };
+        let is_replicated = self.store.map().codec(self.policy)?.is_none();
+        Ok(Gathered { buffer, blake3: is_replicated.then(blake3::Hasher::new) })
+    }
+
     async fn enter_buffer(&mut self, permit: OwnedSemaphorePermit) -> Result<(), StoreError> {
         self.direct = Some(Direct { block: self.assemble().await?, _permit: permit });
         Ok(())
@@ -263,7 +268,7 @@ impl Partial {
 
     /// Moves the pages to the devices.
     async fn spill(&mut self) -> Result<(), StoreError> {
-        let mut block = self.store.upload_memory.buffer(self.position).await?;
+        let mut block = self.buffer().await?;
         for pages in self.pages.drain(..) {
             block.push(&pages.bytes);
         }
@@ -281,7 +286,7 @@ impl Partial {
 
     /// Moves the scratch blocks, the pages and the tail into a block buffer.
     async fn assemble(&mut self) -> Result<Gathered, StoreError> {
-        let mut block = self.store.upload_memory.buffer(self.position).await?;
+        let mut block = self.buffer().await?;
         for scratch in std::mem::take(&mut self.scratch) {
             for piece in Pieces::new(vec![scratch.extent], 0..scratch.extent.len) {
                 block.push(&Box::pin(self.store.read_piece(self.policy, piece)).await?);

@@ -143,7 +143,8 @@ impl<'s> Register<'s> {
         };
         // The same device first: an entry in another device's log is lost when either of the two fails.
         let mut paired: Vec<_> = replicas.iter().map(|replica| take(replica, Replica::is)).collect();
-        for (pair, replica) in paired.iter_mut().zip(&replicas) {
+        // After a crash, one dead disk then blocks the listings of its whole node, which must cost only one replica.
+        for (pair, replica) in paired.iter_mut().zip(&replicas).filter(|_| !map.containers_share_nodes()) {
             *pair = pair.or_else(|| take(replica, Replica::shares_node));
         }
         // The maps of listings are registers whatever their policy says.

@@ -1,5 +1,7 @@
 //! One ballot at all replicas: accepting a version, promising, and the rows that go with a version.
 
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kodiak_storage_api::{
@@ -10,6 +12,9 @@ use tokio::time::timeout;
 use super::super::error::worst;
 use super::{ATTEMPTS, GRACE, Proposal, Register};
 use crate::store::{StoreError, Weakness, handoff, pair, quorum};
+
+/// How long to wait for a replica that stores the listing entry with the object, before the entry is written separately.
+const PAIRED_WAIT: Duration = Duration::from_millis(20);
 
 /// What the replicas answered to a version at one ballot.
 pub(super) struct Round {
@@ -28,6 +33,12 @@ pub(super) struct Round {
 impl Round {
     fn count(&self) -> usize {
         self.accepted.iter().filter(|accepted| **accepted).count()
+    }
+
+    /// Whether the listing entry lacks a majority, and `more` replicas would complete it.
+    fn rows_would_suffice_with(&self, more: usize) -> bool {
+        let stored = self.rows.iter().filter(|stored| **stored).count();
+        (stored + 1..=stored + more).contains(&quorum::majority(self.rows.len()))
     }
 
     /// The version has taken effect.
@@ -138,10 +149,18 @@ impl Register<'_> {
             async move { (index, answer.await) }
         };
         let mut asked: FuturesUnordered<_> = others.map(offer).collect();
-        while !round.chosen() {
-            let hopeless = round.count() + asked.len() < self.majority();
-            let next = if hopeless { timeout(GRACE, asked.next()).await } else { Ok(asked.next().await) };
+        let mut paired_pending =
+            (0..self.paired.len()).filter(|it| self.paired[*it].is_some() && !have.contains(it)).count();
+        while !round.chosen() || round.rows_would_suffice_with(paired_pending) {
+            let next = if round.chosen() {
+                timeout(PAIRED_WAIT, asked.next()).await
+            } else if round.count() + asked.len() < self.majority() {
+                timeout(GRACE, asked.next()).await
+            } else {
+                Ok(asked.next().await)
+            };
             let Ok(Some((index, answer))) = next else { break };
+            paired_pending -= usize::from(self.paired[index].is_some());
             let broken = |error: tokio::task::JoinError| Err(NodeError::Unavailable(error.to_string()));
             self.count(&mut round, proposal, index, answer.unwrap_or_else(broken));
         }

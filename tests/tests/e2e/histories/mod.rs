@@ -3,6 +3,7 @@
 //! `HISTORY_OPERATIONS`, `HISTORY_FAULTS` (such as `kills,pauses`), `HISTORY_BUCKETS` and `HISTORY_SEED` change the
 //! long run.
 
+mod disks;
 mod network;
 mod nodes;
 
@@ -16,7 +17,7 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use network::Network;
-use nodes::{NODES, Nodes};
+use nodes::{Layout, NODES, Nodes, REPLICATED};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Faults {
@@ -24,6 +25,10 @@ enum Faults {
     Kills,
     Pauses,
     Partitions,
+    HungDisks,
+    LostDisks,
+    NewDisk,
+    NewNode,
 }
 
 /// Disturbs one node at a time until the sender of `stop` is dropped. Returns the number of faults.
@@ -32,9 +37,14 @@ fn inject(nodes: &mut Nodes, faults: Faults, seed: u64, stop: &Receiver<()>) -> 
     let wait = |millis| stop.recv_timeout(Duration::from_millis(millis)) == Err(RecvTimeoutError::Timeout);
     let mut count = 0;
     while faults != Faults::None && wait(random.random_range(300..2000)) {
-        let (node, duration) = (random.random_range(0..NODES), random.random_range(200..4000));
+        let (node, duration) = (random.random_range(0..nodes.count()), random.random_range(200..4000));
+        let device = format!("d{}", random.random_range(1..=nodes.layout.devices));
         match faults {
             Faults::None => {}
+            Faults::HungDisks => nodes.hang_disk(node, &device, || _ = wait(3 * duration))?,
+            Faults::LostDisks => nodes.lose_disk(node, &device, || _ = wait(duration))?,
+            Faults::NewDisk => return nodes.add_disk(node, &format!("added{seed}")).map(|()| 1),
+            Faults::NewNode => return nodes.add_node().and_then(|()| nodes.wait_until_settled()).map(|()| 1),
             Faults::Kills => {
                 nodes.signal(node, Signal::KILL)?;
                 wait(duration / 4);
@@ -119,7 +129,7 @@ fn number(variable: &str, default: u64) -> Result<u64> {
 #[test]
 fn histories_through_three_nodes_are_valid() -> Result<()> {
     let size = Size { lanes: 1, keys: 1, large_objects: true };
-    let run = Run { nodes: Nodes::start(None)?, buckets: BUCKETS.to_vec(), size };
+    let run = Run { nodes: Nodes::start(REPLICATED, None)?, buckets: BUCKETS.to_vec(), size };
     run.check(&[Faults::None, Faults::Kills, Faults::Pauses], 0, 0)
 }
 
@@ -131,6 +141,25 @@ fn long_histories_are_valid_under_every_fault() -> Result<()> {
     let buckets = selected("HISTORY_BUCKETS", &BUCKETS, |bucket| bucket.name.to_owned())?;
     let (operations, seed) = (number("HISTORY_OPERATIONS", 100_000)?, number("HISTORY_SEED", 0)?);
     let size = Size { lanes: 22_usize.div_ceil(buckets.len()), keys: 4, large_objects: true };
-    Run { nodes: Nodes::start(Some(Network::create(NODES)?))?, buckets, size }
+    Run { nodes: Nodes::start(REPLICATED, Some(Network::create(NODES)?))?, buckets, size }
         .check(&faults, operations, seed)
+}
+
+fn check_erasure(nodes: usize, devices: usize, more: &[Faults]) -> Result<()> {
+    let nodes = Nodes::start(Layout { nodes, devices, erasure: Some("4+2") }, None)?;
+    let faults = [&[Faults::HungDisks, Faults::LostDisks, Faults::NewDisk], more].concat();
+    let size = Size { lanes: 1, keys: 3, large_objects: true };
+    Run { nodes, buckets: BUCKETS.to_vec(), size }.check(&faults, 0, number("HISTORY_SEED", 0)?)
+}
+
+#[test]
+#[ignore = "takes minutes: make histories"]
+fn erasure_on_one_node_with_six_disks_that_grows_to_three() -> Result<()> {
+    check_erasure(1, 6, &[Faults::NewNode, Faults::NewNode, Faults::Kills])
+}
+
+#[test]
+#[ignore = "takes minutes: make histories"]
+fn erasure_on_three_nodes_with_four_disks() -> Result<()> {
+    check_erasure(3, 4, &[Faults::Kills, Faults::Pauses])
 }

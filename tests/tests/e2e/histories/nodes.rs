@@ -1,4 +1,4 @@
-//! Three nodes that can be killed, paused and partitioned while clients use them.
+//! Nodes that can be killed, paused and partitioned while clients use them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,6 +26,17 @@ use crate::cluster::settled;
 pub const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(240);
 
+/// The nodes that a run starts with.
+#[derive(Clone, Copy)]
+pub struct Layout {
+    pub nodes: usize,
+    pub devices: usize,
+    /// The code of every bucket. Otherwise most have three replicas, and some 2+1.
+    pub erasure: Option<&'static str>,
+}
+
+pub const REPLICATED: Layout = Layout { nodes: NODES, devices: 1, erasure: None };
+
 /// The clients' connections. A node's port can change when it restarts.
 pub struct Connections {
     http: Client<HttpConnector, Full<Bytes>>,
@@ -42,7 +53,7 @@ impl Connections {
 #[async_trait]
 impl Transport for Connections {
     fn nodes(&self) -> usize {
-        NODES
+        self.endpoints.lock().len()
     }
 
     async fn send(&self, node: usize, _: Api, mut request: Request<Bytes>) -> Result<Answer, Lost> {
@@ -62,37 +73,50 @@ pub struct Nodes {
     pub connections: Arc<Connections>,
     /// `None` if the nodes share the loopback interface.
     pub network: Option<Network>,
+    pub layout: Layout,
     processes: Vec<Child>,
-    folder: TempDir,
+    pub folder: TempDir,
 }
 
 impl Nodes {
-    pub fn start(network: Option<Network>) -> Result<Nodes> {
+    pub fn start(layout: Layout, network: Option<Network>) -> Result<Nodes> {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let http =
             Client::builder(TokioExecutor::new()).pool_idle_timeout(Duration::from_secs(20)).build(connector);
         let connections = Arc::new(Connections { http, endpoints: Mutex::default() });
         let folder = TempDir::with_prefix("kodiak-histories-")?;
-        let mut nodes = Nodes { connections, network, processes: Vec::new(), folder };
-        for node in 0..NODES {
-            nodes.configure(node)?;
-            let process = nodes.spawn(node)?;
-            nodes.processes.push(process);
-            let endpoints = nodes.wait_until_up(node)?;
-            nodes.connections.endpoints.lock().push(endpoints);
+        let mut nodes = Nodes { connections, network, layout, processes: Vec::new(), folder };
+        if layout.erasure.is_some() {
+            let library = nodes.folder.path().join("faults.so");
+            output(Command::new("cc").args(["-shared", "-fPIC", "operator/faults.c", "-o"]).arg(library))?;
         }
+        (0..layout.nodes).try_for_each(|_| nodes.add_node())?;
         nodes.wait_until_settled()?;
-        output(&mut nodes.kodiak(0, &["cluster", "policy", "add", ERASURE_POLICY, "--erasure", "2+1"])?)?;
+        let code = layout.erasure.unwrap_or("2+1");
+        output(&mut nodes.kodiak(0, &["cluster", "policy", "add", ERASURE_POLICY, "--erasure", code])?)?;
         nodes.wait_until_settled()?;
         Ok(nodes)
     }
 
-    fn data(&self, node: usize) -> PathBuf {
+    pub fn count(&self) -> usize {
+        self.processes.len()
+    }
+
+    pub fn add_node(&mut self) -> Result<()> {
+        let node = self.count();
+        self.configure(node)?;
+        self.processes.push(self.spawn(node)?);
+        let endpoints = self.wait_until_up(node)?;
+        self.connections.endpoints.lock().push(endpoints);
+        Ok(())
+    }
+
+    pub fn data(&self, node: usize) -> PathBuf {
         self.folder.path().join(format!("n{node}"))
     }
 
-    fn kodiak(&self, node: usize, arguments: &[&str]) -> Result<Command> {
+    pub fn kodiak(&self, node: usize, arguments: &[&str]) -> Result<Command> {
         let mut command = match &self.network {
             Some(network) => network.command(node, program()?),
             None => Command::new(program()?),
@@ -113,7 +137,15 @@ impl Nodes {
             Some(_) => format!("{}:0", Network::address(node)),
             None => loopback(&self.data(node)),
         };
-        command.args(["--listen", &listen, "--cluster-listen", &listen, "--devices", "1"]);
+        command.args([
+            "--listen",
+            &listen,
+            "--cluster-listen",
+            &listen,
+            "--devices",
+            &self.layout.devices.to_string(),
+        ]);
+        command.args(self.layout.erasure.filter(|_| node == 0).map(|code| format!("--erasure={code}")));
         output(command.args(["--node", &format!("n{node}"), "--zone", &(node + 1).to_string()]))?;
         let file = self.data(node).join("kodiak.toml");
         let text = fs::read_to_string(&file)?.replace("\ninterval = 30\n", "\ninterval = 5\n");
@@ -124,7 +156,11 @@ impl Nodes {
 
     fn spawn(&self, node: usize) -> Result<Child> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.data(node).join("log"))?;
-        Ok(self.kodiak(node, &["up"])?.stdout(Stdio::null()).stderr(log).spawn()?)
+        let mut command = self.kodiak(node, &["up"])?;
+        if self.layout.erasure.is_some() {
+            command.env("LD_PRELOAD", self.folder.path().join("faults.so")).env("FAULTS", self.folder.path());
+        }
+        Ok(command.stdout(Stdio::null()).stderr(log).spawn()?)
     }
 
     fn wait_until_up(&mut self, node: usize) -> Result<Endpoints> {
@@ -139,11 +175,11 @@ impl Nodes {
         }
     }
 
-    fn wait_until_settled(&self) -> Result<()> {
+    pub fn wait_until_settled(&self) -> Result<()> {
         let begun = Instant::now();
         loop {
             let status = output(&mut self.kodiak(0, &["cluster", "status", "--json"])?)?;
-            if settled(&serde_json::from_str(&status)?, NODES) {
+            if settled(&serde_json::from_str(&status)?, self.count()) {
                 return Ok(());
             }
             ensure!(begun.elapsed() < TIMEOUT, "the cluster did not settle: {status}");

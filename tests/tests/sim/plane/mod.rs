@@ -8,7 +8,7 @@ mod clients;
 mod ending;
 mod histories;
 mod machine;
-mod operator;
+pub mod operator;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -25,7 +25,7 @@ const MAX_POWER: u8 = 6;
 const NOW: u64 = 1_700_000_000;
 
 /// A cluster of so many machines, of which the first are up, with one storage policy.
-pub(super) fn found(machines: usize, up: usize, replicas: u16, protection: Protection) -> ClusterMap {
+pub fn found(machines: usize, up: usize, replicas: u16, protection: Protection) -> ClusterMap {
     let ring = RingFile::of(&RingBuilder::new(4, 1.0, 0, 1).expect("a ring"));
     let member = |number: usize| Member {
         name: format!("n{number}"),
@@ -83,7 +83,7 @@ fn present(number: usize) -> Change {
     Change::Present { name: format!("n{number}"), address: address(), devices: vec![device] }
 }
 
-pub(super) fn rings(map: &ClusterMap) -> Placement {
+pub fn rings(map: &ClusterMap) -> Placement {
     map.placement(PlacementKey::new([7; 32])).expect("rings")
 }
 

@@ -12,7 +12,8 @@ use crate::control_plane::volume;
 use crate::settings::{Settings, units};
 
 /// Keys of `[cluster]` whose content moves to the cluster map.
-const MOVED_TO_MAP: [&str; 5] = ["account_ring", "container_ring", "object_rings", "protection", "mode"];
+const MOVED_TO_MAP: [&str; 6] =
+    ["account_ring", "container_ring", "object_rings", "protection", "mode", "default_policy"];
 
 /// The new text. It is valid, and this machine can listen on its new addresses.
 pub fn of_member(text: &str, settings: &Settings, arguments: &Convert) -> Result<String> {

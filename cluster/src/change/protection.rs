@@ -1,0 +1,68 @@
+//! Keeps a change from weakening an erasure code, and the metadata as safe as the safest policy.
+
+use std::collections::BTreeMap;
+
+use kodiak_storage_api::{ErasureCode, Protection, Tolerance};
+
+use super::ChangeError;
+use super::rings::refuses;
+use crate::ClusterMap;
+
+/// The replica count that survives what the strongest policy does.
+pub(super) fn metadata_replicas(map: &ClusterMap) -> u16 {
+    let each =
+        map.policies.iter().map(|policy| policy.protection.equivalent_replicas(policy.replicas.into()));
+    each.max().unwrap_or(1) as u16
+}
+
+/// Asks for that count for accounts, containers and the first policy, which holds the store's own objects.
+pub(super) fn raise_metadata(map: &mut ClusterMap) {
+    let needed = metadata_replicas(map);
+    map.directory_replicas = map.directory_replicas.max(needed);
+    if let Some(first) = map.policies.first_mut().filter(|policy| policy.protection == Protection::Replicated)
+    {
+        first.replicas = first.replicas.max(needed);
+    }
+}
+
+/// The number of devices with a weight, for each node that has any.
+pub(super) fn devices_per_node(map: &ClusterMap) -> Vec<usize> {
+    let counts = map.active().map(|member| member.devices.iter().filter(|device| device.weight > 0).count());
+    counts.filter(|count| *count > 0).collect()
+}
+
+/// The node failures that a code survives when its fragments are spread as evenly as the devices allow.
+fn node_tolerance(code: ErasureCode, devices: &[usize]) -> usize {
+    let mut spread = vec![0; devices.len()];
+    let rounds =
+        (0..code.fragments()).flat_map(|round| (0..devices.len()).filter(move |node| devices[*node] > round));
+    rounds.take(code.fragments()).for_each(|node| spread[node] += 1);
+    Tolerance::of_spread(spread, code.data()).nodes
+}
+
+/// Refuses members with which a code would lack devices, or survive fewer node failures than with those in its ring.
+pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
+    let after = devices_per_node(map);
+    for policy in &map.policies {
+        let Protection::Erasure(code) = policy.protection else { continue };
+        let ring = policy.ring.ring().map_err(|error| refuses(&policy.name, &error))?;
+        let mut before = BTreeMap::new();
+        for device in ring.devices().filter(|device| device.weight > 0.0) {
+            *before.entry(&device.node).or_insert(0) += 1;
+        }
+        if node_tolerance(code, &after) < node_tolerance(code, &Vec::from_iter(before.into_values())) {
+            let (policy, fragments) = (policy.name.clone(), code.fragments());
+            return Err(ChangeError::FragmentsStay {
+                policy,
+                code: code.to_string(),
+                fragments,
+                machines: after.len(),
+            });
+        }
+        let left = after.iter().sum();
+        if left < ring.replicas() {
+            return Err(ChangeError::TooFewDevices { left, replicas: ring.replicas() as u16 });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! Adds a storage policy, and makes the store's own data as safe as it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use bytesize::ByteSize;
+use kodiak_cluster::change::{self, ReplicaCount};
+use kodiak_cluster::{Change, NewPolicy};
+use kodiak_storage_api::{Placement, Policy, Protection};
+
+use super::{policy, replicas, seconds};
+use crate::commands::device::change_running;
+use crate::commands::node::watch_hint;
+use crate::commands::status;
+use crate::local::{self, Contents, Request};
+use crate::object_plane::devices::DeviceChange;
+use crate::operator::Operator;
+use crate::output::{complain, say};
+use crate::settings::Settings;
+use crate::{data, serve};
+
+/// A bound on the ring changes that a forecast follows.
+const MAX_STEPS: usize = 64;
+
+pub fn add_policy(folder: &Path, new: NewPolicy, force: bool) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (before, name) = (serve::placement(&settings)?, new.name.clone());
+    let needed = new.protection.equivalent_replicas(new.replicas.into());
+    let contents = local::ask::<Contents>(&settings, &Request::Contents)?;
+    let nodes = BTreeSet::from_iter(before.containers.devices().map(|device| &device.node)).len();
+    ensure!(
+        !matches!(new.protection, Protection::Erasure(code) if code.fragments() > nodes)
+            || contents.as_ref().is_some_and(|contents| contents.is_upgraded),
+        "an erasure code with more fragments than nodes needs this node to be running, and all to have version 0.3.0"
+    );
+    let internal = contents.as_ref().map_or([0].into(), |contents| contents.internal_policies.clone());
+    let weaker = internal
+        .iter()
+        .filter_map(|index| before.objects.get(*index))
+        .filter(|it| it.equivalent_replicas() < needed);
+    let (raised, fixed): (Vec<&Policy>, Vec<&Policy>) =
+        weaker.partition(|it| it.protection == Protection::Replicated);
+    check_raise(folder, needed, force, |policy| raised.iter().any(|it| it.name == policy.name))?;
+    if settings.cluster.folder.is_some() {
+        let mut operator = Operator::open(folder)?;
+        operator.change(Change::AddPolicy(new))?;
+        policy::show(&operator, &name)?;
+    } else {
+        ensure!(change_running(folder, &settings, DeviceChange::AddPolicy(new))?, local::NOT_RUNNING);
+    }
+    for policy in raised {
+        // The first policy has been raised with the addition.
+        if policy.name != before.objects[0].name {
+            let count = ReplicaCount { replicas: needed.try_into()?, policies: vec![policy.name.clone()] };
+            replicas::set(folder, count)
+                .with_context(|| format!("added {name}, but could not raise {}", policy.name))?;
+        }
+        say!(
+            "{} holds internal data, so it gets at least {needed} replicas, like accounts and containers.",
+            policy.name
+        );
+    }
+    for Policy { name: weaker, .. } in fixed {
+        complain(format_args!(
+            "Warning: internal data stays in {weaker}, whose erasure code survives less than {name}."
+        ));
+    }
+    report(folder)
+}
+
+/// Refuses to raise the selected policies to `replicas` if that would hide a loss, or, without `force`, may not fit.
+pub fn check_raise(
+    folder: &Path,
+    replicas: usize,
+    force: bool,
+    is_selected: impl Fn(&Policy) -> bool,
+) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (placement, nodes) = status::gather(folder, &settings)?;
+    let raised = placement
+        .objects
+        .iter()
+        .filter(|it| it.protection == Protection::Replicated && it.ring.replicas() < replicas);
+    let Some(policy) = raised.filter(|it| is_selected(it)).min_by_key(|it| it.ring.replicas()) else {
+        return Ok(());
+    };
+    ensure!(
+        !nodes.iter().any(status::Node::has_lost_records),
+        "a device has lost log records, and new replicas would hide that. Follow `kodiak status` first"
+    );
+    let storing = BTreeSet::from_iter(policy.ring.devices().map(|device| &device.node)).len();
+    // Nodes that have joined but not started take the new replicas.
+    let is_growing =
+        storing < nodes.len() && Operator::open(folder)?.map().members.iter().any(|it| !it.has_started());
+    match local::ask::<Contents>(&settings, &Request::Contents)? {
+        Some(contents) if !force && !is_growing => {
+            check_space(&contents, policy, replicas.min(policy.ring.devices().count()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Assumes the worst: that the policy holds everything on this node.
+fn check_space(contents: &Contents, policy: &Policy, replicas: usize) -> Result<()> {
+    let current = policy.ring.replicas();
+    let more = (contents.stored_bytes / current as u64).saturating_mul((replicas - current) as u64);
+    ensure!(
+        more <= contents.available_bytes,
+        "{} would go from {current} to {replicas} replicas with all its objects. That can take \
+         {} on this node, which has {} free. Add disks, or use --force if other policies hold most of the data",
+        policy.name,
+        ByteSize(more),
+        ByteSize(contents.available_bytes)
+    );
+    Ok(())
+}
+
+/// Prints what each policy survives and holds, once the cluster has made its pending moves.
+pub fn report(folder: &Path) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (current, nodes) = status::gather(folder, &settings)?;
+    let later = if settings.cluster.folder.is_some() { forecast(folder, &settings)? } else { None };
+    if settings.cluster.folder.is_some() {
+        say!("{}\nWhen that has ended, with the nodes that have started:", watch_hint(folder));
+    }
+    for layout in status::layouts(&later.unwrap_or(current), &nodes) {
+        say!("{layout}");
+    }
+    Ok(())
+}
+
+/// The rings after the pending moves, if there are any.
+fn forecast(folder: &Path, settings: &Settings) -> Result<Option<Placement>> {
+    let mut operator = Operator::open(folder)?;
+    operator.refresh()?;
+    let step = |map: &_| change::apply(map, &Change::Settle, seconds()).ok().flatten();
+    let last = std::iter::successors(step(operator.map()), step).take(MAX_STEPS).last();
+    last.map(|map| Ok(map.placement(serve::key(settings)?)?)).transpose()
+}

@@ -1,0 +1,217 @@
+//! Writes the fragments of a block, and decides when it is acknowledged. See `docs/design/erasure-coding.md`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica};
+use tokio::time::timeout;
+
+use super::Fragments;
+use crate::store::StoreError;
+use crate::store::error::worst;
+
+/// A block up to this size is encoded in less time than a switch to another thread takes.
+const SMALL: usize = 256 << 10;
+/// Once the block is readable, a fragment that lags the others by this much also goes to a handoff.
+const STRAGGLER: Duration = Duration::from_secs(3);
+
+/// The progress of one fragment.
+#[derive(Default)]
+struct Slot {
+    /// The devices that are writing it.
+    attempts: Vec<Replica>,
+    holder: Option<Replica>,
+    /// Why its primary does not have it.
+    failure: Option<NodeError>,
+    /// The error of a device that is full or busy. It is not down, so the write must not be less safe because of it.
+    refusal: Option<NodeError>,
+}
+
+impl Slot {
+    fn is_waiting(&self) -> bool {
+        self.holder.is_none() && !self.attempts.is_empty()
+    }
+
+    fn fail(&mut self, device: &Replica, primary: &Replica, error: NodeError) {
+        self.attempts.retain(|other| !other.is(device));
+        let is_busy = error == NodeError::Overloaded && !is_down(device);
+        if is_busy || error == NodeError::Full && device.is(primary) {
+            self.refusal.get_or_insert(error.clone());
+        }
+        if device.is(primary) {
+            self.failure = Some(error);
+        }
+    }
+}
+
+fn is_down(device: &Replica) -> bool {
+    device.node.health() == Health::Down
+}
+
+fn holders(slots: &[Slot]) -> impl Iterator<Item = &Replica> + Clone {
+    slots.iter().flat_map(|slot| &slot.holder)
+}
+
+impl Fragments {
+    /// Stores every fragment on its primary, or on a handoff if that fails.
+    pub(in crate::store) async fn write(self, owner: &ObjectPath, block: Bytes) -> Result<(), StoreError> {
+        let (code, devices) = (self.codec.code(), self.replicas.len());
+        if devices < code.fragments() {
+            let needed = code.fragments();
+            return Err(StoreError::Unavailable(format!(
+                "erasure code {code} needs {needed} devices, but has {devices}"
+            )));
+        }
+        let writes = self.encode(owner.clone(), block).await?;
+        let slots = self.place(&writes).await?;
+        if !self.is_durable(&slots) {
+            return Err(
+                worst(slots.into_iter().filter_map(|slot| slot.refusal.or(slot.failure)).collect()).into()
+            );
+        }
+        if let handoffs @ 1.. = holders(&slots).count() - self.on_primaries(&slots) {
+            metrics::counter!("kodiak_handoffs_total").increment(handoffs as u64);
+        }
+        Ok(())
+    }
+
+    /// Returns when no fragment is worth waiting for.
+    async fn place(&self, writes: &[BlockWrite]) -> Result<Vec<Slot>, StoreError> {
+        let slot = |primary: &Replica| Slot { attempts: vec![primary.clone()], ..Slot::default() };
+        let (mut slots, mut spares): (Vec<Slot>, _) = (self.replicas.iter().map(slot).collect(), None);
+        let send = |(fragment, device): (usize, Replica)| {
+            // A task, so that a straggler still gets its fragment.
+            let task = tokio::spawn(store(device.clone(), writes[fragment].clone()));
+            async move {
+                (
+                    fragment,
+                    device,
+                    task.await.unwrap_or_else(|error| Err(NodeError::Unavailable(error.to_string()))),
+                )
+            }
+        };
+        let mut pending: FuturesUnordered<_> = self.replicas.iter().cloned().enumerate().map(send).collect();
+        while slots.iter().any(Slot::is_waiting) {
+            let is_readable = holders(&slots).count() >= self.codec.code().data();
+            let next =
+                if is_readable { timeout(STRAGGLER, pending.next()).await } else { Ok(pending.next().await) };
+            let (is_late, sent) = (next.is_err(), pending.len());
+            let unplaced = match next {
+                Ok(None) => break,
+                Ok(Some((_, _, Err(NodeError::OldMap)))) => return Err(StoreError::OldMap),
+                Ok(Some((fragment, ..))) if slots[fragment].holder.is_some() => continue,
+                Ok(Some((fragment, device, Ok(())))) => {
+                    slots[fragment].holder = Some(device);
+                    continue;
+                }
+                Ok(Some((fragment, device, Err(error)))) => {
+                    slots[fragment].fail(&device, &self.replicas[fragment], error);
+                    vec![fragment]
+                }
+                Err(_) => self.stragglers(&mut slots),
+            };
+            for fragment in unplaced {
+                if let Some(spare) =
+                    self.take_spare(spares.get_or_insert_with(|| self.handoffs()), &slots, fragment)
+                {
+                    slots[fragment].attempts.push(spare.clone());
+                    pending.push(send((fragment, spare)));
+                }
+            }
+            if is_late && pending.len() == sent && self.may_leave_stragglers(&slots) {
+                break;
+            }
+        }
+        Ok(slots)
+    }
+
+    /// The fragments that are still being written. Gives up the attempts on nodes that have gone down meanwhile.
+    fn stragglers(&self, slots: &mut [Slot]) -> Vec<usize> {
+        let late: Vec<usize> = (0..slots.len()).filter(|fragment| slots[*fragment].is_waiting()).collect();
+        for &fragment in &late {
+            for device in slots[fragment].attempts.clone().into_iter().filter(is_down) {
+                slots[fragment].fail(
+                    &device,
+                    &self.replicas[fragment],
+                    NodeError::Unavailable("a node is down".into()),
+                );
+            }
+        }
+        late
+    }
+
+    /// A slow device may cost some redundancy, but neither all of it nor the tolerance of a node.
+    fn may_leave_stragglers(&self, slots: &[Slot]) -> bool {
+        let (code, stored) = (self.codec.code(), Vec::from_iter(holders(slots).cloned()));
+        let survives_a_node = |devices: &[Replica]| {
+            devices
+                .iter()
+                .all(|lost| devices.iter().filter(|it| !it.shares_node(lost)).count() >= code.data())
+        };
+        stored.len() >= code.write_quorum() && (survives_a_node(&stored) || !survives_a_node(&self.replicas))
+    }
+
+    async fn encode(&self, owner: ObjectPath, block: Bytes) -> Result<Vec<BlockWrite>, StoreError> {
+        let (codec, key) = (self.codec.clone(), self.key);
+        let encode = move || {
+            let write = |(fragment, data): (usize, Bytes)| BlockWrite {
+                key: key.of_fragment(fragment),
+                owner: owner.clone(),
+                digest: *blake3::hash(&data).as_bytes(),
+                data: vec![data],
+            };
+            Ok(codec.split(&block)?.into_iter().enumerate().map(write).collect())
+        };
+        if self.len <= SMALL {
+            return encode();
+        }
+        tokio::task::spawn_blocking(encode)
+            .await
+            .map_err(|error| StoreError::Unavailable(error.to_string()))?
+    }
+
+    /// Picks the handoff whose node has the fewest fragments. Only a primary that is down justifies a worse spread.
+    fn take_spare(&self, spares: &mut Vec<Replica>, slots: &[Slot], fragment: usize) -> Option<Replica> {
+        let load = |device: &Replica| {
+            let others = slots[..fragment].iter().chain(&slots[fragment + 1..]);
+            others.filter(|slot| slot.attempts.iter().any(|it| it.shares_node(device))).count()
+        };
+        let primary = &self.replicas[fragment];
+        let is_up = matches!(slots[fragment].failure, None | Some(NodeError::Full | NodeError::Overloaded));
+        let limit = if is_up && !is_down(primary) { load(primary) } else { usize::MAX };
+        let can_succeed =
+            slots.iter().filter(|slot| slot.failure.is_none()).count() >= self.codec.code().data();
+        spares.retain(|spare| !is_down(spare));
+        let (fewest, position) = spares.iter().map(load).zip(0..).min()?;
+        (fewest <= limit && can_succeed).then(|| spares.remove(position))
+    }
+
+    fn on_primaries(&self, slots: &[Slot]) -> usize {
+        holders(slots).filter(|holder| self.replicas.iter().any(|primary| primary.is(holder))).count()
+    }
+
+    fn is_durable(&self, slots: &[Slot]) -> bool {
+        let (code, placed) = (self.codec.code(), || slots.iter().zip(&self.replicas));
+        let absent: Vec<_> = placed().filter(|(slot, _)| slot.holder.is_none()).collect();
+        let is_one_failure = match absent[..] {
+            [] | [_] => true,
+            [(_, first), ..] => {
+                placed().all(|(slot, primary)| slot.failure.is_some() == primary.shares_node(first))
+            }
+        };
+        // A ring change reorders the handoffs, so a block must be readable without them.
+        self.on_primaries(slots) >= code.data()
+            && absent.iter().all(|(slot, _)| slot.refusal.is_none())
+            && (is_one_failure || slots.len() - absent.len() >= code.write_quorum())
+    }
+}
+
+/// Tries twice, so that one broken connection does not pass for a failed device.
+async fn store(Replica { node, device }: Replica, write: BlockWrite) -> Result<(), NodeError> {
+    match node.write_block(device, write.clone()).await {
+        Err(NodeError::Unavailable(_)) => node.write_block(device, write).await,
+        written => written,
+    }
+}
