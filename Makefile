@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
-	standalone image release advisories container arm64 bench-container \
+	standalone image release advisories container arm64 bench-container bench-erasure \
 	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
@@ -204,8 +204,8 @@ cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
 
-histories: dev ## Check 100,000 S3 and Swift operations on three nodes with kills, pauses and partitions
-	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture histories::
+histories: dev ## Check 100,000 S3 and Swift operations with kills, pauses, partitions and disk faults
+	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture --test-threads 1 histories::
 
 rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
@@ -236,6 +236,11 @@ bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak (
 	@scripts/packages python3-venv openssl
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
+
+bench-erasure: build ## Measure 4+2 on six devices beside MinIO, with a disk missing, and on simulated spinning disks
+	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro spinning
+	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" --stores kodiak-disks,kodiak-degraded,minio-ec \
+		--loads put,first-get,get --sizes 4KiB,1MiB,64MiB --seconds 3 $(ARGS)
 
 bench-scale: build ## Measure listings, starts and memory with a million objects
 	@$(ENV) bench/scale/run "$$CARGO_TARGET_DIR/release" $(ARGS)

@@ -2,6 +2,7 @@
 
 Every store listens on loopback and keeps its data on the same file system. Single nodes have one device and one
 replica. kodiak-ec has six nodes with 4+2 erasure coding, and minio-ec has six drives in one process with EC:2.
+kodiak-disks has 4+2 on six devices in one process, and kodiak-degraded the same with one missing.
 kodiak-3 and swift-3 have three replicas.
 
 Prints Markdown tables, and writes peers.json and peers.svg. Exits with 1 if anything failed.

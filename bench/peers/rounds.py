@@ -107,9 +107,8 @@ def run_scenario(plan: Plan, scenario: Scenario, store: Store, round_name: str) 
 
 
 def needs_disk_limit(plan: Plan) -> bool:
-    loads = [load for scenario in plan.scenarios if not scenario.cluster for load in scenario.loads]
-    bound = any(load.is_sweep and load.operation is not Operation.GET and load.size >= MIB for load in loads)
-    return bound and not all(store.cluster for store in plan.stores)
+    loads = [load for scenario in plan.scenarios for load in scenario.loads]
+    return any(load.is_sweep and load.operation is not Operation.GET and load.size >= MIB for load in loads)
 
 
 def run_fio(plan: Plan, results: Results, round_name: str) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from daemons import Daemons
 from garage import Garage
 from kodiak import Kodiak, KodiakCluster
-from kodiak_erasure import KodiakErasure
+from kodiak_erasure import KodiakDegraded, KodiakDisks, KodiakErasure
 from loads import READS, Load, Operation
 from minio import Minio, MinioErasure
 from nginx import Nginx
@@ -63,6 +63,8 @@ def catalog(programs: Path, before: Path | None) -> dict[str, Store]:
         Store("swift", Swift()),
         Store("nginx", nginx, nginx.start_https, plain_files=True),
         Store("kodiak-ec", KodiakErasure(programs), cluster=True),
+        Store("kodiak-disks", KodiakDisks(programs), cluster=True),  # type: ignore[no-untyped-call]
+        Store("kodiak-degraded", KodiakDegraded(programs), cluster=True),  # type: ignore[no-untyped-call]
         Store("minio-ec", MinioErasure(), cluster=True),
         Store("kodiak-3", KodiakCluster(programs), cluster=True),
         Store("swift-3", Swift(replicas=3), cluster=True),

@@ -9,10 +9,10 @@ from results import Metric, Results, Spread, ratio
 
 MISSING = "–"
 # The first of these that was measured is the subject of a table's ratios.
-SUBJECTS = ("kodiak", "kodiak-ec", "kodiak-3")
+SUBJECTS = ("kodiak", "kodiak-disks", "kodiak-ec", "kodiak-3")
 # The subject's p99, CPU time and memory appear beside those of these stores.
 RIVALS = ("before", "minio", "minio-ec", "swift-3")
-REFERENCES = (*RIVALS, "nginx")
+REFERENCES = (*RIVALS, "nginx", "kodiak-degraded")
 
 
 @dataclass(frozen=True)

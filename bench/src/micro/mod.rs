@@ -5,6 +5,7 @@ mod list;
 mod remote;
 mod repair;
 mod ring;
+mod spinning;
 mod volume;
 
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ pub enum MicroCommand {
     Repair(repair::RepairArgs),
     /// Erasure encoding and reconstruction
     Erasure(erasure::ErasureArgs),
+    /// Cold reads, audit and rebuild of 4+2 on simulated spinning disks
+    Spinning(spinning::SpinningArgs),
 }
 
 /// What all take.
@@ -60,6 +63,7 @@ pub fn main(command: MicroCommand) -> anyhow::Result<()> {
         MicroCommand::Remote(args) => remote::main(&args),
         MicroCommand::Repair(args) => repair::main(&args),
         MicroCommand::Erasure(args) => erasure::main(&args),
+        MicroCommand::Spinning(args) => spinning::main(&args),
     }
 }
 
