@@ -53,6 +53,8 @@ pub struct Report {
     pub losses: Losses,
     /// An only replica has lost log records, and the operator has not accepted that yet.
     pub has_lost_records: bool,
+    /// Repair has not yet restored the fragments that were missed during an outage.
+    pub is_catching_up: bool,
 }
 
 /// The result of the last search for lost objects. A search covers the whole cluster.
@@ -120,6 +122,7 @@ impl Sources {
             disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
 leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
+is_catching_up: self.node.is_catching_up(),
 has_lost_records: !self.node.lost_record_markers().is_empty(),
         }
     }

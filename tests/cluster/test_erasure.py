@@ -46,7 +46,7 @@ def test_one_node_with_six_disks_outlives_disk_faults_and_grows_to_three(cluster
             cluster.join(cluster.add_machine(number), number)
             load.go_on(SOME)
         wait_for("the fragments have spread", first.is_filled, 600)
-    assert "survives any 2 disks or any 1 node" in first.kodiak("status", "--data", first.data, check=False)
+    assert "survives the loss of any 2 disks or any 1 node" in first.kodiak("status", "--data", first.data, check=False)
 
 
 @pytest.mark.machines(3, devices=4, erasure="4+2")

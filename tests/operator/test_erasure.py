@@ -31,7 +31,7 @@ def survives(node):
 def test_six_disks_keep_everything_through_a_crash_that_kills_two(new_node, root):
     disks = [root / f"disk {number}" for number in range(6)]
     node = new_node().up("--device", *disks, "--services", "image")
-    assert "(erasure code 4+2) survives any 2 disks, but no node. Usable capacity" in node.log_text()
+    assert "(erasure code 4+2) survives the loss of any 2 disks, but not of a node. Usable" in node.log_text()
     assert "devices d1, d2, d3, d4, d5, d6 share a disk" in node.log_text()
     objects, content = fill_buckets(node), random.Random(1).randbytes(500_000)
     node.s3().create_bucket(Bucket="secret")
@@ -43,6 +43,7 @@ def test_six_disks_keep_everything_through_a_crash_that_kills_two(new_node, root
     objects |= fill(crash_and_lose(node, disks[0]), "degraded", count=8)
     assert_stored(crash_and_lose(node, disks[1]), objects)
     assert swift(node).send("PUT", "/degraded/refused", data=content).status_code == 503
+    assert "Writes over 16 KiB to Policy-0 can fail" in advice(node)
     for name in "d1", "d2":
         node.cli("device", "replace", name)
     node.cli("cluster", "watch")
@@ -68,6 +69,7 @@ def test_impossible_layouts_create_no_store(new_node, root):
         (("--erasure", "4+2", "--replicas", 3), "cannot be used with"),
         (("--device", disk, disk / "inner"), "overlaps"),
         (("--device", disk, root / "used"), "not empty"),
+        (("--device", root / "none/*"), "matches no directory"),
         (("--device", root), "contains the data directory"),
         (("--device", disk, "--index", disk / "index"), "inside a device"),
     ]:
@@ -96,7 +98,8 @@ def test_a_policy_on_a_standalone_node_raises_the_rest_and_survives_a_restore(ne
     assert "`available`" in refusal(node, *add, "cold", "--erasure", "4+2", "--mode", "available")
     assert survives(node) == [(0, 0)]
     printed = node.cli(*add, "cold", "--erasure", "4+2", "--default").stdout
-    assert "Policy-0 (5 replicas) survives any 2" in printed and "cold (erasure code 4+2) survives any 2" in printed
+    assert "Policy-0 (5 replicas) survives the loss of any 2" in printed
+    assert "cold (erasure code 4+2) survives the loss of any 2" in printed
     objects |= fill_buckets(node, "cold", "coded")
     node.kill()
 
@@ -214,3 +217,30 @@ def test_replicas_that_would_not_fit_are_refused(new_node, root):
         swift(node)("PUT", "/filled/large", data=bytes(45 << 20))
         assert "from 1 to 5 replicas" in refusal(node, "cluster", "set-replicas", 5)
         assert "from 1 to 5 replicas" in refusal(node, "cluster", "policy", "add", "cold", "--erasure", "3+2")
+
+
+def test_status_and_watch_wait_for_the_fragments_that_a_returning_disk_has_missed(new_node, root):
+    node = new_node().up("--erasure", "2+1", *STORE_ONLY)
+    node.stop()
+    (node.folder / "d1").rename(root / "away")
+    objects = fill(node.up(), count=8)
+    node.stop()
+    (root / "away").rename(node.folder / "d1")
+    configure(node, "storage.repair", rate=1)
+    assert "Wait for the repair" in advice(node.up()) and summary(node)["health"] == "degraded"
+    assert node.cli("cluster", "watch", "--timeout", 1, check=False).returncode
+    node.stop()
+    configure(node, "storage.repair", rate=1 << 30)
+    node.up().cli("cluster", "watch")
+    assert_stored(crash_and_lose(node, "d2"), objects)
+
+
+def test_large_objects_and_their_ranges_are_read_with_a_disk_missing(new_node):
+    node, content = new_node().up("--erasure", "3+1", *STORE_ONLY), random.Random(2).randbytes(13_000_001)
+    node.s3().create_bucket(Bucket="large")
+    node.s3().put_object(Bucket="large", Key="plain", Body=content)
+    node.s3().put_object(Bucket="large", Key="encrypted", Body=content, ServerSideEncryption="AES256")
+    s3 = crash_and_lose(node, "d1").s3()
+    for begin in 0, 1, 2_000_000, 0:
+        for key in "plain", "encrypted":
+            assert s3.get_object(Bucket="large", Key=key, Range=f"bytes={begin}-")["Body"].read() == content[begin:]

@@ -237,6 +237,7 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
                 local::NOT_RUNNING
             );
             disks::warn_if_taken(&slot, &status.report.disks);
+            disks::warn_if_unmounted(&slot.path, &folder);
         }
         Some(status) => {
             let is_there = |it: &&DeviceSettings| data::resolve(&it.path) == data::resolve(&device.path);

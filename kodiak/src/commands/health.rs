@@ -23,7 +23,7 @@ pub struct Health {
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Only check that the process responds, even with a failed disk or without a quorum.
+    /// Only check that the process responds, even while it stops or is cut off from the other nodes.
     #[arg(long)]
     live: bool,
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use kodiak_cluster::disk::Slot;
 use rustix::fs::{major, makedev, minor};
 
+use crate::data;
 use crate::output::complain;
 
 /// The device number of the disk under a file system, or the file system's own if no single disk is known.
@@ -44,6 +45,18 @@ pub fn size(slots: &[Slot], name: &str) -> u64 {
     let usable = rustix::fs::statvfs(path)
         .map(|it| (it.f_blocks.saturating_sub(it.f_bfree) + it.f_bavail) * it.f_frsize);
     usable.unwrap_or(0) / sharing.max(1) as u64
+}
+
+/// Prints a warning if a path outside the data directory is missing, or looks like an empty mount point.
+pub fn warn_if_unmounted(path: &Path, folder: &Path) {
+    let file_system = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let problem = match file_system(path) {
+        _ if data::resolve(path).starts_with(data::resolve(folder)) => return,
+        None => "does not exist",
+        own if own == file_system(Path::new("/")) => "is on the root file system",
+        Some(_) => return,
+    };
+    complain(format_args!("Warning: {} {problem}. Is its disk mounted?", path.display()));
 }
 
 /// Prints a warning for each disk that holds several devices.

@@ -12,7 +12,6 @@ use kodiak_storage_node::{DeviceSettings, IndexSettings};
 use super::{count, disks};
 use crate::bootstrap::is_in_image;
 use crate::data;
-use crate::output::complain;
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct StorageOptions {
@@ -23,11 +22,11 @@ pub struct StorageOptions {
     /// Empty directory to use as a device, normally the mount point of a disk. Repeatable. First start only.
     #[arg(long, value_name = "PATH", num_args = 1..)]
     pub device: Vec<PathBuf>,
-    /// Replica count, at most the number of devices. First start only. Default: 1, but several --device paths get
-    /// replicas or an erasure code that survives a dead disk.
+    /// Replica count, at most the number of devices. First start only. Default: 1, but 2 for two --device paths.
     #[arg(long, conflicts_with = "erasure")]
     pub replicas: Option<u16>,
-    /// Erasure code as DATA+PARITY fragments, such as 4+2. Needs a device for each fragment. First start only.
+    /// Erasure code as DATA+PARITY fragments, such as 4+2. Needs a device for each fragment. First start only. Default for
+    /// three, four, five, and more --device paths: 2+1, 3+1, 3+2 and 4+2.
     #[arg(long, value_name = "CODE")]
     pub erasure: Option<ErasureCode>,
     /// Directory for the devices' indexes, such as on an SSD. First start only. Default: each on its device.
@@ -66,7 +65,7 @@ impl StorageOptions {
         let what = if self.erasure.is_some() { "fragments" } else { "replicas" };
         ensure!(
             replicas <= devices,
-            "{replicas} {what} need {}, but there are {devices}",
+            "{replicas} {what} need {}, but there are {devices}. Give more devices, or ask for fewer {what}",
             count(replicas, "device")
         );
         Ok(())
@@ -130,9 +129,11 @@ pub fn devices(folder: &Path, paths: &[PathBuf], subfolders: u16) -> Result<Vec<
                 other.display()
             );
         }
-        if !path.exists() && !own.starts_with(&folder) {
-            complain(format_args!("Warning: {shown} does not exist. Is its disk mounted?"));
-        }
+        ensure!(
+            path.exists() || !shown.to_string().contains(['*', '?']),
+            "--device {shown} matches no directory. Are the disks mounted?"
+        );
+        disks::warn_if_unmounted(path, &folder);
         devices.push(DeviceSettings { name, path: std::path::absolute(path)? });
     }
     Ok(devices)
@@ -143,6 +144,12 @@ pub fn index(path: Option<&Path>, devices: &[PathBuf]) -> Result<Option<IndexSet
     let Some(path) = path else { return Ok(None) };
     let is_on_device = devices.iter().any(|device| data::resolve(path).starts_with(data::resolve(device)));
     ensure!(!is_on_device, "--index {} is inside a device: choose another directory", path.display());
+    if !path.exists() {
+        crate::output::complain(format_args!(
+            "Warning: creating {}, which does not exist. Is its disk mounted?",
+            path.display()
+        ));
+    }
     data::make_folder(path)?;
     let mut settings = IndexSettings::default();
     settings.path = Some(std::path::absolute(path)?);

@@ -30,6 +30,8 @@ pub struct PolicyLayout {
     pub missing_devices: usize,
     #[serde(skip)]
     is_pair: bool,
+    #[serde(skip)]
+    is_limited_by_metadata: bool,
 }
 
 /// `1 disk` or `2 disks`.
@@ -40,7 +42,7 @@ pub fn count(count: usize, noun: &str) -> String {
 /// By policy index. `size` is a device's share of its file system.
 pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<PolicyLayout> {
     let describe = |policy: &Policy| {
-        let replicas = policy.ring.replicas();
+        let (replicas, survives) = (policy.ring.replicas(), placement.tolerance(policy));
         let (protection, missing_devices) = match policy.protection {
             Protection::Replicated => (count(replicas, "replica"), 0),
             Protection::Erasure(code) => {
@@ -50,7 +52,8 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
         PolicyLayout {
             name: policy.name.clone(),
             protection,
-            survives: placement.tolerance(policy),
+            survives,
+            is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if survives.disks + code.data() < replicas),
             usable_bytes: if missing_devices == 0 { policy.capacity(&size) } else { 0 },
             missing_devices,
             is_pair: replicas == 2 && placement.containers.replicas() > 1,
@@ -78,10 +81,16 @@ impl fmt::Display for PolicyLayout {
                 f.write_str("keeps its data if 1 disk fails, but is unavailable until it is replaced")?
             }
             (0, _) => f.write_str("survives no failure")?,
-            (disks, 0) => write!(f, "survives any {}, but no node", count(disks, "disk"))?,
-            (disks, nodes) => {
-                write!(f, "survives any {} or any {}", count(disks, "disk"), count(nodes, "node"))?
-            }
+            (disks, 0) => write!(f, "survives the loss of any {}, but not of a node", count(disks, "disk"))?,
+            (disks, nodes) => write!(
+                f,
+                "survives the loss of any {} or any {}",
+                count(disks, "disk"),
+                count(nodes, "node")
+            )?,
+        }
+        if self.is_limited_by_metadata {
+            f.write_str(". That is less than its parity, because metadata needs a majority of its replicas")?;
         }
         write!(f, ". Usable capacity: {}.", ByteSize(self.usable_bytes))
     }

@@ -24,6 +24,8 @@ const READ_PIECE: u64 = 16 * CHECKSUM_CHUNK as u64;
 const SMALL_PIECE: u64 = CHECKSUM_CHUNK as u64;
 /// Pieces that are read before the client has taken the ones before.
 pub(super) const READ_AHEAD: usize = 3;
+/// The same under an erasure code, where consecutive pieces are on different disks.
+const FRAGMENTS_AHEAD: usize = 8;
 /// Total size of the granted pieces of all downloads.
 const BUDGET: usize = 256 << 20;
 /// A client is fast if it takes this many bytes within [`FAST_WINDOW`]. Socket buffers hold fewer, so a
@@ -58,15 +60,20 @@ impl DownloadMemory {
     {
         let (memory, mut rate, mut reads) = (self.clone(), Rate::new(), FuturesOrdered::new());
         let stream = stream::poll_fn(move |context| {
-            while reads.len() < READ_AHEAD && pieces.remaining() > 0 {
+            while reads.len() < pieces.ahead && pieces.remaining() > 0 {
                 let ahead = !reads.is_empty();
                 // Devices round read buffers up to a power of two.
                 let bytes = pieces.remaining().min(READ_PIECE).next_power_of_two();
-                let grant = memory.grant(bytes as u32, rate.is_fast(), ahead);
+                // A whole block takes its fragments and their concatenation.
+                let wants_block = pieces.prefers_blocks && pieces.remaining() >= BLOCK_SIZE as u64;
+                let block =
+                    wants_block.then(|| memory.grant(2 * BLOCK_SIZE as u32, rate.is_fast(), true)).flatten();
+                let granted_size = if block.is_some() { BLOCK_SIZE as u64 } else { READ_PIECE };
+                let grant = block.or_else(|| memory.grant(bytes as u32, rate.is_fast(), ahead));
                 if grant.is_none() && ahead {
                     break;
                 }
-                let size = if grant.is_some() { READ_PIECE } else { SMALL_PIECE };
+                let size = if grant.is_some() { granted_size } else { SMALL_PIECE };
                 let Some(piece) = pieces.cut(size) else { break };
                 rate.count(piece.range.len());
                 reads.push_back(read(piece).map_ok(|bytes| guarded(bytes, grant)));
@@ -130,12 +137,19 @@ pub(super) struct Pieces {
     /// Where the current extent begins in the object.
     begins: u64,
     range: Range<u64>,
+    ahead: usize,
+    prefers_blocks: bool,
 }
 
 impl Pieces {
     pub(super) fn new(extents: Vec<Extent>, range: Range<u64>) -> Pieces {
         let mut extents = extents.into_iter();
-        Pieces { extent: extents.next(), extents, begins: 0, range }
+        Pieces { extent: extents.next(), extents, begins: 0, range, ahead: READ_AHEAD, prefers_blocks: false }
+    }
+
+    /// Adapts a download to an erasure code. While fragments are missing, whole blocks avoid reading the others twice.
+    pub(super) fn of_fragments(self, is_degraded: bool) -> Pieces {
+        Pieces { ahead: if is_degraded { 2 } else { FRAGMENTS_AHEAD }, prefers_blocks: is_degraded, ..self }
     }
 
     fn remaining(&self) -> u64 {

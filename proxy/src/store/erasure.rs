@@ -13,13 +13,25 @@ use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
 use kodiak_storage_api::{BlockKey, Codec, Health, Map, NodeError, Replica, Tree};
 
-use tokio::time::timeout;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
 
 use super::{Store, StoreError, hedge};
+
+/// When a read last had to reconstruct a fragment.
+#[derive(Default)]
+pub(super) struct Reconstructions(Mutex<Option<Instant>>);
+
+impl Reconstructions {
+    pub(super) fn are_recent(&self) -> bool {
+        self.0.lock().is_some_and(|at| at.elapsed().as_secs() < 10)
+    }
+}
 
 /// A block, and who keeps its fragments.
 pub(super) struct Fragments {
     map: Arc<Map>,
+    reconstructions: Arc<Reconstructions>,
     pub(super) codec: Arc<Codec>,
     pub(super) key: BlockKey,
     /// By fragment.
@@ -126,6 +138,7 @@ impl Fragments {
             return Ok(bytes.clone());
         }
         metrics::counter!("kodiak_fragments_rebuilt_total").increment(1);
+        *self.reconstructions.0.lock() = Some(Instant::now());
         self.codec.rebuild(found, fragment)
     }
 
@@ -150,6 +163,13 @@ impl Store {
         let map = self.map();
         let Some(codec) = map.codec(key.policy)? else { return Ok(None) };
         let replicas = map.block_replicas(key.policy, key.place)?;
-        Ok(Some(Fragments { map: Arc::clone(&map), codec, key, replicas, len }))
+        Ok(Some(Fragments {
+            map: Arc::clone(&map),
+            reconstructions: self.reconstructions.clone(),
+            codec,
+            key,
+            replicas,
+            len,
+        }))
     }
 }

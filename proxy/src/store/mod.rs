@@ -190,6 +190,7 @@ pub struct Store {
     upgrade: upgrade::Gate,
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
+    reconstructions: Arc<erasure::Reconstructions>,
     encryption: encryption::EncryptionState,
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
@@ -299,6 +300,7 @@ impl Store {
             upgrade: upgrade::Gate::default(),
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
+            reconstructions: Arc::default(),
             encryption: Default::default(),
             hashers: OnceLock::new(),
             readers: Arc::new(Readers::default()),

@@ -268,7 +268,10 @@ impl OpenObject {
                 bytes.and_then(decode)
             }
         };
-        let pieces = Pieces::new(extents.to_vec(), range);
+        let mut pieces = Pieces::new(extents.to_vec(), range);
+        if matches!(self.store.map().codec(policy), Ok(Some(_))) {
+            pieces = pieces.of_fragments(self.store.reconstructions.are_recent());
+        }
         match memory {
             Some(memory) => memory.stream(pieces, read),
             None => stream::iter(pieces).map(read).buffered(download::READ_AHEAD).boxed(),

@@ -29,6 +29,8 @@ pub struct Health {
     reason: Mutex<Option<String>>,
     suspect: AtomicBool,
     failures: AtomicU64,
+    /// One more than the count of failures at the start of the last catch-up, or zero while one is due.
+    caught_up: AtomicU64,
 }
 
 impl Health {
@@ -41,6 +43,7 @@ impl Health {
             reason: Mutex::new(None),
             suspect: false.into(),
             failures: 0.into(),
+            caught_up: 0.into(),
         }
     }
 
@@ -62,6 +65,16 @@ impl Health {
     /// How often the device has failed. Each failure may have lost what its index had not flushed.
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Acquire)
+    }
+
+    /// Whether the device or a peer has been down, and repair has not yet restored the fragments written meanwhile.
+    pub fn is_catching_up(&self) -> bool {
+        self.caught_up.load(Ordering::Acquire) <= self.failures()
+    }
+
+    /// Records a catch-up that covers the first so many [failures](Health::failures). `None` asks for a new one.
+    pub fn set_caught_up(&self, failures: Option<u64>) {
+        self.caught_up.store(failures.map_or(0, |count| count.saturating_add(1)), Ordering::Release);
     }
 
     /// What failed and what the operator should do.

@@ -53,6 +53,11 @@ impl Node {
         let _ = tokio::task::spawn_blocking(move || maintenance.try_checkpoint()).await;
     }
 
+    /// Whether erasure-coded writes from an outage may still lack fragments on the devices or their peers.
+    pub fn is_catching_up(&self) -> bool {
+        self.devices.slots().any(|slot| slot.health.is_ok() && slot.health.is_catching_up())
+    }
+
     /// Why indexes are on their devices instead of their configured paths.
     pub fn index_problems(&self) -> BTreeSet<String> {
         self.devices.open().filter_map(|device| device.folder.index.problem.lock().clone()).collect()

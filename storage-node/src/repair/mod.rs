@@ -5,6 +5,7 @@
 //! of it works through [`kodiak_storage_api::StorageNode`], so that it does the same in a simulation, and it yields to clients: it has a rate, and waits while a device's queue is full.
 
 pub mod audit;
+mod catch_up;
 mod fill;
 mod fragments;
 mod hand_back;
@@ -28,6 +29,7 @@ use tokio::sync::{Mutex, watch};
 use crate::engine::disk::{Disk, SystemDisk};
 use crate::engine::fault;
 use crate::node::Node;
+use catch_up::CatchUp;
 use heal::Healer;
 use replicator::{Pass, PassJobs};
 
@@ -220,8 +222,10 @@ impl Repairer {
         // A process that is often started again reclaims all the same.
         let mut reclaimed = device.reclaimed.load().unwrap_or(0);
         let (interval, mut rest) = (Duration::from_secs(self.settings.interval), Duration::ZERO);
+        let slot = self.local.get().and_then(|node| node.devices.slot(device.device.index).ok());
+        let mut catch_up = slot.map(|slot| CatchUp::new(slot.health.clone()));
         loop {
-            let healer = Healer {
+            let mut healer = Healer {
                 map: (self.map)(),
                 clock: self.clock.clone(),
                 pace: device.pace.clone(),
@@ -235,7 +239,13 @@ impl Repairer {
                 continue;
             };
             let local = Replica { node, device: device.device.index };
+            if catch_up.as_mut().is_some_and(|it| it.begin(&mut healer)) {
+                device.idle = None;
+            }
             let pass = self.pass_unless_idle(&mut device, &healer, &local).await;
+            if catch_up.as_mut().is_some_and(|it| it.end(pass.as_ref())) {
+                continue;
+            }
             if pass.is_some()
                 && now().abs_diff(reclaimed) >= RECLAIM_EVERY.as_secs().min(self.settings.reclaim_age)
             {
@@ -245,7 +255,11 @@ impl Repairer {
                     tracing::warn!(%error, "failed to save the time of the last tombstone scan");
                 }
             }
-            rest = next_rest(pass.as_ref(), rest, interval);
+            rest = next_rest(
+                pass.as_ref().filter(|_| !catch_up.as_ref().is_some_and(CatchUp::is_due)),
+                rest,
+                interval,
+            );
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
                 () = self.newer_map(&healer.map) => rest = Duration::ZERO,

@@ -121,7 +121,7 @@ impl PassJobs {
 }
 
 /// Whether a tree's blocks are fragments.
-fn is_cut(map: &Map, tree: Tree) -> Result<bool, NodeError> {
+pub(super) fn is_cut(map: &Map, tree: Tree) -> Result<bool, NodeError> {
     match tree {
         Tree::Blocks(policy) => Ok(map.codec(policy)?.is_some()),
         Tree::Accounts | Tree::Containers | Tree::Objects(_) => Ok(false),

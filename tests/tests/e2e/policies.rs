@@ -76,7 +76,10 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
     stores.push(cluster.another("n6", 6)?);
     cluster.wait("n1", |status| settled(status, 6))?;
     let text = done(&cold)?;
-    ensure!(text.contains("cold (erasure code 4+2) survives any 2 disks or any 2 nodes"), "{text}");
+    ensure!(
+        text.contains("cold (erasure code 4+2) survives the loss of any 2 disks or any 2 nodes"),
+        "{text}"
+    );
     cluster.wait("n1", |status| settled(status, 6))?;
 
     let first = Client::log_in(&stores[0]).await?;

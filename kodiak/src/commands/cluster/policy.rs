@@ -23,6 +23,7 @@ const ADD: &str = "Examples:
   kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six devices
   kodiak cluster policy add gold --replicas 3 --default --data /srv/kodiak
 Accounts, containers and the policies with internal data get as many replicas as match the new policy: five for 4+2.
+If the command is interrupted before `policy list` shows the policy, run it again.
 A container's policy is set at creation, by X-Storage-Policy or the S3 storage class, and cannot change.";
 const SET: &str = "Examples:
   kodiak cluster policy set gold --default --data /srv/kodiak

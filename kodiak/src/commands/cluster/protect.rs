@@ -42,6 +42,11 @@ pub fn add_policy(folder: &Path, new: NewPolicy, force: bool) -> Result<()> {
     let (raised, fixed): (Vec<&Policy>, Vec<&Policy>) =
         weaker.partition(|it| it.protection == Protection::Replicated);
     check_raise(folder, needed, force, |policy| raised.iter().any(|it| it.name == policy.name))?;
+    for Policy { name: weaker, .. } in &raised {
+        say!(
+            "{weaker} holds internal data, so with {name} it needs {needed} replicas, like accounts and containers."
+        );
+    }
     if settings.cluster.folder.is_some() {
         let mut operator = Operator::open(folder)?;
         operator.change(Change::AddPolicy(new))?;
@@ -56,10 +61,6 @@ pub fn add_policy(folder: &Path, new: NewPolicy, force: bool) -> Result<()> {
             replicas::set(folder, count)
                 .with_context(|| format!("added {name}, but could not raise {}", policy.name))?;
         }
-        say!(
-            "{} holds internal data, so it gets at least {needed} replicas, like accounts and containers.",
-            policy.name
-        );
     }
     for Policy { name: weaker, .. } in fixed {
         complain(format_args!(

@@ -84,6 +84,8 @@ impl Observation {
     fn add_reports(&mut self, reports: &[Report]) {
         self.objects = Losses::of(reports);
         if self.is_complete() {
+            let is_catching_up = reports.iter().any(|report| report.is_catching_up);
+            self.waiting_for.extend(is_catching_up.then(|| "repair is looking for missed fragments".into()));
             let leaving = reports.iter().flat_map(|report| &report.leaving);
             self.waiting_for.extend(leaving.map(|name| format!("the removed device {name} is being closed")));
             self.waiting_for

@@ -22,6 +22,9 @@ pub struct Margins {
     pub without_data_loss: Margin,
     #[serde(skip)]
     pub unavailable_partitions: usize,
+    /// Some writes from an outage may not have all their fragments yet.
+    #[serde(skip)]
+    pub lacks_fragments: bool,
 }
 
 /// A node, and a disk in it. A device whose disk is unknown counts as a disk of its own.
@@ -49,12 +52,25 @@ pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
         for holding in &status.holdings {
             let name = holding.device.as_str();
             let disk: Disk<'_> = (node, status.report.disks.get(name).copied().ok_or(name));
-            working
-                .insert((node, name, holding.tree), (disk, holding.lacking.iter().collect::<HashSet<_>>()));
+            working.insert(
+                (node, name, holding.tree),
+                (
+                    disk,
+                    holding.lacking.iter().collect::<HashSet<_>>(),
+                    holding.whole.iter().copied().collect::<HashMap<_, _>>(),
+                ),
+            );
         }
     }
+    let is_catching_up =
+        nodes.iter().flat_map(|node| &node.status).any(|status| status.report.is_catching_up);
     let all = Margin { disks: usize::MAX, nodes: usize::MAX };
-    let mut margins = Margins { without_outage: all, without_data_loss: all, unavailable_partitions: 0 };
+    let mut margins = Margins {
+        without_outage: all,
+        without_data_loss: all,
+        unavailable_partitions: 0,
+        lacks_fragments: false,
+    };
     for wanted in wanted(placement) {
         let is_blocks = matches!(wanted.tree, Tree::Blocks(_));
         for partition in wanted.ring.all_partitions() {
@@ -62,11 +78,17 @@ pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
             let up: Vec<_> = primaries
                 .filter_map(|it| working.get(&(it.node.as_str(), it.name.as_str(), wanted.tree)))
                 .collect();
-            let complete = up.iter().filter(|(_, lacking)| !lacking.contains(&partition.number()));
-            let complete: Vec<Disk<'_>> = complete.map(|(disk, _)| *disk).collect();
+            let complete = up.iter().filter(|(_, lacking, _)| !lacking.contains(&partition.number()));
+            let digests: HashSet<_> =
+                complete.clone().map(|(.., digests)| digests.get(&partition.number())).collect();
+            let mut complete: Vec<Disk<'_>> = complete.map(|(disk, ..)| *disk).collect();
             // One or two replicas are served while they are backfilled.
             let serving = if wanted.replicas <= 2 { up.len() } else { complete.len() };
             margins.unavailable_partitions += usize::from(serving < wanted.needed);
+            if is_catching_up && is_blocks && wanted.needed > 1 && digests.len() > 1 {
+                margins.lacks_fragments = true;
+                complete.truncate(wanted.needed);
+            }
             margins.without_outage.limit(&complete, wanted.needed);
             margins.without_data_loss.limit(&complete, if is_blocks { wanted.needed } else { 1 });
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use bytesize::ByteSize;
-use kodiak_storage_api::Placement;
+use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
 use super::Node;
@@ -29,6 +29,15 @@ pub enum Health {
 struct Count {
     up: usize,
     total: usize,
+}
+
+impl Count {
+    /// A warning if these devices are too few for a policy's writes, although every node is up.
+    fn blocks_writes(&self, policy: &Policy, nodes: &Count) -> Option<String> {
+        let Protection::Erasure(code) = policy.protection else { return None };
+        (nodes.up == nodes.total && self.up + 1 < self.total && self.up < code.write_quorum())
+            .then(|| format!("Writes over 16 KiB to {} can fail until a disk is replaced.", policy.name))
+    }
 }
 
 /// The raw space of the file systems that are in service.
@@ -104,12 +113,18 @@ impl Summary {
             advice: Vec::from_iter(objects.alarm()),
         };
         nodes.iter().for_each(|node| summary.add(node, max_used));
+        summary.advice.extend(
+            placement
+                .objects
+                .iter()
+                .filter_map(|policy| summary.devices.blocks_writes(policy, &summary.nodes)),
+        );
         summary.advice.extend(shortfall);
         summary
             .advice
             .extend(summary.policies.iter().filter(|it| it.missing_devices > 0).map(ToString::to_string));
         summary.repair.out_of_sync = out_of_sync(nodes);
-        if summary.repair.backfill > 0 || objects.check_pending {
+        if summary.repair.backfill > 0 || summary.may_fail.lacks_fragments || objects.check_pending {
             summary.advice.push("Wait for the repair before you stop a node: `kodiak cluster watch`.".into());
         }
         if objects.damaged > 0 {
