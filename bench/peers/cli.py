@@ -1,6 +1,12 @@
 """Measures Kodiak and other stores under the same loads on this host.
 
-Every store listens on loopback and keeps its data on the same file system. Single nodes have one device and one
+parts:
+  basic       a plain bucket on every store
+  encrypted   kodiak and minio: a versioned bucket with SSE-S3 over HTTPS
+  replicated  kodiak and minio: three nodes, each in a network namespace (needs root)
+  clients     kodiak and minio: aws s3 sync, restic and DuckDB
+
+Only `replicated` leaves loopback. All data is on the same file system. Single nodes have one device and one
 replica. kodiak-ec has six nodes with 4+2 erasure coding, and minio-ec has six drives in one process with EC:2.
 kodiak-disks has 4+2 on six devices in one process, and kodiak-degraded the same with one missing.
 kodiak-3 and swift-3 have three replicas.
@@ -8,7 +14,8 @@ kodiak-3 and swift-3 have three replicas.
 Prints Markdown tables, and writes peers.json and peers.svg. Exits with 1 if anything failed.
 
 examples:
-  bench/peers/run target/release --stores kodiak,minio,nginx
+  bench/peers/run target/release
+  bench/peers/run target/release --parts replicated,clients --merge
   bench/peers/run target/release --stores kodiak,minio --loads get --sizes 8MiB --rounds 1
   bench/peers/run target/release --stores garage,seaweedfs --merge
   bench/peers/run --report --details
@@ -21,13 +28,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import chart
+import client_rounds
 import install
+import isolation
 import loads
 import probes
 import rounds
 import stores
 import tables
 from driver import Limits
+from loads import Part
 from results import Results
 
 
@@ -39,13 +49,18 @@ def create_parser() -> argparse.ArgumentParser:
     add("--stores", default=",".join(stores.DEFAULT),
         help=f"any of {', '.join(stores.catalog(Path(), None))} (default: %(default)s)")
     add("--before", type=Path, metavar="PATH", help="another kodiak binary, measured as the store `before`")
-    add("--loads", help=f"any of {', '.join(loads.names())} (default: all)")
+    add("--parts", help=f"any of {', '.join(Part)} (default: all, but no clients with --loads or --sizes)")
+    add("--loads", help=f"all, or any of {', '.join(loads.names())} "
+                        f"(default: {','.join(loads.DEFAULT_NAMES)} and the encrypted and replicated loads)")
     add("--sizes", help=f"any of {', '.join(loads.show_size(size).replace(' ', '') for size in loads.CONCURRENCY)} "
-                        "(default: all)")
+                        "or all (default: 4KiB,8MiB,64MiB, but all with --loads)")
     add("--rounds", type=int, default=3, help="(default: %(default)s)")
-    add("--seconds", type=float, default=1.5, help="time limit of each load (default: %(default)s)")
-    add("--max-mib", type=int, default=2048,
-        help="data limit of each PUT load; cached GETs read half as much; clusters halve both (default: %(default)s)")
+    add("--seconds", type=float, default=5, help="time limit of each load (default: %(default)s)")
+    add("--max-mib", type=int, default=6144,
+        help="data limit of each PUT load, halved for clusters; cached GETs read half as much, up to 1 GiB "
+             "(default: %(default)s)")
+    add("--client-scale", type=float, default=1, metavar="FRACTION",
+        help="share of the real clients' data to use, for a quick check (default: %(default)s)")
     add("--folder", type=Path, default="/var/tmp", help="where the stores keep their data (default: %(default)s)")
     add("--output", type=Path, default=install.ROOT / "bench-results", metavar="FOLDER",
         help="where peers.json and peers.svg go (default: bench-results)")
@@ -57,7 +72,7 @@ def create_parser() -> argparse.ArgumentParser:
 
 
 def choose(kind: str, text: str, known: list[str]) -> list[str]:
-    names = list(dict.fromkeys(text.split(",")))
+    names = known if text == "all" else list(dict.fromkeys(text.split(",")))
     if unknown := [name for name in names if name not in known]:
         raise ValueError(f"unknown {kind} {unknown[0]!r}; choose from {','.join(known)}")
     return names
@@ -69,6 +84,8 @@ def create_plan(given: argparse.Namespace) -> rounds.Plan:
         raise ValueError("the first argument must be the folder with kodiak and kodiak-bench; `make build` creates it")
     if min(given.rounds, given.seconds, given.max_mib) <= 0:
         raise ValueError("--rounds, --seconds and --max-mib must be positive")
+    if not 0 < given.client_scale <= 1:
+        raise ValueError("--client-scale must be above 0 and at most 1")
     if not given.folder.is_dir():
         raise ValueError(f"--folder {given.folder} is not a folder")
     programs = given.programs.resolve()
@@ -79,14 +96,22 @@ def create_plan(given: argparse.Namespace) -> rounds.Plan:
     if given.before and "before" not in keys:
         keys.insert(1, "before")
     chosen = [catalog[key] for key in keys]
-    names = choose("load", given.loads, loads.names()) if given.loads else loads.names()
-    sizes = list(map(loads.parse_size, given.sizes.split(","))) if given.sizes else list(loads.CONCURRENCY)
-    scenarios = loads.select(names, sizes)
-    if not any(store.cluster == one.cluster and store.supports(load)
-               for store in chosen for one in scenarios for load in one.loads):
+    names = choose("load", given.loads, loads.names()) if given.loads else loads.default_names()
+    sizes = list(loads.CONCURRENCY if given.loads or given.sizes else loads.DEFAULT_SIZES)
+    if given.sizes and given.sizes != "all":
+        sizes = list(map(loads.parse_size, given.sizes.split(",")))
+    wanted = choose("part", given.parts or "all", list(Part))
+    scenarios = [one for one in loads.select(names, sizes) if one.part in wanted
+                 and any(store.cluster == one.cluster and any(map(store.supports, one.loads)) for store in chosen)]
+    parts = list(dict.fromkeys(one.part for one in scenarios))
+    clients = Part.CLIENTS in wanted if given.parts else not (given.loads or given.sizes)
+    if clients and any(store.serves_clients for store in chosen):
+        parts.append(Part.CLIENTS)
+    if not parts:
         raise ValueError("none of these stores runs any of these loads at these sizes")
     limits = Limits(given.seconds, given.max_mib * loads.MIB)
-    return rounds.Plan(programs / "kodiak-bench", given.folder.resolve(), chosen, scenarios, given.rounds, limits)
+    return rounds.Plan(programs / "kodiak-bench", given.folder.resolve(), chosen, scenarios, given.rounds, limits,
+                       parts)
 
 
 def read_results(path: Path) -> Results:
@@ -135,11 +160,21 @@ def main() -> int:
         if given.hold:
             hold(plan)
         else:
-            rounds.run_rounds(plan, results)
+            clients = client_rounds.install_clients(results) if Part.CLIENTS in plan.parts else []
+            plan = isolation.enter(plan)
+            for part in plan.parts:
+                rounds.note(f"Part: {part}")
+                if part is Part.CLIENTS:
+                    client_rounds.run(plan, clients, given.client_scale, results)
+                else:
+                    scenarios = [one for one in plan.scenarios if one.part is part]
+                    rounds.run_rounds(replace(plan, scenarios=scenarios), results)
+                if results.samples:
+                    earlier.merged_with(results).write(path)
     except KeyboardInterrupt:
         return 130
     finally:
-        if results.samples:
+        if results.samples or results.clients:
             merged = earlier.merged_with(results)
             merged.write(path)
             report(merged, given)

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import probes
-from loads import MIB, MIX, PAGE_SIZE, PART_SIZE, RANGE_SIZE, Load, Operation
+from loads import GIB, MIB, MIX, PAGE_SIZE, PART_SIZE, RANGE_SIZE, Load, Operation
 from results import Figures
 
 # The working set has at most this many objects, so that slow stores can write it in a few seconds.
 MAX_WORKING_SET = 2048
+MAX_WORKING_SET_BYTES = GIB
+MAX_PASS_BYTES = 2 * GIB
 WARMUP_SECONDS = 0.2
 TIMEOUT_SECONDS = 420
 
@@ -30,7 +32,8 @@ class Limits:
 
     def working_set(self, load: Load) -> int:
         """The number of objects that a cached GET reads. Each worker needs an object of its own."""
-        return max(load.concurrency, min(MAX_WORKING_SET, self.put_bytes // 2 // load.size))
+        size = min(MAX_WORKING_SET_BYTES, self.put_bytes // 2)
+        return max(load.concurrency, min(MAX_WORKING_SET, size // load.size))
 
     def put_count(self, load: Load) -> int:
         return max(load.concurrency, self.put_bytes // load.size)
@@ -52,6 +55,12 @@ class Driver:
         self.fill(Load(Operation.PUT, MIB, 1), 1, "first")
 
     def measure(self, load: Load) -> Figures:
+        passes = [self.measure_pass(load)]
+        while load.operation is Operation.FIRST_GET and sum(one.seconds for one in passes) < self.limits.seconds:
+            passes.append(self.measure_pass(load))
+        return Figures.combined(passes)
+
+    def measure_pass(self, load: Load) -> Figures:
         arguments = self.prepare(load)
         os.sync()
         usage = probes.Usage(self.pids)
@@ -82,7 +91,7 @@ class Driver:
             case Operation.MULTIPART:
                 return ["--op", "put", "--prefix", "multipart", "--part-size", str(PART_SIZE), *count, *warmup]
             case Operation.FIRST_GET:
-                written = self.ensure_written(load)
+                written = min(self.ensure_written(load), MAX_PASS_BYTES // load.size)
                 # Workers get equal shares, so that they finish together.
                 objects = self.first_objects(load, written - written % load.concurrency)
                 probes.evict(self.folder)
@@ -106,7 +115,8 @@ class Driver:
     def ensure_written(self, load: Load) -> int:
         """Runs the PUT load if it has not run, and adds objects up to the working set. Returns their number."""
         if not self.object_list(load).exists():
-            put = self.prepare(replace(load, operation=Operation.PUT))
+            limits = replace(self.limits, put_bytes=min(self.limits.put_bytes, MAX_PASS_BYTES))
+            put = replace(self, limits=limits).prepare(replace(load, operation=Operation.PUT))
             self.client(load, *put, "--duration", f"{self.limits.seconds}s")
         return self.fill(load, self.limits.working_set(load))
 

@@ -38,7 +38,7 @@ def venv(name, *requirements):
     return folder / "bin"
 
 
-def conda(package: str, version: str) -> pathlib.Path:
+def conda(package: str, version: str, *others: str) -> pathlib.Path:
     """Installs a conda-forge package into an environment of its own, and returns its `bin`."""
     folder = CACHE / "peers" / f"conda-{package}-{version}"
     if not (folder / "ready").exists():
@@ -47,6 +47,7 @@ def conda(package: str, version: str) -> pathlib.Path:
                                 "Mamba manual describes under 'Micromamba Installation', then run this again.")
         shutil.rmtree(folder, ignore_errors=True)
         output_of("micromamba", "create", "--yes", "--quiet", "--root-prefix", CACHE / "peers" / "micromamba",
-                  "--prefix", folder, "--override-channels", "--channel", "conda-forge", f"{package}={version}")
+                  "--prefix", folder, "--override-channels", "--channel", "conda-forge", f"{package}={version}",
+                  *others)
         (folder / "ready").touch()
     return folder / "bin"

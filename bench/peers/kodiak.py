@@ -3,8 +3,11 @@
 import json
 import os
 import time
+from pathlib import Path
+from typing import Any
 
 import install
+from daemons import Daemons
 from hosts import Host
 
 NODES = ("n1", "n2", "n3")
@@ -29,6 +32,11 @@ class Kodiak:
 
     def start_https(self, daemons, folder):
         return self.start(daemons, folder, "--tls")
+
+    def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
+        cluster = KodiakCluster(self.program.parent, hosts)
+        cluster.program = self.program
+        return cluster.start(daemons, folder)
 
     def up(self, daemons, name, data, *arguments):
         process = daemons.start(name, *self.hosts[name].enter, self.program, "up", "--data", data, *arguments)

@@ -8,6 +8,8 @@ KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 CONCURRENCY = {4 * KIB: 64, 64 * KIB: 32, 512 * KIB: 16, MIB: 16, 8 * MIB: 8, 64 * MIB: 4, GIB: 1}
 SMALL_AND_LARGE = (4 * KIB, 8 * MIB)
 CLUSTER_SIZES = (4 * KIB, MIB, 64 * MIB)
+DEFAULT_SIZES = (4 * KIB, 8 * MIB, 64 * MIB)
+DEFAULT_NAMES = ("put", "first-get", "get", "put-serial", "list")
 RANGE_SIZE = MIB
 PART_SIZE = 8 * MIB
 PAGE_SIZE = 1000
@@ -25,6 +27,15 @@ class Operation(enum.Enum):
     MIXED = "mixed"
 
 
+class Part(enum.StrEnum):
+    """The sections of a run, in their order."""
+
+    BASIC = "basic"
+    ENCRYPTED = "encrypted"
+    REPLICATED = "replicated"
+    CLIENTS = "clients"
+
+
 SWEEP = (Operation.PUT, Operation.FIRST_GET, Operation.GET)
 READS = (Operation.FIRST_GET, Operation.GET, Operation.RANGE)
 
@@ -36,15 +47,20 @@ class Load:
     concurrency: int
     https: bool = False
     crc32: bool = False
+    part: Part = Part.BASIC
 
     @property
     def name(self) -> str:
         """The name in `--loads` and in peers.json."""
+        if self.part is not Part.BASIC:
+            return f"{self.operation.value}-{self.part}"
+        if self == SERIAL_PUT:
+            return "put-serial"
         return self.operation.value + ("-https" if self.https else "") + ("-crc32" if self.crc32 else "")
 
     @property
     def is_sweep(self) -> bool:
-        return self.operation in SWEEP and not self.https and not self.crc32
+        return self in sweep(self.size)
 
     @property
     def counts_bytes(self) -> bool:
@@ -64,7 +80,14 @@ class Load:
             Operation.DELETE: f"DELETE {size}",
             Operation.MIXED: f"Mixed {size}",
         }[self.operation]
+        if self.part is not Part.BASIC:
+            return f"{title}, {self.part}"
+        if self == SERIAL_PUT:
+            return f"{title}, one client"
         return title + (", HTTPS" if self.https else "") + (", CRC32" if self.crc32 else "")
+
+
+SERIAL_PUT = Load(Operation.PUT, 4 * KIB, 1)
 
 
 @dataclass(frozen=True)
@@ -77,6 +100,10 @@ class Scenario:
     @property
     def https(self) -> bool:
         return self.loads[0].https
+
+    @property
+    def part(self) -> Part:
+        return self.loads[0].part
 
 
 def show_size(size: int) -> str:
@@ -103,7 +130,7 @@ def put_and_get(https: bool, crc32: bool) -> tuple[Load, ...]:
 
 def scenarios() -> list[Scenario]:
     further = {
-        4 * KIB: (Load(Operation.LIST, 4 * KIB, 1), Load(Operation.DELETE, 4 * KIB, 64)),
+        4 * KIB: (SERIAL_PUT, Load(Operation.LIST, 4 * KIB, 1), Load(Operation.DELETE, 4 * KIB, 64)),
         64 * KIB: (Load(Operation.MIXED, 64 * KIB, 32),),
         64 * MIB: (Load(Operation.RANGE, 64 * MIB, 8), Load(Operation.MULTIPART, 64 * MIB, 4)),
     }
@@ -114,11 +141,17 @@ def scenarios() -> list[Scenario]:
         Scenario(put_and_get(https=False, crc32=True)),
         Scenario(put_and_get(https=True, crc32=False) + trailers),
         Scenario(tuple(load for size in CLUSTER_SIZES for load in sweep(size)), cluster=True),
+        Scenario(tuple(replace(load, part=Part.ENCRYPTED) for load in put_and_get(https=True, crc32=False))),
+        Scenario(tuple(replace(load, part=Part.REPLICATED) for load in put_and_get(https=False, crc32=False))),
     ]
 
 
 def names() -> list[str]:
     return list(dict.fromkeys(load.name for scenario in scenarios() for load in scenario.loads))
+
+
+def default_names() -> list[str]:
+    return [*DEFAULT_NAMES, *(load.name for one in scenarios() if one.part is not Part.BASIC for load in one.loads)]
 
 
 def select(load_names: list[str], sizes: list[int]) -> list[Scenario]:

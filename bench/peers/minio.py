@@ -1,15 +1,21 @@
-"""MinIO: one server with one drive, or with six drives and erasure coding."""
+"""MinIO: one server with one drive, one with six drives and erasure coding, or several nodes."""
 
+import base64
+import json
 import secrets
 from pathlib import Path
 from typing import Any
 
 import certificates
 import install
-from daemons import Daemons, answers, free_ports
+from daemons import Daemons, DidNotStart, answers, free_ports
+from hosts import Host
+from signed import RequestFailed, S3Endpoint
 
 VERSION = "2025.01.20.14.49.07"
 OFFLINE = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off"}
+# MinIO's default for three drives. The report states it, so each start checks it.
+THREE_NODE_PARITY = 1
 
 
 class Minio:
@@ -30,13 +36,44 @@ class Minio:
     def start_https(self, daemons: Daemons, folder: Path) -> dict[str, Any]:
         return self.start_server(daemons, folder, certificates.issue(folder / "certs").ca_file)
 
-    def start_server(self, daemons: Daemons, folder: Path, ca_file: Path | None) -> dict[str, Any]:
+    def start_encrypted(self, daemons: Daemons, folder: Path) -> dict[str, Any]:
+        key = f"bench:{base64.b64encode(secrets.token_bytes(32)).decode()}"
+        ca_file = certificates.issue(folder / "certs").ca_file
+        return self.start_server(daemons, folder, ca_file, MINIO_KMS_SECRET_KEY=key)
+
+    def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
+        access, secret = secrets.token_hex(10), secrets.token_hex(20)
+        settings = {"MINIO_ROOT_USER": access, "MINIO_ROOT_PASSWORD": secret, "HOME": str(folder),
+                    "MINIO_ROOTDRIVE_THRESHOLD_SIZE": "1MiB"}
+        addresses = {name: f"{host.address}:9000" for name, host in hosts.items()}
+        drives = [f"http://{address}{folder / name}" for name, address in addresses.items()]
+        for name, address in addresses.items():
+            daemons.start(name, *hosts[name].enter, self.program, "server", "--quiet", "--address", address,
+                          "--certs-dir", folder / "certs", *drives, environment=OFFLINE | settings)
+        urls = [f"http://{address}" for address in addresses.values()]
+        for url in urls:
+            daemons.wait("write quorum", answers(f"{url}/minio/health/cluster"))
+        s3 = {"url": urls[0], "access_key": access, "secret_key": secret, "region": "us-east-1"}
+
+        def backend() -> Any:
+            try:
+                return json.loads(S3Endpoint(**s3).request("GET", "/minio/admin/v3/info").body)["backend"]
+            except RequestFailed:
+                return {}
+
+        # A write quorum is reached with a drive still offline, which would save MinIO a third of its writes.
+        daemons.wait("complete erasure set", lambda: backend().get("onlineDisks") == len(hosts))
+        if (parity := backend().get("standardSCParity")) != THREE_NODE_PARITY:
+            raise DidNotStart(f"MinIO uses EC:{parity} instead of EC:{THREE_NODE_PARITY}")
+        return {"s3": s3}
+
+    def start_server(self, daemons: Daemons, folder: Path, ca_file: Path | None, **settings: str) -> dict[str, Any]:
         access, secret = secrets.token_hex(10), secrets.token_hex(20)
         login = {"MINIO_ROOT_USER": access, "MINIO_ROOT_PASSWORD": secret, "HOME": str(folder)}
         address = f"127.0.0.1:{free_ports(1)[0]}"
         drives = [folder / f"drive{number}" for number in range(self.drives)]
         daemons.start("minio", self.program, "server", "--quiet", "--address", address, "--certs-dir", folder / "certs",
-                      *drives, environment=OFFLINE | self.settings | login)
+                      *drives, environment=OFFLINE | self.settings | settings | login)
         url = f"{'https' if ca_file else 'http'}://{address}"
         daemons.wait("write quorum", answers(f"{url}/minio/health/cluster", ca_file))
         s3 = {"url": url, "access_key": access, "secret_key": secret, "region": "us-east-1"}

@@ -38,12 +38,24 @@ class Usage:
                 # Resets VmHWM to the current resident size.
                 (folder / "clear_refs").write_text("5")
         self.read_before = self.total("io", "read_bytes")
+        self.ticks_before = self.ticks()
 
     def folders(self) -> set[Path]:
         return {Path(f"/proc/{found}") for pid in self.pids for found in descendants(pid)}
 
     def total(self, file: str, name: str) -> int:
         return sum(int(proc_field(folder / file, name).removesuffix("kB") or 0) for folder in self.folders())
+
+    def ticks(self) -> int:
+        """User and system time, including that of children that have exited."""
+        ticks = 0
+        for folder in self.folders():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                ticks += sum(map(int, (folder / "stat").read_text().rpartition(")")[2].split()[11:15]))
+        return ticks
+
+    def cpu_seconds(self) -> float:
+        return (self.ticks() - self.ticks_before) / os.sysconf("SC_CLK_TCK")
 
     def peak_memory_bytes(self) -> int:
         """The sum of each process's peak. Pages that several processes share count once for each."""

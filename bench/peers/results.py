@@ -30,6 +30,23 @@ class Figures:
     # Shows whether a first GET was cold and a cached GET was cached.
     disk_read_bytes: int
 
+    @classmethod
+    def combined(cls, passes: list["Figures"]) -> "Figures":
+        """Percentiles cannot be added up, so the p99 is the median over the passes."""
+        seconds, operations = [one.seconds for one in passes], [one.operations for one in passes]
+        return cls(
+            operations=sum(operations),
+            seconds=sum(seconds),
+            operations_per_second=statistics.fmean((one.operations_per_second for one in passes), seconds),
+            mib_per_second=statistics.fmean((one.mib_per_second for one in passes), seconds),
+            p99_ms=statistics.median(one.p99_ms for one in passes),
+            server_cpu_us=statistics.fmean((one.server_cpu_us for one in passes), operations),
+            client_cpu_us=statistics.fmean((one.client_cpu_us for one in passes), operations),
+            other_cpus=statistics.fmean((one.other_cpus for one in passes), seconds),
+            peak_memory_bytes=max(one.peak_memory_bytes for one in passes),
+            disk_read_bytes=sum(one.disk_read_bytes for one in passes),
+        )
+
 
 @dataclass(frozen=True)
 class Sample:
@@ -42,6 +59,18 @@ class Sample:
     round: str
     figures: Figures | None = None
     error: str | None = None
+
+
+@dataclass(frozen=True)
+class ClientSample:
+    """One verified task of a real client."""
+
+    store: str
+    task: str
+    data: str
+    round: str
+    seconds: float
+    server_cpu_seconds: float
 
 
 @dataclass(frozen=True)
@@ -93,6 +122,7 @@ class Results:
     disk: list[DiskSample] = field(default_factory=list)
     # Failures that belong to no load, such as an installation.
     errors: dict[str, str] = field(default_factory=dict)
+    clients: list[ClientSample] = field(default_factory=list)
 
     def samples_of(self, store: str, load: Load) -> list[Sample]:
         return [one for one in self.samples if (one.store, one.load, one.size) == (store, load.name, load.size)]
@@ -112,8 +142,14 @@ class Results:
         replaced = {(one.store, one.load, one.size) for one in later.samples}
         kept = [one for one in self.samples if (one.store, one.load, one.size) not in replaced]
         errors = {key: error for key, error in self.errors.items() if key not in later.stores}
+        repeated = {(one.store, one.task) for one in later.clients}
+        clients = [one for one in self.clients if (one.store, one.task) not in repeated]
+        for store, task in repeated:
+            client = task.partition(",")[0]
+            errors.pop(client, None)
+            errors.pop(f"{store}, {client}", None)
         return Results(later.machine or self.machine, self.stores | later.stores, kept + later.samples,
-                       self.disk + later.disk, errors | later.errors)
+                       self.disk + later.disk, errors | later.errors, clients + later.clients)
 
     def write(self, path: Path) -> None:
         path.write_text(json.dumps({"format": FORMAT, **asdict(self)}, indent=1) + "\n")
@@ -129,4 +165,5 @@ class Results:
             [Sample(**one | {"figures": one["figures"] and Figures(**one["figures"])}) for one in data["samples"]],
             [DiskSample(**one) for one in data["disk"]],
             data["errors"],
+            [ClientSample(**one) for one in data.get("clients", [])],
         )

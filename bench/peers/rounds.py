@@ -8,14 +8,16 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+import encrypted
 import probes
 from daemons import Daemons, DidNotStart
 from driver import Driver, Limits, LoadFailed
+from hosts import Host
 from install import CannotInstall, packages
-from loads import MIB, Load, Operation, Scenario
+from loads import MIB, Load, Operation, Part, Scenario
 from results import Results, Sample, StoreInfo
 from stores import Store
 
@@ -31,6 +33,8 @@ class Plan:
     scenarios: list[Scenario]
     rounds: int
     limits: Limits
+    parts: list[Part] = field(default_factory=list)
+    hosts: dict[str, Host] = field(default_factory=dict)
 
 
 def note(message: str) -> None:
@@ -63,18 +67,24 @@ def temporary_folder(plan: Plan) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def running(plan: Plan, store: Store, https: bool) -> Iterator[Driver]:
+def running(plan: Plan, store: Store, https: bool, part: Part = Part.BASIC) -> Iterator[Driver]:
     """Starts an empty store. Afterwards, stops it and deletes its data."""
     with temporary_folder(plan) as folder:
         daemons = Daemons(folder)
         try:
-            start = store.start_https if https and store.start_https else store.server.start
-            endpoints = start(daemons, folder)
+            if part is Part.REPLICATED and store.start_replicated:
+                endpoints = store.start_replicated(daemons, folder, plan.hosts)
+            elif part is Part.ENCRYPTED and store.start_encrypted:
+                endpoints = store.start_encrypted(daemons, folder)
+            else:
+                start = store.start_https if https and store.start_https else store.server.start
+                endpoints = start(daemons, folder)
             path = folder / "endpoints.json"
             path.touch(mode=0o600)
             path.write_text(json.dumps(endpoints | {"pid": None, "pids": daemons.pids()}))
             # A cluster keeps the objects of all sizes at once, with their redundancy.
-            limits = replace(plan.limits, put_bytes=plan.limits.put_bytes // 2) if store.cluster else plan.limits
+            redundant = store.cluster or part is Part.REPLICATED
+            limits = replace(plan.limits, put_bytes=plan.limits.put_bytes // 2) if redundant else plan.limits
             yield Driver(plan.bench, folder, store.server.api, daemons.pids(), limits)
         finally:
             daemons.stop()
@@ -98,8 +108,10 @@ def run_scenario(plan: Plan, scenario: Scenario, store: Store, round_name: str) 
     if store.cluster != scenario.cluster or not loads:
         return []
     try:
-        with running(plan, store, scenario.https) as driver:
+        with running(plan, store, scenario.https, scenario.part) as driver:
             driver.write_first_object()
+            if scenario.part is Part.ENCRYPTED:
+                encrypted.configure(driver)
             return [measure(driver, load, store, round_name) for load in loads]
     except (*SETUP_ERRORS, LoadFailed) as error:
         note(f"{store.server.name} did not start: {error}")
@@ -120,14 +132,19 @@ def run_fio(plan: Plan, results: Results, round_name: str) -> None:
         results.errors["fio"] = str(error)
 
 
-def run_rounds(plan: Plan, results: Results) -> None:
-    """Adds to `results` as it goes, so that an interrupted run keeps what it has measured."""
+def turns(plan: Plan) -> Iterator[tuple[str, list[Store]]]:
+    """Yields each round's name and its order of the stores."""
     started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     for number in range(plan.rounds):
         note(f"Round {number + 1} of {plan.rounds}")
-        round_name = f"{started}/{number + 1}"
+        yield f"{started}/{number + 1}", plan.stores[::-1] if number % 2 else plan.stores
+
+
+def run_rounds(plan: Plan, results: Results) -> None:
+    """Adds to `results` as it goes, so that an interrupted run keeps what it has measured."""
+    for round_name, stores in turns(plan):
         if needs_disk_limit(plan):
             run_fio(plan, results, round_name)
         for scenario in plan.scenarios:
-            for store in reversed(plan.stores) if number % 2 else plan.stores:
+            for store in stores:
                 results.samples += run_scenario(plan, scenario, store, round_name)

@@ -7,16 +7,17 @@ from typing import Any, Protocol
 
 from daemons import Daemons
 from garage import Garage
+from hosts import Host
 from kodiak import Kodiak, KodiakCluster
 from kodiak_erasure import KodiakDegraded, KodiakDisks, KodiakErasure
-from loads import READS, Load, Operation
+from loads import READS, Load, Operation, Part
 from minio import Minio, MinioErasure
 from nginx import Nginx
 from radosgw import Radosgw
 from seaweedfs import SeaweedFS
 from swift import Swift
 
-DEFAULT = ("kodiak", "minio", "garage", "seaweedfs", "nginx", "kodiak-ec", "minio-ec")
+DEFAULT = ("kodiak", "minio", "nginx")
 # Starts a store in an empty folder, and returns the contents of its endpoints.json.
 Start = Callable[[Daemons, Path], dict[str, Any]]
 
@@ -40,8 +41,17 @@ class Store:
     start_https: Start | None = None
     cluster: bool = False
     plain_files: bool = False
+    # With HTTPS and a master key for SSE-S3.
+    start_encrypted: Start | None = None
+    start_replicated: Callable[[Daemons, Path, dict[str, Host]], dict[str, Any]] | None = None
+
+    @property
+    def serves_clients(self) -> bool:
+        return self.key in ("kodiak", "before", "minio")
 
     def supports(self, load: Load) -> bool:
+        if load.part is not Part.BASIC:
+            return bool(self.start_encrypted if load.part is Part.ENCRYPTED else self.start_replicated)
         if load.https and not self.start_https:
             return False
         if self.plain_files:
@@ -53,9 +63,12 @@ def catalog(programs: Path, before: Path | None) -> dict[str, Store]:
     kodiak, earlier, minio, seaweedfs, nginx = Kodiak(programs), Kodiak(programs), Minio(), SeaweedFS(), Nginx()
     earlier.name, earlier.program = "Before", before
     stores = [
-        Store("kodiak", kodiak, kodiak.start_https),
-        Store("before", earlier, earlier.start_https),
-        Store("minio", minio, minio.start_https),
+        Store("kodiak", kodiak, kodiak.start_https,
+              start_encrypted=kodiak.start_https, start_replicated=kodiak.start_replicated),
+        Store("before", earlier, earlier.start_https,
+              start_encrypted=earlier.start_https, start_replicated=earlier.start_replicated),
+        Store("minio", minio, minio.start_https,
+              start_encrypted=minio.start_encrypted, start_replicated=minio.start_replicated),
         Store("garage", Garage(fsync=False)),
         Store("garage-fsync", Garage(fsync=True)),
         Store("seaweedfs", seaweedfs, seaweedfs.start_https),

@@ -3,9 +3,10 @@
 from dataclasses import dataclass
 
 import targets
-from loads import MIB, SWEEP, Load, scenarios
+from loads import MIB, SWEEP, Load, Part, scenarios
+from minio import THREE_NODE_PARITY
 from report import figure, table
-from results import Metric, Results, Spread, ratio
+from results import Metric, Results, Series, Spread, ratio
 
 MISSING = "–"
 # The first of these that was measured is the subject of a table's ratios.
@@ -13,6 +14,10 @@ SUBJECTS = ("kodiak", "kodiak-disks", "kodiak-ec", "kodiak-3")
 # The subject's p99, CPU time and memory appear beside those of these stores.
 RIVALS = ("before", "minio", "minio-ec", "swift-3")
 REFERENCES = (*RIVALS, "nginx", "kodiak-degraded")
+PRODUCTION = {
+    Part.ENCRYPTED: "Versioned bucket with SSE-S3 over HTTPS",
+    Part.REPLICATED: f"Three nodes: Kodiak with three replicas, MinIO with EC:{THREE_NODE_PARITY}",
+}
 
 
 @dataclass(frozen=True)
@@ -91,6 +96,39 @@ def details(results: Results, loads: list[Load]) -> str:
     return str(table(["Load", "Store", "Unit", "Rate", *(cost.heading for cost in COSTS)], rows)) if rows else ""
 
 
+def client_table(results: Results) -> str:
+    def series(store: str, task: str, cpu: bool = False) -> Series:
+        return {one.round: one.server_cpu_seconds if cpu else one.seconds
+                for one in results.clients if (one.store, one.task) == (store, task)}
+
+    names = {key: store.name for key, store in results.stores.items()
+             if any(one.store == key for one in results.clients)}
+    if not names:
+        return ""
+    rivals = [key for key in names if key != "kodiak"]
+    rows = [
+        [task, data, *(with_range(Spread.of(series(key, task).values())) for key in names),
+         *(with_range(ratio(series(key, task), series("kodiak", task))) for key in rivals),
+         " / ".join(median(Spread.of(series(key, task, cpu=True).values())) for key in names)]
+        for task, data in {one.task: one.data for one in results.clients}.items()
+    ]
+    headings = ["Task", "Data", *(f"{name}, s" for name in names.values()), *(f"× {names[key]}" for key in rivals)]
+    return (f"{table([*headings, 'Server CPU, s'], rows)}\n\n"
+            f"× is the other's wall time divided by Kodiak's. CPU time is for {' / '.join(names.values())}.")
+
+
+def production_targets(results: Results) -> list[list[str]]:
+    rows = []
+    for load in (load for scenario in scenarios() if scenario.part in PRODUCTION for load in scenario.loads):
+        speed, p99 = (ratio(results.series("kodiak", load, metric), results.series("minio", load, metric))
+                      for metric in (rate(load), lambda figures: figures.p99_ms))
+        if speed and p99:
+            verdict = "met" if speed.median > 1 > p99.median else "**missed**"
+            rows.append([load.title, "> 1 × MinIO and p99 < 1 × MinIO", f"{with_range(speed)}; {with_range(p99)}",
+                         "**failed**" if results.has_failed("kodiak", load) else verdict])
+    return rows
+
+
 def describe_bound(results: Results, bound: targets.Bound) -> str:
     name = results.stores[bound.reference].name if bound.reference in results.stores else bound.reference
     return f"CPU ≤ {bound.limit:g} × {name}" if bound.cpu else f"≥ {bound.limit:g} × {name}"
@@ -103,6 +141,7 @@ def target_table(results: Results) -> str:
          targets.verdict(results, target)]
         for target in targets.TARGETS if results.samples_of("kodiak", target.load)
     ]
+    rows += production_targets(results)
     if memory := targets.memory_ratios(results):
         worst = max(memory, key=lambda load: memory[load].median)
         rows.append([f"Peak memory, worst load ({worst.title})", "< 1 × MinIO", with_range(memory[worst]),
@@ -113,6 +152,8 @@ def target_table(results: Results) -> str:
 def setup(results: Results) -> str:
     rows = [[store.name, store.version, store.synced] for store in results.stores.values()]
     text = f"{table(['Store', 'Version', 'Synced before the response'], rows)}\n\nHost: {results.machine}."
+    if seconds := [sample.figures.seconds for sample in results.samples if sample.figures]:
+        text += f" Measurements lasted {with_range(Spread.of(seconds))} s."
     if results.disk:
         read = with_range(Spread.of(sample.read_mib_per_second for sample in results.disk))
         write = with_range(Spread.of(sample.write_mib_per_second for sample in results.disk))
@@ -137,7 +178,10 @@ def markdown(results: Results, detailed: bool) -> str:
     sections = {
         "Stores": setup(results),
         "Object sizes": comparison(results, sweep, cluster=False),
-        "Other loads": comparison(results, others, cluster=False),
+        "Other loads": comparison(results, [load for load in others if load.part is Part.BASIC], cluster=False),
+        **{heading: comparison(results, [load for load in others if load.part is part], cluster=False)
+           for part, heading in PRODUCTION.items()},
+        "Real clients": client_table(results),
         "Clusters": comparison(results, sweep, cluster=True),
         "Targets": target_table(results),
         "All figures": details(results, sweep + others) if detailed else "",

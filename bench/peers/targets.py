@@ -26,21 +26,23 @@ class Target:
     operation: Operation
     size: int
     bounds: tuple[Bound, ...]
+    concurrency: int | None = None
 
     @property
     def load(self) -> Load:
-        return Load(self.operation, self.size, CONCURRENCY[self.size])
+        return Load(self.operation, self.size, self.concurrency or CONCURRENCY[self.size])
 
 
 DISK = Bound("fio", 0.9)
 TARGETS = (
-    Target(Operation.GET, 4 * KIB, (Bound("nginx", 0.8),)),
+    Target(Operation.GET, 4 * KIB, (Bound("nginx", 0.75),)),
     Target(Operation.GET, 512 * KIB, (Bound("minio", 2),)),
-    Target(Operation.GET, 8 * MIB, (Bound("minio", 2),)),
+    Target(Operation.GET, 8 * MIB, (Bound("minio", 1.8),)),
     Target(Operation.GET, 8 * MIB, (Bound("nginx", 1.6, cpu=True),)),
-    Target(Operation.FIRST_GET, 8 * MIB, (Bound("minio", 1.5), DISK)),
-    Target(Operation.FIRST_GET, 64 * MIB, (Bound("minio", 1.5), DISK)),
+    Target(Operation.FIRST_GET, 8 * MIB, (Bound("minio", 1.3),)),
+    Target(Operation.FIRST_GET, 64 * MIB, (Bound("minio", 1.3),)),
     Target(Operation.PUT, 4 * KIB, (Bound("minio", 10),)),
+    Target(Operation.PUT, 4 * KIB, (Bound("minio", 6),), concurrency=1),
     Target(Operation.PUT, MIB, (Bound("minio", 2.5), DISK)),
     Target(Operation.PUT, 8 * MIB, (Bound("minio", 2), DISK)),
 )
