@@ -120,10 +120,10 @@ impl Sources {
                 .collect(),
             file_systems: inventory.file_systems.clone(),
             disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
-leaving: inventory.leaving.clone(),
+            leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
-is_catching_up: self.node.is_catching_up(),
-has_lost_records: !self.node.lost_record_markers().is_empty(),
+            is_catching_up: self.node.is_catching_up(),
+            has_lost_records: !self.node.lost_record_markers().is_empty(),
         }
     }
 

@@ -1,10 +1,10 @@
 """4+2 on fewer nodes than fragments, under load."""
 
 import subprocess
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-import test_faults
 from conftest import SEED
 from load import Load
 from machines import wait_for
@@ -18,6 +18,20 @@ def restart_with_faults(machine, folder):
     machine.stop()
     machine.environment = {"LD_PRELOAD": str(library), "FAULTS": str(folder)}
     machine.up()
+
+
+@contextmanager
+def killed(machine):
+    machine.kill()
+    yield
+    machine.up()
+
+
+@contextmanager
+def paused(machine):
+    machine.pause()
+    yield
+    machine.resume()
 
 
 def hang_lose_replace_and_add_disks(cluster, load):
@@ -60,4 +74,11 @@ def test_three_nodes_with_four_disks_outlive_disk_faults(cluster):
 
 @pytest.mark.machines(3, devices=4, erasure="4+2")
 def test_three_nodes_with_four_disks_outlive_node_faults(cluster):
-    test_faults.test_one_of_three_machines_at_a_time_is_killed_paused_and_cut_off(cluster)
+    """Two nodes cannot store 4+2 so that either suffices, so the operator waits for the repair between outages."""
+    with Load(cluster.machines, SEED) as load:
+        for outage in killed, paused, lambda machine: machine.cut_off():
+            for machine in cluster.machines:
+                load.go_on(SOME)
+                with outage(machine):
+                    load.go_on(SOME)
+                machine.kodiak("cluster", "watch", "--timeout", 100, "--data", machine.data)

@@ -88,13 +88,17 @@ async fn contents(Devices { sources, store, .. }: &Devices<'_>) -> Result<Conten
         policies.into_iter().flatten().flatten().map(|policy| policy.0.into()).chain([0]).collect();
     let is_upgraded = timeout(LOOKUP_TIMEOUT, store.members_are_upgraded()).await.unwrap_or(false);
     let (node, file_systems) = (sources.node.clone(), sources.inventory.lock().file_systems.clone());
+    let stored = move || {
+        node.measure_space();
+        node.device_indexes().filter_map(|device| node.live_bytes(device).ok()).sum()
+    };
+    let stored_bytes = tokio::task::spawn_blocking(stored).await?;
     let available: BTreeMap<_, _> =
-        node.status().iter().map(|it| (file_systems.get(&it.name), it.available)).collect();
-    let stored = move || node.device_indexes().filter_map(|device| node.live_bytes(device).ok()).sum();
+        sources.node.status().iter().map(|it| (file_systems.get(&it.name), it.available)).collect();
     Ok(Contents {
         internal_policies: policies,
         is_upgraded,
-        stored_bytes: tokio::task::spawn_blocking(stored).await?,
+        stored_bytes,
         available_bytes: available.into_values().sum(),
     })
 }

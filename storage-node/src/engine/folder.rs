@@ -102,15 +102,21 @@ impl Folder {
 
     /// Updates [`Folder::last_space`] and the ballast, and notices a deleted marker.
     pub fn measure(&self) {
-        let space = self.disk.space(&self.path).ok();
-        *self.space.lock() = space;
-        if let Some(space) = space.filter(|_| self.health.failure() < Some(Failure::ReadOnly)) {
+        if let Some(space) = self.measure_space().filter(|_| self.health.failure() < Some(Failure::ReadOnly))
+        {
             let _operation = self.health.deadline.operations.begin();
             ballast::adjust(&self.path, space.available);
             if self.lost_records().is_some_and(|marker| matches!(marker.try_exists(), Ok(false))) {
                 self.has_lost_records.store(false, Ordering::Release);
             }
         }
+    }
+
+    /// Updates [`Folder::last_space`].
+    pub fn measure_space(&self) -> Option<Space> {
+        let space = self.disk.space(&self.path).ok();
+        *self.space.lock() = space;
+        space
     }
 
     /// The file system's space a moment ago. Does not touch the disk.

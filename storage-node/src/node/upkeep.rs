@@ -58,6 +58,17 @@ impl Node {
         self.devices.slots().any(|slot| slot.health.is_ok() && slot.health.is_catching_up())
     }
 
+    /// Updates the free space in [`Node::status`], which can otherwise be a moment old. Blocks.
+    pub fn measure_space(&self) {
+        for device in self.devices.open() {
+            // A hung device keeps its last figure.
+            let _ = device.detached(|device| {
+                device.folder.measure_space();
+                Ok(())
+            });
+        }
+    }
+
     /// Why indexes are on their devices instead of their configured paths.
     pub fn index_problems(&self) -> BTreeSet<String> {
         self.devices.open().filter_map(|device| device.folder.index.problem.lock().clone()).collect()
