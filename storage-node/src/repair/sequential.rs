@@ -8,12 +8,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::jobs::{Job, yielding};
 use kodiak_storage_api::{
-    BlockInfo, BucketSet, Codec, ItemCopy, ItemKey, NodeError, Partition, Replica, ScanCursor, ScanQuery,
-    Tree,
+    BlockInfo, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Partition, Replica, ScanCursor,
+    ScanQuery, Tree,
 };
+
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::heal::{Healed, Healer, PAGE, read_items};
 use super::replicator::tally;
@@ -22,10 +24,13 @@ use crate::replica::log_order;
 
 /// A log is worth reading if at least one in so many of its partitions is wanted.
 const SPARSEST: usize = 8;
+
 const MAX_GUIDES: usize = 8;
 const GUIDE_RETRIES: u32 = 3;
 /// Concurrent writes share a sync.
 const CONCURRENT_WRITES: usize = 512;
+/// Listing, reading, decoding and writing overlap.
+const CONCURRENT_BATCHES: usize = 4;
 
 type Slices = HashSet<(Tree, Partition)>;
 
@@ -42,6 +47,9 @@ struct Guide {
     peer: usize,
     slices: Slices,
     cursor: Option<ScanCursor>,
+    /// Items that wait for the other guides to reach their age.
+    listed: Vec<Item>,
+    last_page_len: usize,
     /// Failures in a row.
     failures: u32,
 }
@@ -64,16 +72,25 @@ impl Backfill<'_> {
     /// Copies most records and blocks of the `wanted` partitions, or none if they are a small part of every log.
     pub(super) async fn run(&self, wanted: Slices, job: &Job) -> Result<Healed, NodeError> {
         let peers = self.peers(&wanted).await?;
-        let mut guides = choose_guides(&peers, wanted);
-        let (mut healed, mut tasks, mut copies) = (Healed::default(), Vec::new(), Vec::new());
-        while !guides.is_empty() || !tasks.is_empty() || !copies.is_empty() {
-            // The three stages use different disks.
-            let (listed, fetched, stored) =
-                tokio::join!(self.list(&peers, &mut guides), fetch(&peers, tasks), self.store(copies));
-            let stored = stored?;
+        let (peers, reading) = (&peers, &Mutex::new(()));
+        let batches = stream::try_unfold(choose_guides(peers, wanted), |mut guides| async move {
+            if guides.is_empty() {
+                return Ok(None);
+            }
+            let tasks = self.list(peers, &mut guides).await?;
+            // Batches are read in order, and the listing stays only one ahead of the reads.
+            let turn = reading.lock().await;
+            Ok(Some((async move { self.store(fetch(peers, tasks, turn).await).await }, guides)))
+        });
+        let (mut batches, mut healed) = (
+            batches
+                .try_buffer_unordered(kodiak_storage_api::budget::scaled(CONCURRENT_BATCHES).max(2))
+                .boxed(),
+            Healed::default(),
+        );
+        while let Some(stored) = batches.try_next().await? {
             job.count(tally(&stored));
             healed.add(stored);
-            (tasks, copies) = (listed?, fetched);
         }
         Ok(healed)
     }
@@ -108,15 +125,20 @@ impl Backfill<'_> {
         Ok(peers)
     }
 
-    /// Takes a page from each guide, which keeps them at about the same age of data.
+    /// Merges the listings by write time. Guides that drifted apart would make their common sources seek back and forth.
     async fn list(&self, peers: &[Peer], guides: &mut Vec<Guide>) -> Result<Vec<Task>, NodeError> {
         let pages: Vec<_> =
             guides.iter_mut().map(|guide| guide.next_page(&peers[guide.peer].replica)).collect();
-        let mut tasks = Vec::new();
-        for (page, guide) in join_all(pages).await.into_iter().zip(guides.iter()) {
-            tasks.extend(page?.into_iter().filter_map(|key| self.task(peers, guide, key)));
+        join_all(pages).await.into_iter().collect::<Result<(), _>>()?;
+        let newest = |guide: &Guide| guide.listed.iter().map(|item| item.timestamp).max();
+        let (horizon, mut tasks) = (guides.iter().filter_map(newest).min(), Vec::new());
+        for guide in guides.iter_mut() {
+            let due = guide.listed.iter().take_while(|item| Some(item.timestamp) <= horizon).count();
+            // At most a page from each guide bounds the memory of a batch.
+            let due: Vec<Item> = guide.listed.drain(..due.min(guide.last_page_len.max(1))).collect();
+            tasks.extend(due.into_iter().filter_map(|item| self.task(peers, guide, item.key)));
         }
-        guides.retain(|guide| guide.cursor.is_some());
+        guides.retain(|guide| guide.cursor.is_some() || !guide.listed.is_empty());
         let keep_absent = move |device: &Device| {
             tasks.retain(|task| matches!(log_order::locate(device, &task.key), Ok(None)));
             Ok(tasks)
@@ -168,8 +190,11 @@ impl Backfill<'_> {
 }
 
 impl Guide {
-    /// A guide that keeps failing is given up.
-    async fn next_page(&mut self, replica: &Replica) -> Result<Vec<ItemKey>, NodeError> {
+    /// Keeps one to two pages listed. A guide that keeps failing is given up.
+    async fn next_page(&mut self, replica: &Replica) -> Result<(), NodeError> {
+        if self.cursor.is_none() || self.listed.len() >= self.last_page_len.max(1) {
+            return Ok(());
+        }
         let (tree, partition, buckets) = (Tree::Accounts, Partition::new(0, 0), BucketSet::ALL);
         let query = ScanQuery { tree, partition, buckets, after: self.cursor.take(), limit: PAGE };
         let page = match yielding(|| replica.node.scan(replica.device, query.clone())).await {
@@ -177,12 +202,16 @@ impl Guide {
             Err(_) if self.failures < GUIDE_RETRIES => {
                 (self.cursor, self.failures) = (query.after, self.failures + 1);
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                return Ok(Vec::new());
+                return Ok(());
             }
             page => page.inspect_err(warn_of_fallback).unwrap_or_default(),
         };
         (self.cursor, self.failures) = (page.next, 0);
-        Ok(page.items.into_iter().map(|item| item.key).collect())
+        if !page.items.is_empty() && (self.cursor.is_some() || self.last_page_len == 0) {
+            self.last_page_len = page.items.len();
+        }
+        self.listed.extend(page.items);
+        Ok(())
     }
 }
 
@@ -206,17 +235,25 @@ fn choose_guides(peers: &[Peer], mut remaining: Slices) -> Vec<Guide> {
             .max_by_key(|(_, slices)| slices.len());
         let Some((peer, slices)) = best.filter(|(_, slices)| !slices.is_empty()) else { break };
         remaining = &remaining - &slices;
-        guides.push(Guide { peer, slices, cursor: Some(log_order::start()), failures: 0 });
+        guides.push(Guide {
+            peer,
+            slices,
+            cursor: Some(log_order::start()),
+            listed: Vec::new(),
+            last_page_len: 0,
+            failures: 0,
+        });
     }
     guides
 }
 
 /// Leaves out the items whose sources cannot all be read.
-async fn fetch(peers: &[Peer], tasks: Vec<Task>) -> Vec<(ItemKey, ItemCopy)> {
+async fn fetch(peers: &[Peer], tasks: Vec<Task>, turn: MutexGuard<'_, ()>) -> Vec<(ItemKey, ItemCopy)> {
     let mut keys = vec![Vec::new(); peers.len()];
     tasks.iter().flat_map(|task| &task.sources).for_each(|(peer, key)| keys[*peer].push(key.clone()));
     let reads: Vec<_> = peers.iter().zip(keys).map(|(peer, keys)| read_all(&peer.replica, keys)).collect();
     let mut read: Vec<_> = join_all(reads).await.into_iter().map(Vec::into_iter).collect();
+    drop(turn);
     let complete = move |task: Task| {
         let mut copies: Vec<_> =
             task.sources.into_iter().map(|(peer, key)| (key, read[peer].next().flatten())).collect();

@@ -50,10 +50,12 @@ pub fn page(device: &Device, state: &[u8], limit: usize) -> Result<ScanPage, Nod
     Ok(page)
 }
 
-/// The item of a log record, unless it has been replaced, deleted or quarantined.
+/// The item of a log record, unless it has been replaced, deleted or quarantined. A block has its write time.
 pub fn live_item(device: &Device, head: &Head<'_>) -> Result<Option<Item>, NodeError> {
     let item = match head.header.kind {
-        Kind::Block => head.decode().map(|meta: BlockMeta| Item::block(meta.key)),
+        Kind::Block => {
+            head.decode().map(|meta: BlockMeta| Item { timestamp: meta.written, ..Item::block(meta.key) })
+        }
         Kind::Object => head
             .decode()
             .map(|meta: ObjectMeta| Item::object(meta.key, meta.stamp.ballot, meta.version.live().is_none())),
