@@ -1,4 +1,4 @@
-//! Fits the memory budgets and the allocator to the cgroup's limit.
+//! Fits the memory budgets and the allocator to the machine and the cgroup's limit.
 
 use std::ffi::{c_int, c_long};
 use std::path::Path;
@@ -13,6 +13,8 @@ const PURGE_DELAY: c_int = 15;
 const PURGE_AFTER_MS: c_long = 100;
 /// Below this limit, partly used huge pages would take too much of it.
 const HUGE_PAGES_FROM: u64 = 1 << 30;
+/// With less, RocksDB flushes memtables that are nearly empty.
+const BUFFERS_PER_DEVICE: usize = 16 << 20;
 
 #[expect(unsafe_code, reason = "mimalloc's options have no safe interface")]
 unsafe extern "C" {
@@ -22,12 +24,15 @@ unsafe extern "C" {
 }
 
 /// Call it before the store is opened.
-pub fn fit() {
+pub fn fit(devices: usize) {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
         mi_option_set(PURGE_DELAY, PURGE_AFTER_MS);
     }
-    let Some(limit) = limit(|path| std::fs::read_to_string(path).unwrap_or_default()) else { return };
+    let Some(limit) = own_limit() else { return };
     budget::set_limit(limit);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let factor = growth(limit, cores, devices);
+    budget::set_growth(factor);
     if limit < HUGE_PAGES_FROM {
         disable_huge_pages();
     }
@@ -39,7 +44,18 @@ pub fn fit() {
         );
     } else if budget::scaled(100) < 100 {
         tracing::info!(limit = %ByteSize(limit), "reduced the memory budgets");
+    } else if factor > 1 {
+        tracing::info!(factor, "raised the transfer budgets");
     }
+}
+
+/// The base budgets suit four cores or disks. Each multiple can take about 1 GiB, and needs 8 GiB of memory.
+fn growth(limit: u64, cores: usize, devices: usize) -> usize {
+    (cores.max(devices) / 4).min((limit >> 33) as usize).clamp(1, 16)
+}
+
+fn own_limit() -> Option<u64> {
+    limit(|path| std::fs::read_to_string(path).unwrap_or_default())
 }
 
 #[expect(unsafe_code, reason = "the standard library has no `prctl`")]
@@ -57,13 +73,26 @@ pub fn scale_default(value: &mut usize, default: usize) {
 
 /// The storage settings under the limit.
 pub fn storage(mut settings: NodeSettings) -> NodeSettings {
+    grow_index(&mut settings, own_limit().unwrap_or(0));
     let defaults = NodeSettings::default();
     scale_default(&mut settings.index_cache, defaults.index_cache);
-    // With less, RocksDB flushes memtables that are nearly empty.
-    let floor = settings.index_buffers.min(settings.devices.len() * (16 << 20));
+    let floor = settings.index_buffers.min(settings.devices.len() * BUFFERS_PER_DEVICE);
     scale_default(&mut settings.index_buffers, defaults.index_buffers);
     settings.index_buffers = settings.index_buffers.max(floor);
     settings
+}
+
+/// Gives the indexes a share of the memory beyond the full budgets. The cache fills only as far as the indexes are read.
+fn grow_index(settings: &mut NodeSettings, limit: u64) {
+    let (defaults, devices) = (NodeSettings::default(), settings.devices.len());
+    let share = (limit.saturating_sub(budget::FULL) / 16) as usize;
+    if settings.index_cache == defaults.index_cache {
+        settings.index_cache += share.min(devices << 30);
+    }
+    if settings.index_buffers == defaults.index_buffers {
+        settings.index_buffers =
+            (devices * BUFFERS_PER_DEVICE).clamp(defaults.index_buffers, defaults.index_buffers + share);
+    }
 }
 
 /// The lowest of the machine's memory and the limits of this process's cgroup and its ancestors, in version 1 or 2.
@@ -99,6 +128,23 @@ mod tests {
             Err(_) if path.ends_with("meminfo") => "MemTotal:  8 kB\nMemFree:  1 kB\n".into(),
             Err(_) => groups.into(),
         })
+    }
+
+    #[test]
+    fn budgets_follow_the_machine_and_configured_sizes_stay() {
+        let sizes = |gib: u64, cores, devices, mut settings: NodeSettings| {
+            settings.devices =
+                vec![kodiak_storage_node::DeviceSettings { name: "d".into(), path: "d".into() }; devices];
+            grow_index(&mut settings, gib << 30);
+            (growth(gib << 30, cores, devices), settings.index_cache >> 20, settings.index_buffers >> 20)
+        };
+        assert_eq!(sizes(256, 64, 24, NodeSettings::default()), (16, 16256, 384));
+        assert_eq!(sizes(64, 4, 24, NodeSettings::default()), (6, 3968, 384));
+        assert_eq!(sizes(256, 2, 1, NodeSettings::default()), (1, 1152, 96));
+        assert_eq!(sizes(4, 64, 24, NodeSettings::default()), (1, 128, 96));
+        let configured =
+            NodeSettings { index_cache: 100 << 20, index_buffers: 50 << 20, ..NodeSettings::default() };
+        assert_eq!(sizes(256, 64, 24, configured), (16, 100, 50));
     }
 
     #[test]

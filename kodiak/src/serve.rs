@@ -58,7 +58,7 @@ pub fn serve(
 ) -> Result<()> {
     let log = process::log();
     process::raise_file_limit();
-    memory::fit();
+    memory::fit(settings.storage.devices.len());
     memory::scale_default(
         &mut settings.proxy.server.max_connections,
         ServerSettings::default().max_connections,

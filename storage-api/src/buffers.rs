@@ -67,7 +67,7 @@ impl Default for Buffers {
 impl Buffers {
     /// The number of buffers under this process's memory limit.
     pub fn count() -> usize {
-        crate::budget::scaled(ALL / BLOCK_SIZE).max(IDLE)
+        crate::budget::for_transfers(ALL / BLOCK_SIZE).max(IDLE)
     }
 
     /// An empty buffer; waits while all are in use, and if that takes long: [`NodeError::Overloaded`].

@@ -1,10 +1,12 @@
-//! The maintenance thread: checkpoints and compaction.
+//! Checkpoints and compaction. Devices work in parallel, and a long compaction delays no checkpoint.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{NodeError, budget};
 use parking_lot::Mutex;
 
 use crate::engine::compact;
@@ -13,6 +15,7 @@ use crate::engine::devices::{Devices, Slot};
 use crate::engine::pool::POOL;
 use crate::engine::recover::Checkpoint;
 use crate::node::NodeSettings;
+use crate::parallel;
 
 /// How often the thread looks at the devices.
 const TICK: Duration = Duration::from_millis(250);
@@ -20,6 +23,9 @@ const TICK: Duration = Duration::from_millis(250);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Read buffers are freed after one to two of these intervals without use.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The base limit on devices that compact at once. Each can hold 16 MiB.
+const COMPACTIONS: usize = 8;
 
 /// Checkpoints and compacts the devices of a node.
 pub struct Maintenance {
@@ -58,19 +64,19 @@ impl Maintenance {
         let applied: Vec<_> = working.iter().map(|device| device.as_ref().map(position)).collect();
         let delivered: Vec<_> =
             working.iter().flatten().map(|device| device.shared.directories.take_delivered()).collect();
-        let (mut result, mut all_flushed) = (Ok(()), true);
-        for (device, evacuated) in working.iter().flatten().zip(evacuated) {
-            let applied = applied.clone();
-            let saved = device.detached(move |device| {
+        let flushes: Vec<_> = working.iter().flatten().zip(evacuated).collect();
+        let saved = parallel::map(&flushes, |(device, evacuated)| {
+            let (applied, evacuated) = (applied.clone(), evacuated.clone());
+            device.detached(move |device| {
                 if !is_ready(device) {
                     return Ok(false);
                 }
                 device.checkpoint(&applied)?;
                 device.remove_volumes(&evacuated).map(|()| true)
-            });
-            all_flushed &= saved != Ok(false);
-            result = result.and(saved.map(drop));
-        }
+            })
+        });
+        let all_flushed = !saved.contains(&Ok(false));
+        let mut result = saved.into_iter().try_for_each(|saved| saved.map(drop));
         // Container totals were sent to accounts on any of the devices, and are only in that device's index.
         let now = slots.iter().map(|slot| slot.health.failures()).sum();
         let are_durable = std::mem::replace(&mut *failures, now) == now && all_flushed && result.is_ok();
@@ -88,20 +94,13 @@ impl Maintenance {
 
     /// Compacts the segments that are worth it, at most at `rate` bytes a second.
     pub fn compact(&self, rate: u64) {
-        for device in self.devices.slots().filter_map(Slot::writable) {
-            let _ = device.detached(move |device| {
-                compact::device(device, rate);
-                Ok(())
-            });
-        }
+        self.devices.slots().filter_map(Slot::writable).for_each(|device| compact_device(&device, rate));
     }
 
     /// See [`Device::mark_synced`]. A failure loses nothing.
     pub fn mark_synced(&self) {
-        self.devices
-            .slots()
-            .filter_map(Slot::writable)
-            .for_each(|device| _ = device.detached(Device::mark_synced));
+        let devices: Vec<_> = self.devices.slots().filter_map(Slot::writable).collect();
+        parallel::map(&devices, |device| device.detached(Device::mark_synced));
     }
 
     /// Runs until the sender of `stopped` is dropped. `replayed`: start-up has replayed log records.
@@ -112,6 +111,7 @@ impl Maintenance {
         // Otherwise each of several crashes in a row would replay more than the one before.
         let mut is_owed = replayed && !self.try_checkpoint();
         let (mut compacted, mut trimmed) = (Instant::now(), Instant::now());
+        let mut compactions = Compactions::default();
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
             let now = positions();
             let far = last.iter().zip(&now).any(|(old, new)| {
@@ -125,8 +125,10 @@ impl Maintenance {
                 (last, at) = (now, Instant::now());
             }
             if compacted.elapsed() > Duration::from_secs(settings.compaction_interval) {
-                self.compact(settings.compaction_rate);
+                self.devices.slots().for_each(|slot| compactions.request(slot));
                 compacted = Instant::now();
+            }
+            if compactions.advance(settings.compaction_rate) {
                 // A segment without live records moves no position, but only a checkpoint deletes it.
                 let mut writable = self.devices.slots().filter_map(Slot::writable);
                 is_owed |= writable.any(|device| !device.evacuated_volumes().is_empty());
@@ -136,6 +138,7 @@ impl Maintenance {
                 trimmed = Instant::now();
             }
         }
+        compactions.running.into_iter().for_each(|(_, thread)| _ = thread.join());
     }
 
     /// Skips devices whose flush would fail, because that stalls the index. Returns whether nothing is left to do.
@@ -144,4 +147,50 @@ impl Maintenance {
         self.checkpoint_if(is_ready).inspect_err(|error| tracing::error!(%error, "checkpoint failed"))
             == Ok(true)
     }
+}
+
+/// The devices that are being compacted in the background, or wait for their turn.
+#[derive(Default)]
+struct Compactions<'a> {
+    waiting: VecDeque<&'a Slot>,
+    running: Vec<(&'a Slot, JoinHandle<()>)>,
+}
+
+impl<'a> Compactions<'a> {
+    fn request(&mut self, slot: &'a Slot) {
+        if !self
+            .waiting
+            .iter()
+            .chain(self.running.iter().map(|(slot, _)| slot))
+            .any(|other| other.index == slot.index)
+        {
+            self.waiting.push_back(slot);
+        }
+    }
+
+    /// Starts the next devices. Returns whether any has finished.
+    fn advance(&mut self, rate: u64) -> bool {
+        let finished = self.running.extract_if(.., |(_, thread)| thread.is_finished()).count();
+        while self.running.len() < budget::for_transfers(COMPACTIONS)
+            && let Some(slot) = self.waiting.pop_front()
+        {
+            let Some(device) = slot.writable() else { continue };
+            match std::thread::Builder::new()
+                .name("compaction".into())
+                .spawn(move || compact_device(&device, rate))
+            {
+                Ok(thread) => self.running.push((slot, thread)),
+                Err(error) => tracing::warn!(%error, "failed to start a compaction; will retry"),
+            }
+        }
+        finished > 0
+    }
+}
+
+fn compact_device(device: &Arc<Device>, rate: u64) {
+    // The watchdog reports a device that hangs.
+    let _ = device.detached(move |device| {
+        compact::device(device, rate);
+        Ok(())
+    });
 }

@@ -63,7 +63,7 @@ pub struct NodeSettings {
     /// A checkpoint is made when a device has written this many bytes since the last one: what a start
     /// after a crash has to read again. Default 64 MiB.
     pub checkpoint_bytes: u64,
-    /// Compaction copies at most this many bytes a second; 0 means no limit. Default 64 MiB.
+    /// Compaction copies at most this many bytes a second on each device; 0 means no limit. Default 64 MiB.
     pub compaction_rate: u64,
     /// Seconds between looks for volumes to compact. Default 30.
     pub compaction_interval: u64,

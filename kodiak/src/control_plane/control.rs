@@ -35,6 +35,9 @@ pub async fn open_chunks(settings: &Settings, store: &Arc<Store>, database: Data
     if chunks.memory == kodiak_service::chunks::ChunkSettings::default().memory {
         chunks.memory = kodiak_storage_api::budget::scaled(chunks.memory as usize) as u64;
     }
+    if chunks.at_once == kodiak_service::chunks::ChunkSettings::default().at_once {
+        chunks.at_once = kodiak_storage_api::budget::grown(chunks.at_once);
+    }
     Chunks::open(chunks, database, objects).await.context("cannot open the chunk store")
 }
 

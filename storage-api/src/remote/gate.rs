@@ -9,9 +9,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
-use tokio::sync::{Notify, RwLock, RwLockReadGuard};
+use futures_util::future::join_all;
+use tokio::sync::{Mutex, Notify, RwLock, RwLockReadGuard};
 use tokio::time::timeout;
 
+use super::sharded::Sharded;
 use crate::NodeError;
 
 /// How long a call waits for a node that does not have the caller's map yet.
@@ -20,11 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The map whose rings a node goes by.
 #[derive(Default)]
 pub struct Gate {
-    epoch: RwLock<u64>,
+    epoch: Sharded<RwLock<u64>>,
     /// The same, for those who do not wait.
     known: AtomicU64,
     /// Wakes those who wait in their order, so that a simulation repeats itself.
     changed: Notify,
+    /// Two changes must not each lock some of the shards.
+    adopting: Mutex<()>,
 }
 
 impl Gate {
@@ -35,9 +39,11 @@ impl Gate {
 
     /// Goes by another map once `adopt` has succeeded. Calls that are under way end before, others wait.
     pub async fn adopt<E>(&self, epoch: u64, adopt: impl AsyncFnOnce() -> Result<(), E>) -> Result<(), E> {
-        let mut held = self.epoch.write().await;
+        let _adopting = self.adopting.lock().await;
+        let locks: Vec<_> = self.epoch.all().map(RwLock::write).collect();
+        let mut held = join_all(locks).await;
         adopt().await?;
-        *held = epoch;
+        held.iter_mut().for_each(|shard| **shard = epoch);
         self.known.store(epoch, Release);
         self.changed.notify_waiters();
         Ok(())
@@ -49,7 +55,7 @@ impl Gate {
     /// # Errors
     /// [`NodeError::OldMap`] if this node has a newer map.
     pub async fn enter(&self, epoch: u64) -> Result<RwLockReadGuard<'_, u64>, NodeError> {
-        let here = self.epoch.read().await;
+        let here = self.epoch.local().read().await;
         if epoch == 0 || *here == epoch {
             return Ok(here);
         }
@@ -57,9 +63,9 @@ impl Gate {
         drop(here);
         if own < epoch {
             // Whether it came or not is looked at below.
-            let _ = timeout(PATIENCE, self.reached(epoch)).await;
+            let _ = Box::pin(timeout(PATIENCE, self.reached(epoch))).await;
         }
-        let here = self.epoch.read().await;
+        let here = self.epoch.local().read().await;
         match (*here).cmp(&epoch) {
             Ordering::Equal => Ok(here),
             Ordering::Greater => Err(NodeError::OldMap),

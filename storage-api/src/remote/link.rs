@@ -72,7 +72,8 @@ pub(super) struct Link {
     for_messages: Arc<ClientConfig>,
     for_blocks: Arc<ClientConfig>,
     pub breaker: Breaker,
-    messages: Mutex<Slot>,
+    /// One connection can use only one core, so a large machine has several.
+    messages: Vec<Mutex<Slot>>,
     idle: Mutex<Vec<Idle>>,
 }
 
@@ -93,7 +94,7 @@ impl Link {
             address: Mutex::new(address.to_owned()),
             connect_deadline,
             breaker: Breaker::new(peer),
-            messages: Mutex::new(Slot::Empty),
+            messages: (0..crate::budget::grown(1)).map(|_| Mutex::new(Slot::Empty)).collect(),
             idle: Mutex::default(),
         })
     }
@@ -113,7 +114,7 @@ impl Link {
 
     /// Another process answers now: connections to the one before, and its failures, are forgotten.
     pub fn reset(&self) {
-        *self.messages.lock() = Slot::Empty;
+        self.messages.iter().for_each(|slot| *slot.lock() = Slot::Empty);
         self.idle.lock().clear();
         self.breaker.succeeded();
     }
@@ -171,7 +172,8 @@ impl Link {
     /// The connection for messages. It is made by a task of its own: callers that give up early must not
     /// keep others from getting one, nor the breaker from learning that there is none.
     fn messages(self: &Arc<Self>) -> Connecting {
-        let mut slot = self.messages.lock();
+        let number = super::sharded::thread_shard() % self.messages.len();
+        let mut slot = self.messages[number].lock();
         match &*slot {
             Slot::Open(open) if !open.is_closed() => {
                 let open = open.clone();
@@ -183,7 +185,7 @@ impl Link {
         let link = self.clone();
         let task = tokio::spawn(async move {
             let opened = link.open_messages().await;
-            *link.messages.lock() = opened.clone().map_or(Slot::Empty, Slot::Open);
+            *link.messages[number].lock() = opened.clone().map_or(Slot::Empty, Slot::Open);
             opened
         });
         let ended = |joined: Result<_, tokio::task::JoinError>| joined.unwrap_or_else(|e| Err(e.to_string()));
@@ -226,7 +228,7 @@ impl Link {
     async fn keep(&self, mut connection: Blocks) {
         if connection.sender.ready().await.is_ok() {
             let mut idle = self.idle.lock();
-            if idle.len() < MAX_IDLE {
+            if idle.len() < crate::budget::grown(MAX_IDLE) {
                 idle.push(Idle { connection, since: Instant::now() });
             }
         }

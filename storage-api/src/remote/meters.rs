@@ -6,6 +6,8 @@ use std::time::Duration;
 use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 
+use super::sharded::Sharded;
+
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Outcome {
@@ -37,8 +39,8 @@ impl Outcome {
 #[derive(Default)]
 pub(super) struct Meters {
     peer: String,
-    calls: Mutex<HashMap<(&'static str, Outcome), Counter>>,
-    seconds: Mutex<HashMap<&'static str, Histogram>>,
+    calls: Sharded<Mutex<HashMap<(&'static str, Outcome), Counter>>>,
+    seconds: Sharded<Mutex<HashMap<&'static str, Histogram>>>,
 }
 
 impl Meters {
@@ -47,7 +49,7 @@ impl Meters {
     }
 
     pub fn ended(&self, call: &'static str, outcome: Outcome, took: Duration) {
-        let mut calls = self.calls.lock();
+        let mut calls = self.calls.local().lock();
         let counter = calls.entry((call, outcome)).or_insert_with(|| {
             let peer = self.peer.clone();
             metrics::counter!("kodiak_peer_calls_total", "peer" => peer, "call" => call, "outcome" => outcome.name())
@@ -55,7 +57,7 @@ impl Meters {
         counter.increment(1);
         drop(calls);
         if outcome == Outcome::Answered {
-            let mut seconds = self.seconds.lock();
+            let mut seconds = self.seconds.local().lock();
             let histogram = seconds.entry(call).or_insert_with(|| {
                 metrics::histogram!("kodiak_peer_call_seconds", "peer" => self.peer.clone(), "call" => call)
             });

@@ -21,6 +21,7 @@ mod messages;
 mod meters;
 mod node;
 mod party;
+mod sharded;
 mod tls;
 mod versions;
 pub mod wire;

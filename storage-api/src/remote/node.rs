@@ -16,6 +16,7 @@ use super::health::{Filling, Pace};
 use super::link::{Failure, Link};
 use super::meters::{Meters, Outcome};
 use super::{Call, Frame, Party, Received, Reply, Request, Response};
+use crate::budget::grown;
 use crate::{
     BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite,
     Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition,
@@ -23,7 +24,7 @@ use crate::{
     Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
-/// Bounds of the calls to one peer.
+/// Bounds of the calls to one peer. The default counts are [`grown`] on a large machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// Longest time for TCP and TLS. Default 1 s.
@@ -34,7 +35,7 @@ pub struct Settings {
     pub block_deadline: Duration,
     /// Messages under way at once; more are refused as overload. Default 1024.
     pub messages: usize,
-    /// Blocks under way at once; more are refused as overload. Default 64.
+    /// Blocks under way at once; more wait for their turn while the peer responds. Default 64.
     pub blocks: usize,
 }
 
@@ -44,8 +45,8 @@ impl Default for Settings {
             connect_deadline: Duration::from_secs(1),
             message_deadline: Duration::from_secs(5),
             block_deadline: Duration::from_secs(15),
-            messages: 1024,
-            blocks: 64,
+            messages: grown(1024),
+            blocks: grown(64),
         }
     }
 }
@@ -55,11 +56,40 @@ struct Lane {
     room: Semaphore,
     deadline: Duration,
     pace: Pace,
+    responses: AtomicU32,
+    /// The count at which a waiting call last gave up on the peer.
+    stalled_at: AtomicU32,
 }
 
 impl Lane {
     fn new(room: usize, deadline: Duration) -> Lane {
-        Lane { room: Semaphore::new(room), deadline, pace: Pace::default() }
+        Lane {
+            room: Semaphore::new(room),
+            deadline,
+            pace: Pace::default(),
+            responses: 0.into(),
+            stalled_at: u32::MAX.into(),
+        }
+    }
+
+    /// Waits for a turn until the deadline, unless the peer stops responding. A waiting read holds no data.
+    async fn wait(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+        const LOOKS: u32 = 5;
+        let mut turn = std::pin::pin!(self.room.acquire());
+        for _ in 0..LOOKS {
+            let responses = self.responses.load(Ordering::Relaxed);
+            if self.stalled_at.load(Ordering::Relaxed) == responses {
+                break;
+            }
+            match timeout(self.deadline / LOOKS, &mut turn).await {
+                Ok(turn) => return turn.ok(),
+                Err(_) if self.responses.load(Ordering::Relaxed) == responses => {
+                    self.stalled_at.store(responses, Ordering::Relaxed)
+                }
+                Err(_) => {}
+            }
+        }
+        None
     }
 }
 
@@ -171,11 +201,15 @@ impl RemoteNode {
         let lane = if bulk { &self.blocks } else { &self.messages };
         let frame = self.frame(device, call, payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
-        let Ok(_room) = lane.room.try_acquire() else {
+        let room = match lane.room.try_acquire() {
+            Err(_) if bulk && self.link.breaker.is_closed() => Box::pin(lane.wait()).await,
+            room => room.ok(),
+        };
+        let Some(_room) = room else {
             ended(Outcome::Overloaded);
             return Err(NodeError::Overloaded);
         };
-        let breaker = &self.link.breaker;
+        let (breaker, begun) = (&self.link.breaker, Instant::now());
         let _leave = breaker.admit(begun).map_err(|why| {
             ended(Outcome::Down);
             self.unavailable(format_args!("circuit breaker open: {why}"))
@@ -189,6 +223,7 @@ impl RemoteNode {
             Ok(Ok(received)) => {
                 breaker.succeeded();
                 lane.pace.record(begun.elapsed());
+                lane.responses.fetch_add(1, Ordering::Relaxed);
                 match self.read(received) {
                     Ok(result) => (Outcome::Answered, result),
                     Err(why) => (Outcome::Failed, Err(self.unavailable(why))),

@@ -400,6 +400,10 @@ impl Device {
     pub fn remove_volumes(&self, numbers: &[u32]) -> Result<(), NodeError> {
         for number in numbers {
             self.evacuated.lock().retain(|evacuated| evacuated != number);
+            // A compaction that overlapped the previous checkpoint reports its segments again.
+            if self.shared.applier.volumes.get(*number).is_none() {
+                continue;
+            }
             let removed = self.shared.applier.volumes.remove(*number);
             removed.map_err(|error| NodeError::Unavailable(error.to_string()))?;
             self.shared.applier.forget_volume(*number)?;

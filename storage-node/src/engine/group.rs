@@ -227,7 +227,8 @@ impl Group {
     }
 
     /// Writes and syncs the group: after `Ok` every needle of it is on stable storage.
-    pub fn write(&self, tail: &Tail) -> io::Result<()> {
+    pub fn write(&self, tail: &mut Tail) -> io::Result<()> {
+        tail.zero_ahead(self.end)?;
         let Some(volume) = tail.volume() else { return Err(io::ErrorKind::NotFound.into()) };
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len());
         // Where `slices` begin, and where the next piece goes.

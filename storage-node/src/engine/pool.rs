@@ -115,7 +115,7 @@ impl Drop for ReadBuffer {
         let Some(Home { pool, class }) = self.home else { return };
         let mut idle = pool.0.lock();
         if idle.bytes + self.memory.len()
-            <= kodiak_storage_api::budget::scaled(MAX_IDLE_BYTES).max(MAX_IDLE_BYTES / 3)
+            <= kodiak_storage_api::budget::for_transfers(MAX_IDLE_BYTES).max(MAX_IDLE_BYTES / 3)
         {
             idle.bytes += self.memory.len();
             idle.classes[class].push(std::mem::take(&mut self.memory));

@@ -3,7 +3,7 @@
 //! RocksDB splits the cache into shards, and drops a block that is larger than its shard after each use. A whole
 //! table's Bloom filter can have megabytes, which every lookup would then read from the file.
 
-use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, LruCacheOptions};
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DataBlockIndexType, LruCacheOptions};
 
 /// Holds the unpartitioned filters of tables that release 54fd64a wrote, until compaction replaces those tables.
 const MIN_SHARD_BYTES: usize = 16 << 20;
@@ -29,6 +29,7 @@ pub fn options(cache: &Cache) -> BlockBasedOptions {
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     table.set_format_version(5);
     table
 }

@@ -215,16 +215,25 @@ pub struct Tail {
     current: Option<Arc<Volume>>,
     position: u64,
     allocated: u64,
+    /// The segment and offset up to which [`Tail::zero_ahead`] has written.
+    zeroed: (u32, u64),
+    /// How many of the latest groups in a row were small.
+    small_groups: u32,
 }
 
 /// Room for deletes and metadata is taken in small steps, from the reserve.
 const URGENT_STEP: u64 = 1 << 20;
+/// Up to this size, a group's sync costs far more than writing its bytes twice.
+const SMALL_GROUP: u64 = 16 << 10;
+/// Space is zeroed after this many small groups in a row.
+const SMALL_RUN: u32 = 32;
+const ZERO_AHEAD: u64 = 128 << 10;
 
 impl Tail {
     /// A tail that begins a new volume with the first needle. What a crash has left behind the last
     /// needle of the old one is never written over.
     pub fn new(set: Arc<VolumeSet>, limits: VolumeLimits) -> Tail {
-        Tail { set, limits, current: None, position: 0, allocated: 0 }
+        Tail { set, limits, current: None, position: 0, allocated: 0, zeroed: (0, 0), small_groups: 0 }
     }
 
     /// Seals a full volume and begins another, where that is due.
@@ -291,6 +300,27 @@ impl Tail {
         }
         self.allocated += step;
         Ok(())
+    }
+
+    /// During a run of small groups, writes zeros over the reserved space after the group that ends at `end`.
+    ///
+    /// The first write to a reserved block changes the file's extents, which a sync has to commit too. Later groups
+    /// avoid that. The space already reads as zeros, so its content does not change.
+    pub fn zero_ahead(&mut self, end: u64) -> io::Result<()> {
+        self.small_groups =
+            if end - self.position <= SMALL_GROUP { self.small_groups.saturating_add(1) } else { 0 };
+        let (Some(volume), len) = (&self.current, self.allocated.saturating_sub(end).min(ZERO_AHEAD)) else {
+            return Ok(());
+        };
+        if self.small_groups < SMALL_RUN || (volume.number, end) <= self.zeroed || len == 0 {
+            return Ok(());
+        }
+        self.zeroed = (volume.number, end + len);
+        match volume.file.write_at(&mut [IoSlice::new(&vec![0; len as usize])], end) {
+            // A copy-on-write file system may still have space for the group itself.
+            Err(error) if fault::response(&error) == NodeError::Full => Ok(()),
+            written => written,
+        }
     }
 
     /// Moves past what was written.

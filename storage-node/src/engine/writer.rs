@@ -4,6 +4,7 @@
 //! the listing row that goes with it. Index and rows are in memory only: a crash brings them back from
 //! the needle, because each index records how far it has flushed each log ([`crate::engine::sources`]).
 
+mod meters;
 mod publish;
 
 use std::collections::HashMap;
@@ -74,6 +75,7 @@ pub struct Writer {
     requests: Arc<Receiver<Request>>,
     carried: Option<Request>,
     votes: Votes,
+    meters: meters::Meters,
     ceiling: Arc<Ceiling>,
 }
 
@@ -101,7 +103,18 @@ impl Writer {
         ceiling: Arc<Ceiling>,
     ) -> Writer {
         let votes = Votes::after(ceiling.reached());
-        Writer { shared, node, tail, group: Group::default(), requests, carried: None, votes, ceiling }
+        let meters = meters::Meters::new(&shared.name);
+        Writer {
+            shared,
+            meters,
+            node,
+            tail,
+            group: Group::default(),
+            requests,
+            carried: None,
+            votes,
+            ceiling,
+        }
     }
 
     /// Runs until every sender is gone.
@@ -345,30 +358,18 @@ impl Writer {
     fn commit(&mut self, guards: Guards<'_>) {
         if !self.group.items.is_empty() {
             let begun = Instant::now();
-            if let Err(error) = self.group.write(&self.tail) {
+            if let Err(error) = self.group.write(&mut self.tail) {
                 // Answering versions that are stored already may lock the same shards.
                 drop(guards);
                 return self.fail(&error);
             }
-            self.count(begun);
+            self.meters.record(&self.group, begun.elapsed(), self.requests.len());
             self.group.release();
             self.tail.advance(self.group.end());
         }
         if self.apply(guards) {
             *self.shared.applied.lock() = self.tail.position();
         }
-    }
-
-    fn count(&self, begun: Instant) {
-        let device = self.shared.name.clone();
-        metrics::counter!("kodiak_device_syncs_total", "device" => device.clone()).increment(1);
-        metrics::counter!("kodiak_device_written_bytes_total", "device" => device.clone())
-            .increment(self.group.bytes());
-        metrics::histogram!("kodiak_device_group_size", "device" => device.clone())
-            .record(self.group.items.len() as f64);
-        metrics::histogram!("kodiak_device_sync_seconds", "device" => device.clone())
-            .record(begun.elapsed().as_secs_f64());
-        metrics::gauge!("kodiak_device_queue", "device" => device).set(self.requests.len() as f64);
     }
 
     /// Nothing of the group is acknowledged. What part of it reached the disk is cut off.

@@ -18,6 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hyper::body::Incoming;
 use hyper_util::server::graceful::GracefulShutdown;
+use kodiak_storage_api::budget::grown;
 use kodiak_storage_api::remote::{ALPN_GRPC, Carries, Party};
 use kodiak_storage_api::{Buffers, Said, StorageNode};
 use rustls::ServerConfig;
@@ -33,7 +34,7 @@ const GRACE: Duration = Duration::from_secs(10);
 /// After an accept that failed: the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Bounds of a server.
+/// Bounds of a server. The default connections and calls are [`grown`] on a large machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerSettings {
     /// Connections at once; more are closed. Default 4096.
@@ -55,10 +56,10 @@ pub struct ServerSettings {
 impl Default for ServerSettings {
     fn default() -> ServerSettings {
         ServerSettings {
-            connections: 4096,
+            connections: grown(4096),
             strangers: 64,
             streams: 1024,
-            calls: 2048,
+            calls: grown(2048),
             receive: Duration::from_secs(15),
             handshake: Duration::from_secs(5),
             longest: Duration::from_secs(60),

@@ -11,6 +11,7 @@ mod filling;
 mod listings;
 mod lossy;
 mod lost;
+mod maintenance;
 mod modes;
 mod moving;
 mod power_loss;

@@ -320,3 +320,15 @@ async fn a_call_that_nobody_waits_for_does_not_keep_others_from_connecting() {
     drop(first);
     ask(&remote).await.expect("answered");
 }
+
+#[tokio::test]
+async fn blocks_beyond_the_limit_wait_for_their_turn() {
+    let gated = Gated::start(ServerSettings::default(), Settings { blocks: 1, ..patient() }).await;
+    let remote = &gated.machines.remote;
+    let write = || remote.write_block(remote.device("d1").expect("a name"), block_write());
+    let open = async {
+        gated.waiting(1).await;
+        gated.open.add_permits(2);
+    };
+    assert_eq!(tokio::join!(write(), write(), open), (Ok(()), Ok(()), ()));
+}
