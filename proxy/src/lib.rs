@@ -13,5 +13,6 @@ mod memory;
 mod policy;
 pub mod s3;
 pub mod server;
+mod stages;
 pub mod store;
 pub mod swift;

@@ -4,6 +4,7 @@ mod logged;
 mod meters;
 mod paced;
 mod socket;
+mod wakeups;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use http::{HeaderName, HeaderValue, Request, Response};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access};
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
+use crate::stages;
 use meters::Meters;
 use paced::Paced;
 use socket::{LargeReads, Socket};
@@ -154,13 +156,14 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
         let (shared, peer) = (handler.clone(), peer.clone());
         async move { Ok::<_, Infallible>(shared.answer(request, &peer).await.map(Paced::new)) }
     });
+    let header_timeout = Duration::from_secs(shared.settings.header_timeout);
     let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(Duration::from_secs(shared.settings.header_timeout))
+        .timer(wakeups::HeaderTimer::new(header_timeout))
+        .header_read_timeout(header_timeout)
         .max_headers(MAX_HEADERS)
         .max_buf_size(READ_BUFFER)
         .serve_connection(TokioIo::new(Socket::new(stream, shared.large_reads.clone())), service);
-    if let Err(error) = shutdown.watch(connection).await {
+    if let Err(error) = wakeups::repoll(std::pin::pin!(shutdown.watch(connection))).await {
         tracing::debug!(peer = %address, %error, "connection ended");
     }
 }
@@ -168,6 +171,10 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
 impl Shared {
     async fn answer(&self, mut request: Request<Incoming>, peer: &Peer) -> Response<ResponseBody> {
         let begun = Instant::now();
+        if request.method().is_safe() {
+            stages::begin(peer.address().port(), begun);
+            stages::next().await;
+        }
         let client = match peer.client(request.headers_mut()) {
             Ok(client) => client,
             Err(error) => return error.response().map(full),
@@ -211,6 +218,9 @@ impl Shared {
         if took.as_millis() as u64 >= self.settings.slow_request_ms {
             let path = uri.path();
             tracing::warn!(%id, api = front.name(), %method, path, status, ?took, "slow request");
+        }
+        if method.is_safe() {
+            stages::next().await;
         }
         response
     }

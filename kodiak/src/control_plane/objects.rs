@@ -92,14 +92,19 @@ impl Objects for Inside {
     }
 
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        let object =
-            self.store.open(&self.path(name), self.policy().await?).await.map_err(|error| match error {
-                StoreError::NoObject => Error::not_found("object", name),
-                error => failed(error),
-            })?;
-        let end = range.end.min(object.record().size);
-        let pieces: Vec<Bytes> =
-            object.read(range.start.min(end)..end).try_collect().await.map_err(failed)?;
+        let (store, path, policy) = (self.store.clone(), self.path(name), self.policy().await?);
+        // In a task, because callers that read ahead stop polling while their client is slow.
+        let mut read = tokio::task::JoinSet::new();
+        read.spawn(async move {
+            let object = store.open(&path, policy).await?;
+            let end = range.end.min(object.record().size);
+            object.read(range.start.min(end)..end).try_collect::<Vec<Bytes>>().await
+        });
+        let read = read.join_next().await.ok_or_else(|| Error::internal("the read did not start"))?;
+        let pieces = read.map_err(Error::internal)?.map_err(|error| match error {
+            StoreError::NoObject => Error::not_found("object", name),
+            error => failed(error),
+        })?;
         Ok(match <[Bytes; 1]>::try_from(pieces) {
             Ok([only]) => only,
             Err(pieces) => pieces.concat().into(),

@@ -92,13 +92,15 @@ fn find_header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a http:
     if headers.keys_len() > FEW {
         return headers.get(name);
     }
-    headers.get(headers.keys().find(|key| key.as_str().eq_ignore_ascii_case(name))?)
+    let is_named = |key: &str| key == name || key.eq_ignore_ascii_case(name);
+    headers.get(headers.keys().find(|key| is_named(key.as_str()))?)
 }
 
 /// The token of an `Authorization: Bearer` header.
 pub(crate) fn bearer_token(headers: &http::HeaderMap) -> Option<&str> {
-    let (scheme, token) = header(headers, "authorization")?.split_at_checked("Bearer ".len())?;
-    scheme.eq_ignore_ascii_case("Bearer ").then(|| token.trim())
+    let (scheme, token) =
+        headers.get(http::header::AUTHORIZATION)?.as_bytes().split_at_checked("Bearer ".len())?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| std::str::from_utf8(token).ok().map(str::trim))?
 }
 
 #[cfg(test)]

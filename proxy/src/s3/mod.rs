@@ -149,6 +149,9 @@ impl S3Front {
         minio::refuse_event_stream(&query)?;
         let sender = self.authenticate(&mut parts, &query).await?;
         let mut call = Call::new(parts, query, &self.settings, sender)?;
+        if call.is_read() {
+            crate::stages::next().await;
+        }
         let is_admin = call.bucket.is_none() && (call.has(KEYRING_ROUTE) || call.has(keys::ROUTE));
         // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
         if is_admin && call.signature.is_some_and(|signature| !signature.v4) {

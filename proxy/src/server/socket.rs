@@ -23,7 +23,7 @@ pub(super) struct LargeReads(Arc<Semaphore>);
 
 impl Default for LargeReads {
     fn default() -> LargeReads {
-        LargeReads(Arc::new(Semaphore::new(kodiak_storage_api::budget::scaled(LARGE_READERS))))
+        LargeReads(Arc::new(Semaphore::new(kodiak_storage_api::budget::for_transfers(LARGE_READERS))))
     }
 }
 

@@ -164,19 +164,21 @@ impl Store {
     }
 
     /// Runs a change as a task, so that a client that goes away does not leave it half done.
-    pub(super) async fn finish_even_if_dropped<T: Send + 'static>(
+    ///
+    /// The task starts at once, so that the caller's future need not have space for `change`.
+    pub(super) fn finish_even_if_dropped<T: Send + 'static>(
         &self,
         change: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let broken = |error: tokio::task::JoinError| StoreError::Unavailable(error.to_string());
-        tokio::spawn(change).await.map_err(broken)?
+    ) -> impl Future<Output = Result<T, StoreError>> {
+        let task = tokio::spawn(Box::pin(change));
+        async move { task.await.map_err(|error| StoreError::Unavailable(error.to_string()))? }
     }
 
     pub(super) async fn check(&self, change: &Change) -> Result<(), StoreError> {
         if change.condition == Precondition::None && change.given.is_none() {
             return Ok(());
         }
-        let current = self.newest(&change.path, change.policy, false).await?;
+        let current = Box::pin(self.newest(&change.path, change.policy, false)).await?;
         change.holds(current.as_ref().map(|stored| &stored.version), self.expiry_now())
     }
 
@@ -203,7 +205,7 @@ impl Store {
             let (inline, version) = (change.inline.clone(), version.clone());
             Ok(Draft { version, inline, at: change.given.or(change.at) })
         };
-        register.swap(false, decide).await
+        Box::pin(register.swap(false, decide)).await
     }
 }
 

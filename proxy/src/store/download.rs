@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesOrdered};
-use futures_util::{StreamExt, TryFutureExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use kodiak_storage_api::{BLOCK_SIZE, CHECKSUM_CHUNK, DataId, Extent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{ByteStream, StoreError};
@@ -24,8 +25,8 @@ const READ_PIECE: u64 = 16 * CHECKSUM_CHUNK as u64;
 const SMALL_PIECE: u64 = CHECKSUM_CHUNK as u64;
 /// Pieces that are read before the client has taken the ones before.
 pub(super) const READ_AHEAD: usize = 3;
-/// The same under an erasure code, where consecutive pieces are on different disks.
-const FRAGMENTS_AHEAD: usize = 8;
+/// The same while few downloads run, so that one of them keeps the disks and nodes of three blocks busy.
+const FAR_AHEAD: usize = 12;
 /// Total size of the granted pieces of all downloads.
 const BUDGET: usize = 256 << 20;
 /// A client is fast if it takes this many bytes within [`FAST_WINDOW`]. Socket buffers hold fewer, so a
@@ -43,7 +44,7 @@ pub(super) struct DownloadMemory {
 
 impl Default for DownloadMemory {
     fn default() -> DownloadMemory {
-        DownloadMemory::new(kodiak_storage_api::budget::scaled(BUDGET))
+        DownloadMemory::new(kodiak_storage_api::budget::for_transfers(BUDGET))
     }
 }
 
@@ -60,7 +61,7 @@ impl DownloadMemory {
     {
         let (memory, mut rate, mut reads) = (self.clone(), Rate::new(), FuturesOrdered::new());
         let stream = stream::poll_fn(move |context| {
-            while reads.len() < pieces.ahead && pieces.remaining() > 0 {
+            while reads.len() < memory.depth(&pieces) && pieces.remaining() > 0 {
                 let ahead = !reads.is_empty();
                 // Devices round read buffers up to a power of two.
                 let bytes = pieces.remaining().min(READ_PIECE).next_power_of_two();
@@ -76,7 +77,7 @@ impl DownloadMemory {
                 let size = if grant.is_some() { granted_size } else { SMALL_PIECE };
                 let Some(piece) = pieces.cut(size) else { break };
                 rate.count(piece.range.len());
-                reads.push_back(read(piece).map_ok(|bytes| guarded(bytes, grant)));
+                reads.push_back(unattended(read(piece).map_ok(|bytes| guarded(bytes, grant))));
                 // Reading ahead of a cached piece gains nothing, and pushes that piece out of the CPU cache.
                 if !ahead && let ready @ Poll::Ready(_) = reads.poll_next_unpin(context) {
                     return ready;
@@ -87,6 +88,15 @@ impl DownloadMemory {
         stream.boxed()
     }
 
+    /// How many pieces a download may have in flight.
+    fn depth(&self, pieces: &Pieces) -> usize {
+        match self.total - self.bytes.available_permits() {
+            _ if pieces.prefers_blocks => 2,
+            used if used < self.total / 12 => FAR_AHEAD,
+            _ => READ_AHEAD,
+        }
+    }
+
     /// Half of the budget is reserved for fast clients, and read-ahead stops a quarter before the limit.
     fn grant(&self, bytes: u32, fast: bool, ahead: bool) -> Option<OwnedSemaphorePermit> {
         let reserved = if fast { 0 } else { self.total / 2 } + if ahead { self.total / 4 } else { 0 };
@@ -94,6 +104,24 @@ impl DownloadMemory {
             return None;
         }
         self.bytes.clone().try_acquire_many_owned(bytes).ok()
+    }
+}
+
+/// Starts a read. If it has to wait, it continues in a task, which is cancelled with the returned future.
+///
+/// Nothing polls a download while its client is slow. A suspended read would keep its turn at a device or a peer, and
+/// hold up ring changes.
+pub(super) fn unattended(
+    read: impl Future<Output = Result<Bytes, StoreError>> + Send + 'static,
+) -> impl Future<Output = Result<Bytes, StoreError>> {
+    let mut read = Box::pin(read);
+    let started = read.as_mut().now_or_never().ok_or_else(|| JoinSet::from_iter([read]));
+    async move {
+        let result = match started {
+            Ok(cached) => Some(cached),
+            Err(mut task) => task.join_next().await.and_then(Result::ok),
+        };
+        result.ok_or_else(|| StoreError::Unavailable("a block read was aborted".into()))?
     }
 }
 
@@ -137,19 +165,18 @@ pub(super) struct Pieces {
     /// Where the current extent begins in the object.
     begins: u64,
     range: Range<u64>,
-    ahead: usize,
     prefers_blocks: bool,
 }
 
 impl Pieces {
     pub(super) fn new(extents: Vec<Extent>, range: Range<u64>) -> Pieces {
         let mut extents = extents.into_iter();
-        Pieces { extent: extents.next(), extents, begins: 0, range, ahead: READ_AHEAD, prefers_blocks: false }
+        Pieces { extent: extents.next(), extents, begins: 0, range, prefers_blocks: false }
     }
 
     /// Adapts a download to an erasure code. While fragments are missing, whole blocks avoid reading the others twice.
     pub(super) fn of_fragments(self, is_degraded: bool) -> Pieces {
-        Pieces { ahead: if is_degraded { 2 } else { FRAGMENTS_AHEAD }, prefers_blocks: is_degraded, ..self }
+        Pieces { prefers_blocks: is_degraded, ..self }
     }
 
     fn remaining(&self) -> u64 {
@@ -246,9 +273,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_reads_that_wait_cause_read_ahead() {
-        for (delay, expected) in [(None, 1), (Some(Duration::from_millis(5)), READ_AHEAD)] {
+        for (delay, expected) in [(None, 1), (Some(Duration::from_millis(5)), FAR_AHEAD)] {
             let memory = DownloadMemory::default();
-            let extent = Extent { data: DataId([1; 16]), len: 16 * MIB as u64 };
+            let extent = Extent { data: DataId([1; 16]), len: 32 * MIB as u64 };
             let read = move |piece: Piece| async move {
                 if let Some(delay) = delay {
                     tokio::time::sleep(delay).await;

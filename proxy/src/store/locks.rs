@@ -13,11 +13,13 @@ pub(super) struct KeyLocks {
 
 impl KeyLocks {
     pub(super) fn new() -> KeyLocks {
-        KeyLocks { stripes: (0..STRIPES).map(|_| Mutex::new(())).collect() }
+        KeyLocks {
+            stripes: (0..kodiak_storage_api::budget::grown(STRIPES)).map(|_| Mutex::new(())).collect(),
+        }
     }
 
     pub(super) async fn lock(&self, hash: KeyHash) -> MutexGuard<'_, ()> {
         let [.., high, low] = hash.0;
-        self.stripes[usize::from(u16::from_be_bytes([high, low])) % STRIPES].lock().await
+        self.stripes[usize::from(u16::from_be_bytes([high, low])) % self.stripes.len()].lock().await
     }
 }

@@ -97,7 +97,9 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
+        crate::stages::next().await;
         let stored = Register::read_newest(self, path, policy, true).await?;
+        crate::stages::next().await;
         if is_versioned_head(stored.as_ref()) {
             let key = KeyState::decode(path, policy, stored)?;
             return Box::pin(self.open_found(key, WhichVersion::Current)).await;
@@ -274,7 +276,11 @@ impl OpenObject {
         }
         match memory {
             Some(memory) => memory.stream(pieces, read),
-            None => stream::iter(pieces).map(read).buffered(download::READ_AHEAD).boxed(),
+            None => stream::iter(pieces)
+                .map(read)
+                .map(download::unattended)
+                .buffered(download::READ_AHEAD)
+                .boxed(),
         }
     }
 }

@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex as Turn, Notify};
@@ -420,11 +421,17 @@ impl Device for Editor {
     }
 
     async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
-        let mut pieces = Vec::new();
-        for (position, within) in self.disk.parts(range)? {
-            pieces.push(self.disk.piece(position, within).await?);
-        }
-        Ok(pieces)
+        let pieces: Vec<_> = self
+            .disk
+            .parts(range)?
+            .into_iter()
+            .map(|(position, within)| self.disk.piece(position, within))
+            .collect();
+        let permit = (pieces.len() > 1).then(|| self.disk.chunks.0.far_readers.try_acquire().ok()).flatten();
+        stream::iter(pieces)
+            .buffered(if permit.is_some() { super::reader::FAR_AHEAD } else { 1 })
+            .try_collect()
+            .await
     }
 
     async fn write(&self, at: u64, bytes: Bytes) -> Result<()> {

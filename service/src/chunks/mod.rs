@@ -156,6 +156,8 @@ struct Parts {
     space: String,
     /// Chunks that may be under way.
     places: Arc<Semaphore>,
+    /// A permit for each reader that may read far ahead.
+    far_readers: Arc<Semaphore>,
     kept: random::Kept,
     names: Names,
 }
@@ -189,9 +191,10 @@ impl Chunks {
             stores.insert(name.clone(), objects);
         }
         let places = Arc::new(Semaphore::new(settings.at_once));
+        let far_readers = Arc::new(Semaphore::new(reader::far_readers(&settings)));
         let kept = random::keep(settings.memory, settings.size);
         let names = Names::start(db.clone());
-        Ok(Chunks(Arc::new(Parts { db, stores, settings, space, places, kept, names })))
+        Ok(Chunks(Arc::new(Parts { db, stores, settings, space, places, far_readers, kept, names })))
     }
 
     /// Begins to write bytes.

@@ -1,4 +1,4 @@
-//! Reading at any place, again and again: whole chunks are kept in memory, and the next one is fetched when somebody reads on.
+//! Reading at any place, again and again: whole chunks are kept in memory, and sequential reads prefetch the next ones.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,6 +50,8 @@ struct Parts {
     pages: Cache<u64, Page>,
     /// The position after the one that was read last.
     next: AtomicU64,
+    /// How many positions in a row were read in order.
+    run: AtomicU64,
 }
 
 /// The chunks at [`PAGE`] positions; none where there are zeros.
@@ -60,7 +62,7 @@ impl Reader {
     pub async fn random(self) -> Result<Random> {
         let count = self.size().div_ceil(self.chunk_size).div_ceil(PAGE).min(PAGES as u64);
         let (pages, next) = (Cache::new(PAGES), AtomicU64::new(u64::MAX));
-        let random = Random(Arc::new(Parts { reader: self, pages, next }));
+        let random = Random(Arc::new(Parts { reader: self, pages, next, run: 0.into() }));
         random.page(0).await?;
         tokio::spawn(look_ahead(Arc::downgrade(&random.0), count));
         Ok(random)
@@ -141,15 +143,22 @@ impl Random {
         )
     }
 
-    /// Whether this is where the last read was, or behind it. In the latter case the next chunk comes while this one is used.
+    /// Whether this is where the last read was, or behind it. Each step in order prefetches one chunk further.
     fn read_on(&self, position: u64) -> bool {
         let next = self.0.next.swap(position + 1, Ordering::Relaxed);
-        if next == position && (position + 1) * self.0.reader.chunk_size < self.size() {
-            let random = self.clone();
-            tokio::spawn(async move {
-                // Whoever wants it will learn what is wrong with it.
-                let _ = random.bring(position + 1).await;
-            });
+        if next == position {
+            let reader = &self.0.reader;
+            let most =
+                (reader.chunks.0.kept.capacity() / reader.chunk_size / 32).clamp(1, reader::FAR_AHEAD as u64);
+            let run = self.0.run.fetch_add(1, Ordering::Relaxed);
+            let new = position + run.clamp(1, most)..=position + (run + 1).min(most);
+            for ahead in new.filter(|ahead| ahead * reader.chunk_size < self.size()) {
+                let random = self.clone();
+                // The read that needs the chunk reports an error.
+                tokio::spawn(async move { random.bring(ahead).await.ok() });
+            }
+        } else if next != position + 1 {
+            self.0.run.store(0, Ordering::Relaxed);
         }
         next == position || next == position + 1
     }

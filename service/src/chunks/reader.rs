@@ -15,8 +15,15 @@ use crate::error::{Error, Result};
 
 /// Chunks that are read before whoever reads has taken the ones before.
 const READ_AHEAD: usize = 3;
+/// The same while there are few readers.
+pub(super) const FAR_AHEAD: usize = 8;
 /// Positions whose chunks are looked up at once.
 const PAGE: i64 = 256;
+
+/// Together they hold at most a quarter as much as the cache.
+pub(super) fn far_readers(settings: &super::ChunkSettings) -> usize {
+    (settings.memory / 4) as usize / FAR_AHEAD / settings.size.max(1)
+}
 
 /// Something that can be read, as often as wanted.
 #[derive(Clone)]
@@ -83,8 +90,13 @@ impl Reader {
         let pieces = stream::try_unfold(pieces, async |mut pieces| {
             Ok(pieces.next().await?.map(|piece| (piece, pieces)))
         });
-        let read = move |piece: Piece| piece.read((chunks.clone(), key.clone()), unhashed);
-        pieces.map_ok(read).try_buffered(READ_AHEAD).boxed()
+        let permit = chunks.0.far_readers.clone().try_acquire_owned();
+        let ahead = if permit.is_ok() { FAR_AHEAD } else { READ_AHEAD };
+        let read = move |piece: Piece| {
+            let _held = &permit;
+            piece.read((chunks.clone(), key.clone()), unhashed)
+        };
+        pieces.map_ok(read).try_buffered(ahead).boxed()
     }
 }
 
@@ -100,8 +112,12 @@ impl Pieces {
         let size = self.reader.chunk_size;
         let first = store::integer(self.range.start / size)?;
         let last = store::integer((self.range.end - 1) / size)?.min(first + PAGE - 1);
-        let mut db = self.reader.chunks.0.db.read().await?;
-        let found = store::chunks(&mut db, &self.reader.id, first..last + 1).await?;
+        let Reader { chunks, id, .. } = self.reader.clone();
+        // In a task, so that a slow client cannot hold the connection.
+        let lookup = tokio::spawn(async move {
+            store::chunks(&mut *chunks.0.db.read().await?, &id, first..last + 1).await
+        });
+        let found = lookup.await.map_err(Error::internal)??;
         let mut found = found.into_iter().peekable();
         for position in first..=last {
             let chunk = found.next_if(|(at, _)| *at == position).map(|(_, chunk)| chunk);

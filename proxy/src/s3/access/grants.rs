@@ -162,8 +162,10 @@ fn grantees(header: &str, value: &str, owners: Owners<'_>) -> Result<Vec<Grantee
 
 /// A policy condition sees only the first value of a header, so there must not be a second.
 fn single<'a>(call: &'a Call, header: &str) -> Result<Option<&'a str>, S3Error> {
+    if !crate::http::has_header(&call.headers, header) {
+        return Ok(None);
+    }
     match (call.headers.get_all(header).iter().count(), call.header(header)) {
-        (0, _) => Ok(None),
         (1, Some(value)) => Ok(Some(value)),
         _ => Err(S3Error::invalid_argument("Send the header once, as UTF-8.").with("ArgumentName", header)),
     }

@@ -220,8 +220,18 @@ impl Claim {
             let mut hash = [0; 64];
             hex::encode_to_slice(Sha256::digest(canonical.as_bytes()), &mut hash)
                 .map_err(|_| S3Error::signature())?;
-            let lines = [ALGORITHM.as_bytes(), self.time.as_bytes(), self.scope.as_bytes(), &hash];
-            let signature = sign(&key, &lines.join(&b'\n'));
+            let signature = sign_parts(
+                &key,
+                &[
+                    ALGORITHM.as_bytes(),
+                    b"\n",
+                    self.time.as_bytes(),
+                    b"\n",
+                    self.scope.as_bytes(),
+                    b"\n",
+                    &hash,
+                ],
+            );
             if bool::from(signature.ct_eq(&self.signature)) {
                 return Ok(Verified { signature, key, scope: self.scope.clone(), time: self.time.clone() });
             }
@@ -308,9 +318,13 @@ pub(super) fn amz_time(seconds: Option<u64>) -> String {
 
 /// HMAC-SHA-256.
 pub(in crate::s3) fn sign(key: &[u8], data: &[u8]) -> [u8; 32] {
+    sign_parts(key, &[data])
+}
+
+fn sign_parts(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     #[expect(clippy::expect_used, reason = "HMAC takes keys of any length")]
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length");
-    mac.update(data);
+    parts.iter().for_each(|part| mac.update(part));
     mac.finalize().into_bytes().into()
 }
 

@@ -73,19 +73,18 @@ impl Cipher {
         Cipher(key.aes())
     }
 
-    /// Decrypts whole chunks that begin `offset` bytes into the extent. This works in place unless `stored` is shared.
+    /// Decrypts whole chunks that begin `offset` bytes into the extent.
     pub(in crate::store) fn decrypt(&self, offset: u64, stored: Bytes) -> Result<Bytes, StoreError> {
-        let mut buffer = BytesMut::from(stored);
-        let mut decrypted = 0;
-        for (index, start) in (offset / STORED as u64..).zip((0..buffer.len()).step_by(STORED)) {
-            let end = buffer.len().min(start + STORED);
-            // The content moves down over the tags of earlier chunks.
-            let window = &mut buffer[decrypted..end];
-            let content = self.0.open_within(key::nonce(index), Aad::empty(), window, start - decrypted..);
+        let mut buffer = BytesMut::with_capacity(stored.len());
+        for (index, chunk) in (offset / STORED as u64..).zip(stored.chunks(STORED)) {
+            // Each chunk is decrypted while its copy is in the CPU cache.
+            let start = buffer.len();
+            buffer.extend_from_slice(chunk);
+            let content = self.0.open_in_place(key::nonce(index), Aad::empty(), &mut buffer[start..]);
             let damaged = |_| StoreError::Corrupt(format!("encrypted chunk {index} failed authentication"));
-            decrypted += content.map_err(damaged)?.len();
+            let end = start + content.map_err(damaged)?.len();
+            buffer.truncate(end);
         }
-        buffer.truncate(decrypted);
         Ok(buffer.freeze())
     }
 

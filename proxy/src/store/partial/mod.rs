@@ -48,7 +48,7 @@ pub(super) struct UploadMemory {
 impl Default for UploadMemory {
     fn default() -> UploadMemory {
         // Half of the block buffers may wait for clients. The others are always available for writes.
-        UploadMemory::new(Buffers::count() / 2, budget::scaled(PAGE_BUDGET / PAGE))
+        UploadMemory::new(Buffers::count() / 2, budget::for_transfers(PAGE_BUDGET / PAGE))
     }
 }
 

@@ -205,7 +205,7 @@ impl<'s> Register<'s> {
         at: Option<Timestamp>,
     ) -> Result<Version, StoreError> {
         if self.available {
-            return self.write_available(version, inline, at, None).await;
+            return Box::pin(self.write_available(version, inline, at, None)).await;
         }
         let first = at.unwrap_or_else(|| self.store.clock.now());
         let proposal =
@@ -234,6 +234,10 @@ impl<'s> Register<'s> {
                 self.learn(&round);
                 if let Some(is_open) = round.outdated() {
                     let renewed = self.renewed().await?;
+                    if !is_open && proposal.stamp.ballot == proposal.stamp.origin && at.is_none() {
+                        // No replica has seen it, and a new replica refuses ballots from before its assignment.
+                        return Box::pin(renewed.write(proposal.version, proposal.inline, None)).await;
+                    }
                     return Box::pin(renewed.write_proposal(proposal, at, is_open)).await;
                 }
                 if round.never() {
@@ -253,7 +257,7 @@ impl<'s> Register<'s> {
                 }
                 self.pause(attempt).await;
             }
-            match self.resolve(&proposal).await? {
+            match Box::pin(self.resolve(&proposal)).await? {
                 resolve::Fate::Done => return Ok(proposal.version),
                 // Its blocks may have been queued for deletion where it was accepted and replaced.
                 resolve::Fate::Open(_) if has_blocks(&proposal.version) => return Err(undecided()),

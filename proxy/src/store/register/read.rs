@@ -41,7 +41,7 @@ impl Register<'_> {
     /// As [`Register::read`]. [`StoreError::OldMap`]: there is a newer map than that of this register.
     pub(super) async fn read_by_map(&self, data: bool) -> Result<Option<StoredVersion>, StoreError> {
         if self.available {
-            return self.read_available(data).await;
+            return Box::pin(self.read_available(data)).await;
         }
         if let [only] = self.replicas.as_slice() {
             return Ok(only.node.read_object(only.device, self.key, data).await?);
@@ -59,7 +59,7 @@ impl Register<'_> {
             let newest = match self.intact(answers, ballot, data).await {
                 Ok(Some(newest)) => newest,
                 Ok(None) => continue,
-                Err(error @ StoreError::Corrupt(_)) => match self.pass_over(stamp, error).await? {
+                Err(error @ StoreError::Corrupt(_)) => match Box::pin(self.pass_over(stamp, error)).await? {
                     Some(before) => return Ok(Some(before)),
                     None => continue,
                 },
@@ -71,16 +71,16 @@ impl Register<'_> {
             let full = match self.with_bytes(newest.clone(), &holders).await {
                 Ok(Some(full)) => full,
                 Ok(None) => continue,
-                Err(error @ StoreError::Corrupt(_)) => match self.pass_over(stamp, error).await? {
+                Err(error @ StoreError::Corrupt(_)) => match Box::pin(self.pass_over(stamp, error)).await? {
                     Some(before) => return Ok(Some(before)),
                     None => continue,
                 },
                 Err(error) => return Err(error),
             };
             let proposal = Proposal::of(&full);
-            let round = self.accept(&proposal, &holders).await;
+            let round = Box::pin(self.accept(&proposal, &holders)).await;
             if round.chosen() {
-                self.finish_read(&proposal, &round).await?;
+                Box::pin(self.finish_read(&proposal, &round)).await?;
                 return Ok(Some(newest));
             }
             self.learn(&round);
@@ -93,7 +93,7 @@ impl Register<'_> {
             }
             self.pause(attempt).await;
             if attempt >= PATIENCE
-                && let Some(helped) = self.help().await?
+                && let Some(helped) = Box::pin(self.help()).await?
             {
                 return Ok(Some(helped));
             }

@@ -247,7 +247,7 @@ impl Register<'_> {
         }
         for attempt in 0..ATTEMPTS {
             let container = self.path.container_path();
-            match self.store.learn_map(container).await {
+            match Box::pin(self.store.learn_map(container)).await {
                 Ok(map) => {
                     let home = map.range_of(self.path.object()).home;
                     let part = self.store.part(container, home, Timestamp::ZERO);
@@ -284,6 +284,9 @@ impl Register<'_> {
         let paired = |index: &usize| paired.contains(&Some(*index));
         // Those that are paired get it with the object, late as it may be.
         let wanted = |index: &usize| !have[*index] && (had < needed || !paired(index));
+        if had >= needed.max(votes) && !(0..replicas.len()).any(|index| wanted(&index)) {
+            return Ok(());
+        }
         let row = proposal.version.row(&self.path, self.key.policy, proposal.stamp.ballot);
         let write = |index: usize| {
             let partner = pair::partner(replicas, index);
