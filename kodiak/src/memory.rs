@@ -45,7 +45,7 @@ pub fn fit(devices: usize) {
     } else if budget::scaled(100) < 100 {
         tracing::info!(limit = %ByteSize(limit), "reduced the memory budgets");
     } else if factor > 1 {
-        tracing::info!(factor, "raised the transfer budgets");
+        tracing::info!(growth_factor = factor, cores, devices, memory = %ByteSize(limit), "raised the transfer budgets");
     }
 }
 
@@ -73,16 +73,22 @@ pub fn scale_default(value: &mut usize, default: usize) {
 
 /// The storage settings under the limit.
 pub fn storage(mut settings: NodeSettings) -> NodeSettings {
+    let configured = (settings.index_cache, settings.index_buffers);
     grow_index(&mut settings, own_limit().unwrap_or(0));
     let defaults = NodeSettings::default();
     scale_default(&mut settings.index_cache, defaults.index_cache);
     let floor = settings.index_buffers.min(settings.devices.len() * BUFFERS_PER_DEVICE);
     scale_default(&mut settings.index_buffers, defaults.index_buffers);
     settings.index_buffers = settings.index_buffers.max(floor);
+    if configured != (settings.index_cache, settings.index_buffers) {
+        let [index_cache, index_buffers] =
+            [settings.index_cache, settings.index_buffers].map(|bytes| ByteSize(bytes as u64));
+        tracing::info!(%index_cache, %index_buffers, "sized the index memory for this machine");
+    }
     settings
 }
 
-/// Gives the indexes a share of the memory beyond the full budgets. The cache fills only as far as the indexes are read.
+/// Gives the indexes a share of the memory beyond the full budgets.
 fn grow_index(settings: &mut NodeSettings, limit: u64) {
     let (defaults, devices) = (NodeSettings::default(), settings.devices.len());
     let share = (limit.saturating_sub(budget::FULL) / 16) as usize;

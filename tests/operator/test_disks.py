@@ -173,7 +173,7 @@ def test_a_node_starts_and_deletes_on_a_file_system_that_another_program_has_fil
             while filler.write(bytes(1 << 20)):
                 pass
         assert_stored(node.up(), objects)
-        assert "% full" in advice(node) and "data directory is full" in advice(node)
+        assert "% full" in node.cli("status", check=False).stdout and "data directory is full" in advice(node)
         for path in objects:
             swift(node)("DELETE", path)
         (node.folder / "filler").unlink()
