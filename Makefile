@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
-	standalone image release advisories container arm64 bench-container bench-erasure \
+	standalone image release advisories container arm64 bench-container bench-erasure bench-cores request-cost \
 	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
@@ -87,7 +87,7 @@ test: dev ## Run the gate, as CI does
 	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
 
 test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api clients operator server-test container applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
+	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api request-cost clients operator server-test container applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -122,6 +122,10 @@ compatibility-all: dev ## Also read released data through every node, with a nod
 
 public-api: dev ## Check that the public Rust items of the last release are unchanged
 	@scripts/pytest tests/interface/test_public_api.py
+
+request-cost: build ## Compare the instructions and allocations of a small PUT and GET with recorded counts
+	@scripts/packages valgrind strace python3-venv
+	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/pytest tests/performance
 
 smoke: dev ## Test each service briefly with real clients
 	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
@@ -232,7 +236,7 @@ fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
 bench: build ## Measure this machine's figures
 	@$(ENV) bench/run "$$CARGO_TARGET_DIR/release"
 
-bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak (ARGS="--stores kodiak,minio,nginx")
+bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nodes, encrypted, and with real clients
 	@scripts/packages python3-venv openssl
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
@@ -240,7 +244,10 @@ bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak (
 bench-erasure: build ## Measure 4+2 on six devices beside MinIO, with a disk missing, and on simulated spinning disks
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro spinning
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" --stores kodiak-disks,kodiak-degraded,minio-ec \
-		--loads put,first-get,get --sizes 4KiB,1MiB,64MiB --seconds 3 $(ARGS)
+		--loads put,first-get,get --sizes 4KiB,1MiB,64MiB $(ARGS)
+
+bench-cores: build ## Compare the small-object rate on two cores with that on one
+	@$(ENV) bench/scale/cores.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-scale: build ## Measure listings, starts and memory with a million objects
 	@$(ENV) bench/scale/run "$$CARGO_TARGET_DIR/release" $(ARGS)

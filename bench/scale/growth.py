@@ -25,6 +25,8 @@ BUCKET = "growth"
 PREFIXES = 10
 ROUNDS = 3
 START_TIMEOUT = 120
+#: The warm-up reads nearly every block of the index, but few of the objects.
+WARMED_PER_SECOND = 400_000
 RANDOM_READS = """
 math.randomseed({seed})
 function request()
@@ -87,14 +89,14 @@ class Node:
             print(f"{self.objects:,}: wrote part {number + 1} of {PREFIXES} at {rate:,.0f}/s", file=sys.stderr)
         self.figures["Peak memory while filling, MiB"].append(self.memory_mib("VmHWM"))
 
-    def read_randomly(self, seed: int) -> float:
-        """Reads uniformly random objects for four seconds, and returns the rate."""
+    def read_randomly(self, seed: int, seconds: int = 5) -> float:
+        """Reads uniformly random objects and returns the rate."""
         swift = pages.SwiftApi(self.endpoints())
         script = self.folder / "reads.lua"
         path = f"{urllib.parse.urlsplit(swift.url).path}/{BUCKET}"
         each = self.objects // PREFIXES
         script.write_text(RANDOM_READS.format(seed=seed, prefixes=PREFIXES, each=each, path=path, token=swift.token))
-        command = ["wrk", "-t", "1", "-c", "64", "-d", "4s", "-s", str(script), swift.url]
+        command = ["wrk", "-t", "1", "-c", "64", "-d", f"{seconds}s", "-s", str(script), swift.url]
         output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
         if "Non-2xx" in output or "Socket errors" in output:
             raise SystemExit(f"random reads failed:\n{output}")
@@ -107,13 +109,21 @@ class Node:
         page = pages.Page(api, 1000, container=BUCKET, after=middle)
         return float(pages.measure([page], float)[0]["p50_ms"])
 
+    def load_page_cache(self) -> None:
+        """Otherwise the comparison would depend on which files the kernel has evicted."""
+        for path in (self.folder / "data").rglob("*"):
+            if path.suffix in (".vol", ".sst"):
+                subprocess.run(["cat", path], check=True, stdout=subprocess.DEVNULL)
+
     def measure(self, number: int) -> None:
         figures = self.figures
+        self.load_page_cache()
         figures["Start after a clean stop, s"].append(self.start())
         figures["Memory after a start, MiB"].append(self.memory_mib("VmRSS"))
         figures["Page of 1,000 names, ms"].append(self.page_ms())
-        self.read_randomly(seed=2 * number)
-        figures["Random GETs per second"].append(self.read_randomly(seed=2 * number + 1))
+        figures["Random GETs per second after a start"].append(self.read_randomly(seed=3 * number))
+        self.read_randomly(seed=3 * number + 1, seconds=1 + self.objects // WARMED_PER_SECOND)
+        figures["Random GETs per second"].append(self.read_randomly(seed=3 * number + 2))
         figures["PUTs per second"].append(self.put(f"round-{number}", 30_000))
         figures["Peak memory under load, MiB"].append(self.memory_mib("VmHWM"))
         self.stop(signal.SIGKILL)
