@@ -203,6 +203,15 @@ fn a_page_of_a_listing_that_is_split_shows_what_there_is() {
 }
 
 #[test]
+fn a_shard_map_is_kept_when_a_minority_has_its_container() {
+    for replica in 0..3 {
+        let split =
+            async |world| shards::half_created(world, replica).await.map_err(|error| error.to_string());
+        assert_eq!(run_to_end(0, Mutation::default(), split).map(|names| names.len()), Ok(6));
+    }
+}
+
+#[test]
 fn parts_of_a_listing_become_one_again() {
     for seed in seeds(0..60) {
         assert_eq!(run_to_end(seed, Mutation::default(), shards::shrink), Ok(()), "seed {seed}");

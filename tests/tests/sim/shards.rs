@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kodiak_proxy::store::{NewObject, Precondition, SharedStore, StoreError, Whose};
-use kodiak_storage_api::{Entry, ListQuery, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{DirectoryChange, DirectoryWrite, Entry, ListQuery, ObjectPath, PolicyIndex};
 use kodiak_tests::{Event, Operation, linearizable};
 use parking_lot::Mutex;
 use rand::Rng;
@@ -439,4 +439,23 @@ pub async fn compare(world: Arc<World>) -> Result<usize, String> {
         }
     }
     world.proxy().listing_parts(PATH).await.map_err(wrong)
+}
+
+/// An interrupted first split has left the container of the shard maps on one replica.
+pub async fn half_created(world: Arc<World>, replica: usize) -> Result<Vec<String>, StoreError> {
+    let store = world.proxy();
+    let timestamp = store.create_container("a", "c", POLICY, Vec::new()).await?.0.directory.created;
+    for number in 0..6 {
+        put(&store, "c", &name(number), 1).await?;
+    }
+    store.create_account("\0shards", Vec::new()).await?;
+    sleep(Duration::from_secs(2)).await;
+    let (map, name) = (store.current_map(), "\0shards/maps".to_owned());
+    let (key, change) =
+        (map.container(&name), DirectoryChange::Create { policy: POLICY, headers: Vec::new() });
+    let only = &map.container_replicas(key)[replica];
+    only.node.write_directory(only.device, DirectoryWrite { key, name, timestamp, change }).await?;
+    store.split_parts(PATH, 4).await?;
+    assert_eq!(world.proxy().listing_parts(PATH).await, Ok(2));
+    listed(&world.proxy(), 100).await
 }

@@ -141,8 +141,9 @@ impl Register<'_> {
         rows: Result<(), NodeError>,
     ) -> Result<(), StoreError> {
         // A version record stays: its change is committed, and another coordinator may have listed it meanwhile.
-        if rows == Err(NodeError::NoDirectory) && proposal.version.live().is_some() && !is_version(&self.path)
-        {
+        // So does a shard map: another coordinator may have installed its bounds.
+        let stays = || is_version(&self.path) || crate::store::shards::is_own(self.path.account());
+        if rows == Err(NodeError::NoDirectory) && proposal.version.live().is_some() && !stays() {
             self.withdraw(proposal.stamp.origin).await;
         }
         Ok(rows?)

@@ -231,13 +231,8 @@ impl Store {
     /// Replaces the map that was stored, of this version, by another; whether it was still there.
     async fn swap_map(&self, path: &str, stored: Timestamp, new: &ShardMap) -> Result<bool, StoreError> {
         // Before the map: a version without its row would have taken effect all the same.
-        match self.container(ACCOUNT, MAPS).await {
-            Ok(_) => {}
-            Err(StoreError::NoContainer) => {
-                self.create_container(ACCOUNT, MAPS, POLICY, Vec::new()).await?;
-            }
-            Err(error) => return Err(error),
-        }
+        // A read would not do, because it also finds a container that only a minority has.
+        self.create_container(ACCOUNT, MAPS, POLICY, Vec::new()).await?;
         let register = Register::of(self, &map_path(path), POLICY)?;
         let bytes = Bytes::from(new.encode());
         let record = new_record(NewObject::default(), String::new(), bytes.len() as u64, Layout::Inline);
