@@ -1,5 +1,7 @@
 //! Failures, as the user sees them.
 
+pub mod log;
+
 use askama::Template;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
@@ -20,7 +22,7 @@ const MAX_MESSAGE: usize = 600;
 pub struct Error {
     pub status: StatusCode,
     pub message: String,
-    /// The failed API request's id, for searching the service's log.
+    /// The failed API request's id. Show it only through [`Error::logged_id`].
     pub request_id: Option<String>,
 }
 
@@ -59,6 +61,12 @@ impl Error {
         Error { status, message: message.chars().take(MAX_MESSAGE).collect(), request_id }
     }
 
+    /// Logs the failure, and returns the request id if the log now has it. The services do not log refused requests,
+    /// and many are only the dashboard's probes, so this happens when an error is shown.
+    pub fn logged_id(&self) -> Option<&str> {
+        self.request_id.as_deref().filter(|id| log::write(id, self.status, &self.message))
+    }
+
     /// Replaces the message if the status is `status`.
     pub fn explain(mut self, status: StatusCode, message: impl Into<String>) -> Error {
         if self.status == status {
@@ -85,7 +93,7 @@ fn message(body: &str) -> String {
 }
 
 /// Cinder starts some messages with the name of an exception class, such as `VolumeLimitExceeded: `.
-fn without_exception(message: &str) -> &str {
+pub fn without_exception(message: &str) -> &str {
     let is_class = |name: &str| {
         let humps =
             name.as_bytes().windows(2).filter(|it| it[0].is_ascii_uppercase() && it[1].is_ascii_lowercase());

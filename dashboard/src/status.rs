@@ -1,8 +1,48 @@
-//! The response of the admin API's `GET /admin/v1/status`, which the health page shows.
+//! The responses of the admin API, below `/admin/v1`.
 
 use serde::{Deserialize, Serialize};
 
-/// The health of the store.
+/// `GET /health`: what `kodiak status` prints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// `healthy`, `unprotected`, `degraded` or `critical`.
+    pub health: String,
+    /// Each line's label and text. The wording can change between releases.
+    pub lines: Vec<(String, String)>,
+    /// What to do next, the most urgent first.
+    pub advice: Vec<String>,
+    /// The disks of all nodes.
+    pub disks: Vec<Disk>,
+}
+
+/// A disk, with all the devices on it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Disk {
+    /// The node's name.
+    pub node: String,
+    /// The devices' names. Empty if the node is down.
+    pub devices: Vec<String>,
+    /// Why the device has failed or the node is down.
+    pub problem: Option<String>,
+    /// The size of the devices' file systems.
+    pub size_bytes: u64,
+    /// Their free space.
+    pub available_bytes: u64,
+}
+
+/// An entry of `GET /keys`: a `[[user]]` of the node's configuration, without the secret.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConfiguredKey {
+    /// `ACCOUNT:NAME`.
+    pub user: String,
+    /// The S3 access key IDs that share the user's secret.
+    pub access_keys: Vec<String>,
+}
+
+/// `GET /status`: nodes, rings, jobs and traffic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     /// Partitions without a quorum.

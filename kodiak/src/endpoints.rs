@@ -129,7 +129,7 @@ impl Endpoints {
 
     /// What a person pastes.
     pub fn describe(&self) -> String {
-        let Endpoints { identity, services, metrics, control_plane, .. } = self;
+        let Endpoints { identity, services, metrics, .. } = self;
         let owner = self.other_owner();
         let identity = match (identity, services.get(IDENTITY_URL)) {
             (Some(login), _) => login.describe(owner.is_none()) + "\n\n",
@@ -145,10 +145,14 @@ impl Endpoints {
         let trust = trust.unwrap_or_default();
         let store = self.describe_store(ca_file.as_deref());
         let metrics = metrics.as_deref().unwrap_or("off");
-        let warning = control_plane.as_ref().map(|problem| {
-            format!("\n\nWarning: control plane {problem}\nThe node keeps retrying, and needs no restart.")
-        });
-        format!("{trust}{first}{store}{identity}{hints}Metrics  {metrics}{}", warning.unwrap_or_default())
+        let warning = self.warning().map(|text| format!("\n\n{text}")).unwrap_or_default();
+        format!("{trust}{first}{store}{identity}{hints}Metrics  {metrics}{warning}")
+    }
+
+    /// Says so if the control plane is not running.
+    pub fn warning(&self) -> Option<String> {
+        let problem = self.control_plane.as_ref()?;
+        Some(format!("Warning: control plane {problem}\nThe node keeps retrying, and needs no restart."))
     }
 
     /// The addresses, for output that may end up in a log.
@@ -199,11 +203,18 @@ S3     {url}
     }
 }
 
-/// The paragraph, and the file that the other commands name. Another user's file has to be copied first.
+/// The certificate authority's file for clients, and the line that copies it there if it is another user's.
+pub fn readable_ca<'a>(original: &'a str, owner: Option<&str>) -> (&'a str, String) {
+    const COPY: &str = "\"$HOME/kodiak-ca.crt\"";
+    match owner {
+        Some(owner) => (COPY, format!("\n  sudo -u {owner} cat {original} > {COPY}")),
+        None => (original, String::new()),
+    }
+}
+
+/// The paragraph, and the file that the other commands name.
 fn describe_trust(original: &str, owner: Option<&str>) -> (String, String) {
-    let ca_file = if owner.is_some() { "\"$HOME/kodiak-ca.crt\"" } else { original };
-    let copy =
-        owner.map(|owner| format!("\n  sudo -u {owner} cat {original} > {ca_file}")).unwrap_or_default();
+    let (ca_file, copy) = readable_ca(original, owner);
     let text = format!(
         "HTTPS  Clients must trust the certificate authority {original}{copy}
   export AWS_CA_BUNDLE={ca_file} OS_CACERT={ca_file}

@@ -38,3 +38,20 @@ pub fn line_or_nothing(text: Arguments<'_>) {
 pub fn complain(text: Arguments<'_>) {
     let _ = writeln!(std::io::stderr().lock(), "{text}");
 }
+
+/// Like `{error:#}`, but does not repeat a cause that an error has already quoted.
+pub fn with_causes(error: &anyhow::Error) -> String {
+    let append =
+        |text: String, cause: String| if text.ends_with(&cause) { text } else { format!("{text}: {cause}") };
+    error.chain().map(ToString::to_string).reduce(append).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_quoted_cause_is_not_repeated() {
+        let error =
+            anyhow::anyhow!("refused").context("failed to connect: refused").context("cannot reach web");
+        assert_eq!(super::with_causes(&error), "cannot reach web: failed to connect: refused");
+    }
+}

@@ -57,6 +57,13 @@ pub struct Report {
     pub is_catching_up: bool,
 }
 
+impl Report {
+    /// Why a failed device has failed.
+    pub fn failure(&self, device: &str) -> &str {
+        self.failures.get(device).map_or("see the node's log", String::as_str)
+    }
+}
+
 /// The result of the last search for lost objects. A search covers the whole cluster.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]

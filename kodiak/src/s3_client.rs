@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use hyper::{Method, Uri};
+use hyper::{Method, Request, Uri};
 use kodiak_auth::Secret;
 use kodiak_proxy::s3::AdminClient;
 
@@ -57,8 +57,16 @@ impl Target {
 
     /// Sends a signed request for `/?route=value`, and returns the body of a successful response.
     pub fn call(&self, method: Method, route: &str, value: &str, body: Vec<u8>) -> Result<Vec<u8>> {
+        self.send(|client| client.request(method, route, value, body))
+    }
+
+    /// Like [`Target::call`], for any request that the client can sign.
+    pub fn send(
+        &self,
+        sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
+    ) -> Result<Vec<u8>> {
         let client = self.client()?;
-        let request = client.request(method, route, value, body).context("cannot build the request")?;
+        let request = sign(&client).context("cannot build the request")?;
         operator::runtime()?.block_on(async {
             let http = match self.endpoint {
                 Some(_) => {

@@ -9,6 +9,9 @@ import boto3
 import pytest
 import requests
 from accounts import KEY, running, s3_client
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 from conftest import KODIAK, Store, down, kodiak, up
 
@@ -65,6 +68,23 @@ def test_a_key_works_until_it_is_revoked(store, s3, bucket):
     assert error(app.get_object, Bucket=bucket, Key="a") == "InvalidAccessKeyId"
     assert requests.get(url, timeout=60).status_code == 403
     assert key["access_key"] not in kodiak("key", "list", "--data", store.data)
+
+
+def test_an_expiry_is_stored_in_utc_or_refused(store, bucket):
+    for given in ("2999-01-31", "2999-01-31T09:00:00+09:00"):
+        assert create(store, bucket, "--expires", given)["expires"] == "2999-01-31T00:00:00Z"
+    before = kodiak("key", "list", "--data", store.data)
+    assert "(read-write until 2999-01-31T00:00:00Z)" in before
+    for wrong in ("", "90", "3M", "0s", "2001-01-01", "2999-02-30", "9999-12-31T23:00:00-05:00", "99999999w"):
+        done = remote(store, store.endpoints["s3"], "create", "--bucket", bucket, "--expires", wrong)
+        assert done.returncode and "expir" in done.stderr, wrong
+    s3 = store.endpoints["s3"]
+    for field in ({"expiry": "2999-01-31T00:00:00Z"}, {"expires": "soon"}, {"expires": 5}):
+        request = AWSRequest("POST", s3["url"] + "/?kodiak-keys", data=json.dumps({"bucket": bucket} | field))
+        S3SigV4Auth(Credentials(s3["access_key"], s3["secret_key"]), "s3", s3["region"]).add_auth(request)
+        response = requests.post(request.url, request.data, headers=dict(request.headers), timeout=60)
+        assert "Invalid key request" in response.text, field
+    assert kodiak("key", "list", "--data", store.data) == before
 
 
 def test_a_key_stays_in_its_bucket_and_prefix(store, s3, bucket):

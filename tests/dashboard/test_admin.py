@@ -9,8 +9,8 @@ from cloud import KODIAK, MARKUP, Cloud, User, until
 from playwright.sync_api import expect
 
 
-def status(cloud, token):
-    return requests.get(cloud.url + "/admin/v1/status", headers={"X-Auth-Token": token})
+def status(cloud, token, route="status"):
+    return requests.get(f"{cloud.url}/admin/v1/{route}", headers={"X-Auth-Token": token})
 
 
 def test_a_project_gets_users_groups_and_roles(cloud, log_in):
@@ -136,15 +136,33 @@ def test_flavors_and_hypervisors(cloud, log_in):
     ui.check("hypervisors")
 
 
+def kodiak_status(cloud):
+    return subprocess.run([KODIAK, "status", "--data", cloud.data], text=True, stdout=subprocess.PIPE).stdout
+
+
+def assert_says_what_status_says(ui):
+    def words(text):
+        # Other processes change the free space.
+        return re.sub(r"\d+%|[\d.]+ \w+ free|`|^- |^Next:", "", text, flags=re.MULTILINE).split()
+
+    def shown():
+        return "\n".join(ui.main.locator(".report > *, .advice li").all_text_contents())
+
+    until(lambda: words(shown()) == words(kodiak_status(ui.cloud)), f"kodiak status to say {shown()}")
+
+
 def test_the_health_page_shows_devices_rings_and_traffic(cloud, log_in):
     ui = log_in(cloud.admin)
     until(lambda: any(it["requests"] > 0 for it in status(cloud, cloud.admin.token).json()["traffic"]), "a sample")
     ui.section("Health")
-    expect(ui.page.locator(".title .badge")).to_have_text("Healthy")
-    expect(ui.main.get_by_role("region", name="Nodes and devices").locator("tbody tr")).to_have_count(3)
-    expect(ui.row("account")).to_contain_text("1,024")
+    expect(ui.page.locator(".title .badge")).to_have_text(kodiak_status(cloud).split()[1].strip(":").title())
+    expect(ui.main.get_by_role("region", name="Disks").locator("tbody tr")).to_have_text([re.compile("d1, d2, d3")])
+    assert_says_what_status_says(ui)
     assert ui.main.locator("polyline").last.get_attribute("points")
     ui.check("health")
+    ui.tab("Details")
+    expect(ui.row("account").first).to_contain_text("1,024")
+    ui.check("health-details")
 
 
 def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
@@ -154,7 +172,8 @@ def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
     cloud.up()
     ui = open_browser(cloud).log_in(cloud.admin)
     ui.section("Health")
-    expect(ui.page.locator(".title .badge")).to_have_text("Data unavailable")
+    expect(ui.page.locator(".title .badge")).to_have_text("Critical")
+    assert_says_what_status_says(ui)
     expect(ui.row("d2").first).to_contain_text("Error")
     ui.check("health-failed")
 
@@ -173,7 +192,10 @@ def test_the_admin_api_reports_a_clusters_nodes(tmp_path):
     token = re.search(r"kodiak1-\S+", kodiak("n1", "cluster", "token"))[0]
     kodiak("n2", "cluster", "join", "--node", "n2", "--token", token, *free)
     report = status(cloud, cloud.admin.token).json()
+    health = status(cloud, cloud.admin.token, "health").json()
     cloud.down()
+    assert [(disk["node"], disk["problem"] is None) for disk in health["disks"]] == [("n1", True), ("n2", False)]
+    assert health["advice"][0].startswith("Node n2 is down")
     assert [(node["name"], node["problem"] is None) for node in report["nodes"]] == [("n1", True), ("n2", False)]
     assert report["nodes"][0]["devices"] and report["nodes"][0]["jobs"] and len(report["rings"]) == 3
 
@@ -193,7 +215,8 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
         "no token": (None, 401),
     }
     for who, (token, expected) in tokens.items():
-        assert status(cloud, token).status_code == expected, who
+        for route in ("status", "health", "keys"):
+            assert status(cloud, token, route).status_code == expected, (who, route)
 
 
 def test_members_get_no_administration(ui):

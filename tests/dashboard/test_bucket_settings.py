@@ -180,6 +180,24 @@ def test_lifecycle_forms_keep_the_transition_minimum(ui, s3, aws):
     assert_command_saves_the_same(ui, aws, read, lambda: s3.delete_bucket_lifecycle(Bucket="files"))
 
 
+def test_an_origin_with_a_trailing_slash_matches(ui, user, s3):
+    bucket, origin = f"AUTH_{user.project_id}__files", "https://app.example.com"
+
+    def preflight(origin):
+        headers = {"Origin": origin, "Access-Control-Request-Method": "GET"}
+        return requests.options(f"{user.urls['s3']}/{bucket}/a", headers=headers).status_code
+
+    ui.goto(SETTINGS)
+    press(ui, "CORS rules", "Add rule")
+    for wrong in ("app.example.com", f"{origin}/login"):
+        ui.refused({"Origins": wrong}, f"{wrong} is not an origin")
+    ui.submit({"Origins": f"{origin}/"})
+    [rule] = s3.get_bucket_cors(Bucket=bucket)["CORSRules"]
+    assert rule["AllowedOrigins"] == [origin] and preflight(origin) == 200
+    s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule | {"AllowedOrigins": [f"{origin}/"]}]})
+    assert (preflight(origin), preflight(f"{origin}.test")) == (200, 403)
+
+
 def test_cors_and_website_forms_keep_other_rules(ui, user, aws):
     s3, name = user.s3(), f"site-{user.project_id}"
     s3.create_bucket(Bucket=name)

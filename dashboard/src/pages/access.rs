@@ -1,8 +1,15 @@
 //! The user's own account: S3 keys, application credentials, client configuration and password.
 
+mod connect;
+mod limited_keys;
+mod parent_key;
+mod s3_keys;
+
 use askama::Template;
 use axum::response::{IntoResponse, Response};
+pub use connect::connect_application;
 use http::StatusCode;
+pub use s3_keys::S3_KEYS;
 use serde::Deserialize;
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;
@@ -24,24 +31,6 @@ pub static ACCOUNT: Kind = Kind {
     ..Kind::BASE
 };
 
-pub static S3_KEYS: Kind = Kind {
-    slug: "s3-keys",
-    title: t("S3 keys"),
-    icon: "key",
-    empty: t("S3 clients such as aws, rclone and boto3 need a key to reach this project's buckets."),
-    name_column: t("Access key"),
-    service: Identity,
-    path: "/users/{user}/credentials/OS-EC2",
-    one: "credential",
-    many: "credentials",
-    is_paginated: false,
-    view: view::<S3Key>,
-    create: &[action!(create_key, t("Create S3 key"))],
-    actions: &[action!(show_secret, t("Show secret"))],
-    delete: Some("openstack ec2 credentials delete {id}"),
-    ..Kind::BASE
-};
-
 pub static CREDENTIALS: Kind = Kind {
     slug: "credentials",
     title: t("App credentials"),
@@ -57,20 +46,6 @@ pub static CREDENTIALS: Kind = Kind {
     delete: Some("openstack application credential delete {id}"),
     ..Kind::BASE
 };
-
-#[derive(Deserialize)]
-struct S3Key {
-    access: String,
-    secret: String,
-    tenant_id: Option<Id>,
-}
-
-impl From<S3Key> for View {
-    fn from(key: S3Key) -> View {
-        View::new(Named { id: Id(key.access.clone()), name: key.access })
-            .column(t("Project"), Cell::reference(&PROJECTS, key.tenant_id))
-    }
-}
 
 #[derive(Deserialize)]
 struct Credential {
@@ -106,42 +81,6 @@ fn clouds_yaml(cx: &Context, auth_type: &str, auth: &[(&str, &str)]) -> String {
     format!(
         "clouds:\n  kodiak:\n    auth_type: {auth_type}\n    auth:\n{auth}    region_name: {region}\n    identity_api_version: 3\n"
     )
-}
-
-fn reveal_key(cx: &Context, key: &S3Key) -> Reveal {
-    let shell = exports(&[
-        ("AWS_ENDPOINT_URL", cx.public_url(S3)),
-        ("AWS_ACCESS_KEY_ID", &key.access),
-        ("AWS_SECRET_ACCESS_KEY", &key.secret),
-        ("AWS_DEFAULT_REGION", &cx.app.upstream.s3_region),
-    ]);
-    let values = vec![
-        Code::new(t("Access key"), &key.access),
-        Code::new(t("Secret key"), &key.secret),
-        Code::new(t("Shell"), shell),
-    ];
-    Reveal {
-        title: t("S3 key"),
-        note: t("The key has your permissions in its project. Keep it secret."),
-        values,
-    }
-}
-
-async fn create_key(_: Context) -> Result<Form> {
-    let form =
-        Form::new(t("Create S3 key")).note(t("The key has your permissions in its project. Keep it secret."));
-    Ok(form.command("openstack ec2 credentials create").run(async |cx, _| {
-        let call = Identity.post(S3_KEYS.collection(&cx)).json(json!({ "tenant_id": cx.project() }));
-        Ok(reveal_key(&cx, &cx.fetch(call, S3_KEYS.one).await?).into())
-    }))
-}
-
-async fn show_secret(cx: Context) -> Result<Form> {
-    let form = Form::about(t("Show secret"), cx.param("id"))
-        .note(t("Make sure that nobody else can see your screen."));
-    Ok(form
-        .command("openstack ec2 credentials show {id}")
-        .run(async |cx, _| Ok(reveal_key(&cx, &S3_KEYS.get(&cx).await?).into())))
 }
 
 async fn create_credential(_: Context) -> Result<Form> {
@@ -254,7 +193,7 @@ async fn change_password(_: Context) -> Result<Form> {
             }
             _ => error,
         })?;
-        cx.app.sessions.remove(&cx.session);
+        cx.app.sessions.remove(&cx.login);
         Ok(Default::default())
     }))
 }

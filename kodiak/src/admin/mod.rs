@@ -1,5 +1,6 @@
 //! The admin API: the health of the store, for cloud administrators.
 
+mod health;
 mod nodes;
 mod traffic;
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Json, Router};
-use kodiak_dashboard::status::{FailedJob, Status};
+use kodiak_dashboard::status::{Assessment, ConfiguredKey, FailedJob, Status};
 use kodiak_service::context::Gate;
 use kodiak_service::frame::{Frame, framed};
 use kodiak_service::policy::Policy;
@@ -30,6 +31,7 @@ struct Admin {
     settings: Settings,
     sources: Arc<Sources>,
     queue: Queue,
+    assessor: health::Assessor,
     traffic: Arc<traffic::History>,
 }
 
@@ -37,17 +39,41 @@ struct Admin {
 pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     let (sources, traffic) = (wiring.sources.clone(), Arc::new(traffic::History::default()));
     wiring.tasks.spawn(traffic.clone().record(sources.recorder.clone(), wiring.stopped.clone()));
-    let admin =
-        Admin { settings: wiring.settings.clone(), sources, queue: wiring.control.queue.clone(), traffic };
+    let assessor = health::Assessor::new(wiring.endpoints.data.clone(), wiring.settings);
+    let admin = Admin {
+        settings: wiring.settings.clone(),
+        sources,
+        queue: wiring.control.queue.clone(),
+        assessor,
+        traffic,
+    };
     let policy = Arc::new(Policy::new(POLICY, &BTreeMap::new())?);
     let gate = Gate { service: "admin", verifier: wiring.verifier.clone(), policy };
-    let router =
-        Routes::new().get("/admin/v1/status", "cloud_admin", status).into_router(Arc::new(admin), gate);
+    let router = Routes::new()
+        .get("/admin/v1/status", "cloud_admin", status)
+        .get("/admin/v1/health", "cloud_admin", assess)
+        .get("/admin/v1/keys", "cloud_admin", keys)
+        .into_router(Arc::new(admin), gate);
     let errors = kodiak_service::error::keystone;
     Ok(framed(
         router,
         Frame { api: "admin", errors, public_url: None, body_limit: 0, time_limit: REQUEST_TIMEOUT },
     ))
+}
+
+async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
+    let assessed = tokio::task::spawn_blocking(move || admin.assessor.assess(&admin.settings)).await;
+    assessed.map_err(Error::internal)?.map(Json).map_err(|error| Error::internal(format!("{error:#}")))
+}
+
+async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {
+    let keys = admin.settings.users.iter().map(|user| {
+        let mut key = ConfiguredKey::default();
+        key.user = format!("{}:{}", user.account, user.name);
+        key.access_keys = user.access_key.iter().chain([&key.user]).cloned().collect();
+        key
+    });
+    Ok(Json(keys.collect()))
 }
 
 async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {

@@ -25,8 +25,11 @@ pub enum ConfigCommand {
     /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.
     #[command(after_help = CHECK)]
     Check {
-        /// Path to the configuration file.
-        file: PathBuf,
+        /// Path to the configuration file. Default: kodiak.toml in the data directory.
+        file: Option<PathBuf>,
+        /// Data directory, used if no file is given. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+        #[arg(long, env = "KODIAK_DATA")]
+        data: Option<PathBuf>,
     },
 }
 
@@ -46,7 +49,8 @@ impl Findings {
 
 /// Runs the command.
 pub fn run(command: ConfigCommand) -> Result<()> {
-    let ConfigCommand::Check { file } = command;
+    let ConfigCommand::Check { file, data } = command;
+    let file = file.unwrap_or_else(|| data.unwrap_or_else(data::default_folder).join(data::CONFIG));
     let settings = Settings::load(&file)?;
     let mut findings = Findings::default();
     storage::check(&settings, &mut findings);

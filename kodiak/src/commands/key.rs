@@ -1,17 +1,21 @@
 //! `kodiak key`: S3 access keys that are limited to one bucket or prefix.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use kodiak_proxy::s3::{KEYS_ROUTE, KeyLimits, LimitedKey};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::output::say;
 use crate::s3_client::Target;
+use crate::settings::units;
 
 const CREATE: &str = "Examples:
-  kodiak key create --bucket backups
-  kodiak key create --bucket photos --prefix 2026/ --read-only --description gallery --json
+  kodiak key create --bucket backups --name restic --expires 90d
+  kodiak key create --bucket photos --prefix 2026/ --read-only --json
 The secret is shown only once.";
 const REVOKE: &str = "Example: kodiak key revoke KDLK5D41402ABC4B2A76B9719D911017";
 const UNEXPECTED: &str = "unexpected response: the server may be too old to support limited keys";
@@ -57,11 +61,35 @@ pub struct Create {
     /// Forbid uploads and deletions.
     #[arg(long)]
     read_only: bool,
-    /// A note that `kodiak key list` shows.
-    #[arg(long)]
+    /// The key's name in `kodiak key list` and in the dashboard.
+    #[arg(long, visible_alias = "name")]
     description: Option<String>,
+    /// When the key stops working: a duration (90d, 12h), a date (at 00:00 UTC) or an RFC 3339 time. Default: never.
+    #[arg(long, value_name = "WHEN", value_parser = parse_expiry)]
+    expires: Option<String>,
     #[command(flatten)]
     common: Common,
+}
+
+/// A request or a key, with its expiry in RFC 3339.
+#[derive(Serialize, Deserialize)]
+struct Expiring<T> {
+    #[serde(flatten)]
+    key: T,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+}
+
+fn parse_expiry(text: &str) -> Result<String> {
+    let absolute = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    let relative = || {
+        let seconds = OffsetDateTime::now_utc().unix_timestamp().checked_add(units::seconds(text).ok()?)?;
+        OffsetDateTime::from_unix_timestamp(seconds).ok()
+    };
+    let time = absolute(text).or_else(|| absolute(&format!("{text}T00:00:00Z"))).or_else(relative);
+    let expected =
+        "expected a duration in s, m, h, d or w, a date such as 2030-01-31, or 2030-01-31T12:00:00Z";
+    Ok(time.context(expected)?.format(&Rfc3339)?)
 }
 
 /// Runs the command.
@@ -81,28 +109,29 @@ pub fn run(command: KeyCommand) -> Result<()> {
     }
 }
 
-fn create(Create { bucket, prefix, read_only, description, common }: Create) -> Result<()> {
+fn create(Create { bucket, prefix, read_only, description, expires, common }: Create) -> Result<()> {
     // An unset shell variable must not widen the key to the whole bucket.
-    anyhow::ensure!(prefix.as_deref() != Some(""), "--prefix is empty: omit it to allow the whole bucket");
+    ensure!(prefix.as_deref() != Some(""), "--prefix is empty: omit it to allow the whole bucket");
     let limits = KeyLimits {
         bucket,
         prefix: prefix.unwrap_or_default(),
         read_only,
         description: description.unwrap_or_default(),
     };
-    let body = common.target.call(Method::POST, KEYS_ROUTE, "", serde_json::to_vec(&limits)?)?;
-    let key: LimitedKey = serde_json::from_slice(&body).context(UNEXPECTED)?;
+    let request = serde_json::to_vec(&Expiring { key: limits, expires })?;
+    let body = common.target.call(Method::POST, KEYS_ROUTE, "", request)?;
+    let created: Expiring<LimitedKey> = serde_json::from_slice(&body).context(UNEXPECTED)?;
     if common.json {
-        say!("{}", serde_json::to_string_pretty(&key)?);
+        say!("{}", serde_json::to_string_pretty(&created)?);
         return Ok(());
     }
     let client = common.target.client()?;
-    say!("Created a key for {}. The secret is not shown again.", describe(&key.limits));
+    say!("Created a key for {}. The secret is not shown again.", describe(&created));
     say!(
         "  export AWS_ENDPOINT_URL={} AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={} AWS_DEFAULT_REGION={}",
         client.endpoint.to_string().trim_end_matches('/'),
-        key.access_key,
-        key.secret_key.as_ref().context(UNEXPECTED)?.expose(),
+        created.key.access_key,
+        created.key.secret_key.as_ref().context(UNEXPECTED)?.expose(),
         client.region
     );
     Ok(())
@@ -110,13 +139,14 @@ fn create(Create { bucket, prefix, read_only, description, common }: Create) -> 
 
 fn list(common: &Common) -> Result<()> {
     let body = common.target.call(Method::GET, KEYS_ROUTE, "", Vec::new())?;
-    let keys: Vec<LimitedKey> = serde_json::from_slice(&body).context(UNEXPECTED)?;
+    let keys: Vec<Expiring<LimitedKey>> = serde_json::from_slice(&body).context(UNEXPECTED)?;
     if common.json {
         say!("{}", serde_json::to_string_pretty(&keys)?);
         return Ok(());
     }
-    for LimitedKey { access_key, limits, user, created, .. } in &keys {
-        let line = format!("{access_key}  {created}  {user}  {}  {}", describe(limits), limits.description);
+    for entry in &keys {
+        let LimitedKey { access_key, limits, user, created, .. } = &entry.key;
+        let line = format!("{access_key}  {created}  {user}  {}  {}", describe(entry), limits.description);
         say!("{}", line.trim_end());
     }
     if keys.is_empty() {
@@ -125,7 +155,8 @@ fn list(common: &Common) -> Result<()> {
     Ok(())
 }
 
-fn describe(limits: &KeyLimits) -> String {
+fn describe(Expiring { key: LimitedKey { limits, .. }, expires }: &Expiring<LimitedKey>) -> String {
+    let until = expires.as_ref().map(|time| format!(" until {time}")).unwrap_or_default();
     let access = if limits.read_only { "read-only" } else { "read-write" };
-    format!("s3://{}/{}* ({access})", limits.bucket, limits.prefix)
+    format!("s3://{}/{}* ({access}{until})", limits.bucket, limits.prefix)
 }

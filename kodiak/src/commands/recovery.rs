@@ -84,9 +84,7 @@ fn prompt(text: &str) -> Result<String> {
         std::io::stderr().is_terminal(),
         "a passphrase is needed: use --passphrase-file or KODIAK_PASSPHRASE"
     );
-    let terminal = console::Term::stderr();
-    terminal.write_str(text)?;
-    Ok(terminal.read_secure_line()?)
+    crate::prompt::secret(text).context("cannot read the passphrase")
 }
 
 /// Runs the command.

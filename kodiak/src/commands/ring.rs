@@ -389,11 +389,12 @@ fn show(args: &Show) -> Result<()> {
 
 fn table(builder: &RingBuilder, file: &Path) -> String {
     let mut text = format!(
-        "{}: epoch {}, {} partitions, {} replicas, overload {}%, min-part-hours {}\nbalance {:.2}%, dispersion {:.2}%\n{:>5} {:>6} {:>5}  {:<20} {:<12} {:>10} {:>10} {:>8}",
+        "{}: epoch {}, {} partitions, {} replica{}, overload {}%, min-part-hours {}\nbalance {:.2}%, dispersion {:.2}%\n{:>5} {:>6} {:>5}  {:<20} {:<12} {:>10} {:>10} {:>8}",
         file.display(),
         builder.epoch(),
         builder.partitions(),
         builder.replicas(),
+        if builder.replicas() > 1.0 { "s" } else { "" },
         builder.overload() * 100.0,
         builder.min_part_hours(),
         builder.balance(),

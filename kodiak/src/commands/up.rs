@@ -1,8 +1,10 @@
 //! `kodiak up`: a store on this machine.
 
 mod ignored;
+mod screen;
 
 use std::fs::OpenOptions;
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -29,6 +31,7 @@ use crate::{layout, public_name, serve};
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
   kodiak up -d                                     in the background
+  kodiak up --all                                  print settings for swift, rclone, openstack and more
   kodiak up --tls                                  with HTTPS and a local certificate authority
   kodiak up --listen 0.0.0.0:8080 --name HOST      for other machines, which reach this one as HOST
   kodiak up --device /disks/*                      on real disks, protected against a dead one
@@ -88,6 +91,9 @@ pub struct Up {
     /// Run in the background. Waits up to 120 seconds for the server to become healthy.
     #[arg(short = 'd', long)]
     detach: bool,
+    /// Print the settings of every client and service. This is the default unless the output is a terminal.
+    #[arg(long)]
+    all: bool,
 }
 
 impl Up {
@@ -218,17 +224,19 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
             published => published?,
         }
         if !std::mem::replace(&mut announced, true) {
-            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder, bootstrap));
+            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder, &arguments, bootstrap));
         }
         Ok(())
     })
 }
 
-fn describe(endpoints: &Endpoints, folder: &Path, bootstrap: &Bootstrap) -> String {
+fn describe(endpoints: &Endpoints, folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> String {
     let text = if bootstrap.hides_secrets() {
         endpoints.describe_without_secrets(folder)
-    } else {
+    } else if arguments.all || !std::io::stdout().is_terminal() {
         endpoints.describe()
+    } else {
+        screen::short(endpoints, folder)
     };
     text + &crate::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
 }
@@ -275,12 +283,16 @@ fn already(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
     if let Err(error) = compared {
         complain(format_args!("Warning: no option takes effect, and the next start would fail: {error:#}"));
     }
-    say!("Kodiak is already up, process {}.\n\n{}", endpoints.pid, describe(&endpoints, folder, bootstrap));
+    say!(
+        "Kodiak is already up, process {}.\n\n{}",
+        endpoints.pid,
+        describe(&endpoints, folder, arguments, bootstrap)
+    );
     Ok(())
 }
 
 fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
-    let log = folder.join("kodiak.log");
+    let log = folder.join(super::logs::FILE);
     let out = OpenOptions::new().create(true).append(true).open(&log);
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
     let earlier = out.metadata()?.len() as usize;
@@ -303,7 +315,7 @@ fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
                 "Kodiak is up, process {}; it logs to {}.\n\n{}",
                 endpoints.pid,
                 log.display(),
-                describe(&endpoints, folder, bootstrap)
+                describe(&endpoints, folder, arguments, bootstrap)
             );
             return Ok(());
         }

@@ -90,8 +90,11 @@ fn hint(url: &str, endpoints: &Endpoints) -> String {
     format!(
         "Servers  {url}{missing}
   openstack keypair create --public-key ~/.ssh/id_ed25519.pub me
-  openstack security group rule create --protocol tcp --dst-port 22 default
-  openstack server create --image disk --flavor m1.tiny --network private --key-name me --wait web
+  project=$(openstack token issue -f value -c project_id)
+  group=$(openstack security group list --project $project -f value -c ID -c Name | awk '/^[^ ]+ default$/ {{print $1}}')
+  network=$(openstack network list --project $project --name private -f value -c ID)
+  openstack security group rule create --protocol tcp --dst-port 22 $group
+  openstack server create --image disk --flavor m1.tiny --network $network --key-name me --wait web
   openstack server add floating ip web FLOATING_IP
   ssh -o ProxyCommand={proxy} USER@FLOATING_IP
   To reach servers from other computers, see: kodiak lan enable --help"

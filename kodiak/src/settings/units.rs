@@ -26,6 +26,11 @@ use crate::settings::Settings;
 /// The TOML text of each converted value, by the offset of the value that it replaces.
 type Literals = BTreeMap<usize, String>;
 
+/// Parses a duration such as `90d`.
+pub fn seconds(text: &str) -> Result<i64> {
+    quantity::duration(text, quantity::SECONDS)
+}
+
 /// Parses the text of a configuration file. Blocks while it resolves host names.
 ///
 /// An error names the line and the key. It quotes only sizes, durations and addresses, since other values may be

@@ -85,7 +85,7 @@ pub fn policy(body: &[u8]) {
     if let Ok((policy, stored)) = super::policy::parse_body(body, "b") {
         assert_eq!(Policy::decode(&stored).map(|stored| stored.is_public()), Ok(policy.is_public()));
     }
-    let _ = super::KeyLimits::parse(body);
+    let _ = super::keys::Terms::parse(body);
 }
 
 /// Encryption headers, bucket encryption configurations, stored envelopes and root key files.

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{button, target};
+use super::{button, common_policies, target};
 use crate::api::Id;
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
@@ -77,7 +77,7 @@ async fn has_public_policy(cx: &Context, target: &Target) -> Result<bool> {
 }
 
 /// The policy's text, or "". A policy on one line is indented, unless that would exceed the size limit.
-async fn read_policy(cx: &Context, target: &Target) -> Result<String> {
+pub async fn read_policy(cx: &Context, target: &Target) -> Result<String> {
     let Some(response) = optional(cx.send(target.call(Method::GET).flag("policy")).await)? else {
         return Ok(String::new());
     };
@@ -97,8 +97,10 @@ pub async fn policy_section(cx: Context) -> Result<Html> {
         Err(_) => Badge::new(t("Unknown"), Tone::Neutral),
     };
     let remove = (!text.is_empty()).then(|| button(&cx, "delete_policy"));
-    let facts = Facts::new(t("Bucket policy"), [(t("Status"), Cell::Badge(status))]);
-    Ok(Html::of(&facts.section(remove.into_iter().chain([button(&cx, "policy")])).document(text)))
+    let mut facts = vec![(t("Status"), Cell::Badge(status))];
+    facts.extend(common_policies::facts(&cx, &text).await);
+    let buttons = remove.into_iter().chain(["common_policies", "policy"].map(|action| button(&cx, action)));
+    Ok(Html::of(&Facts::new(t("Bucket policy"), facts).section(buttons).document(text)))
 }
 
 pub async fn policy(cx: Context) -> Result<Form> {

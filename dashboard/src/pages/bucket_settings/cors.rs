@@ -1,6 +1,7 @@
 //! CORS rules.
 
 use super::rules::Rules;
+use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::s3::{Element, Setting};
 use crate::ui::{Cell, Choice, Field, Input};
@@ -23,6 +24,7 @@ pub static RULES: Rules = Rules {
     columns: &[t("Origins"), t("Methods"), t("Request headers"), t("Exposed headers")],
     cells,
     fields,
+    check,
     edit,
 };
 
@@ -56,8 +58,32 @@ fn fields(rule: &Element) -> Vec<Field> {
     ]
 }
 
+/// An address that is copied from a browser ends with a slash.
+fn origins(input: &Input) -> impl Iterator<Item = &str> {
+    input
+        .text("AllowedOrigin")
+        .lines()
+        .map(|line| line.trim().trim_end_matches('/'))
+        .filter(|it| !it.is_empty())
+}
+
+/// S3 would store an origin that no browser sends.
+fn check(input: &Input) -> Result<()> {
+    let can_match = |origin: &str| {
+        let host = origin.split_once("://").map(|(_, host)| host);
+        let host = host.or((origin.contains('*') || origin == "null").then_some(origin));
+        host.is_some_and(|host| !host.contains(['/', '?', '#', ',', ' ']))
+    };
+    let problem =
+        t("{} is not an origin. Enter a scheme and a host without a path, such as https://app.example.com");
+    origins(input)
+        .find(|origin| !can_match(origin))
+        .map_or(Ok(()), |origin| Err(Error::invalid(problem.with(origin))))
+}
+
 fn edit(rule: &mut Element, input: &Input) {
-    for name in ["AllowedOrigin", "AllowedHeader", "ExposeHeader"] {
+    rule.set_all("AllowedOrigin", origins(input));
+    for name in ["AllowedHeader", "ExposeHeader"] {
         rule.set_all(name, input.text(name).lines().map(str::trim).filter(|line| !line.is_empty()));
     }
     rule.set_all("AllowedMethod", input.list("AllowedMethod"));

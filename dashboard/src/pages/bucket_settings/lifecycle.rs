@@ -41,6 +41,7 @@ pub static RULES: Rules = Rules {
     columns: &[t("Name"), t("Status"), t("Applies to"), t("Actions")],
     cells,
     fields,
+    check: |_| Ok(()),
     edit,
 };
 

@@ -1,6 +1,7 @@
 //! The Settings tab of a bucket, and its forms.
 
 mod access;
+mod common_policies;
 mod cors;
 mod lifecycle;
 mod notifications;
@@ -20,6 +21,7 @@ use crate::resource::{Handler, Kind, action, handler};
 use crate::s3::Target;
 use crate::ui::{Button, Facts, Html};
 use access::{block_public_access, delete_policy, ownership, policy};
+use common_policies::common_policies;
 use protection::{encryption, object_lock};
 use rules::{add_rule, delete_rule, edit_rule};
 use website::{delete_website, website};
@@ -28,6 +30,7 @@ use website::{delete_website, website};
 pub static SETTINGS: Kind = Kind {
     slug: "bucket-settings",
     actions: &[
+        action!(common_policies, t("Common policies")),
         action!(policy, t("Edit")),
         action!(delete_policy, t("Remove")),
         action!(block_public_access, t("Edit")),

@@ -29,6 +29,7 @@ pub static RULES: Rules = Rules {
     columns: &[t("Name"), t("Destination"), t("Events"), t("Prefix"), t("Suffix")],
     cells,
     fields,
+    check: |_| Ok(()),
     edit,
 };
 

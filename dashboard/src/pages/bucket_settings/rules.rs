@@ -6,8 +6,8 @@ use super::{SETTINGS, cors, lifecycle, notifications, target};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
-use crate::s3::{Element, Setting};
-use crate::ui::{Cell, Field, Form, Html, Input, Pager, Row, Table};
+use crate::s3::{Element, Setting, Target};
+use crate::ui::{Cell, Done, Field, Form, Html, Input, Pager, Row, Table};
 
 pub struct Rules {
     pub setting: Setting,
@@ -21,6 +21,8 @@ pub struct Rules {
     pub columns: &'static [Text],
     pub cells: fn(&Element) -> Vec<Cell>,
     pub fields: fn(&Element) -> Vec<Field>,
+    /// Refuses mistakes that S3 would accept.
+    pub check: fn(&Input) -> Result<()>,
     /// Changes only the elements that `fields` shows.
     pub edit: fn(&mut Element, &Input),
 }
@@ -38,6 +40,23 @@ impl Rules {
     fn of(cx: &Context) -> Result<&'static Rules> {
         let all = [&cors::RULES, &lifecycle::RULES, &notifications::RULES];
         all.into_iter().find(|it| it.setting.resource == cx.param("setting")).ok_or_else(Error::not_found)
+    }
+
+    /// The form for the rule at an index of the document.
+    fn form(&'static self, cx: &Context, target: Target, mut document: Element, at: usize) -> Form {
+        let (mut shown, shown_target) = (document.clone(), target.clone());
+        Form::edit(self.one, cx.param("id"))
+            .note(self.note)
+            .fields((self.fields)(&document.children[at]))
+            .computed_command(move |input| {
+                (self.edit)(&mut shown.children[at], input);
+                self.setting.command(&shown_target, &shown)
+            })
+            .run(move |cx, input| async move {
+                (self.check)(&input)?;
+                (self.edit)(&mut document.children[at], &input);
+                cx.send(self.setting.call(&target, &document)).await.map(|_| Done::default())
+            })
     }
 
     pub async fn section(&self, cx: Context) -> Result<Html> {
@@ -64,25 +83,17 @@ fn position(cx: &Context, document: &Element) -> Result<usize> {
 
 pub async fn add_rule(cx: Context) -> Result<Form> {
     let rules = Rules::of(&cx)?;
-    let (target, document) = rules.setting.load(&cx, target(&cx)?).await?;
-    let fields = (rules.fields)(&Element::new(rules.element));
-    let form = Form::edit(rules.one, cx.param("id")).note(rules.note).fields(fields);
-    Ok(rules.setting.save(form, target, document, move |document, input| {
-        let mut rule = Element::new(rules.element);
-        (rules.edit)(&mut rule, input);
-        document.children.push(rule);
-    }))
+    let (target, mut document) = rules.setting.load(&cx, target(&cx)?).await?;
+    let at = document.children.len();
+    document.children.push(Element::new(rules.element));
+    Ok(rules.form(&cx, target, document, at))
 }
 
 pub async fn edit_rule(cx: Context) -> Result<Form> {
     let rules = Rules::of(&cx)?;
     let (target, document) = rules.setting.load(&cx, target(&cx)?).await?;
     let at = position(&cx, &document)?;
-    let form =
-        Form::edit(rules.one, cx.param("id")).note(rules.note).fields((rules.fields)(&document.children[at]));
-    Ok(rules
-        .setting
-        .save(form, target, document, move |document, input| (rules.edit)(&mut document.children[at], input)))
+    Ok(rules.form(&cx, target, document, at))
 }
 
 pub async fn delete_rule(cx: Context) -> Result<Form> {

@@ -180,9 +180,10 @@ fn describe(map: &Listing, index: usize) -> Result<String> {
     let policy = &map.policies[index];
     let kept = match policy.protection {
         Protection::Replicated if replicas(policy)? < usize::from(policy.replicas) => {
-            format!("{} replicas ({} once there are enough devices)", replicas(policy)?, policy.replicas)
+            let current = crate::layout::count(replicas(policy)?, "replica");
+            format!("{current} ({} once there are enough devices)", policy.replicas)
         }
-        Protection::Replicated => format!("{} replicas", policy.replicas),
+        Protection::Replicated => crate::layout::count(policy.replicas.into(), "replica"),
         Protection::Erasure(code) => format!("erasure code {code}"),
     };
     let mark = match marks(map, index) {

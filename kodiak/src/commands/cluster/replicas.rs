@@ -78,7 +78,7 @@ pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
     for (name, file, wanted) in map.rings() {
         match file.ring()?.replicas() {
             current if current < usize::from(wanted) => say!("  {name} ring: {current} -> {wanted} replicas"),
-            current => say!("  {name} ring: {current} replicas"),
+            current => say!("  {name} ring: {}", crate::layout::count(current, "replica")),
         }
     }
     if let Some(note) = shortage(map, usize::from(count.replicas)) {
@@ -125,7 +125,8 @@ fn shortage(map: &ClusterMap, replicas: usize) -> Option<String> {
     } else if !waiting.is_empty() {
         Some(format!("The new replicas wait for {waiting}. Run `kodiak up -d` there."))
     } else if devices < replicas {
-        Some(format!("The rings stop at {devices} replicas, one per device, until more devices are added."))
+        let replicas = crate::layout::count(devices, "replica");
+        Some(format!("The rings stop at {replicas}, one per device, until more devices are added."))
     } else {
         Some(format!("Some replicas share a node until the cluster has {replicas} nodes. It has {nodes}."))
     }

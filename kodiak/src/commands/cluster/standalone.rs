@@ -28,7 +28,8 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
         None => "down".to_owned(),
     };
     let ring = &placement.objects.first().context("no object ring")?.ring;
-    text += &format!("\n{} replicas, {} partitions", ring.replicas(), ring.partitions());
+    text +=
+        &format!("\n{}, {} partitions", crate::layout::count(ring.replicas(), "replica"), ring.partitions());
     let metrics = running.as_ref().and_then(|endpoints| endpoints.metrics.as_deref());
     let local = running.as_ref().and_then(|endpoints| endpoints.local_metrics());
     let readiness = local.map(|url| fetch_readiness(settings, &url)).transpose().unwrap_or_else(|error| {

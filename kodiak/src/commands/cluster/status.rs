@@ -94,8 +94,9 @@ fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
         let ring = file.builder()?;
         let dispersion = ring.dispersion();
         text += &format!(
-            "\n{name} ring: {} of {wanted} replicas, {} partitions, balance {:.2}%, dispersion {:.2}%",
+            "\n{name} ring: {} of {}, {} partitions, balance {:.2}%, dispersion {:.2}%",
             ring.replicas(),
+            crate::layout::count(wanted.into(), "replica"),
             ring.partitions(),
             ring.balance(),
             dispersion.percent()

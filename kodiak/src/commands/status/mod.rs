@@ -1,5 +1,6 @@
 //! `kodiak status`: the health of the store on one screen.
 
+mod disks;
 mod margin;
 mod summary;
 
@@ -8,16 +9,19 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
+use kodiak_dashboard::status::Assessment;
 use kodiak_storage_api::Placement;
 
 use crate::layout::{self, PolicyLayout, Shortfall};
 use crate::local::{self, Request};
 use crate::operator::Operator;
 use crate::output::{complain, say};
+use crate::recovery::kit::reminder;
 use crate::settings::Settings;
 use crate::{data, serve};
 use summary::{Health, Summary};
 
+const MAX_USED_PERCENT: u64 = 90;
 const EXAMPLES: &str = "Examples:
   kodiak status --data /srv/kodiak
   kodiak status --json
@@ -39,7 +43,7 @@ pub struct Status {
     #[arg(long)]
     json: bool,
     /// A disk that is fuller than this needs attention.
-    #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u64).range(..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = MAX_USED_PERCENT, value_parser = clap::value_parser!(u64).range(..=100))]
     max_used: u64,
 }
 
@@ -62,8 +66,7 @@ pub fn run(arguments: Status) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (placement, nodes) = gather(&folder, &settings)?;
-    let (shortfall, reminder) =
-        (Shortfall::advice(&folder, &settings)?, crate::recovery::kit::reminder(&folder));
+    let (shortfall, reminder) = (Shortfall::advice(&folder, &settings)?, reminder(&folder));
     let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used);
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
@@ -75,6 +78,19 @@ pub fn run(arguments: Status) -> Result<()> {
         Health::Degraded => std::process::exit(2),
         Health::Critical => std::process::exit(3),
     }
+}
+
+/// What the command prints, for the admin API of the running node. Blocks.
+pub fn assess(folder: &Path, settings: &Settings) -> Result<Assessment> {
+    let (placement, nodes) = match &settings.cluster.folder {
+        Some(home) => members(&Operator::at(home, &settings.cluster, None)?, settings)?,
+        None => gather(folder, settings)?,
+    };
+    let shortfall = Shortfall::advice(folder, settings)?;
+    let summary = Summary::of(&placement, &nodes, shortfall, reminder(folder), MAX_USED_PERCENT);
+    let mut assessment = Assessment::from(summary);
+    assessment.disks = nodes.iter().flat_map(disks::of).collect();
+    Ok(assessment)
 }
 
 /// The policies, with the device sizes that the nodes report. A device that is down counts as the smallest.
@@ -116,6 +132,10 @@ pub fn gather(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node
     for name in settings.cluster.peers.keys().filter(|name| operator.map().member(name).is_none()) {
         complain(format_args!("Warning: cluster.peers names {name}, which is not a member."));
     }
+    members(&operator, settings)
+}
+
+fn members(operator: &Operator, settings: &Settings) -> Result<(Placement, Vec<Node>)> {
     let responses = operator.statuses().into_iter().zip(operator.holdings()).zip(operator.reports());
     let nodes = operator.map().members.iter().zip(responses).map(|(member, ((status, holdings), report))| {
         let status = status.and_then(|it| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use bytesize::ByteSize;
+use kodiak_dashboard::status::Assessment;
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
@@ -162,7 +163,7 @@ impl Summary {
         for device in &status.devices {
             let name = &device.name;
             if device.failed {
-                let reason = status.report.failures.get(name).map_or("see the node's log", String::as_str);
+                let reason = status.report.failure(name);
                 self.advice.push(format!("Device {name} of node {node} has failed: {reason}."));
                 continue;
             }
@@ -193,43 +194,86 @@ impl fmt::Display for Margin {
     }
 }
 
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+impl fmt::Display for Space {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let used = used_percent(self.size_bytes, self.available_bytes);
+        let (size, free) = (ByteSize(self.size_bytes), ByteSize(self.available_bytes));
+        write!(f, "{used}% used, {free} free of {size}; the fullest disk has {}%", self.fullest_percent)
+    }
+}
+
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let work = [
+            (self.backfill, "partition", "to backfill"),
+            (self.handoffs as usize, "handoff", "to move"),
+            (self.out_of_sync, "partition", "out of sync"),
+        ];
+        let pending = work.into_iter().filter(|(number, ..)| *number > 0);
+        let pending: Vec<_> =
+            pending.map(|(number, noun, state)| format!("{} {state}", count(number, noun))).collect();
+        if pending.is_empty() { f.write_str("none in progress") } else { f.write_str(&pending.join(", ")) }
+    }
+}
+
+impl Summary {
+    /// The labelled lines that both the command and the dashboard show.
+    fn lines(&self) -> Vec<(&'static str, String)> {
+        let Summary { health, nodes, devices, may_fail, space, repair, objects, .. } = self;
+        let verdict = match (health, self.unavailable_partitions) {
+            (Health::Unprotected, _) => {
+                format!("{health}: everything works, but one failed disk would lose data")
+            }
+            (_, 0) => health.to_string(),
+            (_, 1) => format!("{health}: 1 partition is unavailable"),
+            (_, partitions) => format!("{health}: {partitions} partitions are unavailable"),
+        };
+        let up = |it: &Count, noun| format!("{} of {}", it.up, count(it.total, noun));
+        let mut lines =
+            vec![("Health", verdict), ("Up", format!("{}, {}", up(nodes, "node"), up(devices, "device")))];
+        if nodes.up > 0 {
+            let Margins { without_outage, without_data_loss, .. } = may_fail;
+            let pending = if objects.check_pending { "; a check is pending" } else { "" };
+            lines.extend(self.policies.iter().map(|policy| ("Policy", policy.to_string())));
+            lines.extend([
+                (
+                    "May fail",
+                    format!("{without_outage} without an outage, {without_data_loss} without data loss"),
+                ),
+                ("Space", space.to_string()),
+                ("Repair", repair.to_string()),
+                (
+                    "Objects",
+                    format!("{} known to be lost, {} damaged{pending}", objects.lost, objects.damaged),
+                ),
+            ]);
+        }
+        lines
+    }
+}
+
+impl From<Summary> for Assessment {
+    fn from(summary: Summary) -> Assessment {
+        let mut assessment = Assessment::default();
+        assessment.health = summary.health.to_string();
+        assessment.lines =
+            summary.lines().into_iter().map(|(label, text)| (label.to_owned(), text)).collect();
+        assessment.advice = summary.advice;
+        assessment
+    }
+}
+
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { health, nodes, devices, may_fail, space, repair, objects, advice, .. } = self;
-        write!(f, "Health    {}", format!("{health:?}").to_lowercase())?;
-        if self.unavailable_partitions > 0 {
-            write!(f, ": {} partitions are unavailable", self.unavailable_partitions)?;
-        }
-        write!(
-            f,
-            "\nUp        {} of {} nodes, {} of {} devices",
-            nodes.up, nodes.total, devices.up, devices.total
-        )?;
-        if nodes.up > 0 {
-            self.policies.iter().try_for_each(|policy| write!(f, "\nPolicy    {policy}"))?;
-            write!(
-                f,
-                "\nMay fail  {} without an outage, {} without data loss",
-                may_fail.without_outage, may_fail.without_data_loss
-            )?;
-            let (size, available) = (space.size_bytes, space.available_bytes);
-            write!(
-                f,
-                "\nSpace     {}% used, {} free of {}",
-                used_percent(size, available),
-                ByteSize(available),
-                ByteSize(size)
-            )?;
-            write!(f, "; the fullest disk has {}%", space.fullest_percent)?;
-            write!(
-                f,
-                "\nRepair    {} partitions to backfill, {} handoffs to move, {} partitions out of sync",
-                repair.backfill, repair.handoffs, repair.out_of_sync
-            )?;
-            let pending = if objects.check_pending { "; a check is pending" } else { "" };
-            write!(f, "\nObjects   {} known to be lost, {} damaged{pending}", objects.lost, objects.damaged)?;
-        }
-        f.write_str(if advice.is_empty() { "\n\nNothing to do." } else { "\n\nNext:" })?;
+        let advice = &self.advice;
+        self.lines().iter().try_for_each(|(label, text)| writeln!(f, "{label:10}{text}"))?;
+        f.write_str(if advice.is_empty() { "\nNothing to do." } else { "\nNext:" })?;
         advice.iter().take(LINES_OF_ADVICE).try_for_each(|line| write!(f, "\n- {line}"))?;
         match advice.len().saturating_sub(LINES_OF_ADVICE) {
             0 => Ok(()),

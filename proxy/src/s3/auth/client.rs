@@ -34,14 +34,29 @@ impl AdminClient {
         value: &str,
         body: Vec<u8>,
     ) -> http::Result<Request<Vec<u8>>> {
+        let query = format!("{route}={}", utf8_percent_encode(value, RESERVED));
+        self.signed(method, "/", &query, body)
+    }
+
+    /// A signed CreateBucket request.
+    pub fn create_bucket(&self, name: &str) -> http::Result<Request<Vec<u8>>> {
+        self.signed(Method::PUT, &format!("/{}", utf8_percent_encode(name, RESERVED)), "", Vec::new())
+    }
+
+    fn signed(
+        &self,
+        method: Method,
+        path: &str,
+        query: &str,
+        body: Vec<u8>,
+    ) -> http::Result<Request<Vec<u8>>> {
         let AdminClient { endpoint, region, access_key, secret_key } = self;
         let host = endpoint.authority().map_or("", |authority| authority.as_str());
-        let query = format!("{route}={}", utf8_percent_encode(value, RESERVED));
         let time = amz_time(UNIX_EPOCH.elapsed().ok().map(|since| since.as_secs()));
         let date = time.split('T').next().unwrap_or("");
         let payload = hex::encode(Sha256::digest(&body));
         let headers = format!("host:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n");
-        let canonical = format!("{method}\n/\n{query}\n{headers}\n{SIGNED_HEADERS}\n{payload}");
+        let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{SIGNED_HEADERS}\n{payload}");
         let scope = format!("{date}/{region}/s3/aws4_request");
         let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
         let key = SigningKeys::default().get(access_key, secret_key, date, region);
@@ -51,7 +66,7 @@ impl AdminClient {
         );
         Request::builder()
             .method(method)
-            .uri(format!("{}://{host}/?{query}", endpoint.scheme_str().unwrap_or("https")))
+            .uri(format!("{}://{host}{path}?{query}", endpoint.scheme_str().unwrap_or("https")))
             .header("host", host)
             .header("x-amz-content-sha256", payload)
             .header("x-amz-date", &time)

@@ -83,7 +83,7 @@ impl Cors {
     pub(super) fn find(&self, origin: &str, method: &str, headers: &[&str]) -> Option<&Rule> {
         self.rules.iter().find(|rule| {
             rule.methods.iter().any(|allowed| allowed == method)
-                && rule.origins.iter().any(|allowed| matches(allowed, origin))
+                && rule.origins.iter().any(|allowed| matches_origin(allowed, origin))
                 && headers.iter().all(|name| rule.headers.iter().any(|allowed| matches(allowed, name)))
         })
     }
@@ -92,7 +92,7 @@ impl Cors {
 impl Rule {
     /// Whether the origin is allowed by something narrower than `*`.
     pub(super) fn names(&self, origin: &str) -> bool {
-        self.origins.iter().any(|allowed| allowed != "*" && matches(allowed, origin))
+        self.origins.iter().any(|allowed| allowed != "*" && matches_origin(allowed, origin))
     }
 
     fn validate(&self) -> Result<(), S3Error> {
@@ -126,6 +126,12 @@ impl Rule {
         }
         Ok(())
     }
+}
+
+/// An address that is copied from a browser ends with a slash, but the `Origin` header never does.
+fn matches_origin(pattern: &str, origin: &str) -> bool {
+    matches(pattern, origin)
+        || pattern.strip_suffix('/').is_some_and(|bare| bare.contains("://") && matches(bare, origin))
 }
 
 /// Matches a pattern with at most one `*`. Host names and header names both ignore case.

@@ -3,14 +3,18 @@
 //! Each key is an empty container in a hidden account, so it is replicated, cached and revoked like a bucket setting.
 //! Its record holds no secret. The secret is derived from the cluster's key and the access key.
 //!
-//! A key acts as the user that created it. It stops working when the access key that created it does.
+//! A key acts as the user that created it. It stops working when it expires, or when the access key that created it
+//! does.
 
 mod routes;
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use kodiak_auth::{AuthError, Credential, Secret};
 use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use zeroize::Zeroizing;
 
 use super::S3Front;
@@ -33,7 +37,7 @@ const SECRET_BYTES: usize = 20;
 /// Changing this would change every secret.
 const DERIVATION_CONTEXT: &str = "kodiak 2026-12-26 secrets of limited S3 keys v1";
 
-/// What a key may do. This is the body of a request to create one.
+/// What a key may do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyLimits {
@@ -67,6 +71,27 @@ pub struct LimitedKey {
     pub created: String,
 }
 
+/// A key's limits and expiry. This is the body of a request to create one.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Terms {
+    #[serde(flatten)]
+    limits: KeyLimits,
+    /// In RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+}
+
+impl Terms {
+    fn expiry(&self) -> Result<Option<OffsetDateTime>, String> {
+        let parse = |text: &str| {
+            OffsetDateTime::parse(text, &Rfc3339)
+                .map_err(|_| format!("expires must be a time such as 2030-01-31T00:00:00Z, not {text:?}"))
+        };
+        self.expires.as_deref().map(parse).transpose()
+    }
+}
+
 /// The stored form of a key.
 #[derive(Serialize, Deserialize)]
 struct KeyRecord {
@@ -74,7 +99,9 @@ struct KeyRecord {
     user: String,
     /// The access key that created this one.
     parent: String,
-    limits: KeyLimits,
+    /// Earlier releases refuse unknown fields here, so they reject a key instead of ignoring its expiry.
+    #[serde(rename = "limits")]
+    terms: Terms,
     created: String,
 }
 
@@ -82,6 +109,7 @@ struct KeyRecord {
 struct StoredKey {
     record: KeyRecord,
     scope: Arc<Scope>,
+    expiry: Option<OffsetDateTime>,
 }
 
 impl BucketSetting for StoredKey {
@@ -89,9 +117,10 @@ impl BucketSetting for StoredKey {
 
     fn decode(stored: &str) -> Result<StoredKey, String> {
         let record: KeyRecord = serde_json::from_str(stored).map_err(|error| error.to_string())?;
-        let KeyLimits { bucket, prefix, read_only, .. } = record.limits.clone();
+        let KeyLimits { bucket, prefix, read_only, .. } = record.terms.limits.clone();
         Ok(StoredKey {
             scope: Arc::new(Scope { account: record.account.clone(), bucket, prefix, read_only }),
+            expiry: record.terms.expiry()?,
             record,
         })
     }
@@ -126,6 +155,11 @@ impl S3Front {
     ) -> Result<Option<(Credential, Arc<Scope>)>, S3Error> {
         let Some(root) = self.root_key.get() else { return Ok(None) };
         let Some(key) = self.stored_key(access_key).await? else { return Ok(None) };
+        if key.expiry.is_some_and(|expiry| self.has_passed(expiry)) {
+            let expires = key.record.terms.expires.as_deref().unwrap_or_default();
+            let message = format!("The access key expired at {expires}. Create a new one.");
+            return Err(S3Error::new(StatusCode::FORBIDDEN, "InvalidAccessKeyId", message));
+        }
         let principal = match self.authenticator.credential(&key.record.parent).await {
             Ok(parent) => parent.principal,
             Err(AuthError::Invalid) => return Ok(None),
@@ -138,6 +172,10 @@ impl S3Front {
         let same_user = principal.user == key.record.user && principal.account == key.record.account;
         Ok(same_user
             .then(|| (Credential { secret: root.secret_of(access_key), principal }, key.scope.clone())))
+    }
+
+    fn has_passed(&self, time: OffsetDateTime) -> bool {
+        i128::from(time.unix_timestamp()) <= i128::from(self.store.now())
     }
 
     /// rclone creates the bucket before it uploads, and continues only if told that the bucket is already its own.

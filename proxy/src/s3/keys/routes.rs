@@ -4,10 +4,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Method, Response, StatusCode};
 use kodiak_storage_api::ListQuery;
 use serde::Serialize;
+use time::UtcOffset;
+use time::format_description::well_known::Rfc3339;
 
-use super::{
-    ACCOUNT, KeyLimits, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, id_prefix, is_limited,
-};
+use super::{ACCOUNT, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, Terms, id_prefix, is_limited};
 use crate::http::{RequestBody, decode_text, full};
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
@@ -22,12 +22,25 @@ const MAX_DESCRIPTION_BYTES: usize = 256;
 /// The number of records that a listing reads at once.
 const CONCURRENT_READS: usize = 16;
 
-impl KeyLimits {
-    pub(in crate::s3) fn parse(body: &[u8]) -> Result<KeyLimits, S3Error> {
-        let invalid = |why: String| S3Error::invalid_argument(format!("Invalid key request: {why}."));
+/// A key in a response.
+#[derive(Serialize)]
+struct KeyView {
+    #[serde(flatten)]
+    key: LimitedKey,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+}
+
+fn invalid(why: String) -> S3Error {
+    S3Error::invalid_argument(format!("Invalid key request: {why}."))
+}
+
+impl Terms {
+    pub(in crate::s3) fn parse(body: &[u8]) -> Result<Terms, S3Error> {
         let text = Some(body).filter(|body| body.len() <= MAX_BODY).and_then(decode_text);
         let text = text.ok_or_else(|| invalid(format!("expected at most {MAX_BODY} bytes of JSON")))?;
-        let limits: KeyLimits = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let Terms { limits, expires } =
+            serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         if limits.bucket.is_empty() || limits.bucket.contains(['/', '\0']) {
             return Err(S3Error::invalid_bucket_name().with("BucketName", limits.bucket));
         }
@@ -43,14 +56,15 @@ impl KeyLimits {
         if limits.prefix.ends_with('*') {
             return Err(invalid("the prefix is not a pattern, so omit the final *".into()));
         }
-        Ok(limits)
+        Ok(Terms { limits, expires })
     }
 }
 
 impl KeyRecord {
-    fn describe(&self, access_key: String) -> LimitedKey {
-        let (limits, user, created) = (self.limits.clone(), self.user.clone(), self.created.clone());
-        LimitedKey { access_key, secret_key: None, limits, user, created }
+    fn describe(&self, access_key: String) -> KeyView {
+        let (limits, user, created) = (self.terms.limits.clone(), self.user.clone(), self.created.clone());
+        let key = LimitedKey { access_key, secret_key: None, limits, user, created };
+        KeyView { key, expires: self.terms.expires.clone() }
     }
 }
 
@@ -72,10 +86,11 @@ impl S3Front {
     async fn create_key(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let root = self.root_key.get().ok_or_else(S3Error::not_implemented)?;
         let account = &call.principal.account;
-        let limits = KeyLimits::parse(&self.receive_xml(call, body).await?)?;
+        let mut terms = Terms::parse(&self.receive_xml(call, body).await?)?;
         let parent = self.parent_key(call).await?;
         self.store.require_upgraded("limited keys").await?;
-        self.store.container_record(account, &limits.bucket).await?;
+        terms.expires = self.checked_expiry(&terms).await?;
+        self.store.container_record(account, &terms.limits.bucket).await?;
         if self.key_names(account).await?.len() >= MAX_KEYS {
             return Err(S3Error::invalid_request(format!(
                 "The account has {MAX_KEYS} keys. Revoke one first."
@@ -83,13 +98,8 @@ impl S3Front {
         }
         let access_key = id_prefix(account) + &hex::encode_upper(rand::random::<[u8; RANDOM_BYTES]>());
         let created = iso_millis(self.store.clock().now());
-        let record = KeyRecord {
-            account: account.clone(),
-            user: call.principal.user.clone(),
-            parent,
-            limits,
-            created,
-        };
+        let record =
+            KeyRecord { account: account.clone(), user: call.principal.user.clone(), parent, terms, created };
         let stored = serde_json::to_string(&record).map_err(|_| S3Error::internal())?;
         let policy = self.store.policies().default_index();
         self.store
@@ -98,10 +108,29 @@ impl S3Front {
         tracing::info!(
             access_key,
             user = record.user,
-            bucket = record.limits.bucket,
+            bucket = record.terms.limits.bucket,
+            expires = record.terms.expires,
             "created a limited key"
         );
-        json(&LimitedKey { secret_key: Some(root.secret_of(&access_key)), ..record.describe(access_key) })
+        let mut view = record.describe(access_key);
+        view.key.secret_key = Some(root.secret_of(&view.key.access_key));
+        json(&view)
+    }
+
+    /// The expiry of a new key, in UTC.
+    async fn checked_expiry(&self, terms: &Terms) -> Result<Option<String>, S3Error> {
+        let Some(expiry) = terms.expiry().map_err(invalid)? else { return Ok(None) };
+        let text = expiry.checked_to_offset(UtcOffset::UTC).and_then(|utc| utc.format(&Rfc3339).ok());
+        let text = text.ok_or_else(|| invalid("the expiry is out of range".into()))?;
+        if self.has_passed(expiry) {
+            return Err(invalid(format!("the expiry {text} is in the past")));
+        }
+        if !self.store.members_are_upgraded().await {
+            return Err(S3Error::invalid_request(
+                "Not every node is known to support keys that expire. Upgrade and start all nodes, or omit the expiry.",
+            ));
+        }
+        Ok(Some(text))
     }
 
     /// The access key that signed the request.
@@ -125,18 +154,14 @@ impl S3Front {
 
     async fn list_keys(&self, account: &str) -> Answer {
         let reads = stream::iter(self.key_names(account).await?).map(|name| self.describe_key(account, name));
-        let keys: Vec<Option<LimitedKey>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
-        let mut keys: Vec<LimitedKey> = keys.into_iter().flatten().collect();
-        keys.sort_by(|a, b| a.created.cmp(&b.created));
+        let keys: Vec<Option<KeyView>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
+        let mut keys: Vec<KeyView> = keys.into_iter().flatten().collect();
+        keys.sort_by(|a, b| a.key.created.cmp(&b.key.created));
         json(&keys)
     }
 
     /// `None` unless the key exists and belongs to `account`.
-    async fn describe_key(
-        &self,
-        account: &str,
-        access_key: String,
-    ) -> Result<Option<LimitedKey>, StoreError> {
+    async fn describe_key(&self, account: &str, access_key: String) -> Result<Option<KeyView>, StoreError> {
         let key = self.stored_key(&access_key).await?.filter(|key| key.record.account == account);
         Ok(key.map(|key| key.record.describe(access_key)))
     }
@@ -183,6 +208,16 @@ fn json(value: &impl Serialize) -> Answer {
 mod tests {
     use super::*;
     use crate::store::fixture::{Fixture, POLICY};
+
+    #[test]
+    fn earlier_releases_read_only_the_keys_that_never_expire() {
+        let is_read = |request: &str| {
+            let stored = serde_json::to_string(&Terms::parse(request.as_bytes()).unwrap()).unwrap();
+            serde_json::from_str::<crate::s3::KeyLimits>(&stored).is_ok()
+        };
+        assert!(is_read(r#"{"bucket": "b"}"#));
+        assert!(!is_read(r#"{"bucket": "b", "expires": "2030-01-31T00:00:00Z"}"#));
+    }
 
     #[tokio::test]
     async fn a_revocation_that_failed_halfway_is_repeated() {

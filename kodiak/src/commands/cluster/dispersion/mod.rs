@@ -226,8 +226,11 @@ fn describe(ring: &Assessment) -> String {
     let missing: String =
         counts.map(|(missing, partitions)| format!(", {partitions} missing {missing} replica(s)")).collect();
     let mut text = format!(
-        "{:24} {} partitions, {} replicas each: {} complete{missing}",
-        ring.ring, ring.partitions, ring.replicas, ring.missing[0]
+        "{:24} {} partitions, {} each: {} complete{missing}",
+        ring.ring,
+        ring.partitions,
+        crate::layout::count(ring.replicas, "replica"),
+        ring.missing[0]
     );
     for (count, what) in [
         (u64::from(ring.differing), "currently out of sync"),
