@@ -9,7 +9,7 @@
 //! - [`body`] and [`page`] read what was sent: JSON with precise complaints, filters, sort keys, limit and marker.
 //!   [`unsupported`] refuses documented input that a service does not implement.
 //! - [`call`] and [`fields`] parse what the project-based APIs have in common. [`peer`] calls other services, and
-//!   [`heartbeat`] runs periodic work.
+//!   [`heartbeat`] runs periodic work. A [`schedule`] says when backups are due.
 //! - [`db`] is SQLite or PostgreSQL behind queries that are written once.
 //! - [`log`] is what the process logs, and changes while it runs.
 //! - [`vault`] seals what nobody may read in the database.
@@ -48,6 +48,7 @@ pub mod queue;
 pub mod quota;
 pub mod request;
 pub mod routes;
+pub mod schedule;
 pub mod serve;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -1,7 +1,10 @@
-"""The console and the log of a real guest."""
+"""The console, the log and the charts of a real guest."""
 
 import os
+import re
+import shlex
 import shutil
+import string
 from pathlib import Path
 
 from cloud import until
@@ -23,7 +26,7 @@ def test_typing_in_the_console_reaches_the_guest(start_cloud, open_browser):
         return cloud.admin.post("compute", f"/servers/{server}/action", **{"os-getConsoleOutput": {}})["output"]
 
     until(lambda: "# " in log(), "the guest's shell")
-    ui.follow("web")
+    ui.goto(f"/servers/{server}")
     ui.tab("Console")
     console = ui.page.frame_locator("iframe")
     has_package = Path("/usr/share/novnc").exists()
@@ -40,6 +43,8 @@ def test_typing_in_the_console_reaches_the_guest(start_cloud, open_browser):
     ui.page.keyboard.type("0\n", delay=30)
     until(lambda: "tty1::respawn" in log(), "the typed command's output")
     ui.check("console")
+    check_paste(ui, console, log)
+    check_full_screen(ui, console)
     link = cloud.admin.post("compute", f"/servers/{server}/remote-consoles", remote_console={"type": "novnc"})
     own_tab = ui.page.context.new_page()
     own_tab.goto(link["remote_console"]["url"])
@@ -48,6 +53,45 @@ def test_typing_in_the_console_reaches_the_guest(start_cloud, open_browser):
     ui.tab("Log")
     expect(ui.main.locator("pre")).to_contain_text("tty1::respawn")
     ui.check("log")
+    check_charts(ui, server)
     ui.choose("Delete")
     ui.submit()
     cloud.admin.gone("compute", "servers", "web")
+
+
+def check_paste(ui, console, log):
+    console.get_by_role("button", name="Paste").click()
+    field, start = console.get_by_label("Text to type"), console.get_by_role("button", name="Type")
+    field.fill("echo é\n")
+    start.click()
+    expect(console.get_by_role("status")).to_contain_text("Nothing was typed")
+    ui.check("console-paste")
+    text = string.ascii_letters + string.digits + string.punctuation
+    field.fill(f"text={shlex.quote(text)}\r\nprintf '%s\\n' \"$text\" > /dev/ttyS0\r\n")
+    start.click()
+    until(lambda: text in log(), "the pasted command's output")
+    expect(field).to_be_hidden()
+
+
+def check_full_screen(ui, console):
+    console.get_by_role("button", name="Full screen").click()
+    expect(ui.page.locator("iframe:fullscreen")).to_have_count(1)
+    console.get_by_role("button", name="Exit full screen").click()
+    expect(ui.page.locator("iframe:fullscreen")).to_have_count(0)
+
+
+def check_charts(ui, server):
+    path = f"/servers/{server}/os-metrics"
+    until(lambda: len(ui.cloud.admin.get("compute", path)["metrics"]["samples"]) > 1, "two samples")
+    ui.tab("Overview")
+    expect(ui.main.locator(".chart h2")).to_have_text(["CPU", "Memory", "Disk", "Network"])
+    expect(ui.main.locator(".chart", has_text="Memory").locator(".legend")).to_have_text(re.compile(r"\d MiB"))
+    ui.main.locator(".chart").last.scroll_into_view_if_needed()
+    ui.check("server-charts")
+    day = ui.main.get_by_role("link", name="Last 24 hours")
+    day.click()
+    expect(day).to_have_attribute("aria-current", "true")
+    expect(ui.main.locator(".chart polyline")).to_have_count(6)
+    ui.page.set_viewport_size({"width": 390, "height": 860})
+    ui.main.locator(".chart").nth(1).scroll_into_view_if_needed()
+    ui.check("server-charts-narrow")

@@ -159,6 +159,11 @@ impl Call {
         Ok(())
     }
 
+    /// Refuses unknown parameters in every microversion, for routes that Nova does not have.
+    pub fn check_own_query(&self, known: &[&str]) -> Result<()> {
+        self.check_query(self.version, known)
+    }
+
     /// The parameters `changes-since` and `changes-before`.
     pub fn changes(&self) -> Result<Changes> {
         let (since, before) = (self.time("changes-since")?, self.time("changes-before")?);
@@ -243,7 +248,8 @@ impl Call {
 
     pub fn actor(&self) -> Actor {
         let project = self.project().unwrap_or_default().into();
-        Actor { project, user: self.user().into(), request: self.request.to_string() }
+        let user_name = Some(self.context.asker().user.name.clone());
+        Actor { project, user: self.user().into(), user_name, request: self.request.to_string() }
     }
 
     /// Checks the route's rule for a resource of `project`. One that the caller may not read is not found.

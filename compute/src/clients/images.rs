@@ -39,6 +39,8 @@ pub struct Image {
     pub container_format: Option<String>,
     pub owner: Option<String>,
     pub os_hash_value: Option<String>,
+    #[serde(default)]
+    pub protected: bool,
     pub created_at: String,
     pub updated_at: String,
     #[serde(flatten)]

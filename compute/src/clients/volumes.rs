@@ -9,7 +9,9 @@ use kodiak_service::{Error, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::images::Image;
 use super::{Acting, Quota, unwrap};
+use crate::model::backup::{CONTAINER, SERVER_BACKUP};
 use crate::model::devices::{NewVolume, VolumeConnection};
 use crate::model::guest::{ImageId, VolumeId};
 use crate::model::server::Server;
@@ -33,6 +35,28 @@ pub struct Volume {
     pub multiattach: bool,
     #[serde(default)]
     pub volume_image_metadata: Metadata,
+    #[serde(default)]
+    pub metadata: Value,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Backup {
+    pub id: String,
+    pub status: String,
+    pub size: i64,
+    pub fail_reason: Option<String>,
+    #[serde(default)]
+    metadata: Value,
+}
+
+impl Backup {
+    pub fn is_complete(&self) -> bool {
+        matches!(&*self.status, "available" | "restoring")
+    }
+
+    pub fn is_part_of(&self, image: &ImageId) -> bool {
+        self.metadata[SERVER_BACKUP].as_str() == Some(&**image)
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -147,6 +171,49 @@ impl Volumes {
     pub async fn delete_snapshot(&self, server: &Server, id: &str) -> Result<()> {
         found(self.owned(server, Method::DELETE, &format!("snapshots/{}", segment(id))).send().await)
             .map(drop)
+    }
+
+    pub async fn backup(&self, acting: Acting<'_>, id: &str) -> Result<Option<Backup>> {
+        found(unwrap(self.request(acting, Method::GET, &format!("backups/{}", segment(id))), "backup").await)
+    }
+
+    /// The backup of a volume that [`Volumes::create_backup`] has recently made for an image.
+    pub async fn backup_for(
+        &self,
+        server: &Server,
+        volume: &VolumeId,
+        image: &ImageId,
+    ) -> Result<Option<Backup>> {
+        let request = self.owned(server, Method::GET, "backups/detail").query("volume_id", &**volume);
+        let backups: Vec<Backup> = unwrap(request.query("sort", "created_at:desc"), "backups").await?;
+        Ok(backups.into_iter().find(|backup| backup.is_part_of(image)))
+    }
+
+    /// Starts a backup of a snapshot for an image, once, and returns its id.
+    pub async fn create_backup(
+        &self,
+        server: &Server,
+        snapshot: &Snapshot,
+        image: &Image,
+        device: &str,
+    ) -> Result<String> {
+        if let Some(backup) = self.backup_for(server, &snapshot.volume_id, &image.id).await? {
+            return Ok(backup.id);
+        }
+        let volume = self.get(Acting::OwnerOf(server), &snapshot.volume_id).await?;
+        let body = json!({ "backup": {
+            "volume_id": snapshot.volume_id,
+            "snapshot_id": snapshot.id,
+            "name": format!("{} {device}", image.name.as_deref().unwrap_or_default()),
+            "container": volume.as_ref().map(|volume| &volume.metadata[CONTAINER]),
+            "metadata": { SERVER_BACKUP: image.id },
+        } });
+        let backup: Value = unwrap(self.owned(server, Method::POST, "backups").json(body), "backup").await?;
+        String::deserialize(&backup["id"]).map_err(Error::internal)
+    }
+
+    pub async fn delete_backup(&self, server: &Server, id: &str) -> Result<()> {
+        found(self.owned(server, Method::DELETE, &format!("backups/{}", segment(id))).send().await).map(drop)
     }
 
     /// Reserves a volume for the server, once for each `key`.

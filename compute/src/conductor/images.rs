@@ -10,14 +10,14 @@ use kodiak_service::db::Database;
 use kodiak_service::nbd::{Device, Exports};
 use kodiak_service::peer::found;
 use kodiak_service::{Error, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Conductor;
 use crate::clients::Acting;
 use crate::clients::images::{Image, ImageRecord, Images};
-
+use crate::clients::volumes::Snapshot;
 use crate::hypervisor::SnapshotUpload;
-use crate::model::devices::ROOT_DEVICE;
+use crate::model::devices::{ROOT_DEVICE, VolumeMapping};
 use crate::model::guest::{BaseImage, ImageId};
 use crate::model::plan::{Change, NewImage};
 use crate::model::server::Server;
@@ -25,7 +25,8 @@ use crate::model::{Metadata, gibibytes};
 use crate::store;
 
 /// Prefixes of properties that describe one image's bytes or origin, and are false of a snapshot.
-const NOT_INHERITED: [&str; 9] = [
+const NOT_INHERITED: [&str; 10] = [
+    "backup_state",
     "backup_type",
     "bdm_v2",
     "block_device_mapping",
@@ -174,43 +175,74 @@ impl Conductor {
         for snapshot in self.clients.volumes()?.snapshots_for(server, image).await? {
             // One that failed can be deleted too.
             self.await_snapshot(server, &snapshot).await.ok();
-            self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
+            self.outlast(server, &snapshot.id, "backing-up").await?;
+            if snapshot.status != "deleting" {
+                self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
+            }
+            // The next action may delete the volume, which a snapshot prevents.
+            self.outlast(server, &snapshot.id, "deleting").await?;
         }
         Ok(())
     }
 
-    /// Leaves the image without data, and names a snapshot of each volume in its `block_device_mapping`.
-    pub(super) async fn snapshot_volumes(&self, server: &Server, image: &ImageId) -> Result<()> {
-        let (mut mappings, mut taken) = (Vec::new(), Vec::new());
+    /// Snapshots each volume for an image, and waits for the snapshots.
+    pub(super) async fn take_snapshots<'a>(
+        &self,
+        server: &'a Server,
+        image: &ImageId,
+    ) -> Result<Vec<(&'a VolumeMapping, Snapshot)>> {
+        let mut taken = Vec::new();
         for mapping in &server.details.volumes {
             let Some(volume) = &mapping.volume else { continue };
-            let snapshot = self.clients.volumes()?.create_snapshot(server, volume, image).await?;
-            let mut entry = json!({
-                "source_type": "snapshot",
-                "destination_type": "volume",
-                "snapshot_id": snapshot.id,
-                "volume_size": snapshot.size,
-                "device_name": format!("/dev/{}", mapping.device),
-                "boot_index": (mapping.device == ROOT_DEVICE).then_some(0),
-                "delete_on_termination": mapping.delete_on_termination,
-                "tag": mapping.tag,
-            });
-            if let Some(disc) = mapping.disc {
-                (entry["device_type"], entry["disk_bus"]) = (json!("cdrom"), json!(disc.bus));
-                entry["boot_index"] = json!(disc.boot_index);
-            }
-            mappings.push(entry);
-            taken.push(snapshot);
+            taken.push((mapping, self.clients.volumes()?.create_snapshot(server, volume, image).await?));
         }
-        for snapshot in &taken {
+        for (_, snapshot) in &taken {
             self.await_snapshot(server, snapshot).await?;
         }
+        Ok(taken)
+    }
+
+    pub(super) async fn set_block_devices(
+        &self,
+        server: &Server,
+        image: &ImageId,
+        entries: Vec<Value>,
+    ) -> Result<()> {
         let properties = [
-            ("block_device_mapping", json!(mappings).to_string()),
+            ("block_device_mapping", json!(entries).to_string()),
             ("bdm_v2", "True".into()),
             ("root_device_name", format!("/dev/{ROOT_DEVICE}")),
         ];
-        self.clients.images.set_properties(Acting::OwnerOf(server), image, &properties).await?;
+        self.clients.images.set_properties(Acting::OwnerOf(server), image, &properties).await
+    }
+
+    /// Leaves the image without data, and names a snapshot of each volume in its `block_device_mapping`.
+    pub(super) async fn snapshot_volumes(&self, server: &Server, image: &ImageId) -> Result<()> {
+        let mut entries = Vec::new();
+        for (mapping, snapshot) in self.take_snapshots(server, image).await? {
+            let mut entry = block_device(mapping, "snapshot", snapshot.size);
+            entry["snapshot_id"] = snapshot.id.into();
+            entries.push(entry);
+        }
+        self.set_block_devices(server, image, entries).await?;
         self.clients.images.upload(image, stream::empty().boxed()).await
     }
+}
+
+/// An entry of an image's `block_device_mapping`, without the id of its source.
+pub(super) fn block_device(mapping: &VolumeMapping, source_type: &str, size: i64) -> Value {
+    let mut entry = json!({
+        "source_type": source_type,
+        "destination_type": "volume",
+        "volume_size": size,
+        "device_name": format!("/dev/{}", mapping.device),
+        "boot_index": (mapping.device == ROOT_DEVICE).then_some(0),
+        "delete_on_termination": mapping.delete_on_termination,
+        "tag": mapping.tag,
+    });
+    if let Some(disc) = mapping.disc {
+        (entry["device_type"], entry["disk_bus"]) = (json!("cdrom"), json!(disc.bus));
+        entry["boot_index"] = json!(disc.boot_index);
+    }
+    entry
 }

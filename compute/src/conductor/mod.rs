@@ -1,5 +1,6 @@
 //! The conductor role: does the steps of an action that involve the image, volume and network services.
 
+mod backups;
 mod handover;
 pub mod images;
 mod ports;
@@ -43,6 +44,12 @@ impl Conductor {
             Work::RotateBackups { backup_type, keep } => {
                 self.rotate_backups(server, backup_type, *keep).await.map(no_changes)
             }
+            Work::StartVolumeBackups(image) => self.start_volume_backups(server, image).await.map(no_changes),
+            Work::CompleteBackup(image) => self.complete_backup(server, image).await.map(no_changes),
+            Work::DeleteVolumeBackups(image) => {
+                self.delete_volume_backups(server, image).await.map(no_changes)
+            }
+            Work::ExpireBackups => self.expire_backups(server).await.map(no_changes),
             Work::CreateVolume(device) => self.create_volume(server, device).await,
             Work::ReserveVolume(device) => self.reserve_volume(server, device, &ticket.action).await,
             Work::ConnectVolume(device) => self.connect_volume(server, device).await,

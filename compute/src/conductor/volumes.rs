@@ -18,7 +18,7 @@ use crate::model::server::Server;
 use crate::model::{ActionId, AttachmentId, DeviceId};
 
 /// The pauses between two looks at a volume or snapshot that is being filled.
-fn pauses() -> impl Iterator<Item = Duration> {
+pub(super) fn pauses() -> impl Iterator<Item = Duration> {
     (0..).map(|look: u64| Duration::from_millis((20 + look * 20).min(1000)))
 }
 
@@ -44,7 +44,8 @@ impl Conductor {
         let mut pauses = pauses();
         loop {
             match self.clients.volumes()?.get(Acting::OwnerOf(server), id).await? {
-                Some(volume) if matches!(&*volume.status, "creating" | "downloading") => {}
+                Some(volume)
+                    if matches!(&*volume.status, "creating" | "downloading" | "restoring-backup") => {}
                 settled => return Ok(settled),
             }
             tokio::time::sleep(pauses.next().unwrap_or_default()).await;
@@ -73,7 +74,7 @@ impl Conductor {
         loop {
             let now = self.clients.volumes()?.snapshot(Acting::OwnerOf(server), &snapshot.id).await?;
             match now.as_ref().map(|snapshot| &*snapshot.status) {
-                Some("available") => return Ok(()),
+                Some("available" | "backing-up") => return Ok(()),
                 Some("creating") => tokio::time::sleep(pauses.next().unwrap_or_default()).await,
                 _ => {
                     return Err(Error::Conflict(format!(
@@ -83,6 +84,16 @@ impl Conductor {
                 }
             }
         }
+    }
+
+    /// Waits while a snapshot has this status.
+    pub(super) async fn outlast(&self, server: &Server, snapshot: &str, status: &str) -> Result<()> {
+        let (volumes, mut pauses) = (self.clients.volumes()?, pauses());
+        while volumes.snapshot(Acting::OwnerOf(server), snapshot).await?.is_some_and(|it| it.status == status)
+        {
+            tokio::time::sleep(pauses.next().unwrap_or_default()).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn create_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {

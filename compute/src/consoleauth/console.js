@@ -1,8 +1,11 @@
 // @ts-check
 // Connects noVNC to the WebSocket that the token in this page's URL opens.
 
+import { offerPaste } from "./paste.js";
+
 const status = /** @type {HTMLElement} */ (document.getElementById("status"));
 const reboot = /** @type {HTMLButtonElement} */ (document.getElementById("reboot"));
+const fullScreen = /** @type {HTMLButtonElement} */ (document.getElementById("full-screen"));
 
 /** @returns {string} The WebSocket's URL, always on this page's own host. */
 function socketUrl() {
@@ -34,6 +37,15 @@ async function connect() {
     reboot.disabled = true;
   });
   reboot.addEventListener("click", () => client.sendCtrlAltDel());
+  document.addEventListener("fullscreenchange", () => client.focus());
+  offerPaste(client, status);
 }
+
+fullScreen.disabled = !document.fullscreenEnabled;
+fullScreen.addEventListener("click", () =>
+  document.fullscreenElement ? document.exitFullscreen() : document.documentElement.requestFullscreen());
+document.addEventListener("fullscreenchange", () => {
+  fullScreen.textContent = document.fullscreenElement ? "Exit full screen" : "Full screen";
+});
 
 await connect();

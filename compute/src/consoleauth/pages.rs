@@ -23,6 +23,7 @@ pub async fn serve(novnc: &Path, path: &str) -> Result<Response> {
             ("text/html; charset=utf-8", include_str!("console.html").into())
         }
         "/console.css" => ("text/css", include_str!("console.css").into()),
+        "/paste.js" => (SCRIPT, include_str!("paste.js").into()),
         "/console.js" => (SCRIPT, include_str!("console.js").into()),
         _ => (
             SCRIPT,

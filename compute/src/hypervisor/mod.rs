@@ -24,6 +24,7 @@ mod power;
 mod probe;
 mod quiesce;
 mod records;
+mod sampler;
 mod sandbox;
 mod snapshot;
 #[cfg(test)]
@@ -59,6 +60,7 @@ use crate::model::guest::{
     Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,
 };
 use crate::model::hardware::CURRENT;
+use crate::model::metrics::Usage;
 use crate::tunnel::{Dial, VolumeSockets};
 
 /// How guests are run.
@@ -158,6 +160,7 @@ struct Inner {
     libvirt: Libvirt,
     records: Records,
     networking: Networking,
+    usage: parking_lot::Mutex<BTreeMap<ServerId, Usage>>,
     /// Stands for the host instance under the test driver, whose domains end with this value.
     test_instance: String,
     version: AtomicI64,
@@ -190,6 +193,7 @@ impl Hypervisor {
             cpu_model: settings.cpu_model,
             direct_io: disks::allows_direct_io(records.root()),
             access: Access::default(),
+            usage: parking_lot::Mutex::default(),
             epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
             transfers: Transfers::default(),
             test_instance: uuid::Uuid::new_v4().to_string(),

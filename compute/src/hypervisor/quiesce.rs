@@ -45,6 +45,11 @@ pub enum Freeze {
 }
 
 impl Inner {
+    /// Whether a `Freeze` command is still in effect.
+    pub(super) fn is_frozen(&self, id: &ServerId) -> bool {
+        matches!(self.records.get(id).freeze, Some(Freeze::Until(end)) if end > Timestamp::now())
+    }
+
     async fn set_freeze(&self, id: &ServerId, freeze: Option<Freeze>) -> Result<()> {
         let record = self.records.get(id);
         if record.freeze == freeze {

@@ -60,7 +60,10 @@ impl Operation<'_> {
             let disk = self.files().root(guest);
             self.on_files(move |files| disks::create_scratch(files, &disk)).await?;
             self.expose("snapshot", vec![self.files().snapshot_scratch()]).await?;
-            self.freeze(Duration::ZERO).await?;
+            // A backup of the whole server has frozen it for its volumes already.
+            if !hypervisor.is_frozen(&guest.id) {
+                self.freeze(Duration::ZERO).await?;
+            }
             let exported = self.export_running(&socket.inside).await;
             exported.and(hypervisor.thaw(&guest.id).await)?;
             None

@@ -29,11 +29,12 @@ pub fn system_actor(server: &Server) -> Actor {
     Actor {
         project: server.project_id.clone(),
         user: "kodiak".into(),
+        user_name: None,
         request: format!("req-{}", new_uuid()),
     }
 }
 
-async fn is_up(db: &mut Connection, host: &str) -> Result<bool> {
+pub(super) async fn is_up(db: &mut Connection, host: &str) -> Result<bool> {
     Ok(store::hosts::state(db, host).await?.is_some_and(|state| state.service.is_up()))
 }
 

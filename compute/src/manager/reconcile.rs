@@ -16,6 +16,7 @@ use crate::model::action::{Action, Failure, Ticket};
 use crate::model::host::{Report, Role, Service};
 use crate::{remote, store};
 
+const BACKUP_INTERVAL: Duration = Duration::from_secs(60);
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 /// A job that has just pinned an image has this long to record that its server uses it.
 const PIN_GRACE: Duration = Duration::from_secs(600);
@@ -26,6 +27,7 @@ impl Compute {
         tokio::join!(
             every("compute lost jobs", INTERVAL, stop.clone(), || self.fail_lost_jobs()),
             every("compute moves", INTERVAL, stop.clone(), || self.finish_moves()),
+            every("compute backups", BACKUP_INTERVAL, stop.clone(), || self.start_due_backups()),
             every("compute clean-up", CLEAN_UP_INTERVAL, stop, || self.clean_up()),
         );
     }

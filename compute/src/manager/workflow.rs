@@ -173,6 +173,7 @@ pub async fn begin(
         request_id: actor.request.clone(),
         project_id: actor.project.clone(),
         user_id: actor.user.clone(),
+        user_name: actor.user_name.clone(),
         host: server.host.clone(),
         pending: !steps.is_empty(),
         progress: Stored(Progress { steps: steps.into(), ..Progress::default() }),
@@ -182,6 +183,14 @@ pub async fn begin(
         updated_at: now,
     };
     action.insert(db).await?;
+    tracing::info!(server = %server.id, action = action.name, request = actor.request, "server action");
+    tracing::info!(
+        request = action.request_id,
+        server = %server.id,
+        action = action.name,
+        user = action.user_id,
+        "server action requested"
+    );
     let id = action.id.clone();
     pending.extend(Some(action).filter(|action| action.pending));
     drive(db, queue, server, pending).await.map(|()| id)

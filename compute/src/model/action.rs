@@ -25,6 +25,7 @@ record! {
         pub request_id: String,
         pub project_id: String,
         pub user_id: String,
+        pub user_name: Option<String>,
         pub host: Option<String>,
         pub pending: bool,
         pub progress: Stored<Progress>,
@@ -94,5 +95,6 @@ pub struct Ticket {
 pub struct Actor {
     pub project: String,
     pub user: String,
+    pub user_name: Option<String>,
     pub request: String,
 }

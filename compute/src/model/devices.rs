@@ -21,6 +21,8 @@ pub struct NewVolume {
     #[serde(rename = "imageRef")]
     pub image: Option<ImageId>,
     pub snapshot_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_id: Option<String>,
     pub volume_type: Option<String>,
 }
 

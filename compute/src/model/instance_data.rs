@@ -115,8 +115,14 @@ pub fn ec2_values(server: &Server) -> BTreeMap<&'static str, String> {
     ])
 }
 
+/// What the guest reads. cloud-init recognises a format by its first bytes, so a byte-order mark before them is removed.
 pub fn user_data(server: &Server) -> Option<Vec<u8>> {
-    decode_user_data(server.details.user_data.as_deref()?)
+    const FORMATS: [&[u8]; 3] = [b"#", b"Content-Type:", b"MIME-Version:"];
+    let data = decode_user_data(server.details.user_data.as_deref()?)?;
+    match data.strip_prefix("\u{feff}".as_bytes()) {
+        Some(text) if FORMATS.iter().any(|start| text.starts_with(start)) => Some(text.to_vec()),
+        _ => Some(data),
+    }
 }
 
 /// Decodes Base64 that may be wrapped into lines.

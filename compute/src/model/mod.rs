@@ -1,12 +1,14 @@
 //! Types and state machines. Nothing here does I/O.
 
 pub mod action;
+pub mod backup;
 pub mod devices;
 pub mod flavor;
 pub mod guest;
 pub mod hardware;
 pub mod host;
 pub mod instance_data;
+pub mod metrics;
 pub mod migration;
 pub mod move_plan;
 pub mod plan;

@@ -61,6 +61,13 @@ pub enum Work {
         backup_type: String,
         keep: usize,
     },
+    /// Snapshot each volume, start a backup of each snapshot, and make the image refer to the backups.
+    StartVolumeBackups(ImageId),
+    /// Wait for those backups, and mark the image as complete.
+    CompleteBackup(ImageId),
+    DeleteVolumeBackups(ImageId),
+    /// Delete the scheduled backups that the server's schedule no longer keeps.
+    ExpireBackups,
     CreateVolume(DeviceId),
     ReserveVolume(DeviceId),
     ConnectVolume(DeviceId),
@@ -442,7 +449,7 @@ pub fn snapshot(server: &Server, image: NewImage, has_agent: bool) -> Vec<Step> 
         .concat()
 }
 
-fn while_frozen(server: &Server, step: Step, rollback: &[Step]) -> Vec<Step> {
+pub(super) fn while_frozen(server: &Server, step: Step, rollback: &[Step]) -> Vec<Step> {
     let command = |command| match server.details.features().requires_quiesce {
         true => Guest(command),
         false => move_plan::best_effort(Guest(command)),

@@ -97,6 +97,8 @@ pub enum Verb {
     Unrescue,
     Snapshot,
     Backup,
+    /// A backup of the root disk and all volumes.
+    ScheduledBackup,
     AttachVolume,
     DetachVolume,
     AttachPort,
@@ -135,6 +137,7 @@ impl Verb {
             Verb::Unrescue => "unrescue",
             Verb::Snapshot => "createImage",
             Verb::Backup => "createBackup",
+            Verb::ScheduledBackup => "scheduled_backup",
             Verb::AttachVolume => "attach_volume",
             Verb::DetachVolume => "detach_volume",
             Verb::AttachPort => "attach_interface",
@@ -206,7 +209,9 @@ impl State {
             (Verb::Rescue, Active | Stopped | Error) => (Some(Task::Rescuing), Some(Rescued)),
             (Verb::Unrescue, Rescued) => (Some(Task::Unrescuing), Some(Active)),
             (Verb::Snapshot, Active | Stopped | Paused | Suspended) => (Some(Task::Snapshotting), None),
-            (Verb::Backup, Active | Stopped | Paused | Suspended) => (Some(Task::BackingUp), None),
+            (Verb::Backup | Verb::ScheduledBackup, Active | Stopped | Paused | Suspended) => {
+                (Some(Task::BackingUp), None)
+            }
             (Verb::Recover, Active | Paused | Rescued | Resized) => (Some(Task::PoweringOn), None),
             (Verb::AttachVolume | Verb::DetachVolume, Active | Stopped | Paused | Resized | Shelved)
             | (Verb::AttachPort | Verb::DetachPort, Active | Stopped | Paused)

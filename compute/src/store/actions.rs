@@ -22,6 +22,11 @@ pub async fn waiting_since(db: &mut Connection, time: Timestamp) -> Result<Vec<A
     Ok(select.order("job_id".into()).all(db).await?)
 }
 
+/// The number of running actions with this name, of all servers.
+pub async fn running(db: &mut Connection, name: &str) -> Result<i64> {
+    Ok(Select::<Action>::new().and("job_id > ''", Vec::new()).equal("name", name).count(db).await?)
+}
+
 pub async fn by_request(db: &mut Connection, server: &ServerId, request: &str) -> Result<Option<Action>> {
     Ok(of(server).equal("request_id", request).order("number DESC".into()).first(db).await?)
 }
@@ -29,11 +34,19 @@ pub async fn by_request(db: &mut Connection, server: &ServerId, request: &str) -
 /// A part of a server's history.
 pub struct History<'a> {
     pub server: &'a ServerId,
+    /// Only the actions with this name.
+    pub name: Option<&'a str>,
     /// The request id of the last action on the page before.
     pub marker: Option<&'a str>,
     pub changed_since: Option<Timestamp>,
     pub changed_before: Option<Timestamp>,
     pub limit: i64,
+}
+
+impl<'a> History<'a> {
+    pub fn latest(server: &'a ServerId, limit: i64) -> History<'a> {
+        History { server, name: None, marker: None, changed_since: None, changed_before: None, limit }
+    }
 }
 
 /// The newest first.
@@ -48,6 +61,9 @@ pub async fn history(db: &mut Connection, history: History<'_>) -> Result<Vec<Ac
     let since = history.changed_since.unwrap_or_default();
     let until = history.changed_before.unwrap_or(Timestamp(i64::MAX));
     let condition = "number < ? AND updated_at >= ? AND updated_at <= ?";
-    let select = of(history.server).and(condition, values![before, since, until]);
+    let mut select = of(history.server).and(condition, values![before, since, until]);
+    if let Some(name) = history.name {
+        select = select.equal("name", name);
+    }
     Ok(select.order("number DESC".into()).limit(history.limit).all(db).await?)
 }

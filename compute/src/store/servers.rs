@@ -116,6 +116,23 @@ pub async fn failed_moves(db: &mut Connection) -> Result<Vec<Server>> {
     Ok(Select::new().and("other_host > ''", Vec::new()).equal("status", Status::Error).all(db).await?)
 }
 
+/// A project's servers, including deleted ones, the most recently changed first.
+pub async fn recently_changed(db: &mut Connection, project: &str, limit: i64) -> Result<Vec<Server>> {
+    Ok(Select::new()
+        .equal("project_id", project)
+        .order("updated_at DESC".into())
+        .limit(limit)
+        .all(db)
+        .await?)
+}
+
+/// The servers that may have this metadata key.
+pub async fn mentioning(db: &mut Connection, key: &str) -> Result<Vec<ServerId>> {
+    let sql = "SELECT id FROM compute_servers WHERE deleted = 0 AND details LIKE $1";
+    let pattern = format!("%\"{key}\"%");
+    rows(db, sql, values![pattern]).await?.iter().map(|row| Ok(row.get("id")?)).collect()
+}
+
 /// The hosts of those of a project's servers that have one.
 pub async fn hosts_of(db: &mut Connection, project: &str, ids: &[ServerId]) -> Result<Vec<String>> {
     if ids.is_empty() {

@@ -7,6 +7,7 @@ use super::{ByteStream, Dial, Endpoint, Tunnel, splice};
 use crate::Compute;
 use crate::hypervisor::{Driver, Hypervisor};
 use crate::model::guest::{Diagnostics, ServerId};
+use crate::model::metrics::{Period, Sample};
 use crate::model::server::Server;
 
 /// A question for a host. None of them changes a guest.
@@ -23,6 +24,10 @@ pub enum Request {
         server: ServerId,
         lines: Option<usize>,
     },
+    Metrics {
+        server: ServerId,
+        period: Period,
+    },
     Diagnostics {
         server: ServerId,
     },
@@ -34,6 +39,7 @@ pub enum Request {
 pub enum Response {
     DialedBack,
     ConsoleLog(String),
+    Metrics(Vec<Sample>),
     Diagnostics(HostDiagnostics),
 }
 
@@ -57,6 +63,7 @@ pub async fn respond(hypervisor: &Hypervisor, dial: &dyn Dial, request: Request)
         Request::ConsoleLog { server, lines } => {
             hypervisor.console_log(&server, lines).await.map(Response::ConsoleLog)
         }
+        Request::Metrics { server, period } => hypervisor.metrics(&server, period).map(Response::Metrics),
         Request::Diagnostics { server } => {
             let counters = hypervisor.diagnostics(&server).await?;
             Ok(Response::Diagnostics(HostDiagnostics { counters, driver: hypervisor.driver() }))
@@ -86,6 +93,14 @@ impl Compute {
     pub(crate) async fn diagnostics(&self, server: &Server) -> Result<HostDiagnostics> {
         match self.call_host(host_of(server)?, Request::Diagnostics { server: server.id.clone() }).await? {
             Response::Diagnostics(diagnostics) => Ok(diagnostics),
+            _ => Err(mismatch(server)),
+        }
+    }
+
+    pub(crate) async fn metrics(&self, server: &Server, period: Period) -> Result<Vec<Sample>> {
+        let Some(host) = &server.host else { return Ok(Vec::new()) };
+        match self.call_host(host, Request::Metrics { server: server.id.clone(), period }).await? {
+            Response::Metrics(samples) if samples.len() <= period.max_samples() => Ok(samples),
             _ => Err(mismatch(server)),
         }
     }

@@ -1,9 +1,10 @@
-//! A line chart of the traffic samples, drawn as SVG.
+//! A line chart of samples over time, drawn as SVG.
 
 use askama::Template;
 
 use crate::i18n::{Text, t};
 use crate::status::Sample;
+use crate::ui::bytes;
 
 /// The plot's size in SVG units. The style sheet stretches it.
 const WIDTH: f64 = 600.0;
@@ -11,17 +12,57 @@ const HEIGHT: f64 = 100.0;
 /// The shortest time axis, so that a node that has just started does not show one wide segment.
 const MIN_SECONDS: i64 = 300;
 
-pub struct Series {
+pub struct Series<S = Sample> {
     pub label: Text,
     pub class: &'static str,
-    pub value: fn(&Sample) -> f64,
+    pub value: fn(&S) -> f64,
+}
+
+/// The samples of a chart, the oldest first. Times are in seconds.
+pub struct Timeline<'a, S> {
+    pub samples: &'a [S],
+    pub time: fn(&S) -> i64,
+    pub now: i64,
+    /// Samples that are further apart are not joined.
+    pub max_gap: i64,
+}
+
+/// The vertical axis.
+#[derive(Clone, Copy)]
+pub enum Scale {
+    Number,
+    Percent,
+    /// Bytes out of this many.
+    BytesOf(u64),
+    BytesPerSecond,
+}
+
+impl Scale {
+    fn top(self, highest: f64) -> f64 {
+        match self {
+            Scale::Number => round_up(highest),
+            Scale::Percent => 100.0,
+            Scale::BytesOf(total) => highest.max(total.max(1) as f64),
+            Scale::BytesPerSecond => highest.max(1024.0).log2().ceil().exp2(),
+        }
+    }
+
+    fn format(self, value: f64) -> String {
+        match self {
+            Scale::Number => number(value),
+            Scale::Percent => number(value) + "%",
+            Scale::BytesOf(_) => bytes(value as u64),
+            Scale::BytesPerSecond => bytes(value as u64) + "/s",
+        }
+    }
 }
 
 struct Line {
     label: Text,
     class: &'static str,
     latest: String,
-    points: String,
+    /// The points of each unbroken stretch.
+    stretches: Vec<String>,
 }
 
 #[derive(Template)]
@@ -30,7 +71,7 @@ pub struct Chart {
     title: Text,
     top: String,
     middle: String,
-    minutes: i64,
+    start: String,
     lines: Vec<Line>,
 }
 
@@ -46,27 +87,41 @@ fn number(value: f64) -> String {
 
 impl Chart {
     pub fn new(title: Text, samples: &[Sample], series: &[Series]) -> Chart {
-        let end = samples.last().map_or(0, |sample| sample.time);
-        let minutes = (samples.first().map_or(0, |first| end - first.time).max(MIN_SECONDS) + 59) / 60;
-        let top = round_up(series.iter().flat_map(|it| samples.iter().map(it.value)).fold(0.0, f64::max));
-        let line = |series: &Series| {
-            let point = |sample: &Sample| {
-                let x = WIDTH * (1.0 - (end - sample.time) as f64 / (60 * minutes) as f64);
+        let now = samples.last().map_or(0, |sample| sample.time);
+        let timeline = Timeline { samples, time: |sample| sample.time, now, max_gap: i64::MAX };
+        Chart::plot(title, &timeline, series, Scale::Number)
+    }
+
+    pub fn plot<S>(title: Text, timeline: &Timeline<'_, S>, series: &[Series<S>], scale: Scale) -> Chart {
+        let &Timeline { samples, time, now, max_gap } = timeline;
+        let age = |sample: &S| now.saturating_sub(time(sample)).max(0);
+        let seconds = samples.first().map_or(0, age).max(MIN_SECONDS) as f64;
+        let (unit, ago) = if seconds > 7200.0 { (3600.0, t("{} h ago")) } else { (60.0, t("{} min ago")) };
+        let units = (seconds / unit).ceil();
+        let top = scale.top(series.iter().flat_map(|it| samples.iter().map(it.value)).fold(0.0, f64::max));
+        let line = |series: &Series<S>| {
+            let point = |sample: &S| {
+                let x = WIDTH * (1.0 - age(sample) as f64 / (units * unit));
                 format!("{x:.0},{:.1} ", HEIGHT * (1.0 - (series.value)(sample) / top))
             };
-            let latest = samples.last().map_or("–".to_owned(), |sample| number((series.value)(sample)));
+            // The first point is doubled, so that a lone sample is drawn as a dot.
+            let points = |stretch: &[S]| stretch.iter().take(1).chain(stretch).map(point).collect::<String>();
+            let current = samples.last().filter(|last| age(last) <= max_gap);
             Line {
                 label: series.label,
                 class: series.class,
-                latest,
-                points: samples.iter().map(point).collect(),
+                latest: current.map_or("–".to_owned(), |sample| scale.format((series.value)(sample))),
+                stretches: samples
+                    .chunk_by(|one, next| age(one) - age(next) <= max_gap)
+                    .map(points)
+                    .collect(),
             }
         };
         Chart {
             title,
-            top: number(top),
-            middle: number(top / 2.0),
-            minutes,
+            top: scale.format(top),
+            middle: scale.format(top / 2.0),
+            start: ago.with(units),
             lines: series.iter().map(line).collect(),
         }
     }

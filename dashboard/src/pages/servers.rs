@@ -1,5 +1,9 @@
 //! Servers (Nova): the list, the detail page and its tabs.
 
+mod backups;
+mod events;
+mod usage;
+
 use std::collections::BTreeMap;
 
 use askama::Template;
@@ -7,6 +11,8 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::backups::{delete_backup, schedule};
+pub use self::events::recent_events;
 use super::images::IMAGES;
 use super::keypairs::KEYPAIRS;
 use super::server_actions::*;
@@ -15,12 +21,9 @@ use crate::api::Service::{Cinder, Nova};
 use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::i18n::{Text, t};
+use crate::i18n::t;
 use crate::resource::{Kind, Tab, View, action, detail_frame, handler, view};
-use crate::ui::{
-    Badge, Cell, Code, Form, Html, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, gibibytes,
-    mebibytes,
-};
+use crate::ui::{Badge, Cell, Code, Form, Html, Link, Notice, Page, Tone, gibibytes, mebibytes};
 
 const LOG_LINES: u32 = 500;
 
@@ -51,17 +54,22 @@ pub static SERVERS: Kind = Kind {
         action!(add_floating_ip, t("Add floating IP")),
         action!(attach_volume, t("Attach volume")),
         action!(snapshot, t("Take snapshot")),
+        action!(schedule, t("Schedule backups")),
         action!(resize, t("Resize")),
         action!(rebuild, t("Rebuild")),
         action!(rename, t("Rename")),
         action!(lock, t("Lock")),
         action!(unlock, t("Unlock")),
     ],
+    nested: &[action!(delete_backup, t("Delete"))],
     delete: Some("openstack server delete {id}"),
-    related: Some(handler!(volumes)),
+    list_blocks: Some(handler!(super::launch::pending::unfinished)),
+    lead: Some(handler!(super::launch::connect_card)),
+    related: Some(handler!(related)),
     tabs: &[
+        Tab { slug: "backups", label: t("Backups"), content: handler!(backups::tab) },
         Tab { slug: "log", label: t("Log"), content: handler!(log) },
-        Tab { slug: "history", label: t("History"), content: handler!(history) },
+        Tab { slug: "history", label: t("History"), content: handler!(events::history) },
     ],
     ..Kind::BASE
 };
@@ -71,6 +79,7 @@ pub struct Server {
     #[serde(flatten)]
     pub named: Named,
     pub status: String,
+    tenant_id: String,
     #[serde(rename = "OS-EXT-STS:task_state")]
     task: Option<String>,
     pub flavor: Flavor,
@@ -107,6 +116,8 @@ pub struct Flavor {
 #[derive(Deserialize)]
 struct Address {
     addr: String,
+    #[serde(default, rename = "OS-EXT-IPS:type")]
+    kind: String,
 }
 
 #[derive(Deserialize)]
@@ -136,11 +147,15 @@ impl From<Server> for View {
             .as_ref()
             .filter(|task| !is_transitional || *task == "deleting")
             .unwrap_or(&server.status);
-        let addresses = server.addresses.values().flatten().map(|address| address.addr.clone());
+        let addresses = |floating: bool| {
+            let all = server.addresses.values().flatten();
+            Cell::lines(all.filter(|it| (it.kind == "floating") == floating).map(|it| it.addr.clone()))
+        };
         let groups: Vec<&str> = server.security_groups.iter().map(|group| group.name.as_str()).collect();
         View::new(server.named.clone())
             .status(shown)
-            .column(t("Addresses"), Cell::lines(addresses))
+            .column(t("Private IP"), addresses(false))
+            .column(t("Floating IP"), addresses(true))
             .column(t("Flavor"), server.flavor.original_name.clone())
             .column(t("Image"), Cell::reference(&IMAGES, server.image()))
             .column(t("Created"), Cell::time(server.created.clone()))
@@ -165,7 +180,7 @@ impl From<Server> for View {
                 is(&["ACTIVE", "SHUTOFF"]),
                 &["shelve", "snapshot", "resize", "rebuild", "attach_volume", "add_floating_ip"],
             )
-            .only_if(!server.locked, &["lock", "delete"])
+            .only_if(!server.locked, &["lock", "schedule", "delete"])
             .only_if(server.locked, &["unlock"])
             .metadata(server.metadata)
     }
@@ -175,22 +190,30 @@ async fn launch(cx: Context) -> Result<Form> {
     super::launch::form(&cx, &Id::default()).await
 }
 
-async fn volumes(cx: Context) -> Result<Vec<Html>> {
-    if !cx.has(Cinder) {
-        return Ok(Vec::new());
-    }
+async fn related(cx: Context) -> Result<Vec<Html>> {
     let server: Server = SERVERS.get(&cx).await?;
+    let (failure, usage, volumes) =
+        tokio::join!(backups::failure(&cx, &server), usage::charts(&cx, &server), volumes(&cx, &server));
+    Ok([failure?, usage, volumes?].into_iter().flatten().collect())
+}
+
+async fn volumes(cx: &Context, server: &Server) -> Result<Option<Html>> {
+    if !cx.has(Cinder) {
+        return Ok(None);
+    }
     let views = futures_util::future::join_all(
-        server.volumes.iter().map(|volume| VOLUMES.view_of(&cx, &volume.id)).collect::<Vec<_>>(),
+        server.volumes.iter().map(|volume| VOLUMES.view_of(cx, &volume.id)).collect::<Vec<_>>(),
     );
-    let table = VOLUMES.table_of(&cx, views.await.into_iter().collect::<Result<_>>()?).await;
+    let table = VOLUMES.table_of(cx, views.await.into_iter().collect::<Result<_>>()?).await;
     let table = table.empty("", t("No volumes are attached."));
-    Ok(vec![Html::of(&table.section([SERVERS.button("attach_volume", &[("id", cx.param("id"))])]))])
+    Ok(Some(Html::of(&table.section([SERVERS.button("attach_volume", &[("id", cx.param("id"))])]))))
 }
 
 async fn log(cx: Context) -> Result<Vec<Html>> {
     let call = action_call(&cx).json(json!({ "os-getConsoleOutput": { "length": LOG_LINES } }));
-    let output: String = cx.fetch(call, "output").await?;
+    let output: String = cx.fetch(call, "output").await.map_err(|error| {
+        error.explain(StatusCode::FORBIDDEN, t("Only the project's members can read the log."))
+    })?;
     if output.is_empty() {
         return Ok(vec![Html::of(&Notice {
             tone: Tone::Neutral,
@@ -211,59 +234,6 @@ fn without_escapes(output: &str) -> String {
         .flat_map(str::chars)
         .filter(|c| !c.is_control() || matches!(c, '\n' | '\t'))
         .collect()
-}
-
-/// Labels for the names in Nova's action log. Any other name is shown as it is.
-const PAST_ACTIONS: &[(&str, Text)] = &[
-    ("create", t("Launch server")),
-    ("delete", t("Delete")),
-    ("start", t("Start")),
-    ("stop", t("Stop")),
-    ("reboot", t("Reboot")),
-    ("pause", t("Pause")),
-    ("unpause", t("Resume")),
-    ("suspend", t("Suspend")),
-    ("resume", t("Resume")),
-    ("rebuild", t("Rebuild")),
-    ("resize", t("Resize")),
-    ("confirmResize", t("Confirm resize")),
-    ("revertResize", t("Revert resize")),
-    ("shelve", t("Shelve")),
-    ("unshelve", t("Unshelve")),
-    ("rescue", t("Enter rescue mode")),
-    ("unrescue", t("Leave rescue mode")),
-    ("createImage", t("Take snapshot")),
-    ("createBackup", t("Back up")),
-    ("attach_volume", t("Attach volume")),
-    ("detach_volume", t("Detach volume")),
-    ("extend_volume", t("Extend volume")),
-    ("attach_interface", t("Attach port")),
-    ("detach_interface", t("Detach port")),
-    ("lock", t("Lock")),
-    ("unlock", t("Unlock")),
-    ("recover", t("Restart after host failure")),
-];
-
-#[derive(Deserialize)]
-struct PastAction {
-    action: String,
-    request_id: String,
-    start_time: String,
-    message: Option<String>,
-}
-
-async fn history(cx: Context) -> Result<Vec<Html>> {
-    let call = Nova.get(format!("/servers/{}/os-instance-actions", cx.id()));
-    let call = call.query("limit", (PAGE_SIZE + 1).to_string()).query("marker", Pager::marker(&cx));
-    let mut actions: Vec<PastAction> = cx.fetch(call, "instanceActions").await?;
-    let mut table = Table::new(t("History"), [t("Action"), t("Time"), t("Error"), t("Request ID")]);
-    table.pager = Pager::cut(&cx, &mut actions, |action| action.request_id.clone());
-    let row = |it: PastAction| {
-        let known = PAST_ACTIONS.iter().find(|(name, _)| *name == it.action);
-        let action = known.map_or(it.action.into(), |(_, label)| Cell::from(*label));
-        Row::new("", [action, Cell::time(it.start_time), it.message.into(), Cell::code(it.request_id)])
-    };
-    Ok(vec![Html::of(&table.rows(actions.into_iter().map(row)))])
 }
 
 /// The compute service's noVNC page. It runs in a frame of another origin, without access to the session.

@@ -5,24 +5,16 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::backups::{BACKUPS, SNAPSHOTS};
+use super::backups::{BACKUPS, SCHEDULE, SNAPSHOTS, schedule_form};
 use super::images::{IMAGES, Image};
 use super::servers::SERVERS;
 use crate::api::Service::{Cinder, Nova};
 use crate::api::{Call, Id, Named, or_default};
 use crate::context::Context;
 use crate::error::Result;
-use crate::i18n::{Text, t};
+use crate::i18n::t;
 use crate::resource::{Kind, Tab, View, action, handler, view};
 use crate::ui::{Cell, Choice, Field, Form, Html, gibibytes};
-
-const SCHEDULE: &str = "backup_schedule";
-const PERIODS: [(&str, Text); 4] = [
-    ("hourly", t("Hourly backups to keep")),
-    ("daily", t("Daily backups to keep")),
-    ("weekly", t("Weekly backups to keep")),
-    ("monthly", t("Monthly backups to keep")),
-];
 
 pub static VOLUMES: Kind = Kind {
     slug: "volumes",
@@ -205,22 +197,9 @@ async fn back_up(cx: Context) -> Result<Form> {
 async fn schedule(cx: Context) -> Result<Form> {
     let volume: Volume = VOLUMES.get(&cx).await?;
     let current = volume.metadata.get(SCHEDULE).map_or("daily=7,weekly=4", String::as_str);
-    let kept =
-        |period| current.split(',').find_map(|rule| rule.trim().strip_prefix(period)?.strip_prefix('='));
-    let fields = PERIODS
-        .map(|(period, label)| Field::number(period, label, 1).optional().value(kept(period).unwrap_or("")));
-    let form = Form::edit(t("Schedule backups"), volume.named.label())
-        .note(t("Older scheduled backups are deleted. Leave every field empty to stop making new ones."))
-        .fields(fields)
-        .command("openstack volume set --property backup_schedule={hourly,daily,weekly,monthly|none} {id}");
-    Ok(form.request(move |input| {
-        let rule = |(period, _): &(&str, Text)| Some(format!("{period}={}", input.number(period)?));
-        let rules: Vec<String> = PERIODS.iter().filter_map(rule).collect();
-        let schedule = if rules.is_empty() { "none".to_owned() } else { rules.join(",") };
-        Cinder
-            .post(format!("/volumes/{}/metadata", volume.named.id))
-            .json(json!({ "metadata": { SCHEDULE: schedule } }))
-    }))
+    let call = Cinder.post(format!("/volumes/{}/metadata", volume.named.id));
+    Ok(schedule_form(volume.named.label(), current, call)
+        .command("openstack volume set --property backup_schedule={hourly,daily,weekly,monthly|none} {id}"))
 }
 
 async fn copies(cx: &Context, kind: &Kind, action: &str) -> Result<Vec<Html>> {

@@ -105,7 +105,7 @@ fn made(backup: &Backup) -> Made {
         BackupStatus::Error | BackupStatus::ErrorDeleting => Some(false),
         BackupStatus::Creating | BackupStatus::Deleting => None,
     };
-    Made { id: backup.id.clone(), at: backup.created_at, good }
+    Made::new(backup.id.clone(), backup.created_at, good)
 }
 
 /// The id of the backup that comes after these.

@@ -13,7 +13,7 @@ use crate::api::call::Call;
 use crate::api::fields::{Tag, last_segment};
 use crate::api::versions::{DEVICE_TAGS, VOLUME_TYPE};
 use crate::clients::images::Image;
-use crate::clients::volumes::Volume;
+use crate::clients::volumes::{Backup, Volume};
 use crate::hypervisor::check_hardware;
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::flavor::Flavor;
@@ -32,6 +32,8 @@ enum Source {
     Image,
     Volume,
     Snapshot,
+    /// Not in Nova. The image of a scheduled backup names its volume backups this way.
+    Backup,
     Blank,
 }
 
@@ -375,7 +377,7 @@ async fn mapping(
         _ => new_volume(compute, call, device, mapping.new.insert(NewVolume::default())).await?,
     };
     if device.is_root() && !device.is_of_image {
-        mapping.has_snapshot_properties = source == Source::Snapshot;
+        mapping.has_snapshot_properties = matches!(source, Source::Snapshot | Source::Backup);
         if !properties.is_empty() {
             server.details.image_properties = properties;
         }
@@ -437,6 +439,13 @@ async fn new_volume(
             let origin = volumes.get(call.acting(), &snapshot.volume_id).await?;
             (new.snapshot_id, size) = (Some(snapshot.id), size.or(Some(snapshot.size)));
             (snapshot.size, origin.map(|volume| volume.volume_image_metadata).unwrap_or_default())
+        }
+        Some(Source::Backup) => {
+            let id = device.source()?;
+            let backup = volumes.backup(call.acting(), id).await?.filter(Backup::is_complete);
+            let backup = backup.ok_or_else(|| invalid(&format!("volume backup {id} is not available")))?;
+            (new.backup_id, size) = (Some(backup.id), size.or(Some(backup.size)));
+            (backup.size, Metadata::new())
         }
         _ => (1, Metadata::new()),
     };

@@ -85,7 +85,7 @@ async fn limit_by_volumes(
     wanted.iter().try_for_each(|(name, each)| count.limit_by_quota(name, quotas.get(name), *each))
 }
 
-/// The name of the type that the volume will have, unless a snapshot decides it. The build acts as a member of the
+/// The name of the type that the volume will have, unless its source decides it. The build acts as a member of the
 /// server's project, who may see less than the caller.
 async fn volume_type(
     compute: &Compute,
@@ -105,7 +105,7 @@ async fn volume_type(
         kind = image.and_then(|image| image.properties().remove("cinder_img_volume_type"));
     }
     let kind = match kind.as_deref() {
-        None if volume.snapshot_id.is_some() => return Ok(None),
+        None if volume.snapshot_id.is_some() || volume.backup_id.is_some() => return Ok(None),
         None | Some("") => "default",
         Some(kind) => kind,
     };

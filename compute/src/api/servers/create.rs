@@ -28,6 +28,7 @@ use crate::api::view::Link;
 use crate::manager::create::Order;
 use crate::model::GroupId;
 use crate::model::action::Failure;
+use crate::model::backup::check_schedule;
 use crate::model::guest::ServerId;
 use crate::model::project::ServerGroup;
 use crate::model::requirements::check_flavor;
@@ -238,7 +239,9 @@ async fn template(
     let different_host = hinted(&mut db, project, "different_host", hints.different_host).await?;
     drop(db);
     details.placement = Placement { same_host, different_host, ..placement(compute, call, &new).await? };
-    details.metadata = new.metadata.unwrap_or_default().0;
+    let metadata = new.metadata.unwrap_or_default().0;
+    check_schedule(&details.metadata, &metadata)?;
+    details.metadata = metadata;
     details.tags = fields::tags(new.tags.unwrap_or_default())?;
     details.user_data = new.user_data.map(|data| data.0).filter(|data| !data.is_empty());
     let mut server = Server::new(project, call.user(), &new.name.0, details);

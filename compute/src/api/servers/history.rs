@@ -98,6 +98,7 @@ async fn list(State(compute): State<Compute>, call: Call, Path(id): Path<ServerI
     let changes = call.changes()?;
     let history = History {
         server: &id,
+        name: None,
         marker: call.query.get("marker"),
         changed_since: changes.since,
         changed_before: changes.before,

@@ -18,6 +18,7 @@ use crate::api::versions::SERVER_TAGS;
 use crate::api::view::{empty, wrap};
 use crate::manager::create::size;
 use crate::model::Metadata;
+use crate::model::backup::{SCHEDULE, check_schedule};
 use crate::model::guest::ServerId;
 use crate::store::quotas::QUOTAS;
 
@@ -72,12 +73,18 @@ async fn store_metadata(
     replace: bool,
 ) -> Result<Metadata> {
     let mut edit = call.edit(compute, id).await?;
+    let (old, sets_schedule) = (edit.server.details.metadata.clone(), items.contains_key(SCHEDULE));
     if replace {
         edit.server.details.metadata.clear();
     }
     edit.server.details.metadata.extend(items);
+    check_schedule(&old, &edit.server.details.metadata)?;
     check_metadata(&mut edit.db, &edit.server.project_id, &edit.server.details.metadata).await?;
-    Ok(edit.save().await?.details.0.metadata)
+    let server = edit.save().await?;
+    if sets_schedule {
+        compute.back_up_if_due(id).await;
+    }
+    Ok(server.details.0.metadata)
 }
 
 async fn list_metadata(

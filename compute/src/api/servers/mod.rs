@@ -6,11 +6,13 @@ mod capacity;
 mod consoles;
 mod create;
 mod diagnostics;
+mod events;
 mod filters;
 mod history;
 mod interfaces;
 mod labels;
 mod list;
+mod metrics;
 mod moves;
 mod nics;
 mod rebuild;
@@ -55,6 +57,8 @@ pub fn routes() -> Routes<Compute> {
         .post("/v2.1/servers/{id}/action", "os_compute_api:servers:show", actions::act)
         .get("/v2.1/servers/{id}/diagnostics", "os_compute_api:os-server-diagnostics", diagnostics::show)
         .post("/v2.1/servers/{id}/remote-consoles", "os_compute_api:os-remote-consoles", consoles::create)
+        .get("/v2.1/servers/{id}/os-metrics", "os_compute_api:servers:show", metrics::show)
+        .and(events::routes())
         .and(history::routes())
         .and(interfaces::routes())
         .and(labels::routes())

@@ -22,6 +22,7 @@ use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
 use crate::manager::moves::Mover;
 use crate::manager::workflow::{admit, inventory};
+use crate::model::backup::check_schedule;
 use crate::model::flavor::Flavor;
 use crate::model::guest::{BaseImage, Inventory};
 use crate::model::hardware::{CURRENT, Features};
@@ -183,6 +184,7 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     }
     if let Some(metadata) = new.metadata {
         check_metadata(&mut edit.db, &server.project_id, &metadata.0).await?;
+        check_schedule(&server.details.metadata, &metadata.0)?;
         server.details.metadata = metadata.0;
     }
     server.details.posted_password = None;

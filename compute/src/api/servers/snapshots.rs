@@ -3,7 +3,6 @@
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::LOCATION;
-use kodiak_service::db::Write;
 use kodiak_service::fields::{Pairs, Whole};
 use kodiak_service::{Error, Result};
 use serde::Deserialize;
@@ -13,12 +12,11 @@ use super::labels::check_metadata;
 use crate::api::fields::{Description, Name};
 use crate::api::versions::IMAGE_ID_IN_BODY;
 use crate::api::view::wrap_as;
+use crate::manager::backups::can_freeze;
 use crate::model::Metadata;
 use crate::model::guest::ImageId;
 use crate::model::plan::{self, NewImage, Step, Work};
-use crate::model::requirements::needs_quiesce;
-use crate::model::server::Server;
-use crate::model::state::{Verb, VmState};
+use crate::model::state::Verb;
 
 /// Attributes of an image that its metadata cannot set.
 const RESERVED: [&str; 11] = [
@@ -60,28 +58,12 @@ fn new_image(name: String, kind: &str, metadata: Option<Pairs>) -> Result<NewIma
     Ok(NewImage { id: ImageId::random(), name, properties })
 }
 
-/// Whether the server's host can ask a guest agent to freeze the file systems now.
-async fn has_agent(db: &mut Write, server: &Server) -> Result<bool> {
-    let can_answer = server.vm_state == VmState::Active && server.details.features().agent;
-    let Some(host) = server.host.as_ref().filter(|_| can_answer) else { return Ok(false) };
-    let state = crate::store::hosts::state(db, host).await?;
-    Ok(state.is_some_and(|state| state.service.is_up() && state.host.inventory.hardware_version > 0))
-}
-
 /// Responds once the image exists. Its data follows.
 async fn store(request: &Request, verb: Verb, image: NewImage, then: Option<Work>) -> Result<Response> {
     let (Request { compute, call, server, .. }, id) = (request, image.id.clone());
     let mut edit = call.edit_despite_lock(compute, &server.id).await?;
     check_metadata(&mut edit.db, &server.project_id, &image.properties).await?;
-    let has_agent = has_agent(&mut edit.db, &edit.server).await?;
-    let is_stopped = edit.server.vm_state == VmState::Stopped;
-    if !is_stopped && !has_agent && needs_quiesce(&edit.server.details.image_properties) {
-        return Err(Error::invalid(format!(
-            "Instance {} has the image property os_require_quiesce, but it is not active or has no channel for a \
-             guest agent. Stop it first.",
-            server.id
-        )));
-    }
+    let has_agent = can_freeze(&mut edit.db, &edit.server).await?;
     let mut steps = plan::snapshot(&edit.server, image, has_agent);
     steps.extend(then.map(Step::Conductor));
     let action = edit.begin(&call.actor(), verb, steps).await?.action;

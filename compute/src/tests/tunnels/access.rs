@@ -150,7 +150,12 @@ impl Scene {
     async fn begin_snapshot(&self) -> ImageId {
         let body = json!({ "name": "copy", "disk_format": "raw", "container_format": "bare" });
         let image = ImageId::from(self.cloud.post(ALICE, "/v2/images", body).await.id());
-        let actor = Actor { project: "a11ce".into(), user: "member-a11ce".into(), request: "req".into() };
+        let actor = Actor {
+            project: "a11ce".into(),
+            user: "member-a11ce".into(),
+            user_name: None,
+            request: "req".into(),
+        };
         let steps = vec![Step::Guest(Command::Snapshot { image: image.clone() })];
         let edit = self.cloud.compute.edit(&self.server.id).await.unwrap();
         edit.begin(&actor, Verb::Snapshot, steps).await.unwrap();
