@@ -7,6 +7,8 @@
 //! store is [`kodiak_service::chunks`]. Only images of other regions are asked for where Keystone's catalog says.
 
 mod api;
+mod catalogue;
+mod checksum;
 mod convert;
 mod digests;
 mod drivers;
@@ -37,6 +39,7 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+pub use catalogue::{Catalogue, CatalogueSettings};
 pub use digests::Algorithm;
 pub use drivers::regions::Regions;
 pub use manager::{Dependencies, Images};
@@ -85,6 +88,11 @@ impl Images {
             .layer(middleware::from_fn_with_state(unseen, api::hide))
             .layer(middleware::from_fn(named));
         Ok(framed(router, frame))
+    }
+
+    /// Sets the catalogue, which is empty until then. Only the first call has an effect.
+    pub fn offer(&self, catalogue: Catalogue) {
+        let _ = self.catalogue.set(catalogue);
     }
 
     /// Serves images as block devices, until `stop` changes.

@@ -261,6 +261,7 @@ pub fn settings(
         identity: None,
         dashboard: None,
         image: None,
+        image_catalogue: None,
         volume: None,
         network: None,
         compute: None,

@@ -7,6 +7,7 @@ mod account;
 mod admin;
 mod bootstrap;
 mod clock;
+mod cloud_client;
 mod commands;
 mod control_plane;
 mod data;
@@ -24,6 +25,7 @@ mod operator;
 mod output;
 mod process;
 mod progress;
+mod prompt;
 mod public_name;
 mod recovery;
 mod report;
@@ -57,6 +59,8 @@ const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
   kodiak up --data /srv/kodiak -d    start in the background, with another data directory
   kodiak down --data /srv/kodiak     stop it
+  kodiak launch debian web           create a virtual machine
+  kodiak ssh web                     log in to it
   kodiak ring show object.ring       inspect a ring";
 
 /// Object storage (Swift, S3) with identity (Keystone), image (Glance), volume (Cinder), network (Neutron) and
@@ -76,6 +80,8 @@ enum Command {
     Down(commands::down::Down),
     /// Show the store's health, how many disks or nodes may fail, and what to do next.
     Status(commands::status::Status),
+    /// Print the log of a node that runs in the background or as the packaged service.
+    Logs(commands::logs::Logs),
     /// Check that this node is ready, for the probes of a container.
     Health(commands::health::Health),
     /// List lost and damaged objects by name.
@@ -90,6 +96,10 @@ enum Command {
     Enable(commands::enable::Enable),
     /// Check whether this machine can run servers, and say how to get what is missing.
     Doctor(commands::doctor::Doctor),
+    /// Create a server that is reachable by ssh, from an image or the catalogue.
+    Launch(commands::launch::Launch),
+    /// Log in to a server, from this node or another computer.
+    Ssh(commands::ssh::Ssh),
     /// Connect standard input and output to a TCP port of a floating IP, for ssh's `ProxyCommand`.
     Connect(commands::connect::Connect),
     /// Make floating IPs addresses of this machine's LAN.
@@ -97,6 +107,9 @@ enum Command {
     Lan(commands::lan::LanCommand),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
+    /// Create and list buckets.
+    #[command(subcommand)]
+    Bucket(commands::bucket::BucketCommand),
     /// Create, list and revoke S3 keys that are limited to a bucket or prefix.
     #[command(subcommand)]
     Key(commands::key::KeyCommand),
@@ -156,15 +169,19 @@ fn main() -> std::process::ExitCode {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
         Command::Status(status) => commands::status::run(status),
+        Command::Logs(logs) => commands::logs::run(logs),
         Command::Health(health) => commands::health::run(health),
         Command::Check(check) => commands::check::run(check),
         Command::Recovery(recovery) => commands::recovery::run(recovery),
         Command::Clock(clock) => commands::clock::run(clock),
         Command::Enable(enable) => commands::enable::run(enable),
         Command::Doctor(doctor) => commands::doctor::run(doctor),
+        Command::Launch(launch) => commands::launch::run(launch),
+        Command::Ssh(ssh) => commands::ssh::run(ssh),
         Command::Connect(connect) => commands::connect::run(connect),
         Command::Lan(lan) => commands::lan::run(lan),
         Command::Run(run) => commands::run::run(run),
+        Command::Bucket(bucket) => commands::bucket::run(bucket),
         Command::Key(key) => commands::key::run(key),
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),
@@ -186,7 +203,7 @@ fn main() -> std::process::ExitCode {
     match done {
         Ok(()) => process::finish(0),
         Err(error) => {
-            output::complain(format_args!("Error: {error:#}"));
+            output::complain(format_args!("Error: {}", output::with_causes(&error)));
             process::finish(1)
         }
     }

@@ -76,6 +76,9 @@ pub struct Settings {
     /// Glance, which is served if this section is there. Its users are those of `[identity]` or `[proxy.keystone]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<kodiak_image::Settings>,
+    /// Replaces or disables the catalogue of images that users can import.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_catalogue: Option<kodiak_image::CatalogueSettings>,
     /// Cinder, which is served if this section is there. Its users are those of `[identity]` or `[proxy.keystone]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<kodiak_volume::Settings>,

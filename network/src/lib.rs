@@ -53,6 +53,7 @@ pub struct Networks {
     /// Wakes the driver after a commit in this process.
     changed: Arc<Notify>,
     feeds: Arc<drivers::linuxbridge::Feeds>,
+    tunnels: Arc<api::Tunnels>,
 }
 
 /// Migrates the database and opens the service. [`Networks::background`] must run as well.
@@ -71,7 +72,14 @@ pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Resul
         manager::support::adopt_database(&mut transaction, &settings).await?;
         transaction.commit().await?;
         let (settings, host) = (Arc::new(settings), given.host);
-        Ok(Networks { settings, db, host, changed: Arc::default(), feeds: Arc::default() })
+        Ok(Networks {
+            settings,
+            db,
+            host,
+            changed: Arc::default(),
+            feeds: Arc::default(),
+            tunnels: Arc::default(),
+        })
     })
 }
 

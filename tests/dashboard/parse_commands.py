@@ -14,6 +14,7 @@ import openstackclient.shell  # noqa: E402
 
 # Shell functions that print their arguments instead of running the clients.
 RECORDERS = r"openstack() { printf '%s\0' \"$@\"; printf '\1'; }; aws() { :; }; swift() { :; }; ".replace('\\"', '"')
+RECORDERS += "kodiak() { :; }; "
 
 
 def problems(shell, command):

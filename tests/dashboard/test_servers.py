@@ -16,14 +16,14 @@ def create_network(ui, name, cidr):
 
 @pytest.fixture
 def server(ui, user):
-    """A server that was launched with the form's defaults. The browser shows its page."""
+    """A server that was launched without a floating IP. The browser shows its page."""
     user.image("debian")
     create_network(ui, "backend", "10.7.0.0/24")
     ui.section("Servers")
     ui.press("Launch server")
-    ui.submit({"Name": NAME})
-    expect(ui.row(NAME)).to_contain_text("Active")
-    ui.follow(NAME)
+    ui.submit({"Name": NAME, "Reachable by SSH": False})
+    ui.at(NAME)
+    expect(ui.page.locator(".heading")).to_contain_text("Active")
     return user.wait("compute", "servers", NAME, status="ACTIVE")
 
 

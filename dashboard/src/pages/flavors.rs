@@ -2,7 +2,6 @@
 
 use serde::Deserialize;
 
-use super::images::Image;
 use crate::api::Service::Nova;
 use crate::api::{Id, Named};
 use crate::context::Context;
@@ -61,14 +60,13 @@ impl Flavor {
     }
 
     pub fn choice(&self) -> Choice {
-        let Flavor { named, vcpus, ram, disk, .. } = self;
-        let disk = t("{} disk").with(gibibytes(*disk));
-        Choice::new(&named.id.0, format!("{} · {vcpus} vCPU · {} RAM · {disk}", named.name, mebibytes(*ram)))
+        choice(&self.named.id.0, &self.named.name, [self.vcpus, self.ram, self.disk])
     }
+}
 
-    pub fn fits(&self, image: &Image) -> bool {
-        self.disk >= image.disk_size() && self.ram >= image.min_ram()
-    }
+pub fn choice(id: &str, name: &str, [vcpus, ram, disk]: [u64; 3]) -> Choice {
+    let disk = t("{} disk").with(gibibytes(disk));
+    Choice::new(id, format!("{name} · {vcpus} vCPU · {} RAM · {disk}", mebibytes(ram))).named(name)
 }
 
 impl From<Flavor> for View {

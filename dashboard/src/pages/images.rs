@@ -1,9 +1,12 @@
 //! Images (Glance).
 
+pub mod import;
+
 use std::collections::BTreeMap;
 
 use axum::body::Body;
 use http::{HeaderMap, StatusCode};
+use import::{import_entry, import_url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -31,13 +34,17 @@ pub static IMAGES: Kind = Kind {
     slug: "images",
     title: t("Images"),
     icon: "image",
-    empty: t("Servers and volumes start from images. Upload a raw or qcow2 disk image to begin."),
+    empty: t("Servers and volumes start from images. Import one, or upload a raw or qcow2 file."),
     service: Glance,
     path: "/images",
     many: "images",
     search: Some("name"),
     view: view::<Image>,
-    create: &[action!(upload, t("Upload image")), action!(accept, t("Accept shared image"))],
+    create: &[
+        action!(upload, t("Upload image")),
+        action!(import_url, t("Import from URL")),
+        action!(accept, t("Accept shared image")),
+    ],
     actions: &[
         action!(launch, t("Launch server")),
         action!(create_volume, t("Create volume")),
@@ -45,7 +52,9 @@ pub static IMAGES: Kind = Kind {
         action!(edit, t("Edit")),
         action!(share, t("Share")),
     ],
-    nested: &[action!(delete_member, t("Remove"))],
+    nested: &[action!(delete_member, t("Remove")), action!(import_entry, t("Import"))],
+    lead: Some(handler!(import::import_state)),
+    list_blocks: Some(handler!(import::catalogue)),
     delete: Some("openstack image delete {id}"),
     related: Some(handler!(members)),
     ..Kind::BASE
@@ -77,22 +86,20 @@ impl Image {
     pub fn disk_size(&self) -> u64 {
         self.virtual_size.or(self.size).unwrap_or(0).div_ceil(1 << 30).max(self.min_disk).max(1)
     }
-
-    pub fn min_ram(&self) -> u64 {
-        self.min_ram
-    }
 }
 
 impl From<Image> for View {
     fn from(image: Image) -> View {
         let visibility = VISIBILITIES.iter().find(|(value, _)| *value == image.visibility);
+        let has_failed = image.others.get("os_glance_failed_import").is_some_and(|stores| stores != "");
         // `named` has taken these two already, but a flattened map sees them again.
         let own = image
             .others
             .into_iter()
-            .filter(|(key, _)| !INTERNAL.contains(&key.as_str()) && key != "id" && key != "name");
+            .filter(|(key, _)| !INTERNAL.contains(&key.as_str()) && key != "id" && key != "name")
+            .filter(|(key, _)| !key.starts_with("os_glance"));
         View::new(image.named)
-            .status(&image.status)
+            .status(if has_failed && image.status == "queued" { "error" } else { &image.status })
             .column(
                 t("Visibility"),
                 visibility.map_or(image.visibility.clone(), |(_, label)| (*label).into()),
@@ -134,11 +141,14 @@ fn send_file_to(image: &Id) -> Done {
     Done { upload: Some(format!("/images/{image}/data")), ..Done::default() }
 }
 
+fn format_field() -> Field {
+    let formats = ["qcow2", "raw", "iso", "vmdk", "vdi", "vhd", "vhdx"];
+    Field::select("disk_format", t("Format"), formats.map(|format| Choice::new(format, format)))
+}
+
 async fn upload(cx: Context) -> Result<Form> {
-    let formats =
-        ["qcow2", "raw", "iso", "vmdk", "vdi", "vhd", "vhdx"].map(|format| Choice::new(format, format));
     let form = Form::new(t("Upload image"))
-        .fields([Field::file("file", t("File")), Field::name(), Field::select("disk_format", t("Format"), formats)])
+        .fields([Field::file("file", t("File")), Field::name(), format_field()])
         .field(visibility(&cx, "shared").advanced())
         .fields(minimums(0, 0))
         .command(

@@ -1,89 +1,180 @@
-//! The form that launches a server. Only the name has no default.
+//! The form that launches a server. `kodiak_launch` has the steps, which `kodiak launch` shares.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+mod command;
+mod connect;
+pub mod pending;
+mod transport;
 
-use super::flavors::{FLAVORS, Flavor};
-use super::images::{IMAGES, Image};
+use connect::allow_ssh;
+pub use connect::connect_card;
+use futures_util::TryFutureExt;
+use kodiak_launch::{Flavor, Image, Key, Launch, NetworkChoice, Source};
+use pending::dismiss;
+pub use transport::cloud;
+
+use super::flavors;
+use super::images::IMAGES;
 use super::keypairs::{KEYPAIRS, Listed};
-use super::networks::{NETWORKS, Network};
 use super::security_groups::SECURITY_GROUPS;
-use crate::api::Service::Nova;
+use crate::api::Service::Neutron;
 use crate::api::{Id, Named};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::i18n::t;
+use crate::resource::{Kind, action};
 use crate::ui::{Choice, Field, Form, Input};
 
-/// `image` is preselected if it is in the list.
+/// The choice of a key pair or network that does not exist yet. No name or id can have this value.
+const NEW: &str = "+";
+
+pub static LAUNCHES: Kind = Kind {
+    slug: "launches",
+    nested: &[action!(allow_ssh, t("Allow SSH")), action!(dismiss, t("Dismiss"))],
+    ..Kind::BASE
+};
+
+/// What the form offers.
+struct Options {
+    sources: Vec<Source>,
+    flavors: Vec<Flavor>,
+    networks: Vec<kodiak_launch::Named>,
+    keys: Vec<Listed>,
+    groups: Vec<Named>,
+}
+
+/// `image` is the id of an image, or the name of a catalogue entry, to preselect.
 pub async fn form(cx: &Context, image: &Id) -> Result<Form> {
-    let (images, flavors, mut networks, keys, groups) = tokio::try_join!(
-        IMAGES.all::<Image>(cx, &[("status", "active")]),
-        FLAVORS.all::<Flavor>(cx, &[]),
-        NETWORKS.all::<Network>(cx, &[]),
-        KEYPAIRS.all::<Listed>(cx, &[]),
-        SECURITY_GROUPS.all::<Named>(cx, &[]),
-    )?;
-    let flavors = Flavor::sorted(flavors);
-    let image = images.iter().find(|found| found.named.id == *image).or(images.first());
-    let flavor = flavors.iter().find(|flavor| image.is_none_or(|image| flavor.fits(image)));
-    networks.retain(|network| network.accepts_servers_of(cx.project()));
-    networks.sort_by_key(|network| (network.is_external, network.shared));
-    let first = |choices: &[Choice]| choices.first().map(|choice| choice.value.clone()).unwrap_or_default();
-    let networks: Vec<Choice> = networks.iter().map(|network| Choice::from(&network.named)).collect();
-    let keys: Vec<Choice> = keys.iter().map(|key| Choice::new(key.name(), key.name())).collect();
-    let default_group = groups.iter().find(|group| group.name == "default").map(|group| group.id.0.as_str());
-    let mut form = Form::new(t("Launch server"));
-    if images.is_empty() {
+    let options = Options::load(cx).await?;
+    let mut form = Form::new(t("Launch server")).done(t("Launching {}"));
+    if options.sources.is_empty() {
         form = form.note(t("There is no image to start from. Upload one on the Images page first."));
-    } else if networks.is_empty() && cx.has(NETWORKS.service) {
-        form = form.note(t(
-            "This project has no network yet. Without one, the server is reachable only through its console.",
-        ));
     }
-    let form = form.fields([
-        Field::name(),
-        Field::select("imageRef", t("Image"), images.iter().map(|image| Choice::from(&image.named)))
-            .value(image.map_or("", |image| &image.named.id.0)),
-        Field::select("flavorRef", t("Flavor"), flavors.iter().map(Flavor::choice))
-            .value(flavor.map_or("", |flavor| &flavor.named.id.0)),
-        Field::select("network", t("Network"), networks.clone()).optional().value(first(&networks)),
-        Field::select("key_name", t("Key pair"), keys.clone())
-            .optional()
-            .value(first(&keys))
-            .hint(t("You need a key pair to log in over SSH. No password is generated.")),
-        Field::checks("groups", t("Security groups"), groups.iter().map(Choice::from).collect())
-            .value(default_group.unwrap_or_default())
-            .advanced(),
+    form =
+        form.field(Field::name().trimmed()).fields(options.image_fields(image)?).fields(options.key_fields());
+    if cx.has(Neutron) {
+        form = form.fields(options.network_fields());
+    }
+    form = form.fields([
         Field::number("count", t("Number of servers"), 1).value(1).advanced(),
         Field::lines("user_data", t("User data"))
             .optional()
             .advanced()
             .hint(t("A cloud-init file or a shell script.")),
     ]);
-    let form = form.command(
-        "openstack server create --image {imageRef} --flavor {flavorRef} --network {network} {network?:--no-network} \
-         --key-name {key_name} --security-group {groups} --min {count} --max {count} --user-data {<user_data} {name}",
-    );
-    Ok(form.then("/servers").request(|input| Nova.post("/servers").json(json!({ "server": server(input) }))))
+    let (sources, start) = (options.sources.clone(), command::kodiak(cx, "launch"));
+    Ok(form
+        .computed_command(move |input| command::launch(start, &options, input))
+        .run(async move |cx, input| pending::start(cx, read(&input, sources)?).await))
 }
 
-fn server(mut input: Input) -> Value {
-    let groups: Vec<Value> = input.list("groups").into_iter().map(|id| json!({ "name": id })).collect();
-    input.take("groups");
-    match input.take("network") {
-        Some(network) => input.set("networks", json!([{ "uuid": network }])),
-        None => input.set("networks", "none"),
+impl Options {
+    async fn load(cx: &Context) -> Result<Options> {
+        let cloud = cloud(cx, cx.project());
+        let (mut images, catalogue, flavors, networks, keys, groups) = tokio::try_join!(
+            IMAGES.all::<Image>(cx, &[("status", "active")]),
+            cloud.catalogue().err_into::<Error>(),
+            cloud.flavors().err_into::<Error>(),
+            cloud.networks().err_into::<Error>(),
+            KEYPAIRS.all::<Listed>(cx, &[]),
+            SECURITY_GROUPS.all::<Named>(cx, &[]),
+        )?;
+        // Backups and other projects' images come last, so that they are not the default.
+        let last: Vec<Image> =
+            images.extract_if(.., |image| image.is_backup() || !cloud.trusts(image)).collect();
+        let mut sources: Vec<Source> = images.into_iter().map(Source::from).collect();
+        sources.extend(catalogue.into_iter().map(Source::from));
+        sources.extend(last.into_iter().map(Source::from));
+        Ok(Options { sources, flavors, networks, keys, groups })
     }
-    if !groups.is_empty() && input.text("networks") != "none" {
-        input.set("security_groups", groups);
+
+    fn image_fields(&self, wanted: &Id) -> Result<[Field; 2]> {
+        let chosen = self.sources.iter().find(|source| wanted.0.is_empty() || source.id == wanted.0);
+        if chosen.is_none() && !wanted.0.is_empty() {
+            return Err(Error::not_found());
+        }
+        let fitting = |source: &Source| {
+            source.flavor(&self.flavors).or(self.flavors.first()).map(|it| it.id.clone()).unwrap_or_default()
+        };
+        let images = self.sources.iter().map(|source| {
+            let label =
+                source.entry.as_ref().map_or(source.name.clone(), |it| t("{} (catalogue)").with(&it.title));
+            Choice::new(&source.id, label).sets("flavorRef", fitting(source))
+        });
+        let flavors =
+            self.flavors.iter().map(|it| flavors::choice(&it.id, &it.name, [it.vcpus, it.ram, it.disk]));
+        Ok([
+            Field::select("imageRef", t("Image"), images).value(chosen.map_or("", |source| &source.id)),
+            Field::select("flavorRef", t("Flavor"), flavors).value(chosen.map(fitting).unwrap_or_default()),
+        ])
     }
-    if let Some(Value::String(text)) = input.take("user_data") {
-        input.set("user_data", STANDARD.encode(text));
+
+    fn key_fields(&self) -> [Field; 2] {
+        let pasted = Field::lines("public_key", t("Public key"))
+            .hint(t("Paste ~/.ssh/id_ed25519.pub. To create it, run ssh-keygen."));
+        let pairs = self.keys.iter().map(|key| Choice::new(key.name(), key.name()));
+        let pair = Field::select(
+            "key_name",
+            t("Key pair"),
+            pairs.chain([Choice::new(NEW, t("Paste a public key"))]),
+        );
+        let pair = pair.optional().value(self.keys.first().map_or(NEW, Listed::name));
+        [
+            if self.keys.is_empty() { pair.advanced() } else { pair },
+            pasted.optional().shown_if("key_name", NEW),
+        ]
     }
-    let count = input.take("count").unwrap_or(1.into());
-    input.set("min_count", count.clone());
-    input.set("max_count", count);
-    input.0.into()
+
+    fn network_fields(&self) -> [Field; 3] {
+        let label =
+            |it: &kodiak_launch::Named| if it.name.is_empty() { it.id.clone() } else { it.name.clone() };
+        let existing = self.networks.iter().map(|it| Choice::new(&it.id, label(it)));
+        // It stays valid if another launch creates the network while this form is open.
+        let automatic =
+            if self.networks.is_empty() { t("A new network with a router") } else { t("Default network") };
+        let network = Field::select("network", t("Network"), existing.chain([Choice::new(NEW, automatic)]))
+            .optional()
+            .value(self.networks.first().map_or(NEW, |it| &it.id));
+        let default_group = self.groups.iter().find(|group| group.name == "default");
+        [
+            if self.networks.len() > 1 { network } else { network.advanced() },
+            Field::check("ssh", t("Reachable by SSH"), true)
+                .hint(t("Opens port 22 and assigns a floating IP. A network without a router gets one.")),
+            Field::checks("groups", t("Security groups"), self.groups.iter().map(Choice::from).collect())
+                .value(default_group.map_or("", |group| &group.id.0))
+                .advanced(),
+        ]
+    }
+}
+
+fn key(input: &Input) -> Option<Key> {
+    match (input.text("key_name"), input.text("public_key").trim()) {
+        ("", _) | (NEW, "") => None,
+        (NEW, text) => Some(Key::Public(text.to_owned())),
+        (name, _) => Some(Key::Pair(name.to_owned())),
+    }
+}
+
+fn read(input: &Input, sources: Vec<Source>) -> Result<Launch> {
+    let source = sources.iter().find(|source| source.id == input.text("imageRef")).cloned();
+    let mut launch = Launch::new(input.text("name"), source.ok_or_else(Error::not_found)?);
+    launch.flavor = Some(input.text("flavorRef").to_owned());
+    launch.key = key(input);
+    launch.network = match input.text("network") {
+        "" => NetworkChoice::None,
+        NEW => NetworkChoice::Default,
+        id => NetworkChoice::Named(id.to_owned()),
+    };
+    launch.security_groups = input.list("groups").into_iter().map(str::to_owned).collect();
+    launch.ssh = input.is_checked("ssh");
+    launch.count = input.number("count").map_or(1, i64::unsigned_abs);
+    launch.user_data = input.text("user_data").into();
+    // Other images, such as snapshots, may have a key or a password of their own.
+    let mut imported = sources.iter().filter_map(|source| source.entry.as_ref()?.image.as_ref());
+    let needs_key = launch.source.entry.is_some() || imported.any(|image| image.id == launch.source.id);
+    if launch.ssh && needs_key && launch.key.is_none() && launch.user_data.is_empty() {
+        return Err(Error::invalid(t(
+            "This image has no password. Choose a key pair or paste a public key.",
+        )));
+    }
+    Ok(launch)
 }

@@ -58,12 +58,6 @@ pub struct Network {
     mtu: Option<u32>,
 }
 
-impl Network {
-    pub fn accepts_servers_of(&self, project: &Id) -> bool {
-        !self.subnets.is_empty() && (self.shared || self.project_id.as_ref() == Some(project))
-    }
-}
-
 impl From<Network> for View {
     fn from(network: Network) -> View {
         let kind = match (network.is_external, network.shared) {

@@ -4,9 +4,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::groups::{GROUPS, ROLES};
+use super::launch::cloud;
 use super::quotas::{self, quotas};
 use super::users::USERS;
-use crate::api::Service::Identity;
+use crate::api::Service::{Identity, Neutron};
 use crate::api::{Id, Named, or_default};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -72,12 +73,19 @@ pub async fn role_field(cx: &Context) -> Result<Field> {
 }
 
 async fn create(cx: Context) -> Result<Form> {
+    let has_routers = cx.has(Neutron) && cloud(&cx, cx.project()).has_routers().await.unwrap_or(true);
     let form = Form::new(t("Create project"))
         .fields([Field::name(), Field::description(), domain_field(&cx).await?])
+        .fields(has_routers.then(|| Field::check("network", t("Create a network and a router"), true)))
         .command("openstack project create --domain {domain_id} --description {description} {name}");
-    Ok(form.run(async |cx, input| {
+    Ok(form.run(async |cx, mut input| {
+        let wants_network = input.take("network") == Some(true.into());
         let project: Named =
             cx.fetch(Identity.post("/projects").json(json!({ "project": input.0 })), "project").await?;
+        if wants_network && let Err(error) = cloud(&cx, &project.id).create_default_network().await {
+            let message = t("The project was created, but its network is incomplete: {}").with(&error);
+            return Err(Error { message, ..error.into() });
+        }
         Ok(Done { redirect: Some(PROJECTS.href(&project.id)), ..Done::default() })
     }))
 }
@@ -109,7 +117,14 @@ async fn delete(cx: Context) -> Result<Form> {
             "This cannot be undone. The project's servers, volumes and buckets are not deleted with it.",
         ))
         .command("openstack project delete {id}")
-        .call(Identity.delete(format!("/projects/{}", project.id))))
+        .run(async move |cx, _| {
+            cx.send(Identity.delete(format!("/projects/{}", project.id))).await?;
+            // Its router would keep an external address for ever.
+            if let Err(error) = cloud(&cx, &project.id).delete_default_network().await {
+                tracing::warn!(%error, project = %project.id, "failed to delete a deleted project's network");
+            }
+            Ok(Done::default())
+        }))
 }
 
 async fn grant(cx: &Context, form: Form, actors: &Kind, label: crate::i18n::Text) -> Result<Form> {

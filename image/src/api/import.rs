@@ -13,14 +13,19 @@ use serde_json::{Value, json};
 
 use super::{DONE, asked, paging, permitted, shown, target, viewer};
 use crate::Images;
+use crate::checksum::Checksum;
 use crate::manager::{METHODS, Method, Remote, Stores};
 use crate::model::{IMPORT, Image, STORE, WEB};
 
 /// The header that names one store, as `glance image-import --store` sends it.
 const STORE_HEADER: &str = "x-image-meta-store";
 /// The fields of `method`, and the import method that each belongs to.
-const METHOD_FIELDS: [(&str, &str); 3] =
-    [("uri", "web-download"), ("glance_region", "glance-download"), ("glance_image_id", "glance-download")];
+const METHOD_FIELDS: [(&str, &str); 4] = [
+    ("uri", "web-download"),
+    ("checksum", "web-download"),
+    ("glance_region", "glance-download"),
+    ("glance_image_id", "glance-download"),
+];
 
 pub fn routes() -> Routes<Images> {
     Routes::new()
@@ -43,12 +48,7 @@ async fn import(
     let mut stores = wanted_stores(&images, &body, &headers)?;
     let wanted = match name {
         "glance-direct" => Method::Direct,
-        "web-download" => {
-            let address = method["uri"].as_str();
-            Method::Web(
-                address.ok_or_else(|| Error::invalid("web-download requires a 'uri' field."))?.to_owned(),
-            )
-        }
+        "web-download" => from_web(method)?,
         "glance-download" => from_region(&images, &id, (&context, &headers), method)?,
         "copy-image" => {
             if stores.names.is_empty() {
@@ -79,6 +79,16 @@ fn check_method_fields(name: &str, method: &Value) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// `checksum` is Kodiak's extension.
+fn from_web(method: &Value) -> Result<Method> {
+    let url = method["uri"].as_str().ok_or_else(|| Error::invalid("web-download requires a 'uri' field."))?;
+    match &method["checksum"] {
+        Value::Null => Ok(Method::Web(url.to_owned())),
+        Value::String(checksum) => Ok(Method::Verified(url.to_owned(), Checksum::parse(checksum)?)),
+        _ => Err(Error::invalid("'checksum' must be a string.")),
+    }
 }
 
 /// An import of an image that another region has, which is asked for with the same token.

@@ -6,16 +6,22 @@ use kodiak_service::{Context, Result, Routes};
 use serde_json::{Map, Value, json};
 
 use super::{own, viewer};
-use crate::Images;
 use crate::manager::METHODS;
 use crate::model::{STORE, WEB};
+use crate::{Catalogue, Images};
 
 pub fn routes() -> Routes<Images> {
     Routes::new()
+        .get("/v2/info/catalogue", "get_images", catalogue)
         .get("/v2/info/import", "get_info", import)
         .get("/v2/info/stores", "get_info", stores)
         .get("/v2/info/stores/detail", "stores_info_detail", detail)
         .get("/v2/info/usage", "get_usage", usage)
+}
+
+async fn catalogue(State(images): State<Images>, context: Context) -> Result<Json<Catalogue>> {
+    context.permit(&own(&context))?;
+    Ok(Json(images.catalogue.get().cloned().unwrap_or_default()))
 }
 
 async fn import() -> Json<Value> {

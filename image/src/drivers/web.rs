@@ -40,7 +40,12 @@ impl Web {
 
     /// Refuses what will never be fetched.
     pub async fn check(&self, address: &str) -> Result<()> {
-        let refusal = || Error::invalid(format!("URI does not pass filtering: {address}"));
+        let refusal = || {
+            Error::invalid(format!(
+                "URI does not pass filtering: {address}. The node must be able to resolve its host, and [image.import] \
+             must allow its address and port."
+            ))
+        };
         let url =
             Url::parse(address).ok().filter(|url| is_allowed(&self.settings, url)).ok_or_else(refusal)?;
         let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
@@ -50,8 +55,14 @@ impl Web {
 
     /// The bytes behind an address.
     pub async fn fetch(&self, address: &str) -> Result<Pieces> {
+        Ok(self.fetch_sized(address).await?.1)
+    }
+
+    /// Like [`Web::fetch`], with the size if the server reports it.
+    pub async fn fetch_sized(&self, address: &str) -> Result<(Option<u64>, Pieces)> {
         self.check(address).await?;
-        Ok(pieces(self.ask(address, HeaderMap::new()).await?))
+        let response = self.ask(address, HeaderMap::new()).await?;
+        Ok((response.content_length(), pieces(response)))
     }
 
     /// Some of the bytes behind an address, and how many there are in all.

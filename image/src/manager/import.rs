@@ -12,10 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
+use super::download::PROGRESS;
 use super::images::load;
 use super::quotas::{QUOTAS, UPLOADING, charge};
 use super::regions::{Behalf, Remote};
 use super::{BARE, Images, TOPIC, transition};
+use crate::checksum::Checksum;
 use crate::convert;
 use crate::inspect::Format;
 use crate::model::{Content, IMPORT, Image, Progress, STORE, Source, Status, Task};
@@ -37,6 +39,8 @@ pub enum Method {
     Direct,
     /// This address.
     Web(String),
+    /// A URL and its checksum. As a field of the job, the checksum would be ignored by a worker of an older release.
+    Verified(String, Checksum),
     /// They are there, and go to other stores as well.
     Copy,
     /// An image of another region.
@@ -112,8 +116,10 @@ impl Job for Import {
             }
             (Step::Fetch, Method::Direct | Method::Copy) | (Step::Convert, Method::Copy) => {}
             (Step::Fetch, Method::Web(address)) => {
-                let mut body = images.web.fetch(address).await?;
-                self.content = Some(images.receive(&image, false, &mut body).await?);
+                self.content = Some(images.download_from(&image, address).await?);
+            }
+            (Step::Fetch, Method::Verified(address, checksum)) => {
+                self.content = Some(images.download_verified(image, address, checksum).await?);
             }
             (Step::Fetch, Method::Region(remote, behalf)) => {
                 let (content, source) = images.bring_from_region(image, (remote, behalf)).await?;
@@ -320,6 +326,7 @@ impl Import {
 
 /// Says in an image's properties how far an import is: clients wait for that.
 fn tell_of(image: &mut Image, filling: &str, failed: &str) {
+    image.properties.retain(|name, _| !PROGRESS.contains(&name.as_str()));
     image.properties.insert(FILLING.into(), filling.into());
     image.properties.insert(FAILED.into(), failed.into());
 }
@@ -340,7 +347,10 @@ impl Images {
     /// Has an image imported, or copied, to some stores. That it will be, or that it could not be, is on stable storage when
     /// this returns.
     pub async fn import(&self, id: &str, (method, stores): (Method, Stores), asked: Asked) -> Result<()> {
-        if let Method::Web(address) = &method {
+        if let Method::Web(address) | Method::Verified(address, _) = &method {
+            self.web.check(address).await?;
+        }
+        if let Method::Verified(_, Checksum::File(address)) = &method {
             self.web.check(address).await?;
         }
         let job = Import::new(id, method, stores);
@@ -370,7 +380,9 @@ impl Images {
     async fn start(&self, db: &mut Write, mut image: Image, (job, asked): (&Import, &Asked)) -> Result<Task> {
         ready(&image, &job.method)?;
         // What was staged is counted already.
-        if let (Method::Web(_) | Method::Region(..), Some(owner)) = (&job.method, &image.owner) {
+        if let (Method::Web(_) | Method::Verified(..) | Method::Region(..), Some(owner)) =
+            (&job.method, &image.owner)
+        {
             QUOTAS.check(db, owner, &[(UPLOADING, 1)]).await?;
         }
         (image.status, image.updated_at) = (job.status(), Timestamp::now());
@@ -430,7 +442,7 @@ fn ready(image: &Image, method: &Method) -> Result<()> {
         (Method::Copy, _) => conflict("Only images with status active can be targeted for copying"),
         (_, Status::Active) => conflict("Image with status active cannot be target for import"),
         (_, Status::Importing) => Err(transition(Status::Importing, Status::Importing)),
-        (Method::Web(_), status) if status != Status::Queued => {
+        (Method::Web(_) | Method::Verified(..), status) if status != Status::Queued => {
             conflict("Image needs to be in 'queued' state to use 'web-download' method")
         }
         (Method::Region(..), status) if status != Status::Queued => {

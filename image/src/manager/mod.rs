@@ -3,6 +3,7 @@
 mod cache;
 mod check;
 mod data;
+mod download;
 mod images;
 mod import;
 mod locations;
@@ -14,7 +15,7 @@ mod quotas;
 mod regions;
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -34,6 +35,7 @@ pub use metadefs::Definitions;
 pub use protection::{Deed, Rights};
 pub use regions::Remote;
 
+use crate::catalogue::Catalogue;
 use crate::drivers::regions::Regions;
 use crate::drivers::web::Web;
 use crate::model::{Image, STORE, Status, WEB};
@@ -74,6 +76,7 @@ pub struct Dependencies {
 pub struct Parts {
     pub(crate) settings: Settings,
     pub(crate) db: Database,
+    pub(crate) catalogue: OnceLock<Catalogue>,
     queue: Queue,
     chunks: Chunks,
     vault: Vault,
@@ -102,7 +105,9 @@ impl Images {
         db.migrate("image", MIGRATIONS).await?;
         quotas::configure(&db, &settings.quotas).await?;
         let (web, uploads) = (Web::new(settings.import.clone()), Semaphore::new(settings.uploads.max(1)));
-        let parts = Parts { settings, db, queue, chunks, vault, regions, web, uploads, protection };
+        let catalogue = OnceLock::new();
+        let parts =
+            Parts { settings, db, catalogue, queue, chunks, vault, regions, web, uploads, protection };
         Ok(Images(Arc::new(parts)))
     }
 

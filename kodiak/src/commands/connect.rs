@@ -57,15 +57,19 @@ fn relay(stream: TcpStream) -> io::Result<()> {
         let _ = copy(io::stdin(), &upstream);
         let _ = upstream.shutdown(Shutdown::Write);
     });
+    copy_to_stdout(&stream)
+}
+
+pub(super) fn copy_to_stdout(from: impl Read) -> io::Result<()> {
     // `Stdout` would hold data back until a newline.
-    match copy(&stream, File::from(io::stdout().as_fd().try_clone_to_owned()?)) {
+    match copy(from, File::from(io::stdout().as_fd().try_clone_to_owned()?)) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         copied => copied,
     }
 }
 
 /// Unlike `io::copy`, this does not use splice(2), which keeps a pipe locked while it waits for the socket.
-fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
+pub(super) fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         match from.read(&mut buffer)? {

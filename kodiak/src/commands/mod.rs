@@ -1,6 +1,7 @@
 //! One file for each command.
 
 pub mod addresses;
+pub mod bucket;
 pub mod check;
 pub mod clock;
 pub mod cluster;
@@ -18,11 +19,14 @@ pub mod identity;
 pub mod key;
 pub mod keyring;
 pub mod lan;
+pub mod launch;
+pub mod logs;
 pub mod manpages;
 pub mod node;
 pub mod queue;
 pub mod recovery;
 pub mod ring;
 pub mod run;
+pub mod ssh;
 pub mod status;
 pub mod up;

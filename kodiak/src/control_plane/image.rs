@@ -23,7 +23,11 @@ pub const SERVICE: Descriptor = Descriptor {
         settings.image = Some(kodiak_image::Settings { listen: new.listen, ..Default::default() });
         Ok(None)
     },
-    resolve_paths: |_, _| {},
+    resolve_paths: |settings, folder| {
+        if let Some(file) = settings.image_catalogue.as_mut().and_then(|own| own.file.as_mut()) {
+            *file = folder.join(&*file);
+        }
+    },
     hint: |url, _| format!("Images  {url}\n  openstack image create --disk-format raw --file disk.raw disk"),
     start: |bound, wiring| Box::pin(start(bound, wiring)),
 };
@@ -51,6 +55,7 @@ async fn serve_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<Images> {
     let (db, queue, chunks) = (database.clone(), queue.clone(), chunks.clone());
     let dependencies = Dependencies { db, queue, chunks, vault, regions: regions(wiring)? };
     let images = kodiak_image::open(own, dependencies).await?;
+    images.offer(wiring.settings.image_catalogue.clone().unwrap_or_default().load()?);
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(images)

@@ -40,6 +40,7 @@ struct ControlPlane {
     queue: QueueSettings,
     chunks: ChunkSettings,
     image: Option<kodiak_image::Settings>,
+    image_catalogue: Option<kodiak_image::CatalogueSettings>,
     volume: Option<kodiak_volume::Settings>,
     dashboard: Option<kodiak_dashboard::Settings>,
 }
@@ -52,6 +53,7 @@ impl Template {
             queue: settings.queue.clone(),
             chunks: settings.chunks.clone(),
             image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
+            image_catalogue: settings.image_catalogue.clone(),
             volume: settings.volume.as_ref().map(volume::cluster_wide),
             dashboard: settings.dashboard.clone(),
         });
@@ -94,10 +96,15 @@ impl Template {
         for (number, webhook) in webhooks.values_mut().enumerate() {
             files.push((format!("webhook-{number}-ca.pem"), webhook.ca_file.as_mut()));
         }
-        let stores = self.control_plane.iter_mut().flat_map(|plane| plane.chunks.stores.values_mut());
-        for (number, store) in stores.enumerate() {
-            if let StoreSettings::S3(store) = store {
-                files.push((format!("store-{number}-ca.pem"), store.ca_file.as_mut()));
+        if let Some(ControlPlane { chunks, image_catalogue, .. }) = &mut self.control_plane {
+            files.push((
+                "catalogue.toml".to_owned(),
+                image_catalogue.as_mut().and_then(|it| it.file.as_mut()),
+            ));
+            for (number, store) in chunks.stores.values_mut().enumerate() {
+                if let StoreSettings::S3(store) = store {
+                    files.push((format!("store-{number}-ca.pem"), store.ca_file.as_mut()));
+                }
             }
         }
         files.into_iter().filter_map(|(name, path)| Some((name, path?))).collect()
@@ -146,6 +153,7 @@ impl Template {
         settings.database.url = Some(plane.database);
         (settings.queue, settings.chunks) = (plane.queue, plane.chunks);
         (settings.image, settings.dashboard) = (plane.image, plane.dashboard);
+        settings.image_catalogue = plane.image_catalogue;
         let host = settings.cluster.node.clone();
         settings.volume = plane.volume.map(|shared| kodiak_volume::Settings { host, ..shared });
         for service in SERVICES {

@@ -7,6 +7,7 @@ mod in_memory;
 mod port_checks;
 mod quotas;
 mod routers;
+mod ssh;
 mod tags;
 mod unseen;
 mod views;
@@ -20,6 +21,7 @@ use kodiak_service::{Error, Result, Routes};
 use serde::Serialize;
 use serde_json::Value;
 
+pub use ssh::Tunnels;
 pub use unseen::{Unseen, hide_unseen};
 
 use crate::Networks;
@@ -77,6 +79,7 @@ pub fn routes() -> Routes<Networks> {
         ))
         .and(port_checks::routes())
         .and(routers::routes())
+        .and(ssh::routes())
         .and(quotas::routes())
         .and(agents::routes())
 }

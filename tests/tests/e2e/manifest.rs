@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 19] = [
+const ALLOWED: [(&str, &[&str]); 20] = [
     ("kodiak-fs", &[]),
     ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
@@ -23,7 +23,8 @@ const ALLOWED: [(&str, &[&str]); 19] = [
     ("kodiak-host", &["kodiak-fs"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
     ("kodiak-compute", &["kodiak-fs", "kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
-    ("kodiak-dashboard", &["kodiak-auth", "kodiak-listener", "kodiak-service"]),
+    ("kodiak-launch", &[]),
+    ("kodiak-dashboard", &["kodiak-auth", "kodiak-launch", "kodiak-listener", "kodiak-service"]),
     (
         "kodiak",
         &[
@@ -34,6 +35,7 @@ const ALLOWED: [(&str, &[&str]); 19] = [
             "kodiak-host",
             "kodiak-identity",
             "kodiak-image",
+            "kodiak-launch",
             "kodiak-listener",
             "kodiak-network",
             "kodiak-proxy",

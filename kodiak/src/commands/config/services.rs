@@ -30,6 +30,9 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     if let Some(image) = &settings.image {
         findings.record(image.check(&settings.chunks).map_err(explain).context("[image]"));
     }
+    if let Some(catalogue) = &settings.image_catalogue {
+        findings.record(catalogue.load().map_err(explain));
+    }
     if let Some(volume) = &settings.volume {
         findings.record(kodiak_volume::policy(&volume.policy).context("[volume.policy]"));
     }

@@ -1,0 +1,173 @@
+//! `kodiak launch`: creates a server that is reachable by ssh.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, Server};
+use serde_json::json;
+
+use crate::cloud_client::{CloudOptions, Session, read_file, read_text};
+use crate::endpoints::shell_word;
+use crate::operator;
+use crate::output::{complain, say};
+use crate::progress::Progress;
+
+/// The keys that ssh offers without being told, the preferred one first.
+const DEFAULT_KEYS: [&str; 5] = ["id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk"];
+
+const EXAMPLES: &str = "Examples:
+  kodiak launch debian web
+  kodiak launch ubuntu db --flavor m1.medium --user-data cloud-init.yaml
+The built-in catalogue has debian, ubuntu, fedora, rocky and alpine. An image is downloaded on its first use.";
+
+/// See `kodiak launch --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Launch {
+    /// An image's name or id, or a name or distribution in the catalogue.
+    image: String,
+    /// The server's name.
+    name: String,
+    /// Name or id of the flavor. Default: the smallest that fits the image.
+    #[arg(long)]
+    flavor: Option<String>,
+    /// The ssh public key. Default: ~/.ssh/id_ed25519.pub, or another default key of ssh.
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Use this key pair instead of a file.
+    #[arg(long, value_name = "NAME", conflicts_with = "key")]
+    key_name: Option<String>,
+    /// Name or id of the network. Default: the project's network, which is created if there is none.
+    #[arg(long)]
+    network: Option<String>,
+    /// Give the server no network interface.
+    #[arg(long, conflicts_with_all = ["network", "security_group"])]
+    no_network: bool,
+    /// Name or id of a security group, instead of `default`. Repeat it for several.
+    #[arg(long, value_name = "GROUP")]
+    security_group: Vec<String>,
+    /// Do not open port 22 or assign a floating IP.
+    #[arg(long)]
+    no_ssh: bool,
+    /// A cloud-init file or a shell script.
+    #[arg(long, value_name = "FILE")]
+    user_data: Option<PathBuf>,
+    /// The number of servers. Several are named NAME-1, NAME-2 and so on.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
+    count: u64,
+    /// Print the servers as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    cloud: CloudOptions,
+}
+
+/// Returns when the servers are running.
+pub fn run(arguments: Launch) -> Result<()> {
+    operator::runtime()?.block_on(arguments.launch())
+}
+
+impl Launch {
+    async fn launch(&self) -> Result<()> {
+        let (key, user_data) = (self.key()?, self.user_data.as_deref().map(read_file).transpose()?);
+        let cloud = Session::open(&self.cloud).await?.cloud();
+        let first = if self.count == 1 { self.name.clone() } else { format!("{}-1", self.name) };
+        ensure!(
+            cloud.servers_named(&first).await?.is_empty(),
+            "a server named {first:?} exists: choose another name"
+        );
+        let mut launch = kodiak_launch::Launch::new(&self.name, cloud.find_source(&self.image).await?);
+        (launch.key, launch.user_data) = (key, user_data.unwrap_or_default());
+        (launch.flavor, launch.security_groups) = (self.flavor.clone(), self.security_group.clone());
+        (launch.ssh, launch.count) = (self.wants_ssh(), self.count);
+        launch.network = match &self.network {
+            Some(name) => NetworkChoice::Named(name.clone()),
+            None if self.no_network => NetworkChoice::None,
+            None => NetworkChoice::Default,
+        };
+        let prepared = cloud.prepare(&launch).await?;
+        wait_for_image(&cloud, &prepared.image, &launch.source.name).await?;
+        let mut servers = cloud.create_servers(&prepared).await?;
+        servers.sort_by_key(|server| (server.name.len(), server.name.clone()));
+        complain(format_args!("Starting {} from {}", self.name, launch.source.name));
+        let mut started = Vec::new();
+        for server in &servers {
+            started.push(self.finish(&cloud, server).await?);
+        }
+        if self.json {
+            say!("{:#}", json!(started));
+        }
+        Ok(())
+    }
+
+    async fn finish(&self, cloud: &Cloud, server: &Server) -> Result<serde_json::Value> {
+        let name = &server.name;
+        // The floating IP comes first, so that interrupting the wait leaves a complete server.
+        let allowed = if self.wants_ssh() { cloud.allow_ssh(&server.id).await } else { Ok(()) };
+        while cloud.server(&server.id).await?.is_building()? {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        allowed.with_context(|| {
+            format!("{name} is running, but not reachable; `kodiak ssh --allow` tries again")
+        })?;
+        let login = cloud.login(server).await?;
+        match &login {
+            _ if self.json => {}
+            Some(login) => {
+                say!("{name} is running at {}. To log in:\n  {}", login.address, self.ssh_command(server))
+            }
+            None => say!("{name} is running."),
+        }
+        let (user, address) = login.map(|login| (login.user, login.address)).unzip();
+        Ok(json!({ "id": server.id, "name": name, "user": user, "address": address }))
+    }
+
+    fn wants_ssh(&self) -> bool {
+        !self.no_ssh && !self.no_network
+    }
+
+    fn key(&self) -> Result<Option<Key>> {
+        if let Some(name) = &self.key_name {
+            return Ok(Some(Key::Pair(name.clone())));
+        }
+        let home = std::env::home_dir().unwrap_or_default();
+        let mut defaults = DEFAULT_KEYS.iter().map(|name| home.join(format!(".ssh/{name}.pub")));
+        let file = self.key.clone().or_else(|| defaults.find(|file| file.exists()));
+        ensure!(
+            file.is_some() || !self.wants_ssh(),
+            "found no ssh public key in ~/.ssh: create one with `ssh-keygen -t ed25519`, or use --key or --key-name"
+        );
+        file.map(|file| read_text(&file).map(Key::Public)).transpose()
+    }
+
+    fn ssh_command(&self, server: &Server) -> String {
+        let public = self.key.as_ref().filter(|file| file.extension().is_some_and(|it| it == "pub"));
+        let private = public.map(|file| file.with_extension("")).filter(|file| file.exists());
+        let options = [
+            ("--os-cloud", self.cloud.os_cloud.as_ref().map(shell_word)),
+            ("--project", self.cloud.project.as_ref().map(shell_word)),
+            ("--data", self.cloud.data.as_ref().map(shell_word)),
+            ("-i", private.map(shell_word)),
+        ];
+        let options: String =
+            options.into_iter().filter_map(|(flag, it)| Some(format!("{flag} {} ", it?))).collect();
+        format!("kodiak ssh {options}{}", shell_word(server.ssh_name()))
+    }
+}
+
+async fn wait_for_image(cloud: &Cloud, image: &str, name: &str) -> Result<()> {
+    let mut progress = None;
+    while let Some(download) = cloud.import_progress(image).await? {
+        let progress = progress.get_or_insert_with(|| {
+            complain(format_args!("Importing {name}"));
+            Progress::new("Downloading MiB", 0)
+        });
+        if let Some(total) = download.total {
+            progress.set(download.bytes >> 20, total.div_ceil(1 << 20));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    progress.iter().for_each(Progress::finish);
+    Ok(())
+}

@@ -1,0 +1,238 @@
+//! Flavors, and the creation of servers.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::api::{COMPUTE, Cloud, Error, Request, Result, choose};
+use crate::{Key, NetworkChoice, Source};
+
+/// The metadata item that keeps the image's login user, for when the image is deleted.
+pub(crate) const LOGIN_USER: &str = "login_user";
+
+/// The size of a server.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Flavor {
+    /// The id.
+    pub id: String,
+    /// The name.
+    pub name: String,
+    /// Virtual CPUs.
+    pub vcpus: u64,
+    /// Memory in MiB.
+    pub ram: u64,
+    /// The root disk in GiB. 0 stands for the image's size.
+    pub disk: u64,
+}
+
+impl Source {
+    /// The first of these flavors that has enough disk and memory.
+    pub fn flavor<'a>(&self, flavors: &'a [Flavor]) -> Option<&'a Flavor> {
+        flavors.iter().find(|flavor| flavor.disk > 0 && self.fits(flavor))
+    }
+
+    fn fits(&self, flavor: &Flavor) -> bool {
+        (flavor.disk == 0 || flavor.disk >= self.disk_gib) && flavor.ram >= self.ram_mib
+    }
+}
+
+/// What the user asks for.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Launch {
+    /// The server's name. Several servers get the suffixes `-1`, `-2` and so on.
+    pub name: String,
+    /// What it starts from.
+    pub source: Source,
+    /// A name or id. Default: the smallest flavor that fits.
+    pub flavor: Option<String>,
+    /// Default: no key.
+    pub key: Option<Key>,
+    /// Default: [`NetworkChoice::Default`].
+    pub network: NetworkChoice,
+    /// Names or ids. Default: the group `default`.
+    pub security_groups: Vec<String>,
+    /// Whether [`Cloud::allow_ssh`] will follow. Default: true.
+    pub ssh: bool,
+    /// The number of servers. Default: 1.
+    pub count: u64,
+    /// A cloud-init file or a script.
+    pub user_data: Vec<u8>,
+}
+
+impl Launch {
+    /// One server with the defaults.
+    pub fn new(name: &str, source: Source) -> Launch {
+        Launch {
+            name: name.to_owned(),
+            source,
+            flavor: None,
+            key: None,
+            network: NetworkChoice::Default,
+            security_groups: Vec::new(),
+            ssh: true,
+            count: 1,
+            user_data: Vec::new(),
+        }
+    }
+}
+
+/// A launch that waits only for its image.
+pub struct Prepared {
+    /// The image's id.
+    pub image: String,
+    request: Value,
+}
+
+/// A server in the compute service.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Server {
+    /// The id.
+    pub id: String,
+    /// The name.
+    pub name: String,
+    /// Nova's status, such as `BUILD` or `ACTIVE`.
+    pub status: String,
+    /// The key pair that it was launched with.
+    pub key_name: Option<String>,
+    /// Its project's id.
+    pub tenant_id: String,
+    /// An object with an id, or "" for a server that boots from a volume.
+    pub(crate) image: Value,
+    pub(crate) metadata: BTreeMap<String, String>,
+    #[serde(default)]
+    fault: Value,
+}
+
+impl Server {
+    /// The name, or the id if `kodiak ssh` would take a part of the name for an option or a user.
+    pub fn ssh_name(&self) -> &str {
+        if self.name.starts_with('-') || self.name.contains('@') { &self.id } else { &self.name }
+    }
+
+    /// Whether its guest stays unreachable until the user acts.
+    pub fn is_stopped(&self) -> bool {
+        ["SHUTOFF", "PAUSED", "SUSPENDED", "SHELVED", "SHELVED_OFFLOADED", "ERROR"].contains(&&*self.status)
+    }
+
+    /// Whether it is still being created. The status `ERROR` is an error.
+    pub fn is_building(&self) -> Result<bool> {
+        if self.status == "ERROR" {
+            let reason = self.fault["message"].as_str().unwrap_or_default();
+            return Err(Error::new(
+                StatusCode::CONFLICT,
+                format!("The server {} failed. {reason}", self.name),
+            ));
+        }
+        Ok(self.status == "BUILD")
+    }
+}
+
+/// A guest runs no script that starts with a byte-order mark, or whose first line ends in CRLF.
+fn encode_user_data(data: &[u8]) -> String {
+    let data = data.strip_prefix("\u{feff}".as_bytes()).unwrap_or(data);
+    match std::str::from_utf8(data) {
+        Ok(script) if script.starts_with("#!") => STANDARD.encode(script.replace("\r\n", "\n")),
+        _ => STANDARD.encode(data),
+    }
+}
+
+impl Cloud {
+    /// The project's flavors, the smallest first.
+    pub async fn flavors(&self) -> Result<Vec<Flavor>> {
+        let mut flavors: Vec<Flavor> = self.list(COMPUTE, "flavors", &[]).await?;
+        flavors.sort_by_key(|flavor| (flavor.ram, flavor.vcpus, flavor.disk));
+        Ok(flavors)
+    }
+
+    async fn choose_flavor(&self, launch: &Launch) -> Result<Flavor> {
+        let (flavors, source) = (self.flavors().await?, &launch.source);
+        let smallest = source.flavor(&flavors).cloned();
+        let chosen = match &launch.flavor {
+            Some(name) => Some(choose("flavor", name, flavors, |it| [&it.id, &it.name])?),
+            None => smallest.clone(),
+        };
+        // Compute judges an existing image, which may stand for volumes. An entry must fail before its download.
+        chosen.filter(|flavor| source.entry.is_none() || source.fits(flavor)).ok_or_else(|| {
+            let Source { name, disk_gib, ram_mib, .. } = source;
+            let memory = if *ram_mib > 0 { format!(" and {ram_mib} MiB of memory") } else { String::new() };
+            let advice =
+                smallest.map_or("Ask an administrator for one".into(), |it| format!("Use {}", it.name));
+            Error::invalid(format!("{name} needs a flavor with {disk_gib} GiB of disk{memory}. {advice}."))
+        })
+    }
+
+    /// Checks the launch, creates what it needs and starts the image's import. A later launch reuses all of that.
+    pub async fn prepare(&self, launch: &Launch) -> Result<Prepared> {
+        let mut request = json!({
+            "name": launch.name,
+            "flavorRef": self.choose_flavor(launch).await?.id,
+            "networks": "none",
+            "min_count": launch.count,
+            "max_count": launch.count,
+            "return_reservation_id": true,
+        });
+        if let Some(key) = &launch.key {
+            request["key_name"] = self.key_pair(key).await?.into();
+        }
+        if let Some(network) = self.choose_network(&launch.network).await? {
+            if launch.ssh {
+                self.route_out(&network).await?;
+            }
+            request["networks"] = json!([{ "uuid": network }]);
+            request["security_groups"] =
+                launch.security_groups.iter().map(|it| json!({ "name": it })).collect();
+        } else if launch.ssh {
+            return Err(Error::invalid(
+                "A server without a network is not reachable by ssh. Choose a network, or turn ssh off.",
+            ));
+        }
+        if !launch.user_data.is_empty() {
+            request["user_data"] = encode_user_data(&launch.user_data).into();
+        }
+        if let Some(user) = &launch.source.login_user {
+            request["metadata"] = json!({ LOGIN_USER: user });
+        }
+        let image = match &launch.source.entry {
+            Some(entry) => self.import_entry(entry).await?,
+            None => launch.source.id.clone(),
+        };
+        request["imageRef"] = image.as_str().into();
+        Ok(Prepared { image, request })
+    }
+
+    /// Creates the servers, without waiting for them to start. The image must be ready.
+    pub async fn create_servers(&self, prepared: &Prepared) -> Result<Vec<Server>> {
+        let request = Request::post(COMPUTE, &["servers"], json!({ "server": prepared.request }));
+        let reservation: String = self.fetch(request, "reservation_id").await?;
+        self.list(COMPUTE, "servers", &[("reservation_id", &reservation)]).await
+    }
+
+    /// The server with this id.
+    pub async fn server(&self, id: &str) -> Result<Server> {
+        self.fetch(Request::get(COMPUTE, &["servers", id]), "server").await
+    }
+
+    /// The project's servers with exactly this name.
+    pub async fn servers_named(&self, name: &str) -> Result<Vec<Server>> {
+        // The filter is a regular expression.
+        let pattern = name.replace(|letter: char| letter.is_ascii_punctuation() && letter != '-', ".");
+        let mut servers: Vec<Server> = self.list(COMPUTE, "servers", &[("name", &pattern)]).await?;
+        servers.retain(|server| server.name == name);
+        Ok(servers)
+    }
+
+    /// The project's one server with this name or id.
+    pub async fn find_server(&self, wanted: &str) -> Result<Server> {
+        let mut servers = self.servers_named(wanted).await?;
+        if servers.is_empty() {
+            servers = self.list(COMPUTE, "servers", &[]).await?;
+        }
+        choose("server", wanted, servers, |it| [&it.id, &it.name])
+    }
+}
