@@ -1,4 +1,4 @@
-"""Measures page times with large lists, the size of the first load, and memory during a large upload."""
+"""Measures page times with large lists, the size of the first load, and memory during a large upload and ZIP."""
 
 import argparse
 import io
@@ -11,6 +11,7 @@ import tarfile
 import tempfile
 import time
 import urllib.request
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -91,16 +92,15 @@ def browser_mib() -> float:
     return sum(anonymous_mib(int(pid)) for pid in pids)
 
 
-def measure_upload(page: Any, file: Path, server: int) -> None:
+def measure_transfer(page: Any, label: str, server: int) -> None:
     samples = [(anonymous_mib(server), browser_mib())]
     begun = time.perf_counter()
-    page.locator("#files").set_input_files(file)
     while page.locator(".upload").count():
         if page.locator(".upload .notice").count():
             raise SystemExit(page.locator(".upload .notice").text_content())
         samples.append((anonymous_mib(server), browser_mib()))
         page.wait_for_timeout(250)
-    print(f"upload of {file.stat().st_size // MIB} MiB: {time.perf_counter() - begun:.1f} s")
+    print(f"{label}: {time.perf_counter() - begun:.1f} s")
     for name, values in zip(("server", "browser"), zip(*samples, strict=True), strict=True):
         first, second = max(values[: len(values) // 2 + 1]), max(values[len(values) // 2 :])
         print(f"  {name}: {values[0]:.0f} MiB before, peaks of {first:.0f} and {second:.0f} MiB in the two halves")
@@ -123,9 +123,19 @@ def measure(page: Any, endpoints: dict[str, Any], folder: Path, arguments: argpa
         for _ in range(arguments.upload_mib):
             data.write(os.urandom(MIB))
     page.goto(url + "/buckets/upload")
-    measure_upload(page, file, endpoints["pid"])
+    page.locator("#files").set_input_files(file)
+    measure_transfer(page, f"upload of {arguments.upload_mib} MiB", endpoints["pid"])
     if int(api.send("HEAD", f"{api.account}/upload/large.bin").headers["Content-Length"]) != file.stat().st_size:
         raise SystemExit("the uploaded object has the wrong size")
+    file.unlink()
+    page.get_by_label("Select large.bin").check()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download ZIP").click()
+    measure_transfer(page, "its download as a ZIP", endpoints["pid"])
+    with zipfile.ZipFile(download.value.path()) as archive:
+        if archive.testzip() or archive.getinfo(file.name).file_size != arguments.upload_mib * MIB:
+            raise SystemExit("the archive is damaged")
+    download.value.delete()
 
     cookie = "; ".join(f"{it['name']}={it['value']}" for it in page.context.cookies())
     page.close()
@@ -143,7 +153,7 @@ def main() -> None:
     parser.add_argument("programs", type=Path)
     parser.add_argument("--items", type=int, default=10_000, help="images, and as many projects")
     parser.add_argument("--objects", type=int, default=1_000_000)
-    parser.add_argument("--upload-mib", type=int, default=2048)
+    parser.add_argument("--upload-mib", type=int, default=5120)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, sync_playwright() as playwright:
         kodiak, data = arguments.programs / "kodiak", Path(name, "data")

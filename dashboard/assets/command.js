@@ -2,6 +2,8 @@
 //
 //   {name}         The field's value. If it is empty, the word is dropped, and so is the option before it.
 //                  With several values, both are repeated. A text that the user has cleared is written as ''.
+//   {name^}        The value, with a colon in place of the dash of a range.
+//   {name/}        The value as a prefix: empty, or with one slash at its end.
 //   {a*b}          The product of two whole numbers, or nothing if one is missing.
 //   {name?a:b}     a if the field is checked or not empty, otherwise b.
 //   {name~x?a:b}   a if the value contains x, otherwise b.
@@ -29,6 +31,8 @@ function evaluate(placeholder, values) {
     const holds = values[name]?.some((value) => value && value.includes(part ?? ""));
     return holds === undefined ? "" : ((holds ? yes : no) ?? "");
   }
+  if (placeholder.endsWith("^")) return values[placeholder.slice(0, -1)]?.[0]?.replace(/\s*[-–]\s*/, ":") ?? "";
+  if (placeholder.endsWith("/")) return `${values[placeholder.slice(0, -1)]?.[0] ?? ""}/`.replace(/\/+$/, "/").replace(/^\/+/, "");
   if (placeholder.includes("*")) {
     const factors = placeholder.split("*").map((key) => values[key]?.[0] ?? "");
     return factors.every((factor) => /^\d+$/.test(factor)) ? String(factors.map(BigInt).reduce((a, b) => a * b)) : "";

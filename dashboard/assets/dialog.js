@@ -1,11 +1,16 @@
 // Forms in the dialog, and menus.
 
+import { selectAll, selection, startJob } from "./batch.js";
 import { command } from "./command.js";
 import { Failure, find, on, request, showError, toast } from "./dom.js";
 import { refresh, visit } from "./navigate.js";
 import { uploadTo } from "./upload.js";
 
-/** @typedef {{message: string, redirect: string | null, dialog: string | null, upload: string | null}} Done */
+/** @typedef {import("./batch.js").Job} Job */
+/** @typedef {{message: string, redirect: string | null, dialog: string | null, upload: string | null, job: Job | null}} Done */
+
+/** What was selected when each form opened. @type {WeakMap<HTMLFormElement, string[]>} */
+const selections = new WeakMap();
 
 function dialog() {
   return /** @type {HTMLDialogElement} */ (find("#dialog"));
@@ -67,11 +72,49 @@ function showCommand(form) {
     const name = control.getAttribute("name") ?? "";
     values[name] = isCleared(control) ? [""] : entered.getAll(name).filter(Boolean);
   }
+  for (const choice of form.querySelectorAll("[data-name]:checked")) {
+    const field = choice.closest("[name]")?.getAttribute("name") ?? "";
+    const [id, name] = [choice.getAttribute("value"), choice.getAttribute("data-name")];
+    values[field] = (values[field] ?? []).map((value) => (name && value === id ? name : value));
+  }
   showWords(output, command(form.dataset.command ?? "", values));
+  find(".command", form).hidden = !output.textContent;
 }
 
-/** @param {string} url */
-async function open(url) {
+/**
+ * Updates the fields that depend on others, and then the command.
+ * @param {HTMLFormElement} form
+ * @param {EventTarget | null} changed
+ */
+function update(form, changed) {
+  const sets = changed instanceof HTMLSelectElement && changed.selectedOptions[0]?.dataset.sets;
+  for (const [name, value] of Object.entries(JSON.parse(sets || "{}"))) Object.assign(form.elements.namedItem(name) ?? {}, { value });
+  for (const field of form.querySelectorAll("[data-if]")) {
+    const isHidden = (fields(form).get(field.getAttribute("data-if") ?? "") ?? "") !== field.getAttribute("data-equals");
+    field.toggleAttribute("hidden", isHidden);
+    for (const control of field.querySelectorAll("[name]")) control.toggleAttribute("disabled", isHidden);
+  }
+  showCommand(form);
+}
+
+/** @param {HTMLElement} button */
+async function submitImmediately(button) {
+  button.toggleAttribute("disabled", true);
+  try {
+    /** @type {Done} */
+    const done = await (await request("POST", button.dataset.form ?? "", new URLSearchParams())).json();
+    toast(done.message);
+    await (done.redirect ? visit(done.redirect) : refresh());
+  } finally {
+    button.toggleAttribute("disabled", false);
+  }
+}
+
+/** @param {HTMLElement} button */
+async function open(button) {
+  const selected = button.closest(".selection") ? selection() : [];
+  const subject = selected.length === 1 ? `&item=${encodeURIComponent(selected[0] ?? "")}` : `&count=${selected.length}`;
+  const url = button.dataset.form + (selected.length > 0 ? subject : "");
   try {
     dialog().innerHTML = await (await request("GET", url)).text();
   } catch (error) {
@@ -80,7 +123,8 @@ async function open(url) {
   }
   const form = /** @type {HTMLFormElement} */ (find("form", dialog()));
   form.setAttribute("action", url);
-  showCommand(form);
+  selections.set(form, selected);
+  update(form, null);
   dialog().showModal();
   // Without fields, the first control would be the command's copy button.
   if (!form.querySelector(".field, [autofocus]")) find("footer > :last-child", form).focus();
@@ -100,13 +144,15 @@ async function submit(form) {
     return showError(error, find(".problem", form));
   }
   if (done.upload && file) uploadTo(done.upload, file);
+  if (done.job) startJob(done.message, done.job, selections.get(form) ?? []);
   if (done.dialog) {
     dialog().innerHTML = done.dialog;
     if (!dialog().open) dialog().showModal();
     find("[autofocus]", dialog()).focus();
-  } else if (!done.upload) {
+  } else if (!done.upload && !done.job) {
     toast(done.message);
   }
+  selectAll(false);
   // The page changes first, so that the dialog does not close onto stale content.
   await (done.redirect ? visit(done.redirect) : refresh());
   if (!done.dialog && form.isConnected) dialog().close();
@@ -146,9 +192,9 @@ export function startDialogs() {
     if (neighbour !== undefined) event.preventDefault();
     if (neighbour instanceof HTMLElement) neighbour.focus();
   });
-  on("click", "[data-form]", (button) => open(button.dataset.form ?? ""));
+  on("click", "[data-form]", (button) => ("immediate" in button.dataset ? submitImmediately(button) : open(button)));
   on("click", "[data-close]", () => dialog().close());
-  on("input", "dialog form", (form) => showCommand(/** @type {HTMLFormElement} */ (form)));
+  on("input", "dialog form", (form, event) => update(/** @type {HTMLFormElement} */ (form), event.target));
   on("change", "dialog [type=file]", (input) => describeFile(/** @type {HTMLInputElement} */ (input)));
   on("submit", "dialog form", (form, event) => {
     event.preventDefault();

@@ -74,6 +74,24 @@ export function showError(error, place) {
   place.replaceChildren(notice);
 }
 
+/**
+ * Adds this tab's project to a path.
+ * @param {string} path
+ */
+export function scoped(path) {
+  return find("#shell").dataset.root + path;
+}
+
+/** @param {unknown} value */
+export function json(value) {
+  return new Blob([JSON.stringify(value)], { type: "application/json" });
+}
+
+/** @param {number} milliseconds */
+export function delay(milliseconds) {
+  return new Promise((resolve) => setTimeout(resolve, milliseconds));
+}
+
 export function csrfToken() {
   return find("#shell").dataset.csrf ?? "";
 }
@@ -83,9 +101,10 @@ export function csrfToken() {
  * @param {string} method
  * @param {string} url
  * @param {URLSearchParams | Blob} [body]
+ * @param {{signal?: AbortSignal, headers?: Record<string, string>}} [options]
  */
-export async function request(method, url, body) {
-  const response = await fetch(url, { method, body, headers: { "x-csrf-token": csrfToken() } }).catch(() => {
+export async function request(method, url, body, { signal, headers } = {}) {
+  const response = await fetch(url, { method, body, signal, headers: { ...headers, "x-csrf-token": csrfToken() } }).catch(() => {
     throw new Failure(0, null, "");
   });
   if (!response.ok) throw new Failure(response.status, response.headers.get("content-type"), await response.text());

@@ -1,8 +1,11 @@
 // The entry point: preferences, the session, and the other scripts' start.
 
+import { startSelection } from "./batch.js";
 import { startDialogs } from "./dialog.js";
-import { copy, find, on, randomId, request, toast } from "./dom.js";
+import { copy, find, on, randomId, request, scoped, toast } from "./dom.js";
 import { startNavigation } from "./navigate.js";
+import { isWorking } from "./progress.js";
+import { startSearch } from "./search.js";
 import { startUploads } from "./upload.js";
 
 const BINDING = "kodiak_binding";
@@ -16,7 +19,19 @@ function savePreference(name, value) {
 }
 
 async function logOut() {
-  await request("POST", "/logout").finally(() => location.assign("/login"));
+  await request("POST", scoped("/logout")).finally(() => location.assign("/login"));
+}
+
+/** Renews the login during activity that makes no requests: typing, one long transfer, or work in a console. */
+function keepAlive() {
+  let wasUsed = false;
+  for (const type of ["keydown", "pointerdown", "wheel"]) addEventListener(type, () => (wasUsed = true), { passive: true });
+  const renew = () => {
+    const isInConsole = document.hasFocus() && document.activeElement?.matches(".console iframe");
+    if (wasUsed || isInConsole || isWorking()) request("POST", scoped("/renew")).catch(() => {});
+    wasUsed = false;
+  };
+  setInterval(renew, 200 * Math.min(Math.max(Number(find("#shell").dataset.lifetime), 1), 3600));
 }
 
 function startSession() {
@@ -27,12 +42,13 @@ function startSession() {
   }
   on("click", "[data-logout]", async () => {
     // A failure is shown, because the session may still be valid.
-    await request("POST", "/logout");
+    await request("POST", scoped("/logout"));
     location.assign("/login");
   });
   on("click", "[data-switch]", async (button) => {
-    await request("POST", `/switch?id=${encodeURIComponent(button.dataset.switch ?? "")}`);
-    location.assign("/");
+    const project = encodeURIComponent(button.dataset.switch ?? "");
+    await request("POST", scoped(`/switch?id=${project}`));
+    location.assign(`/p/${project}/`);
   });
   on("click", "[data-sidebar]", (button) => (button.ariaExpanded = String(button.ariaExpanded !== "true")));
   on("click", "[data-copy]", async (button) => {
@@ -42,6 +58,10 @@ function startSession() {
   startNavigation();
   startDialogs();
   startUploads();
+  startSelection();
+  startSearch();
+  keepAlive();
+  addEventListener("beforeunload", (event) => isWorking() && event.preventDefault());
 }
 
 on("click", "[data-language]", (button) => {
@@ -60,6 +80,7 @@ if (document.querySelector("[data-login]")) {
   const binding = localStorage.getItem(BINDING) ?? randomId();
   localStorage.setItem(BINDING, binding);
   find("[name=binding]").setAttribute("value", binding);
+  find("[data-login] button").removeAttribute("disabled");
 } else {
   await startSession();
 }

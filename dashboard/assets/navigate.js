@@ -1,6 +1,6 @@
 // Loads pages without leaving the document, so that uploads continue, and keeps the current page up to date.
 
-import { csrfToken, find, localizeTimes, on } from "./dom.js";
+import { find, localizeTimes, on, scoped } from "./dom.js";
 
 const BUSY_INTERVAL = 1000;
 const IDLE_INTERVAL = 5000;
@@ -13,12 +13,18 @@ let timer = 0;
 const rendered = new WeakMap();
 
 /** @param {string} url */
-async function load(url) {
-  const response = await fetch(url);
+async function load(url, isPoll = false) {
+  const response = await fetch(url, { headers: isPoll ? { "x-kodiak-poll": "1" } : {} });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   localizeTimes(page);
   const shell = page.querySelector("#shell");
-  const isSameSession = shell?.getAttribute("data-csrf") === csrfToken();
+  const isSame = (/** @type {string} */ name) => shell?.getAttribute(name) === find("#shell").getAttribute(name);
+  const isSameSession = ["data-root", "data-user", "data-binding"].every(isSame);
+  if (isSameSession) {
+    // The user may have logged in again in another tab.
+    find("#shell").dataset.csrf = shell?.getAttribute("data-csrf") ?? "";
+    find("#expired").hidden = true;
+  }
   return { page, shell, isSameSession, url: response.url };
 }
 
@@ -37,7 +43,7 @@ function schedule() {
  */
 export async function visit(url, isNewEntry = true) {
   // The console's page has a Content-Security-Policy of its own, which only a full load applies.
-  if (/^\/servers\/[^/]+\/console$/.test(new URL(url, location.href).pathname)) return location.assign(url);
+  if (/\/servers\/[^/]+\/console$/.test(new URL(url, location.href).pathname)) return location.assign(url);
   const mine = ++generation;
   isNavigating = true;
   document.body.classList.add("loading");
@@ -62,7 +68,7 @@ export async function visit(url, isNewEntry = true) {
 function isInUse(region) {
   const selection = getSelection();
   const hasSelection = selection && !selection.isCollapsed && region.contains(selection.anchorNode);
-  return hasSelection || region.querySelector(":popover-open, :active") !== null;
+  return hasSelection || region.querySelector(":popover-open, :active, [data-key]:checked") !== null;
 }
 
 /**
@@ -71,7 +77,7 @@ function isInUse(region) {
  * @param {Element} fresh
  */
 function update(region, fresh) {
-  const controls = () => [...region.querySelectorAll("a, button, [tabindex]")];
+  const controls = () => [...region.querySelectorAll("a, button, input, [tabindex]")];
   const scrollers = () => [...region.querySelectorAll(".scroll, pre")];
   const focused = controls().findIndex((control) => control === document.activeElement);
   const positions = scrollers().map((element) => ({ left: element.scrollLeft, top: element.scrollTop }));
@@ -87,10 +93,19 @@ export async function refresh(isPoll = false) {
   if (find("#shell").hasAttribute("data-static")) return isPoll ? undefined : location.reload();
   if (isNavigating || (isPoll && document.hidden)) return schedule();
   const mine = ++generation;
-  const loaded = await load(location.href).catch(() => null);
+  const loaded = await load(location.href, isPoll).catch(() => null);
   if (mine !== generation) return;
-  if (loaded && new URL(loaded.url).pathname === "/login") return location.assign(loaded.url);
+  if (loaded && new URL(loaded.url).pathname === "/login") {
+    // Leaving the page would lose the files that wait to be uploaded.
+    if (!document.querySelector(".upload")) return location.assign(loaded.url);
+    find("#expired").hidden = false;
+  }
   if (loaded?.shell && !loaded.isSameSession) return location.reload();
+  if (loaded?.shell && location.pathname.includes("/launches/") && loaded.url !== location.href) {
+    // The launch has become a server.
+    history.replaceState(null, "", loaded.url);
+    return visit(loaded.url, false);
+  }
   const regions = [...document.querySelectorAll("[data-live]")];
   const fresh = [...(loaded?.page.querySelectorAll("[data-live]") ?? regions)];
   if (loaded?.shell && fresh.length !== regions.length) return visit(location.href, false);
@@ -102,7 +117,8 @@ export async function refresh(isPoll = false) {
 }
 
 export function startNavigation() {
-  on("click", "a[href]:not([download], .skip)", (link, event) => {
+  if (!location.pathname.startsWith("/p/")) history.replaceState(null, "", scoped(location.pathname + location.search));
+  on("click", "a[href]:not([download], [target], .skip)", (link, event) => {
     if (event.button !== 0 || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
     event.preventDefault();
     return visit(link.getAttribute("href") ?? "/");
@@ -111,6 +127,7 @@ export function startNavigation() {
     event.preventDefault();
     const url = new URL(location.href);
     url.searchParams.delete("after");
+    url.searchParams.delete("page");
     url.searchParams.set("q", /** @type {HTMLInputElement} */ (find("input", form)).value);
     return visit(url.href);
   });

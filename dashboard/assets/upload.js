@@ -1,7 +1,8 @@
 // Uploads. The browser reads each file from disk as it sends it, so memory does not grow with the file's size.
 
-import { Failure, csrfToken, find, instantiate, on, request, showError } from "./dom.js";
+import { Failure, csrfToken, delay, find, json, on, request } from "./dom.js";
 import { refresh } from "./navigate.js";
+import { Card, message } from "./progress.js";
 
 const CONCURRENT_FILES = 3;
 /** The dashboard's limit on the parts of one object, and S3's on their size. */
@@ -9,7 +10,8 @@ const MAX_PARTS = 1000;
 const MIN_PART_SIZE = 5 << 20;
 const ATTEMPTS = 3;
 
-/** @typedef {{signal: AbortSignal, progress: (bytes: number) => void}} Transfer */
+/** @typedef {{signal: AbortSignal, progress: (bytes: number) => void, headers: Record<string, string>}} Transfer */
+/** @typedef {{name: string, size: number, send: (transfer: Transfer, mayReplace: boolean) => Promise<void>}} Upload */
 /** @typedef {{url: string, prefix: string, partSize: number}} Folder */
 
 /** @type {(() => Promise<void>)[]} */
@@ -25,18 +27,20 @@ const unfinished = new Set();
  * @param {Transfer} transfer
  * @returns {Promise<void>}
  */
-function put(url, body, { signal, progress }) {
+function put(url, body, { signal, progress, headers }) {
   return new Promise((resolve, reject) => {
     signal.throwIfAborted();
     const xhr = new XMLHttpRequest();
     xhr.open("PUT", url);
-    xhr.setRequestHeader("x-csrf-token", csrfToken());
+    const cancel = () => xhr.abort();
+    for (const header of Object.entries({ ...headers, "x-csrf-token": csrfToken() })) xhr.setRequestHeader(...header);
     xhr.upload.onprogress = (event) => progress(event.loaded);
     xhr.onloadend = () => {
+      signal.removeEventListener("abort", cancel);
       if (xhr.status === 201) resolve();
       else reject(new Failure(xhr.status, xhr.getResponseHeader("content-type"), xhr.responseText));
     };
-    signal.addEventListener("abort", () => xhr.abort());
+    signal.addEventListener("abort", cancel);
     xhr.send(body);
   });
 }
@@ -49,7 +53,7 @@ async function putWithRetries(url, body, transfer) {
     } catch (error) {
       const isTransient = error instanceof Failure && [0, 502, 503, 504].includes(error.status);
       if (!isTransient || attempt === ATTEMPTS || transfer.signal.aborted) throw error;
-      await new Promise((resolve) => setTimeout(resolve, 1000 * attempt));
+      await delay(1000 * attempt);
     }
   }
 }
@@ -68,7 +72,7 @@ function abort(url) {
  * @param {File} file
  * @param {Transfer} transfer
  */
-async function putInParts(folder, query, file, { signal, progress }) {
+async function putInParts(folder, query, file, { signal, progress, headers }) {
   const started = await request("POST", `${folder.url}/uploads${query}&type=${encodeURIComponent(file.type)}`);
   const url = `${folder.url}/parts${query}&upload=${encodeURIComponent(await started.json())}`;
   const size = Math.max(folder.partSize, MIN_PART_SIZE, Math.ceil(file.size / MAX_PARTS));
@@ -78,9 +82,10 @@ async function putInParts(folder, query, file, { signal, progress }) {
     for (let offset = 0; offset < file.size; offset += size) {
       const part = file.slice(offset, offset + size);
       sizes.push(part.size);
-      await putWithRetries(`${url}&part=${sizes.length}`, part, { signal, progress: (sent) => progress(offset + sent) });
+      const transfer = { signal, headers: {}, progress: (/** @type {number} */ sent) => progress(offset + sent) };
+      await putWithRetries(`${url}&part=${sizes.length}`, part, transfer);
     }
-    await request("POST", url, new Blob([JSON.stringify({ sizes })], { type: "application/json" }));
+    await request("POST", url, json({ sizes }), { headers });
   } catch (error) {
     await abort(url);
     throw error;
@@ -92,39 +97,78 @@ async function putInParts(folder, query, file, { signal, progress }) {
 async function work() {
   running++;
   for (let next = waiting.shift(); next; next = waiting.shift()) await next();
-  if (--running === 0) await refresh();
+  running--;
 }
 
-/**
- * Queues an upload and shows its progress. A failed upload stays in the list with its error.
- * @param {string} name
- * @param {number} size
- * @param {(transfer: Transfer) => Promise<void>} send
- */
-function enqueue(name, size, send) {
-  const row = instantiate("upload");
-  const cancel = new AbortController();
-  find(".label", row).textContent = name;
-  find("button", row).onclick = () => {
-    cancel.abort();
-    row.remove();
-  };
-  find("#uploads").append(row);
-  const progress = (/** @type {number} */ sent) => {
-    find("progress", row).setAttribute("value", String(sent / (size || 1)));
-    find(".value", row).textContent = `${Math.floor((100 * sent) / (size || 1))}%`;
-  };
-  waiting.push(async () => {
+/** Files that were chosen together. They share one progress bar, and one question about replacing objects. */
+class Batch {
+  /** @type {Upload[]} */ failed = [];
+  /** @type {Upload[]} */ existing = [];
+  /** The user's answer. @type {boolean | undefined} */ mayReplace;
+  pending = 0;
+  done = 0;
+  sent = 0;
+
+  /** @param {Upload[]} uploads */
+  constructor(uploads) {
+    this.count = uploads.length;
+    this.size = uploads.reduce((sum, upload) => sum + upload.size, 0);
+    this.card = new Card(this.count === 1 ? (uploads[0]?.name ?? "") : message("files", this.count));
+    find("[data-replace]", this.card.element).onclick = () => this.answer(true);
+    find("[data-skip]", this.card.element).onclick = () => this.answer(false);
+    this.enqueue(uploads);
+  }
+
+  /** @param {boolean} mayReplace */
+  answer(mayReplace) {
+    this.mayReplace = mayReplace;
+    this.enqueue(this.existing.splice(0));
+  }
+
+  /** @param {Upload[]} uploads */
+  enqueue(uploads) {
+    this.pending += uploads.length;
+    for (const upload of uploads) waiting.push(() => this.send(upload));
+    this.show();
+    while (running < CONCURRENT_FILES && waiting.length > 0) void work();
+  }
+
+  show() {
+    const [{ element }, [first, second]] = [this.card, this.existing];
+    this.card.show(this.sent, this.size, this.count > 1 ? `${this.done} / ${this.count}` : "");
+    element.classList.toggle("waiting", this.pending === 0);
+    find(".question", element).hidden = !first;
+    find(".question p", element).textContent = second ? message("exist", this.existing.length) : message("exists", first?.name ?? "");
+  }
+
+  /** @param {Upload} upload */
+  async send(upload) {
+    const [{ signal }, mayReplace] = [this.card, this.mayReplace === true];
+    if (signal.aborted) return;
+    let [counted, isDone] = [0, true];
+    const progress = (/** @type {number} */ bytes) => {
+      this.sent += bytes - counted;
+      counted = bytes;
+      this.show();
+    };
     try {
-      cancel.signal.throwIfAborted();
-      await send({ signal: cancel.signal, progress });
-      row.remove();
+      await upload.send({ signal, progress, headers: {} }, mayReplace);
     } catch (error) {
-      find("progress", row).hidden = true;
-      showError(error, find(".problem", row));
+      const exists = error instanceof Failure && error.status === 412 && !mayReplace;
+      isDone = exists && this.mayReplace === false;
+      if (!exists) {
+        this.failed.push(upload);
+        this.card.fail(upload.name, error);
+      } else if (this.mayReplace) this.enqueue([upload]);
+      else if (!isDone) this.existing.push(upload);
     }
-  });
-  if (running < CONCURRENT_FILES) void work();
+    this.done += Number(isDone);
+    this.pending--;
+    progress(isDone ? upload.size : 0);
+    if (this.pending > 0) return;
+    if (this.existing.length === 0) this.card.end(() => this.enqueue(this.failed.splice(0)));
+    await refresh();
+  }
 }
 
 /**
@@ -132,25 +176,28 @@ function enqueue(name, size, send) {
  * @param {File} file
  */
 export function uploadTo(url, file) {
-  enqueue(file.name, file.size, (transfer) => put(url, file, transfer));
+  new Batch([{ name: file.name, size: file.size, send: (transfer) => put(url, file, transfer) }]);
 }
 
 /**
  * @param {Folder} folder
  * @param {string} path The file's path within the folder.
  * @param {File} file
+ * @returns {Upload}
  */
-function uploadObject(folder, path, file) {
+function objectUpload(folder, path, file) {
   const query = `?key=${encodeURIComponent(folder.prefix + path)}`;
-  enqueue(path, file.size, async (transfer) => {
-    const exists = await request("HEAD", `${folder.url}/data${query}`).then(() => true, (error) => {
-      if (error instanceof Failure && error.status === 404) return false;
-      throw error;
-    });
-    if (exists && !confirm(find("#uploads").dataset.replace?.replace("{}", () => path))) return;
+  /** @type {Upload["send"]} */
+  const send = async (transfer, mayReplace) => {
+    if (!mayReplace) {
+      // The store decides by the condition. The HEAD only avoids sending the data in vain.
+      transfer.headers["if-none-match"] = "*";
+      if (await request("HEAD", `${folder.url}/data${query}`).catch(() => null)) throw new Failure(412, null, "");
+    }
     if (file.size <= folder.partSize) return putWithRetries(`${folder.url}/data${query}`, file, transfer);
     return putInParts(folder, query, file, transfer);
-  });
+  };
+  return { name: path, size: file.size, send };
 }
 
 /** @returns {Folder} */
@@ -160,29 +207,31 @@ function currentFolder() {
 }
 
 /**
- * Uploads a dropped file, or everything below a dropped folder.
+ * Collects a dropped file, or everything below a dropped folder.
  * @param {Folder} folder
  * @param {FileSystemEntry} entry
+ * @param {Upload[]} uploads
  */
-async function uploadEntry(folder, entry) {
+async function collect(folder, entry, uploads) {
   if (entry.isFile) {
     const file = await new Promise((resolve, reject) => /** @type {FileSystemFileEntry} */ (entry).file(resolve, reject));
-    return uploadObject(folder, entry.fullPath.slice(1), file);
+    return void uploads.push(objectUpload(folder, entry.fullPath.slice(1), file));
   }
   const reader = /** @type {FileSystemDirectoryEntry} */ (entry).createReader();
   for (;;) {
     /** @type {FileSystemEntry[]} */
     const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
     if (batch.length === 0) return;
-    for (const child of batch) await uploadEntry(folder, child);
+    for (const child of batch) await collect(folder, child, uploads);
   }
 }
 
 export function startUploads() {
-  on("click", "[data-choose]", () => find("#files").click());
-  on("change", "#files", (element) => {
+  on("click", "[data-choose]", (button) => find(button.dataset.choose ?? "").click());
+  on("change", "#files, #folder", (element) => {
     const input = /** @type {HTMLInputElement} */ (element);
-    for (const file of input.files ?? []) uploadObject(currentFolder(), file.name, file);
+    const [folder, files] = [currentFolder(), [...(input.files ?? [])]];
+    if (files.length > 0) new Batch(files.map((file) => objectUpload(folder, file.webkitRelativePath || file.name, file)));
     input.value = "";
   });
   on("dragover", "[data-upload]", (main, event) => {
@@ -191,16 +240,16 @@ export function startUploads() {
     main.classList.add("dropping");
   });
   on("dragleave", "[data-upload]", (main) => main.classList.remove("dropping"));
-  on("drop", "[data-upload]", (main, event) => {
+  on("drop", "[data-upload]", async (main, event) => {
     event.preventDefault();
     main.classList.remove("dropping");
-    const folder = currentFolder();
+    const [folder, uploads] = [currentFolder(), /** @type {Upload[]} */ ([])];
     const start = (/** @type {DataTransferItem} */ item) => {
       const [entry, file] = [item.webkitGetAsEntry(), item.getAsFile()];
-      return entry?.isDirectory ? uploadEntry(folder, entry) : file && uploadObject(folder, file.name, file);
+      return entry?.isDirectory ? collect(folder, entry, uploads) : file && uploads.push(objectUpload(folder, file.name, file));
     };
-    return Promise.all([...(event.dataTransfer?.items ?? [])].map(start));
+    await Promise.all([...(event.dataTransfer?.items ?? [])].map(start));
+    if (uploads.length > 0) new Batch(uploads);
   });
   addEventListener("pagehide", () => unfinished.forEach(abort));
-  addEventListener("beforeunload", (event) => running > 0 && event.preventDefault());
 }

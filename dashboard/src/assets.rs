@@ -32,7 +32,10 @@ const ASSETS: &[Asset] = assets![
     "navigate.js",
     "dialog.js",
     "command.js",
-    "upload.js"
+    "upload.js",
+    "progress.js",
+    "batch.js",
+    "search.js"
 ];
 
 /// A hash of all assets. It is part of their URLs, so browsers may cache them for good.

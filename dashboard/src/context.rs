@@ -13,15 +13,20 @@ use crate::api::{self, Call, Id, Service};
 use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::server::App;
-use crate::session::{Session, cookie, cookies, only};
+use crate::session::{Login, Session, cookie, cookies, only};
+use crate::ui::{Page, viewer};
 
 const CSRF_HEADER: &str = "x-csrf-token";
+/// Marks an automatic refresh, which does not keep the login alive.
+const POLL_HEADER: &str = "x-kodiak-poll";
 
 /// An authenticated request. Extracting it also checks the CSRF token of anything but a read.
 #[derive(Clone)]
 pub struct Context {
     pub app: Arc<App>,
+    pub login: Arc<Login>,
     pub session: Arc<Session>,
+    /// Without the project.
     pub path: Arc<str>,
     pub theme: &'static str,
     /// Path parameters, then query parameters.
@@ -64,7 +69,9 @@ impl Context {
     pub async fn send(&self, call: Call) -> Result<reqwest::Response> {
         let missing = || Error::new(StatusCode::NOT_FOUND, t("This service is not running."));
         let endpoint = self.session.endpoints.get(&call.service).ok_or_else(missing)?;
-        let token = self.session.token.expose();
+        // A long operation can outlast the token that it started with.
+        let session = self.login.session(&self.app, self.project()).await?;
+        let token = session.token.expose();
         let call = match call.service {
             Service::S3 => call.header("authorization", format!("Bearer {token}")),
             _ => call.header("x-auth-token", token),
@@ -106,32 +113,62 @@ impl FromRequestParts<Arc<App>> for Context {
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Context, Response> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
+        let not_found = || Error::not_found().into_response();
+        let in_path = RawPathParams::from_request_parts(parts, app).await.map_err(|_| not_found())?;
+        let named = in_path.iter().find(|(name, _)| *name == "in_project").map(|(_, id)| Id(id.to_owned()));
         let ids: Vec<&str> = cookies(&parts.headers, &app.cookie_name).collect();
-        // A value that names no session does not count, or any page of this host could block a logout.
-        let Some(session) = only(ids.iter().filter_map(|id| app.sessions.get(id))) else {
-            let is_page = is_read && !parts.uri.path().starts_with("/forms/");
-            let next = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-            return Err(if is_page {
-                to_login(next, !ids.is_empty())
-            } else {
-                Error::expired().into_response()
-            });
+        // A script must get 401. It would take the login page for a successful response.
+        let is_page =
+            is_read && !parts.uri.path().starts_with("/forms/") && !parts.headers.contains_key(CSRF_HEADER);
+        let logged_out = || {
+            let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+            let next = named.as_ref().map_or(path.to_owned(), |project| format!("/p/{project}{path}"));
+            if is_page { to_login(&next, !ids.is_empty()) } else { Error::expired().into_response() }
         };
-        if !is_read && Secret::new(api::header(&parts.headers, CSRF_HEADER)) != session.csrf {
+        // A value that names no session does not count, or any page of this host could block a logout.
+        let login = only(ids.iter().filter_map(|id| app.sessions.get(id))).ok_or_else(logged_out)?;
+        let project = named.clone().unwrap_or_else(|| login.default_project());
+        if !is_read && Secret::new(api::header(&parts.headers, CSRF_HEADER)) != login.csrf(&project) {
             let message = t("This page belongs to an earlier login or another project. Reload it.");
             return Err(Error::new(StatusCode::FORBIDDEN, message).into_response());
         }
-        let not_found = || Error::not_found().into_response();
-        let in_path = RawPathParams::from_request_parts(parts, app).await.map_err(|_| not_found())?;
+        // Another site's images and links carry the cookie too.
+        let is_foreign = matches!(api::header(&parts.headers, "sec-fetch-site"), "same-site" | "cross-site");
+        if !parts.headers.contains_key(POLL_HEADER) && !is_foreign {
+            login.touch(app).await;
+        }
+        let (session, refusal) = match login.session(app, &project).await {
+            // The error page needs a project for its navigation.
+            Err(error) if error.status == StatusCode::FORBIDDEN => {
+                (login.session(app, &login.default_project()).await, Some(error))
+            }
+            session => (session, None),
+        };
+        let session = session.map_err(|error| match error.status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                app.sessions.remove(&login);
+                logged_out()
+            }
+            _ => error.into_response(),
+        })?;
+        viewer::set(&session);
         let Query(in_query) =
             Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(|_| not_found())?;
         let in_path = in_path.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Ok(Context {
+        let cx = Context {
             app: app.clone(),
+            login,
             session,
             path: parts.uri.path().into(),
             theme: theme(&parts.headers),
             params: in_path.chain(in_query).collect(),
-        })
+        };
+        match refusal {
+            None => Ok(cx),
+            Some(error) if is_page => {
+                Err((error.status, Page::of_error(&error).respond(&cx)).into_response())
+            }
+            Some(error) => Err(error.into_response()),
+        }
     }
 }

@@ -14,6 +14,7 @@ mod assets;
 mod context;
 mod error;
 mod i18n;
+mod names;
 mod navigation;
 mod node;
 mod pages;

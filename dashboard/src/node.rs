@@ -1,6 +1,10 @@
 //! Shortcuts to the services that run in the dashboard's own process.
 
 use axum::Router;
+use futures_util::future::BoxFuture;
+use kodiak_auth::Secret;
+
+type Renew = Box<dyn Fn(Secret) -> BoxFuture<'static, Option<Secret>> + Send + Sync>;
 
 /// Where the dashboard serves the compute service's console.
 pub const CONSOLE: &str = "/console";
@@ -16,6 +20,8 @@ pub struct Node {
     /// The base URL of this process's console links, and the routes behind it. The dashboard serves them too, so that a
     /// browser needs only one port.
     pub console: Option<(String, Router)>,
+    /// Exchanges an unscoped token for one with a full lifetime. Without it, a login ends with its first token.
+    pub renew_token: Option<Renew>,
 }
 
 impl Node {

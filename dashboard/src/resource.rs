@@ -89,6 +89,10 @@ pub struct Kind {
     pub nested: &'static [Action],
     /// The command that deletes one resource, if the plain DELETE request is offered.
     pub delete: Option<&'static str>,
+    /// Shown above the properties on the detail page.
+    pub lead: Option<Handler<Vec<Html>>>,
+    /// Shown below the list.
+    pub list_blocks: Option<Handler<Vec<Html>>>,
     /// Shown below the properties on the detail page.
     pub related: Option<Handler<Vec<Html>>>,
     pub tabs: &'static [Tab],
@@ -160,7 +164,7 @@ impl View {
         View { owner: Some((project.unwrap_or_default(), actions)), ..self }
     }
 
-    /// A tab that is a page of its own.
+    /// A tab that is a page of its own, and is not offered to readers.
     pub fn link(mut self, link: Link) -> View {
         self.links.push(link);
         self
@@ -190,6 +194,8 @@ impl Kind {
         nested: &[],
         microversion: None,
         delete: None,
+        lead: None,
+        list_blocks: None,
         related: None,
         tabs: &[],
     };
@@ -256,7 +262,7 @@ impl Kind {
     pub fn button(&self, action: &str, params: &[(&str, &str)]) -> Button {
         let label = self.action(action).map_or(t("Delete"), |action| action.label);
         let url = api::url(&format!("/forms/{}/{action}", self.slug), params);
-        Button { label, url, is_dangerous: action.starts_with("delete") }
+        Button { label, url, is_dangerous: action.starts_with("delete"), is_immediate: false }
     }
 
     fn action(&self, slug: &str) -> Option<&Action> {
@@ -366,6 +372,9 @@ pub async fn list_page(cx: Context) -> Result<Page> {
         .filter(|_| !table.rows.is_empty() || !cx.param("q").is_empty())
         .map(|_| t("Search by name"));
     page.buttons = buttons;
+    if let Some(blocks) = kind.list_blocks {
+        page.blocks.extend(blocks(cx).await?);
+    }
     Ok(page)
 }
 
@@ -376,6 +385,9 @@ pub async fn detail_page(cx: Context) -> Result<Page> {
     if let Some(tab) = kind.tabs.iter().find(|tab| tab.slug == cx.param("tab")) {
         page.blocks = (tab.content)(cx).await?;
         return Ok(page);
+    }
+    if let Some(lead) = kind.lead {
+        page.blocks = lead(cx.clone()).await?;
     }
     let mut facts = view.columns;
     facts.retain(|(label, _)| view.copyable.iter().all(|(copyable, _)| copyable != label));
@@ -414,7 +426,11 @@ pub fn detail_frame(cx: &Context, kind: &Kind, view: &View) -> Page {
             Link::new(label, api::url(&href, &[("tab", slug)]))
                 .current(*cx.path == href && cx.param("tab") == slug)
         };
-        let own_pages = view.links.iter().map(|link| link.clone().current(*cx.path == link.href));
+        let own_pages = view
+            .links
+            .iter()
+            .filter(|_| cx.session.may_write)
+            .map(|link| link.clone().current(*cx.path == link.href));
         page.tabs = tabs.map(link).chain(own_pages).collect();
     }
     page

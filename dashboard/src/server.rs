@@ -11,6 +11,7 @@ use axum::{Form, Json, Router};
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use kodiak_listener::Client;
+use tracing::Instrument;
 
 use crate::api::header;
 use crate::context::{Context, to_login};
@@ -18,15 +19,18 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, health, images, login, multipart, objects, overview, servers, topology, transfer,
+    access, archive, batch, health, images, launch, login, multipart, objects, overview, search, servers,
+    topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
-use crate::ui::{Done, Html, Page};
-use crate::{Settings, assets};
+use crate::ui::viewer::VIEWER;
+use crate::ui::{Done, Html, Page, scoped};
+use crate::{Settings, assets, names};
 
 pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-    media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+    media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
+    frame-src 'self'";
 
 /// Sent with every response that does not set them itself.
 const HEADERS: [(&str, &str); 6] = [
@@ -57,6 +61,7 @@ pub struct App {
     pub node: Node,
     pub client: reqwest::Client,
     pub sessions: Sessions,
+    pub launches: launch::pending::Launches,
     pub cookie_name: String,
     public_origin: Option<String>,
 }
@@ -112,32 +117,16 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
         node,
         client,
         sessions: Sessions::default(),
+        launches: Default::default(),
         cookie_name,
         public_origin,
     });
     let routes = Router::new()
         .route("/assets/{version}/{name}", get(assets::serve))
         .route("/login", get(login::show).post(login::submit))
-        .route("/logout", post(login::logout))
-        .route("/switch", post(login::switch_project))
-        .route("/", page(handler!(overview::page)))
-        .route("/buckets/{id}", page(handler!(objects::browse)))
-        .route("/buckets/{id}/object", page(handler!(objects::show)))
-        .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
-        .route("/buckets/{id}/uploads", post(multipart::start))
-        .route(
-            "/buckets/{id}/parts",
-            put(multipart::upload_part).post(multipart::complete).delete(multipart::abort),
-        )
-        .route("/images/{id}/data", put(images::upload_data))
-        .route("/servers/{id}/console", page(handler!(servers::console)))
-        .route("/topology", page(handler!(topology::page)))
-        .route("/account", page(handler!(access::page)))
-        .route("/account/{file}", get(access::download))
-        .route("/health", page(handler!(health::page)))
-        .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
-        .route("/{kind}", page(handler!(resource::list_page)))
-        .route("/{kind}/{id}", page(handler!(resource::detail_page)))
+        .merge(project_routes())
+        .nest("/p/{in_project}/", project_routes())
+        .nest("/p/{in_project}", Router::new().route("/", page(handler!(overview::page))))
         .fallback(async || Error::not_found());
     let mut routes = routes.layer(body_limit).layer(middleware::from_fn_with_state(app.clone(), protect));
     // The console has its own headers, and its token is its only credential.
@@ -145,6 +134,37 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
         routes = routes.nest_service(CONSOLE, console.clone());
     }
     Ok(routes.with_state(app))
+}
+
+/// Routes that act in the project that the URL names, or else in the default one.
+fn project_routes() -> Router<Arc<App>> {
+    Router::new()
+        .route("/logout", post(login::logout))
+        .route("/renew", post(login::renew))
+        .route("/search", get(search::results))
+        .route("/switch", post(login::switch_project))
+        .route("/", page(handler!(overview::page)))
+        .route("/buckets/{id}", page(handler!(objects::browse)))
+        .route("/buckets/{id}/object", page(handler!(objects::show)))
+        .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
+        .route("/buckets/{id}/batch", post(batch::step))
+        .route("/buckets/{id}/zip", get(archive::download).post(archive::prepare).delete(archive::cancel))
+        .route("/buckets/{id}/zip-progress", get(archive::progress))
+        .route("/buckets/{id}/uploads", post(multipart::start))
+        .route(
+            "/buckets/{id}/parts",
+            put(multipart::upload_part).post(multipart::complete).delete(multipart::abort),
+        )
+        .route("/images/{id}/data", put(images::upload_data))
+        .route("/servers/{id}/console", page(handler!(servers::console)))
+        .route("/launches/{id}", get(launch::pending::page))
+        .route("/topology", page(handler!(topology::page)))
+        .route("/account", page(handler!(access::page)))
+        .route("/account/{file}", get(access::download))
+        .route("/health", page(handler!(health::page)))
+        .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
+        .route("/{kind}", page(handler!(resource::list_page)))
+        .route("/{kind}/{id}", page(handler!(resource::detail_page)))
 }
 
 async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
@@ -156,6 +176,7 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let has_timeout = is_read || request.uri().path() == "/login";
     let timeout =
         if has_timeout { Duration::from_secs(app.settings.server.request_timeout) } else { Duration::MAX };
+    let span = crate::error::log::span(&request);
     let respond = async {
         if is_allowed {
             let late = |_| {
@@ -168,7 +189,8 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
             t("The request came from another site. Behind a reverse proxy, set dashboard.public_url.");
         Error::new(StatusCode::FORBIDDEN, message).into_response()
     };
-    let mut response = LANGUAGE.scope(language, respond).await;
+    let mut response =
+        LANGUAGE.scope(language, VIEWER.scope(Default::default(), respond)).instrument(span).await;
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
@@ -195,8 +217,17 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
         match build(cx.clone()).await {
             Ok(page) => page.respond(&cx),
             Err(error) if error.status == StatusCode::UNAUTHORIZED => {
-                cx.app.sessions.remove(&cx.session);
-                to_login(&cx.path, true)
+                cx.login.forget_sessions();
+                match cx.login.session(&cx.app, cx.project()).await {
+                    // The tabs of other projects stay logged in.
+                    Err(error) if error.status == StatusCode::FORBIDDEN => {
+                        (error.status, Page::of_error(&error).respond(&cx)).into_response()
+                    }
+                    _ => {
+                        cx.app.sessions.remove(&cx.login);
+                        to_login(&scoped(&cx.path), true)
+                    }
+                }
             }
             Err(error) => (error.status, Page::of_error(&error).respond(&cx)).into_response(),
         }
@@ -204,12 +235,16 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
 }
 
 async fn open_form(cx: Context) -> Result<Html> {
-    Ok(Html::of(&resource::form(cx).await?))
+    let (form, name) = tokio::join!(resource::form(cx.clone()), names::unique(&cx));
+    Ok(Html::of(&form?.named(name)))
 }
 
 /// The form is built again, so its fields and its target never come from the browser.
 async fn submit_form(cx: Context, Form(values): Form<Vec<(String, String)>>) -> Result<Json<Done>> {
-    resource::form(cx.clone()).await?.submit(cx, &values).await.map(Json)
+    match resource::form(cx.clone()).await?.submit(cx.clone(), &values).await {
+        Ok(done) => Ok(Json(done)),
+        Err(error) => Err(names::in_error(&cx, error).await),
+    }
 }
 
 /// Returns the form's equivalent command for these values, and changes nothing.

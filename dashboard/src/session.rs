@@ -1,12 +1,17 @@
 //! Sessions, kept in memory. The browser gets a random id and never sees a Keystone token.
 
+mod login;
+mod scope;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::HeaderMap;
 use http::header::COOKIE;
 use kodiak_auth::Secret;
+pub use login::Login;
 use parking_lot::Mutex;
+pub use scope::{SUBJECT_TOKEN, keystone, scope};
 use time::OffsetDateTime;
 
 use crate::api::{Named, Service};
@@ -16,21 +21,16 @@ const MAX_PER_USER: usize = 32;
 /// One more login ends the session that is closest to expiry.
 const MAX_SESSIONS: usize = 20_000;
 
-/// A user's login to one project. Switching the project makes a new session.
+/// A login's access to one project.
 pub struct Session {
-    pub id: Secret,
-    pub csrf: Secret,
-    /// A value that the login page also put in the browser's local storage. Unlike cookies, local storage is
-    /// separate for each port, so the script can detect a cookie that a page on another port has planted.
-    pub binding: String,
-    /// The unscoped token, for switching projects.
-    pub login_token: Secret,
     pub token: Secret,
     pub expires: OffsetDateTime,
     pub user: Named,
     pub user_domain: Named,
     pub project: Named,
     pub is_admin: bool,
+    /// False if `reader` is the only role. The services make the real decision.
+    pub may_write: bool,
     pub region: String,
     pub endpoints: HashMap<Service, Endpoint>,
 }
@@ -43,33 +43,34 @@ pub struct Endpoint {
 }
 
 #[derive(Default)]
-pub struct Sessions(Mutex<HashMap<blake3::Hash, Arc<Session>>>);
+pub struct Sessions(Mutex<HashMap<blake3::Hash, Arc<Login>>>);
 
 fn key(id: &str) -> blake3::Hash {
     blake3::hash(id.as_bytes())
 }
 
 impl Sessions {
-    pub fn get(&self, id: &str) -> Option<Arc<Session>> {
-        self.0.lock().get(&key(id)).filter(|session| session.expires > OffsetDateTime::now_utc()).cloned()
+    pub fn get(&self, id: &str) -> Option<Arc<Login>> {
+        self.0.lock().get(&key(id)).filter(|session| session.expires() > OffsetDateTime::now_utc()).cloned()
     }
 
-    pub fn insert(&self, session: Arc<Session>) {
+    pub fn insert(&self, session: Arc<Login>) {
         let now = OffsetDateTime::now_utc();
         let mut sessions = self.0.lock();
-        sessions.retain(|_, other| other.expires > now);
-        let is_own = |other: &Session| other.user.id == session.user.id;
+        sessions.retain(|_, other| other.expires() > now);
+        let is_own = |other: &Login| other.user == session.user;
         let is_user_full = sessions.values().filter(|other| is_own(other)).count() >= MAX_PER_USER;
         if is_user_full || sessions.len() >= MAX_SESSIONS {
             let candidates = sessions.iter().filter(|(_, other)| !is_user_full || is_own(other));
-            if let Some(oldest) = candidates.min_by_key(|(_, other)| other.expires).map(|(key, _)| *key) {
+            if let Some(oldest) = candidates.min_by_key(|(_, other)| other.expires()).map(|(key, _)| *key) {
                 sessions.remove(&oldest);
             }
         }
         sessions.insert(key(session.id.expose()), session);
     }
 
-    pub fn remove(&self, session: &Session) {
+    pub fn remove(&self, session: &Login) {
+        session.end();
         self.0.lock().remove(&key(session.id.expose()));
     }
 }
@@ -100,12 +101,9 @@ mod tests {
     use super::*;
     use crate::api::Id;
 
-    fn session(user: &str, seconds: i64) -> Arc<Session> {
-        Arc::new(Session {
-            id: random_secret(),
-            csrf: random_secret(),
-            binding: String::new(),
-            login_token: random_secret(),
+    fn session(user: &str, seconds: i64) -> Arc<Login> {
+        let session = Session {
+            may_write: true,
             token: random_secret(),
             expires: OffsetDateTime::now_utc() + time::Duration::seconds(seconds),
             user: Named { id: Id(user.into()), name: user.into() },
@@ -114,7 +112,8 @@ mod tests {
             is_admin: false,
             region: String::new(),
             endpoints: HashMap::new(),
-        })
+        };
+        Arc::new(Login::new(random_secret(), session, String::new()))
     }
 
     #[test]

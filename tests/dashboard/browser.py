@@ -7,7 +7,16 @@ from playwright.sync_api import expect
 
 AXE = (Path(__file__).parents[2] / "dashboard/node_modules/axe-core/axe.min.js").read_text()
 SCREENSHOTS = os.environ.get("KODIAK_SCREENSHOTS")
+COUNT = """
+    const count = (name) => (sessionStorage[name] = Number(sessionStorage[name] ?? 0) + 1);
+    addEventListener("pointerdown", (event) => event.target.closest(".login") || count("clicks"), true);
+    addEventListener("submit", (event) => event.target.closest("dialog") && count("forms"), true);
+"""
 expect.set_options(timeout=30_000)
+
+
+def is_submission(request):
+    return request.method == "POST" and "/forms/" in request.url
 
 
 class Dashboard:
@@ -16,10 +25,20 @@ class Dashboard:
     def __init__(self, page, cloud):
         self.page, self.cloud, self.errors, self.commands = page, cloud, [], []
         self.main, self.dialog = page.locator("#main"), page.locator("dialog")
+        page.add_init_script(f"if (window === top) {{{COUNT}}}")
         page.on("pageerror", lambda error: self.errors.append(str(error)))
         page.on(
             "console", lambda message: "Content Security Policy" in message.text and self.errors.append(message.text)
         )
+
+    @property
+    def clicks(self):
+        """Clicks since the login."""
+        return self.page.evaluate("Number(sessionStorage.clicks ?? 0)")
+
+    @property
+    def forms(self):
+        return self.page.evaluate("Number(sessionStorage.forms ?? 0)")
 
     def enter(self, name, password):
         self.page.get_by_label("User name").fill(name)
@@ -85,14 +104,14 @@ class Dashboard:
 
     def command(self):
         expect(self.dialog.locator("[aria-busy]")).to_have_count(0)
-        return self.dialog.locator(".command code").text_content()
+        return "".join(self.dialog.locator(".command code").all_text_contents())
 
     def send(self, fields=None, check=None):
         self.fill(fields or {})
         self.commands.append(self.command())
         if check:
             self.check(check)
-        with self.page.expect_response(lambda response: response.request.method == "POST") as posted:
+        with self.page.expect_response(lambda response: is_submission(response.request)) as posted:
             self.dialog.locator("button.primary").click()
         return posted.value
 
@@ -115,10 +134,21 @@ class Dashboard:
         section = self.dialog.locator(".code", has=self.page.get_by_role("heading", name=title, exact=True))
         return section.locator("code").text_content()
 
-    def upload(self, *files):
+    def upload(self, *files, replace=False):
         with self.page.expect_file_chooser() as chooser:
-            self.press("Upload")
+            self.main.get_by_role("button", name="Upload", exact=True).click()
         chooser.value.set_files(files)
+        if replace:
+            self.page.get_by_role("button", name="Replace all").click()
+        self.finish()
+
+    def select(self, *names, action):
+        for name in names:
+            self.main.get_by_label(f"Select {name}", exact=True).check()
+        self.main.locator(".selection").get_by_role("button", name=action).click()
+
+    def finish(self):
+        """Waits until all long operations have succeeded."""
         expect(self.page.locator(".upload")).to_have_count(0)
 
     def check(self, name):
@@ -134,3 +164,7 @@ class Dashboard:
             assert not serious, [(scheme, it["id"], it["nodes"][0]["html"], it["nodes"][0]["any"]) for it in serious]
             if SCREENSHOTS:
                 self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}.png")
+                size = self.page.viewport_size
+                self.page.set_viewport_size({"width": 390, "height": 800})
+                self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}-narrow.png")
+                self.page.set_viewport_size(size)

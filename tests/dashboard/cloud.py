@@ -31,6 +31,9 @@ def until(condition, what):
 class Cloud:
     """One data folder. `settings` maps a section of kodiak.toml to keys that replace its own, or to None."""
 
+    enter = ()
+    options = ("--listen", "127.0.0.1:0")
+
     def __init__(self, data, settings=None):
         self.data = data
         self.up()
@@ -40,12 +43,12 @@ class Cloud:
             self.up()
 
     def kodiak(self, *arguments):
-        done = subprocess.run([KODIAK, *arguments, "--data", self.data], text=True, capture_output=True)
+        done = subprocess.run([*self.enter, KODIAK, *arguments, "--data", self.data], text=True, capture_output=True)
         assert done.returncode == 0, f"kodiak {arguments}: {done.stderr}"
         return done.stdout
 
     def up(self):
-        self.printed = self.kodiak("up", "-d", "--listen", "127.0.0.1:0")
+        self.printed = self.kodiak("up", "-d", *self.options)
         self.endpoints = json.loads((self.data / "endpoints.json").read_text())
         self.url = self.endpoints.get("dashboard")
         self.admin = User(self, "admin", self.endpoints["identity"]["password"], "admin")

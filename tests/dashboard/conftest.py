@@ -12,6 +12,7 @@ import pytest
 from browser import Dashboard
 from cloud import Cloud
 from playwright.sync_api import sync_playwright
+from remote import remote_cloud  # noqa: F401
 
 CLIENTS = Path(os.environ["KODIAK_CLIENTS"]) / "bin"
 
@@ -71,6 +72,8 @@ def open_browser(chromium):
     opened = []
 
     def open_one(cloud, **options):
+        # Chromium takes a certificate authority only from a database in the home folder.
+        options["ignore_https_errors"] = cloud.url.startswith("https:")
         context = chromium.new_context(**{"viewport": {"width": 1280, "height": 860}, **options})
         opened.append(Dashboard(context.new_page(), cloud))
         return opened[-1]
@@ -129,3 +132,11 @@ def shell(tmp_path):
         return done.stdout
 
     return run
+
+
+@pytest.fixture
+def s3(user):
+    """A client, after the bucket `files` was made with it."""
+    client = user.s3()
+    client.create_bucket(Bucket="files")
+    return client

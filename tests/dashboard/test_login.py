@@ -167,7 +167,7 @@ def test_the_keyboard_alone_creates_and_deletes_a_bucket(ui, user):
     ui.at("typed")
     expect(ui.dialog).to_be_hidden()
     activate("Actions")
-    for key in ("ArrowDown", "ArrowDown", "Enter"):
+    for key in ("ArrowDown", "ArrowDown", "ArrowDown", "Enter"):
         ui.page.keyboard.press(key)
     expect(ui.dialog.get_by_role("button", name="Cancel")).to_be_focused()
     activate("Delete")

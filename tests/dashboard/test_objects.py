@@ -1,7 +1,9 @@
 """Buckets and objects."""
 
 import base64
+import io
 import random
+import tarfile
 from urllib.parse import quote
 
 import pytest
@@ -19,20 +21,23 @@ DROP = """([name, text]) => {
 }"""
 
 
-@pytest.fixture
-def s3(user):
-    """A client, after the bucket `files` was made with it."""
-    client = user.s3()
-    client.create_bucket(Bucket="files")
-    return client
-
-
 def read(s3, key):
     return s3.get_object(Bucket="files", Key=key)["Body"].read()
 
 
 def keys(user, bucket="files"):
     return [entry["name"] for entry in user.get("object-store", f"/{bucket}", format="json")]
+
+
+def fill(user, names):
+    """Stores objects whose content is their key."""
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        for name in names:
+            entry = tarfile.TarInfo(name)
+            entry.size = len(name.encode())
+            tar.addfile(entry, io.BytesIO(name.encode()))
+    assert "201 Created" in user.call("PUT", "object-store", "/files?extract-archive=tar", data=archive.getvalue()).text
 
 
 def public_link(ui):
@@ -72,6 +77,7 @@ def test_a_bucket_is_created_filled_and_deleted(ui, user):
     ui.close()
     ui.choose("Delete", MARKUP)
     ui.submit()
+    ui.finish()
     assert keys(user) == []
     ui.choose("Delete")
     ui.submit()
@@ -80,22 +86,20 @@ def test_a_bucket_is_created_filled_and_deleted(ui, user):
 
 
 def test_a_listing_is_paged_and_searched_by_prefix(ui, user, s3):
-    for key in [f"log-{number:02}" for number in range(58)] + ["a/1", "a/2", "z/1"]:
-        user.call("PUT", "object-store", f"/files/{key}", data=b"x")
+    logs = [f"log-{number:04}" for number in range(1050)]
+    fill(user, [*logs, "a/1", "a/2", "log-0500/1", "z/1"])
     ui.goto("/buckets/files")
-    seen = []
-    for first in ("a/", "log-24", "log-49"):
-        if seen:
+    order = ["a/", "log-0500/", *logs[:998], "z/", *logs[998:]]
+    for first in range(0, len(order), 100):
+        if first:
             ui.main.get_by_role("link", name="Next").click()
-        expect(ui.main.locator("tbody .name").first).to_have_text(first)
-        seen += ui.main.locator("tbody .name").all_text_contents()
-    assert seen == ["a/", *(f"log-{number:02}" for number in range(58)), "z/"]
+        expect(ui.main.locator("tbody .name")).to_have_text(order[first : first + 100])
     ui.check("objects")
     ui.main.get_by_role("link", name="Previous").click()
-    expect(ui.main.locator("tbody .name").first).to_have_text("log-24")
-    ui.page.get_by_role("searchbox").fill("log-5")
+    expect(ui.main.locator("tbody .name").first).to_have_text(order[900])
+    ui.page.get_by_role("searchbox").fill("log-104")
     ui.page.keyboard.press("Enter")
-    expect(ui.main.locator("tbody tr")).to_have_count(8)
+    expect(ui.main.locator("tbody tr")).to_have_count(10)
 
 
 def uploads(s3):
@@ -105,10 +109,9 @@ def uploads(s3):
 def test_a_large_file_goes_in_parts(ui, user, s3, tmp_path):
     file = tmp_path / "large 100%.mp4"
     ui.goto("/buckets/files")
-    ui.page.on("dialog", lambda question: question.accept())
     for seed in (1, 2):
         file.write_bytes(random.Random(seed).randbytes((10 << 20) + 1))
-        ui.upload(file)
+        ui.upload(file, replace=seed == 2)
         assert read(s3, file.name) == file.read_bytes()
     found = s3.head_object(Bucket="files", Key=file.name)
     assert found["ETag"].endswith('-3"') and found["ContentType"] == "video/mp4" and uploads(s3) == []
@@ -143,10 +146,9 @@ def test_replacing_an_object_asks_first(ui, s3, tmp_path):
     s3.put_object(Bucket="files", Key="notes.txt", Body=b"old")
     (tmp_path / "notes.txt").write_text("new")
     ui.goto("/buckets/files")
-    with ui.page.expect_event("dialog") as asked:
-        ui.page.locator("#files").set_input_files(tmp_path / "notes.txt")
-    assert "notes.txt already exists" in asked.value.message
-    asked.value.dismiss()
+    ui.page.locator("#files").set_input_files(tmp_path / "notes.txt")
+    expect(ui.page.locator(".upload")).to_contain_text("notes.txt already exists")
+    ui.page.get_by_role("button", name="Skip").click()
     expect(ui.page.locator(".upload")).to_have_count(0)
     assert read(s3, "notes.txt") == b"old"
 
@@ -206,8 +208,7 @@ def test_a_large_upload_does_not_bypass_legacy_versioning(ui, user, s3, tmp_path
     user.call("POST", "object-store", "/files", headers={"X-History-Location": "archive"})
     (tmp_path / "large.bin").write_bytes(bytes(2 << 20))
     ui.goto("/buckets/files")
-    ui.page.on("dialog", lambda question: question.accept())
-    ui.upload(tmp_path / "large.bin")
+    ui.upload(tmp_path / "large.bin", replace=True)
     until(lambda: read(s3, "large.bin") == bytes(2 << 20), "the new content")
     (archived,) = s3.list_objects_v2(Bucket="archive")["Contents"]
     assert s3.get_object(Bucket="archive", Key=archived["Key"])["Body"].read() == b"old"

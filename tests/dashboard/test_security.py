@@ -9,6 +9,11 @@ from playwright.sync_api import expect
 WRITES = [
     ("POST", "/forms/buckets/create"),
     ("POST", "/logout"),
+    ("POST", "/renew"),
+    ("POST", "/buckets/files/batch"),
+    ("POST", "/buckets/files/zip"),
+    ("DELETE", "/buckets/files/zip?ticket=x"),
+    ("POST", "/p/x/forms/buckets/create"),
     ("POST", "/switch?id=x"),
     ("PUT", "/buckets/files/data?key=x"),
     ("PUT", "/forms/bucket-settings/policy?id=files"),
@@ -22,7 +27,12 @@ READS = [
     "/",
     "/account/openrc",
     "/buckets/files/data?key=x",
+    "/buckets/files/zip?ticket=x",
+    "/buckets/files/zip-progress?ticket=x",
     "/health",
+    "/p/x",
+    "/p/x/buckets",
+    "/search?q=x",
     "/servers/x/console",
     "/topology",
     "/volumes/x",
@@ -132,7 +142,7 @@ def test_a_session_cookie_planted_from_another_port_is_not_used(cloud, log_in, o
 def test_a_planted_cookie_that_names_no_session_does_not_block_a_logout(ui):
     context = ui.page.context
     own = next(it for it in context.cookies() if it["name"].startswith("kodiak_session"))
-    context.add_cookies([{"name": own["name"], "value": "x", "domain": own["domain"], "path": "/logout"}])
+    context.add_cookies([{"name": own["name"], "value": "x", "domain": own["domain"], "path": "/p"}])
     with ui.page.expect_response("**/logout") as logout:
         ui.page.locator("[data-logout]").dispatch_event("click")
     assert logout.value.status == 204
@@ -166,6 +176,7 @@ def test_another_projects_ids_are_refused(cloud, ui):
         "users": owner.id,
     }
     paths = [f"/servers/{ids['servers']}/console", f"/buckets/..%2FAUTH_{owner.project_id}"]
+    paths += [f"/p/{owner.project_id}/{page}" for page in ("", "volumes", "search?q=the")]
     requests_made = [("GET", path) for path in paths] + [("PUT", f"/images/{image}/data")]
     for kind, theirs in ids.items():
         requests_made += [("GET", f"/{kind}/{theirs}"), ("POST", f"/forms/{kind}/delete?id={theirs}")]

@@ -3,12 +3,14 @@
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
+use super::access::connect_application;
+use super::batch_forms::{confirmation_field, delete_contents, start_emptying};
 use crate::api::{Id, Named, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
 use crate::resource::{Kind, View, action, view};
-use crate::ui::{Cell, Done, Field, Form, bytes, count};
+use crate::ui::{Cell, Done, Field, Form, bytes, count, scoped};
 
 const READ_ACL: &str = "x-container-read";
 const ANYONE: &str = ".r:*";
@@ -27,8 +29,10 @@ pub static BUCKETS: Kind = Kind {
     actions: &[
         action!(access, t("Change access")),
         action!(versioning, t("Versioning")),
+        action!(delete_contents, t("Empty")),
         action!(delete, t("Delete")),
     ],
+    nested: &[action!(connect_application, t("Connect an application"))],
     ..Kind::BASE
 };
 
@@ -103,7 +107,9 @@ fn is_s3_name(name: &str) -> bool {
 
 async fn create(_: Context) -> Result<Form> {
     const RULE: crate::i18n::Text = t("Use 3 to 63 lowercase letters, digits, hyphens or dots.");
-    let form = Form::new(t("Create bucket")).field(Field::name().hint(RULE)).command("aws s3 mb s3://{name}");
+    let form = Form::new(t("Create bucket"))
+        .field(Field::name().trimmed().hint(RULE))
+        .command("aws s3 mb s3://{name}");
     Ok(form.run(async |cx, input| {
         let id = input.id("name");
         if !is_s3_name(&id.0) {
@@ -154,8 +160,17 @@ async fn versioning(cx: Context) -> Result<Form> {
 
 async fn delete(cx: Context) -> Result<Form> {
     let id = id(&cx)?;
-    Ok(Form::delete(&id.0).command("aws s3 rb s3://{id}").run(async move |cx, _| {
-        let not_empty = t("The bucket is not empty. Delete its objects and their versions first.");
+    let contents = Field::check("contents", t("Also delete all of its objects and versions"), false);
+    let form = Form::delete(&id.0).fields([contents, confirmation_field().shown_if("contents", "true")]);
+    Ok(form.command("!contents aws s3 rb s3://{id}").run(async move |cx, input| {
+        if input.is_checked("contents") {
+            let mut done = start_emptying(cx, input).await?;
+            done.job
+                .iter_mut()
+                .for_each(|job| job.then = Some(scoped(&BUCKETS.button("delete", &[("id", &id.0)]).url)));
+            return Ok(done);
+        }
+        let not_empty = t("The bucket is not empty. Tick the box to delete its objects and versions too.");
         let deleted = cx.send(Service::Swift.delete(format!("/{id}"))).await;
         deleted.map_err(|error| error.explain(StatusCode::CONFLICT, not_empty))?;
         // This succeeds only for an empty container of parts. Any other stays in the list of buckets.

@@ -1,38 +1,31 @@
 //! Logging in and out, and switching the project.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use askama::Template;
 use axum::Form;
 use axum::extract::{Query, State};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use futures_util::future::join_all;
 use http::header::SET_COOKIE;
 use http::{HeaderMap, StatusCode};
 use kodiak_auth::Secret;
 use serde::Deserialize;
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use crate::api::{self, Call, Id, Named, Service};
+use crate::api::{self, Id, Named, Service};
 use crate::assets::asset;
 use crate::context::{Context, theme};
 use crate::error::{Error, Result};
 use crate::i18n::{Language, Text, t};
 use crate::server::App;
-use crate::session::{Endpoint, Session, cookie, random_secret};
+use crate::session::{Login, SUBJECT_TOKEN, cookie, keystone, scope};
 use crate::ui::{Html, Notice, Tone, icon};
 
 const RECEIPT: &str = "openstack-auth-receipt";
-const SUBJECT_TOKEN: &str = "x-subject-token";
 /// How Keystone reports an expired password. The user's id follows.
 const PASSWORD_EXPIRED: &str = "needs to be changed for user: ";
 /// Remembers the last project for the next login.
 const PROJECT_COOKIE: &str = "kodiak_project";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BINDING: usize = 64;
 
 #[derive(Default, Deserialize)]
@@ -66,39 +59,6 @@ struct LoginPage<'a> {
     message: Option<Html>,
 }
 
-#[derive(Deserialize)]
-struct Token {
-    user: User,
-    project: Named,
-    roles: Vec<Named>,
-    #[serde(default)]
-    is_admin_project: bool,
-    expires_at: String,
-    #[serde(default)]
-    catalog: Vec<CatalogEntry>,
-}
-
-#[derive(Deserialize)]
-struct User {
-    #[serde(flatten)]
-    named: Named,
-    domain: Named,
-}
-
-#[derive(Deserialize)]
-struct CatalogEntry {
-    #[serde(rename = "type")]
-    kind: String,
-    endpoints: Vec<CatalogEndpoint>,
-}
-
-#[derive(Deserialize)]
-struct CatalogEndpoint {
-    interface: String,
-    region_id: Option<String>,
-    url: String,
-}
-
 fn notice(text: Text) -> Html {
     Html::of(&Notice { tone: Tone::Warning, text: text.into() })
 }
@@ -115,8 +75,10 @@ pub async fn submit(
     Form(mut form): Form<Credentials>,
 ) -> Response {
     let (status, message) = match log_in(&app, &mut form, cookie(&headers, PROJECT_COOKIE)).await {
-        Ok(Some(session)) => {
-            return (start(&app, session), Redirect::to(local_path(&form.next))).into_response();
+        Ok(Some(login)) => {
+            let cookies = cookies(&app, &login);
+            app.sessions.insert(Arc::new(login));
+            return (cookies, Redirect::to(local_path(&form.next))).into_response();
         }
         Ok(None) if form.receipt.is_empty() => (
             StatusCode::OK,
@@ -134,12 +96,8 @@ fn local_path(next: &str) -> &str {
     if is_plain && next.starts_with('/') && !next.starts_with("//") { next } else { "/" }
 }
 
-async fn keystone(app: &App, call: Call) -> Result<reqwest::Response> {
-    call.send(&app.client, &app.upstream.identity).await
-}
-
 /// Returns `None` if Keystone needs another step. `form` then says which.
-async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -> Result<Option<Session>> {
+async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -> Result<Option<Login>> {
     if !form.expired_user.is_empty() {
         let body = json!({ "user": { "original_password": form.password, "password": form.new_password } });
         let call =
@@ -158,7 +116,8 @@ async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -
     let no_project = t("You are not a member of any project. Ask an administrator to add you to one.");
     let project =
         project.or(projects.first()).ok_or_else(|| Error::new(StatusCode::FORBIDDEN, no_project))?;
-    scope(app, token, &project.id, form.binding.chars().take(MAX_BINDING).collect()).await.map(Some)
+    let session = scope(app, &token, &project.id).await?;
+    Ok(Some(Login::new(token, session, form.binding.chars().take(MAX_BINDING).collect())))
 }
 
 /// Gets an unscoped token.
@@ -196,88 +155,27 @@ async fn authenticate(app: &App, form: &mut Credentials) -> Result<Option<Secret
     Err(error.explain(StatusCode::UNAUTHORIZED, wrong))
 }
 
-/// Exchanges the unscoped token for a session in a project.
-async fn scope(app: &App, login_token: Secret, project: &Id, binding: String) -> Result<Session> {
-    let identity = json!({ "methods": ["token"], "token": { "id": login_token.expose() } });
-    let body = json!({ "auth": { "identity": identity, "scope": { "project": { "id": project } } } });
-    let response =
-        api::successful(keystone(app, Service::Identity.post("/auth/tokens").json(body)).await?).await?;
-    let scoped = Secret::new(api::header(response.headers(), SUBJECT_TOKEN));
-    let token: Token = api::body(response, "token").await?;
-    let regions =
-        token.catalog.iter().filter(|entry| entry.kind == "identity").flat_map(|entry| &entry.endpoints);
-    let region = regions.filter_map(|endpoint| endpoint.region_id.clone()).next().unwrap_or_default();
-    Ok(Session {
-        id: random_secret(),
-        csrf: random_secret(),
-        binding,
-        login_token,
-        token: scoped,
-        expires: OffsetDateTime::parse(&token.expires_at, &Rfc3339).map_err(Error::unexpected)?,
-        is_admin: token.is_admin_project && token.roles.iter().any(|role| role.name == "admin"),
-        endpoints: endpoints(app, &token.catalog, &region).await,
-        region,
-        user: token.user.named,
-        user_domain: token.user.domain,
-        project: token.project,
-    })
+fn cookies(app: &App, login: &Login) -> AppendHeaders<[(http::HeaderName, String); 2]> {
+    let project = login.default_project();
+    let project = format!("{PROJECT_COOKIE}={project}; Path=/; HttpOnly; SameSite=Lax; Max-Age=31536000");
+    AppendHeaders([(SET_COOKIE, app.session_cookie(login.id.expose())), (SET_COOKIE, project)])
 }
 
-/// The catalog keeps services that were switched off, so those that refuse connections are left out.
-async fn endpoints(app: &App, catalog: &[CatalogEntry], region: &str) -> HashMap<Service, Endpoint> {
-    let running = async |entry: &CatalogEntry| {
-        let (service, version) = Service::in_catalog(&entry.kind)?;
-        let url = |interface: &str| {
-            let in_region =
-                |found: &&CatalogEndpoint| found.region_id.as_deref().unwrap_or_default() == region;
-            let found =
-                entry.endpoints.iter().filter(in_region).find(|found| found.interface == interface)?;
-            Some(format!("{}{version}", found.url.trim_end_matches('/').trim_end_matches(version)))
-        };
-        let public = app.node.published_url(&url("public")?);
-        let internal = match service {
-            Service::Identity => app.upstream.identity.clone(),
-            _ => app.node.local_url(&url("internal").unwrap_or(public.clone())),
-        };
-        let probe = app.client.head(&internal).timeout(PROBE_TIMEOUT).send().await;
-        (!probe.is_err_and(|error| error.is_connect())).then_some((service, Endpoint { internal, public }))
-    };
-    let probes: Vec<_> = catalog.iter().map(running).collect();
-    let mut endpoints: HashMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
-    let fixed = |url: &String| Endpoint { internal: url.clone(), public: url.clone() };
-    endpoints.entry(Service::Identity).or_insert(fixed(&app.upstream.identity));
-    if let Some(Endpoint { internal, public }) = endpoints.get(&Service::Swift) {
-        let parent = |url: &str| url.rsplit_once('/').map_or(url, |(parent, _)| parent).to_owned();
-        endpoints.insert(Service::SwiftRoot, Endpoint { internal: parent(internal), public: parent(public) });
-    }
-    endpoints.insert(Service::Admin, fixed(&app.upstream.admin));
-    endpoints
-}
-
-/// Stores the session and returns its cookies.
-fn start(app: &App, session: Session) -> AppendHeaders<[(http::HeaderName, String); 2]> {
-    let project =
-        format!("{PROJECT_COOKIE}={}; Path=/; HttpOnly; SameSite=Lax; Max-Age=31536000", session.project.id);
-    let cookie = app.session_cookie(session.id.expose());
-    app.sessions.insert(Arc::new(session));
-    AppendHeaders([(SET_COOKIE, cookie), (SET_COOKIE, project)])
-}
-
-/// Replaces the session, so a form that is still open in another tab cannot act on the wrong project.
+/// Chooses the project for URLs that name none, and for the next login.
 pub async fn switch_project(cx: Context) -> Result<Response> {
-    let Session { login_token, binding, .. } = &*cx.session;
-    let session = scope(&cx.app, login_token.clone(), &cx.id(), binding.clone()).await;
-    let session = session.map_err(|error| match error.status {
-        StatusCode::UNAUTHORIZED => Error::new(StatusCode::FORBIDDEN, t("You have no role in this project.")),
-        _ => error,
-    })?;
-    cx.app.sessions.remove(&cx.session);
-    Ok((start(&cx.app, session), StatusCode::NO_CONTENT).into_response())
+    cx.login.forget_sessions();
+    cx.login.set_default_project(cx.login.session(&cx.app, &cx.id()).await?.project.id.clone());
+    Ok((cookies(&cx.app, &cx.login), StatusCode::NO_CONTENT).into_response())
+}
+
+/// Any request renews the login. The script sends this one during activity that makes no other.
+pub async fn renew(_: Context) -> StatusCode {
+    StatusCode::NO_CONTENT
 }
 
 pub async fn logout(cx: Context) -> Response {
-    cx.app.sessions.remove(&cx.session);
-    for token in [&cx.session.token, &cx.session.login_token] {
+    cx.app.sessions.remove(&cx.login);
+    for token in cx.login.end() {
         let call = Service::Identity.delete("/auth/tokens").header("x-auth-token", token.expose());
         // The browser never had the tokens, so the user is logged out even if this fails.
         if let Err(error) = keystone(&cx.app, call.header(SUBJECT_TOKEN, token.expose())).await {

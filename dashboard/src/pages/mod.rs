@@ -1,7 +1,10 @@
 //! One module for each resource or page.
 
 pub mod access;
+pub mod archive;
 pub mod backups;
+pub mod batch;
+mod batch_forms;
 mod bucket_settings;
 pub mod buckets;
 mod chart;
@@ -11,11 +14,13 @@ pub mod groups;
 pub mod health;
 pub mod images;
 pub mod keypairs;
-mod launch;
+pub mod launch;
 pub mod login;
 pub mod multipart;
 pub mod networks;
 mod object_actions;
+mod object_copy;
+mod object_listing;
 mod object_protection;
 mod object_restore;
 pub mod objects;
@@ -23,6 +28,7 @@ pub mod overview;
 pub mod projects;
 mod quotas;
 pub mod routers;
+pub mod search;
 pub mod security_groups;
 mod server_actions;
 pub mod servers;
@@ -50,6 +56,7 @@ pub static KINDS: &[&Kind] = &[
     &groups::ROLES,
     &images::IMAGES,
     &keypairs::KEYPAIRS,
+    &launch::LAUNCHES,
     &networks::NETWORKS,
     &networks::SUBNETS,
     &object_actions::OBJECTS,

@@ -52,7 +52,11 @@ pub struct Completion {
     sizes: Vec<u64>,
 }
 
-pub async fn complete(cx: Context, Json(completion): Json<Completion>) -> Result<StatusCode> {
+pub async fn complete(
+    cx: Context,
+    request: HeaderMap,
+    Json(completion): Json<Completion>,
+) -> Result<StatusCode> {
     let listing = s3::fetch(&cx, upload_call(&cx, Method::GET)?).await?;
     let stored: Vec<Option<u64>> = listing.all("Part").map(|part| part.get("Size").parse().ok()).collect();
     if !stored.into_iter().eq(completion.sizes.into_iter().map(Some)) {
@@ -63,7 +67,11 @@ pub async fn complete(cx: Context, Json(completion): Json<Completion>) -> Result
     for part in &mut document.children {
         part.children.retain(|child| matches!(child.name.as_str(), "PartNumber" | "ETag"));
     }
-    s3::fetch(&cx, upload_call(&cx, Method::POST)?.text(document.to_string())).await?;
+    s3::fetch(
+        &cx,
+        forward(upload_call(&cx, Method::POST)?, &request, &["if-none-match"]).text(document.to_string()),
+    )
+    .await?;
     Ok(StatusCode::CREATED)
 }
 

@@ -4,11 +4,15 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use hmac::{Hmac, KeyInit, Mac};
 use http::Method;
 use percent_encoding::percent_decode_str;
-use serde::Deserialize;
 use sha2::Sha256;
 use time::OffsetDateTime;
 
+use super::batch::{Operation, remove_marker};
+use super::batch_forms::{
+    self, checked_path, copy_to, delete_items, delete_versions, move_to, rename, undelete,
+};
 use super::buckets::{self, Bucket};
+use super::object_listing::Item;
 use super::object_protection::{legal_hold, retention};
 use super::object_restore::restore;
 use super::objects::{Object, folder_href};
@@ -35,18 +39,29 @@ pub static OBJECTS: Kind = Kind {
         action!(legal_hold, t("Legal hold")),
         action!(delete, t("Delete")),
         action!(delete_folder, t("Delete")),
+        action!(delete_marker, t("Delete")),
+        action!(delete_items, t("Delete")),
+        action!(delete_versions, t("Delete")),
+        action!(undelete, t("Restore deleted objects")),
+        action!(rename, t("Rename")),
+        action!(copy_to, t("Copy")),
+        action!(move_to, t("Move")),
     ],
     ..Kind::BASE
 };
 
 async fn create_folder(cx: Context) -> Result<Form> {
     let (bucket, prefix) = (buckets::id(&cx)?, cx.param("prefix").to_owned());
-    let form = Form::new(t("Create folder")).field(Field::name()).bind("prefix", &prefix);
-    Ok(form.command("aws s3api put-object --bucket {id} --key {prefix}{name}/").request(move |input| {
-        let key = format!("{prefix}{}/", input.text("name").trim_end_matches('/'));
-        let call = Object { bucket, key, version: String::new() }.call(Method::PUT);
-        call.header("content-type", "application/directory").header("content-length", "0")
-    }))
+    let form = Form::new(t("Create folder")).field(Field::name().trimmed()).bind("prefix", &prefix);
+    Ok(form.command("aws s3api put-object --bucket {id} --key {prefix}{name}/").run(
+        async move |cx, input| {
+            let key = format!("{prefix}{}/", checked_path(input.text("name"))?);
+            let call = Object { bucket, key, version: String::new() }.call(Method::PUT);
+            cx.send(call.header("content-type", "application/directory").header("content-length", "0"))
+                .await?;
+            Ok(Done::default())
+        },
+    ))
 }
 
 async fn share(cx: Context) -> Result<Form> {
@@ -91,18 +106,40 @@ async fn signing_key(cx: &Context) -> Result<String> {
 async fn delete(cx: Context) -> Result<Form> {
     let object = Object::of(&cx)?;
     let mut form = Form::delete(&object.key).bind("key", &object.key).bind("version", &object.version);
-    if object.version.is_empty() && Bucket::get(&cx, &object.bucket).await?.is_versioned() {
-        form = form.warning(t("Its versions are kept, and you can restore them."));
+    if object.version.is_empty() {
+        let bucket = Bucket::get(&cx, &object.bucket).await?;
+        form = form.fields(batch_forms::versions_field(&bucket));
+        if bucket.is_versioned() {
+            form = form.warning(t("You can restore the object if its versions are kept."));
+        }
     }
     if cx.param("then") == "folder" {
         form = form.then(folder_href(&object.bucket, object.folder()));
     }
     let form = warn_of_parts(form, &object.bucket)
-        .command("aws s3api delete-object --bucket {id} --key {key} --version-id {version}");
-    Ok(form.run(async move |cx, _| remove(&cx, object).await.map(|()| Done::default())))
+        .command("!versions aws s3api delete-object --bucket {id} --key {key} --version-id {version}");
+    Ok(form.run(async move |cx, input| match input.is_checked("versions") {
+        true => batch_forms::start(&cx, Operation::DeleteVersions, Some(Item::new(&object.key, false))),
+        false => remove(&cx, object).await.map(|()| Done::default()),
+    }))
 }
 
-fn warn_of_parts(form: Form, bucket: &Id) -> Form {
+async fn delete_marker(cx: Context) -> Result<Form> {
+    if !cx.has(Service::S3) {
+        return delete(cx).await;
+    }
+    let object = Object::of(&cx)?;
+    Ok(Form::about(t("Delete"), &object.key)
+        .note(t(
+            "This deletes only the marker. If it is the newest version, the one before it becomes current.",
+        ))
+        .command("aws s3api delete-object --bucket {id} --key {key} --version-id {version}")
+        .bind("key", &object.key)
+        .bind("version", &object.version)
+        .run(async move |cx, _| remove_marker(&cx, &object.target(&cx)).await.map(|()| Done::default())))
+}
+
+pub fn warn_of_parts(form: Form, bucket: &Id) -> Form {
     match bucket.0.ends_with("_segments") {
         true => form.warning(t(
             "This bucket holds the parts of large objects. An object is lost if one of its parts is deleted.",
@@ -115,6 +152,7 @@ async fn remove(cx: &Context, object: Object) -> Result<()> {
     optional(cx.send(object.call(Method::DELETE)).await).map(drop)
 }
 
+/// A released route that deletes a folder within one request. The pages use `delete_items`.
 async fn delete_folder(cx: Context) -> Result<Form> {
     let folder = Object::of(&cx)?;
     if !folder.key.ends_with('/') {
@@ -127,26 +165,14 @@ async fn delete_folder(cx: Context) -> Result<Form> {
     Ok(form.run(async move |cx, _| {
         let mut marker = String::new();
         loop {
-            let objects = objects_under(&cx, &folder.bucket, &folder.key, &marker).await?;
+            let objects = Item::new(&folder.key, true)
+                .entries(&cx, &folder.bucket, false, (&marker, LISTING_BATCH))
+                .await?;
             let Some(last) = objects.last() else { return Ok(Done::default()) };
-            marker.clone_from(&last.key);
-            let deletes: Vec<_> = objects.into_iter().map(|object| remove(&cx, object)).collect();
+            marker.clone_from(&last.name);
+            let deletes: Vec<_> =
+                objects.into_iter().map(|entry| remove(&cx, entry.object(&folder.bucket))).collect();
             stream::iter(deletes).buffer_unordered(CONCURRENT_DELETES).try_collect::<()>().await?;
         }
     }))
-}
-
-/// Lists up to 1,000 objects with a prefix, after `marker`.
-async fn objects_under(cx: &Context, bucket: &Id, prefix: &str, marker: &str) -> Result<Vec<Object>> {
-    #[derive(Deserialize)]
-    struct Entry {
-        name: String,
-    }
-    let call = Service::Swift.get(format!("/{bucket}")).query("format", "json").query("prefix", prefix);
-    let entries: Vec<Entry> =
-        cx.fetch(call.query("marker", marker).query("limit", LISTING_BATCH.to_string()), "").await?;
-    Ok(entries
-        .into_iter()
-        .map(|entry| Object { bucket: bucket.clone(), key: entry.name, version: String::new() })
-        .collect())
 }

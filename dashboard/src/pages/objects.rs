@@ -2,13 +2,13 @@
 
 use askama::Template;
 use http::{HeaderMap, Method, StatusCode};
-use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::{Rfc2822, Rfc3339};
 
 use super::bucket_settings::{self, Exposure};
 use super::buckets::{self, BUCKETS, Bucket};
 use super::object_actions::OBJECTS;
+use super::object_listing::{Entry, Item, Listing};
 use super::object_protection;
 use super::transfer::Preview;
 use crate::api::{self, Call, Id, Service, encode, header};
@@ -16,13 +16,13 @@ use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
 use crate::s3::Target;
-use crate::ui::{
-    Badge, Button, Cell, Code, Facts, Link, Notice, PAGE_SIZE, Page, Pager, Row, Table, Tone, bytes,
-};
+use crate::ui::{Badge, Button, Cell, Code, Facts, Link, Notice, Page, Pager, Row, Table, Tone, bytes};
 
 /// Bytes of a text object that its page shows.
 const MAX_TEXT_PREVIEW: usize = 64 << 10;
-const DELETE_MARKER: &str = "application/x-deleted";
+/// Entries that are fetched and sorted at once. The API cannot list folders apart from objects.
+const WINDOW: usize = 1000;
+const PAGE_SIZE: usize = 100;
 
 /// An object, or one version of it.
 #[derive(Clone)]
@@ -78,7 +78,7 @@ impl Object {
     }
 }
 
-fn parent(key: &str) -> &str {
+pub fn parent(key: &str) -> &str {
     key.strip_suffix('/').unwrap_or(key).rfind('/').map_or("", |slash| &key[..=slash])
 }
 
@@ -103,83 +103,57 @@ fn page_in(bucket: &Id, key: &str) -> Page {
     page
 }
 
-/// An entry of a listing: an object, a version, or a folder.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Entry {
-    name: String,
-    subdir: Option<String>,
-    bytes: u64,
-    content_type: String,
-    last_modified: Option<String>,
-    version_id: String,
-    is_latest: bool,
+/// Buttons for forms that act on one item, or with none on the selection.
+fn batch_buttons(cx: &Context, actions: &[&str], item: Option<&Item>) -> Vec<Button> {
+    let params =
+        [("id", cx.param("id")), ("prefix", cx.param("prefix")), ("item", item.map_or("", Item::encoded))];
+    let available = actions.iter().filter(|action| cx.has(Service::S3) || action.starts_with("delete"));
+    available.map(|action| OBJECTS.button(action, &params)).collect()
 }
 
-impl Entry {
-    fn key(&self) -> &str {
-        self.subdir.as_deref().unwrap_or(&self.name)
-    }
-
-    /// Orders a listing of versions. Version ids contain no slash.
-    fn version_marker(&self) -> String {
-        format!("{}/{}", self.version_id, self.key())
-    }
-
-    fn row(self, bucket: &Id, prefix: &str) -> Row {
-        let label =
-            self.key().strip_prefix(prefix).filter(|rest| !rest.is_empty()).unwrap_or(self.key()).to_owned();
-        if let Some(folder) = &self.subdir {
-            let link = Link::new(&label, folder_href(bucket, folder)).icon("folder");
-            let delete = OBJECTS.button("delete_folder", &[("id", &bucket.0), ("key", folder)]);
-            return Row::new(label, [Cell::Link(link), Cell::Empty, t("Folder").into(), Cell::Empty])
-                .menu(vec![delete]);
-        }
-        let object = Object { bucket: bucket.clone(), key: self.name, version: self.version_id };
-        let current = Object { version: String::new(), ..object.clone() };
-        let link = Cell::Link(Link::new(&label, current.href("object")).icon("file"));
-        let time = Cell::time(self.last_modified);
-        if self.content_type.starts_with(DELETE_MARKER) {
-            let cells = [link, Cell::Empty, Cell::Badge(Badge::new(t("Delete marker"), Tone::Neutral)), time];
-            return Row::new(label, cells).menu(vec![object.button("delete", "")]);
-        }
-        let (kind, first_action) = match (object.version.as_str(), self.is_latest) {
-            ("", _) => (self.content_type.into(), Some("share")),
-            (_, true) => (Cell::Badge(Badge::new(t("Current version"), Tone::Good)), None),
-            (_, false) => (t("Earlier version").into(), Some("restore")),
-        };
-        let menu =
-            first_action.into_iter().chain(["delete"]).map(|action| object.button(action, "")).collect();
-        Row::new(label, [link, bytes(self.bytes).into(), kind, time]).download(object.href("data")).menu(menu)
-    }
-}
-
-/// Fetches one entry more than a page, and one for the folder's own marker object.
-async fn list(cx: &Context, bucket: &Id, prefix: &str, with_versions: bool) -> Result<Vec<Entry>> {
-    let call = Service::Swift.get(format!("/{bucket}")).query("format", "json").query("delimiter", "/");
-    let call = call.query("prefix", prefix).query("limit", (PAGE_SIZE + 2).to_string());
-    let call = if with_versions {
-        let (version, key) = Pager::marker(cx).split_once('/').unwrap_or_default();
-        call.query("versions", "true").query("marker", key).query("version_marker", version)
+fn row(cx: &Context, bucket: &Id, prefix: &str, entry: Entry) -> Row {
+    let (link, item, object) =
+        (entry.link(bucket, prefix, cx.param("tab")), entry.item(), entry.object(bucket));
+    let batch = |actions: &[&str]| batch_buttons(cx, actions, Some(&item));
+    let single = |action| vec![object.button(action, "")];
+    let badge = |label, tone| Cell::Badge(Badge::new(label, tone));
+    let (kind, menu) = if item.is_folder() && cx.param("tab") == "versions" {
+        (t("Folder").into(), batch(&["undelete", "delete_versions"]))
+    } else if item.is_folder() {
+        (t("Folder").into(), batch(&["rename", "copy_to", "move_to", "delete_items"]))
+    } else if object.version.is_empty() {
+        (
+            entry.content_type.clone().into(),
+            [single("share"), batch(&["rename", "copy_to", "move_to"]), single("delete")].concat(),
+        )
+    } else if entry.is_delete_marker() {
+        (badge(t("Delete marker"), Tone::Neutral), single("delete_marker"))
+    } else if entry.is_latest {
+        (badge(t("Current version"), Tone::Good), single("delete"))
     } else {
-        call.query("marker", Pager::marker(cx))
+        (t("Earlier version").into(), [single("restore"), single("delete")].concat())
     };
-    cx.fetch(call, "").await
+    let has_data = !item.is_folder() && !entry.is_delete_marker();
+    let size = has_data.then(|| bytes(entry.bytes)).into();
+    let mut row =
+        Row::new(link.label.clone(), [Cell::Link(link), size, kind, Cell::time(entry.last_modified)])
+            .menu(menu);
+    row.key = item.encoded().to_owned();
+    if has_data { row.download(object.href("data")) } else { row }
+}
+
+/// Fetches one entry more than a window, and one for the folder's own marker object.
+async fn list(cx: &Context, bucket: &Id, prefix: &str, with_versions: bool) -> Result<Vec<Entry>> {
+    Listing { bucket, prefix, with_versions }.level(cx, Pager::marker(cx), WINDOW + 2).await
 }
 
 fn table(cx: &Context, bucket: &Id, prefix: &str, mut entries: Vec<Entry>) -> Table {
-    let marker = |entry: &Entry| {
-        if cx.param("tab") == "versions" || !entry.version_id.is_empty() {
-            entry.version_marker()
-        } else {
-            entry.key().to_owned()
-        }
-    };
-    let pager = Pager::cut(cx, &mut entries, marker);
-    let table = Table::new(t("Objects"), [t("Name"), t("Size"), t("Type"), t("Modified")]);
-    let mut table = table.rows(entries.into_iter().map(|entry| entry.row(bucket, prefix)));
-    table.pager = pager;
-    table
+    let marker = |entry: &Entry| entry.marker(cx.param("tab") == "versions" || !entry.version_id.is_empty());
+    let windows = Pager::cut_at(WINDOW, cx, &mut entries, marker);
+    entries.sort_by_key(|entry| entry.subdir.is_none());
+    let mut table = Table::new(t("Objects"), [t("Name"), t("Size"), t("Type"), t("Modified")]);
+    table.pager = windows.subdivide((WINDOW, PAGE_SIZE), cx, &mut entries);
+    table.rows(entries.into_iter().map(|entry| row(cx, bucket, prefix, entry)))
 }
 
 /// The heading, menu and tabs that a bucket's objects, versions and settings share.
@@ -194,6 +168,9 @@ async fn frame(cx: &Context, id: &Id, prefix: &str) -> Result<(Page, Bucket)> {
     if prefix.is_empty() {
         let button = |slug| BUCKETS.button(slug, &[("id", &id.0), ("then", "list")]);
         page.menu = BUCKETS.actions.iter().map(|it| button(it.slug)).collect();
+    }
+    if bucket.has_versions() {
+        page.menu.splice(..0, batch_buttons(cx, &["undelete"], Some(&Item::new(prefix, true))));
     }
     let tabs = [
         ("", t("Objects"), true),
@@ -219,17 +196,28 @@ pub async fn browse(cx: Context) -> Result<Page> {
     }
     let searched = format!("{prefix}{}", cx.param("q"));
     let (frame, entries) = tokio::join!(frame(&cx, &id, prefix), list(&cx, &id, &searched, with_versions));
-    let ((page, _), mut entries) = (frame?, entries?);
+    let ((page, bucket), mut entries) = (frame?, entries?);
     entries.retain(|entry| with_versions || entry.key() != prefix || entry.bytes > 0);
-    let table = match cx.param("q") {
+    let mut table = match cx.param("q") {
+        "" if !cx.session.may_write => table(&cx, &id, prefix, entries),
         "" => table(&cx, &id, prefix, entries)
             .empty("upload", t("No objects here yet. Drop files on this page, or choose Upload.")),
         _ => table(&cx, &id, prefix, entries).empty("search", t("Nothing matches your search.")),
     };
+    if !with_versions {
+        let zip = api::url(&format!("/buckets/{id}/zip"), &[("prefix", prefix)]);
+        table.selection = Some((zip, batch_buttons(&cx, &["copy_to", "move_to", "delete_items"], None)));
+    }
+    if bucket.has_versions() && !with_versions && cx.param("q").is_empty() {
+        table.first_step = batch_buttons(&cx, &["undelete"], Some(&Item::new(prefix, true))).pop();
+    }
     let mut page = page.block(&table);
     page.search = Some(t("Search by prefix"));
     page.upload = Some(BUCKETS.href(&id));
     page.buttons = vec![OBJECTS.button("create_folder", &[("id", &id.0), ("prefix", prefix)])];
+    if prefix.is_empty() && cx.has(Service::S3) {
+        page.buttons.push(BUCKETS.button("connect_application", &[("id", &id.0)]));
+    }
     Ok(page)
 }
 

@@ -1,4 +1,4 @@
-//! The start page: the project's usage against its quotas.
+//! The start page: the project's servers, buckets, recent events and quotas.
 
 use std::collections::HashMap;
 
@@ -11,12 +11,13 @@ use crate::context::Context;
 use crate::error::{Result, optional};
 use crate::i18n::{Text, t};
 use crate::resource::Kind;
-use crate::ui::{Button, Html, Meter, Meters, Page, bytes, count, gibibytes, icon, mebibytes};
+use crate::ui::{Button, Html, Link, Meter, Meters, Page, Table, bytes, count, gibibytes, icon, mebibytes};
 
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct Overview {
     shortcuts: Vec<Shortcut>,
+    resources: Vec<Html>,
     usage: Vec<Html>,
 }
 
@@ -53,9 +54,9 @@ pub async fn page(cx: Context) -> Result<Page> {
             button: kind.button(kind.create[0].slug, &[]),
             description,
         });
-    let shortcuts = shortcuts.collect();
-    let (compute, objects, volumes, images, network) =
-        tokio::join!(compute(&cx), objects(&cx), volumes(&cx), images(&cx), network(&cx));
+    let shortcuts = shortcuts.filter(|it| it.button.is_offered()).collect();
+    let (compute, objects, volumes, images, network, resources) =
+        tokio::join!(compute(&cx), objects(&cx), volumes(&cx), images(&cx), network(&cx), resources(&cx));
     let cards: [(&Kind, _); 5] = [
         (&SERVERS, compute),
         (&VOLUMES, volumes),
@@ -72,7 +73,26 @@ pub async fn page(cx: Context) -> Result<Page> {
             Err(error) => Html::of(&error),
         });
     }
-    Ok(Page::new(t("Overview")).block(&Overview { shortcuts, usage }))
+    Ok(Page::new(t("Overview")).block(&Overview { shortcuts, resources, usage }))
+}
+
+/// The sections that have entries, or failed to load.
+async fn resources(cx: &Context) -> Vec<Html> {
+    let tables: [_; 3] =
+        tokio::join!(first(cx, &SERVERS), first(cx, &BUCKETS), super::servers::recent_events(cx)).into();
+    let block = |table: Result<Table>| match optional(table) {
+        Ok(table) => table.filter(|table| !table.rows.is_empty()).map(|table| Html::of(&table)),
+        Err(error) => Some(Html::of(&error)),
+    };
+    tables.into_iter().filter_map(block).collect()
+}
+
+async fn first(cx: &Context, kind: &Kind) -> Result<Table> {
+    let values: Vec<serde_json::Value> = cx.fetch(kind.list(cx).query("limit", "5"), kind.many).await?;
+    let views = values.into_iter().map(kind.view).collect::<Result<_>>()?;
+    let mut table = kind.table_of(cx, views).await.section([]);
+    table.more = Some(Link::new(t("Show all"), kind.crumb().href));
+    Ok(table)
 }
 
 impl Limits {

@@ -121,9 +121,9 @@ async fn rules(cx: Context) -> Result<Vec<Html>> {
     Ok(vec![Html::of(&table)])
 }
 
-/// Parses `22` or `8000:8100`.
+/// Parses `22`, `8000:8100` or `8000-8100`.
 fn port_range(text: &str) -> Option<(u16, u16)> {
-    let (first, last) = text.split_once(':').unwrap_or((text, text));
+    let (first, last) = text.split_once([':', '-', '–']).unwrap_or((text, text));
     Some((first.trim().parse().ok()?, last.trim().parse().ok()?))
 }
 
@@ -141,7 +141,7 @@ async fn add_rule(cx: Context) -> Result<Form> {
             Field::select("remote_group_id", t("Remote group"), groups).optional().advanced(),
         ])
         .command(
-            "openstack security group rule create --{direction} --protocol {protocol} --dst-port {ports} \
+            "openstack security group rule create --{direction} --protocol {protocol} --dst-port {ports^} \
              --ethertype {remote_ip_prefix~:?IPv6:IPv4} --remote-ip {remote_ip_prefix} --remote-group {remote_group_id} {id}",
         );
     Ok(form.run(async move |cx, mut input| {

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::Result;
 
 /// An object never runs scripts or shares the dashboard's origin, whatever its type.
-const OBJECT_POLICY: &str = "sandbox; default-src 'none'; frame-ancestors 'none'";
+const OBJECT_POLICY: &str = "sandbox; default-src 'none'; frame-ancestors 'self'";
 
 /// How a page can show an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,6 +18,7 @@ pub enum Preview {
     Image,
     Video,
     Audio,
+    Pdf,
     /// Shown as escaped source text, HTML and SVG included.
     Text,
 }
@@ -26,8 +27,11 @@ impl Preview {
     pub fn of(content_type: &str) -> Option<Preview> {
         match essence(content_type).split_once('/')? {
             ("image", "png" | "jpeg" | "gif" | "webp" | "avif") => Some(Preview::Image),
-            ("video", "mp4" | "webm" | "ogg") => Some(Preview::Video),
-            ("audio", "mpeg" | "ogg" | "wav" | "flac" | "mp4") => Some(Preview::Audio),
+            ("video", "mp4" | "webm" | "ogg" | "quicktime") => Some(Preview::Video),
+            ("audio", "mpeg" | "ogg" | "wav" | "x-wav" | "flac" | "mp4" | "x-m4a" | "aac" | "webm") => {
+                Some(Preview::Audio)
+            }
+            ("application", "pdf") => Some(Preview::Pdf),
             ("text", _) | ("image", "svg+xml") => Some(Preview::Text),
             ("application", "json" | "xml" | "yaml" | "x-yaml" | "toml" | "javascript" | "x-sh") => {
                 Some(Preview::Text)
@@ -80,7 +84,11 @@ pub fn current(cx: &Context) -> Result<Object> {
 }
 
 pub async fn upload(cx: Context, request: HeaderMap, body: Body) -> Result<StatusCode> {
-    let call = forward(current(&cx)?.call(Method::PUT), &request, &["content-length", "content-type"]);
+    let call = forward(
+        current(&cx)?.call(Method::PUT),
+        &request,
+        &["content-length", "content-type", "if-none-match"],
+    );
     cx.send(call.stream(body)).await?;
     Ok(StatusCode::CREATED)
 }

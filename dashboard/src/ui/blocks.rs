@@ -108,3 +108,11 @@ pub struct Meters {
     pub link: Link,
     pub meters: Vec<Meter>,
 }
+
+/// Cards side by side.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<div class="tiles wide">{% for card in self.0 %}{{ card }}{% endfor %}</div>"#
+)]
+pub struct Tiles(pub Vec<Html>);

@@ -12,11 +12,28 @@ use crate::i18n::{Text, t};
 pub struct Choice {
     pub value: String,
     pub label: String,
+    /// Stands for the value in the form's command.
+    name: String,
+    /// Other fields and the values that they get when this choice is selected.
+    sets: Map<String, Value>,
 }
 
 impl Choice {
     pub fn new(value: impl Into<String>, label: impl Into<String>) -> Choice {
-        Choice { value: value.into(), label: label.into() }
+        Choice { value: value.into(), label: label.into(), name: String::new(), sets: Map::new() }
+    }
+
+    pub fn named(self, name: &str) -> Choice {
+        Choice { name: name.to_owned(), ..self }
+    }
+
+    pub fn sets(mut self, field: &str, value: impl ToString) -> Choice {
+        self.sets.insert(field.to_owned(), value.to_string().into());
+        self
+    }
+
+    fn sets_json(&self) -> String {
+        serde_json::to_string(&self.sets).unwrap_or_default()
     }
 
     /// The usual choices, and any stored value that is not among them, so that saving the form keeps it.
@@ -29,7 +46,7 @@ impl Choice {
 
 impl From<&Named> for Choice {
     fn from(named: &Named) -> Choice {
-        Choice::new(&named.id.0, named.label())
+        Choice::new(&named.id.0, named.label()).named(&named.name)
     }
 }
 
@@ -58,6 +75,9 @@ pub struct Field {
     value: String,
     hint: Option<Text>,
     is_required: bool,
+    is_trimmed: bool,
+    /// Another field, and the value that it must have for this one to apply.
+    condition: Option<(&'static str, String)>,
     pub(super) is_advanced: bool,
 }
 
@@ -66,7 +86,17 @@ impl HtmlSafe for Field {}
 impl Field {
     fn new(name: &'static str, label: Text, control: Control) -> Field {
         let is_required = !matches!(control, Control::Check | Control::Checks(_));
-        Field { name, label, control, value: String::new(), hint: None, is_required, is_advanced: false }
+        Field {
+            name,
+            label,
+            control,
+            value: String::new(),
+            hint: None,
+            is_required,
+            is_advanced: false,
+            is_trimmed: false,
+            condition: None,
+        }
     }
 
     pub fn text(name: &'static str, label: Text) -> Field {
@@ -136,6 +166,26 @@ impl Field {
         Field { is_advanced: true, ..self }
     }
 
+    /// Ignores white space around the value.
+    pub fn trimmed(self) -> Field {
+        Field { is_trimmed: true, ..self }
+    }
+
+    /// Shows and reads the field only while another one has this value.
+    pub fn shown_if(self, other: &'static str, value: impl Into<String>) -> Field {
+        Field { condition: Some((other, value.into())), ..self }
+    }
+
+    /// The choice's name, or "" if that could be ambiguous. An administrator's client sees every project's security groups.
+    fn command_name<'a>(&self, choices: &[Choice], choice: &'a Choice) -> &'a str {
+        let is_unique = choices.iter().filter(|other| other.name == choice.name).count() == 1;
+        if is_unique && !(self.name.contains("group") && super::viewer::is_admin()) {
+            &choice.name
+        } else {
+            ""
+        }
+    }
+
     fn is_chosen(&self, choice: &Choice) -> bool {
         self.value.lines().any(|line| line == choice.value)
     }
@@ -143,7 +193,16 @@ impl Field {
     /// The typed value. An empty field is omitted, unless the user has cleared a text.
     fn read(&self, values: &[(String, String)]) -> Result<Option<Value>> {
         let sent = || values.iter().filter(|(name, _)| name == self.name).map(|(_, value)| value.as_str());
-        let text = sent().next().unwrap_or_default();
+        if let Some((other, wanted)) = &self.condition
+            && values.iter().find(|(name, _)| name == other).map_or("", |(_, value)| value) != wanted
+        {
+            return Ok(None);
+        }
+        let text = match (sent().next().unwrap_or_default(), &self.control) {
+            (text, Control::Lines | Control::Document(_)) => text.trim_start_matches('\u{feff}'),
+            (text, _) => text,
+        };
+        let text = if self.is_trimmed { text.trim() } else { text };
         if self.is_required && text.is_empty() {
             return Err(Error::invalid(t("{} is required.").with(self.label)));
         }

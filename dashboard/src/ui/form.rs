@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Code, Field, Html, Input, icon};
+use super::{Code, Field, Html, Input, icon, scoped};
 use crate::api::Call;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -34,6 +34,8 @@ pub struct Form {
     /// Values for the command that are not fields.
     bound: BTreeMap<&'static str, String>,
     redirect: Option<String>,
+    /// The message after a success. `{}` stands for the subject.
+    done: Option<Text>,
     submit: Option<Submit>,
 }
 
@@ -46,6 +48,8 @@ pub struct Done {
     pub dialog: Option<Html>,
     /// Where to send the form's file.
     pub upload: Option<String>,
+    /// Work on many objects, which the script drives.
+    pub job: Option<crate::pages::batch::Job>,
 }
 
 /// A dialog with values that are shown once, such as a secret.
@@ -77,6 +81,7 @@ impl Form {
             compute: None,
             bound: BTreeMap::new(),
             redirect: None,
+            done: None,
             submit: None,
         }
     }
@@ -86,7 +91,7 @@ impl Form {
     }
 
     pub fn edit(title: Text, subject: &str) -> Form {
-        Form { button: t("Save"), ..Form::about(title, subject) }
+        Form { button: t("Save"), ..Form::about(title, subject) }.done(t("Saved {}"))
     }
 
     pub fn delete(subject: &str) -> Form {
@@ -135,6 +140,18 @@ impl Form {
         self
     }
 
+    /// Makes the command address its resource by name.
+    pub fn named(self, name: Option<String>) -> Form {
+        match name {
+            Some(name) if self.command.starts_with("openstack") => self.bind("id", &name),
+            _ => self,
+        }
+    }
+
+    pub fn done(self, message: Text) -> Form {
+        Form { done: Some(message), ..self }
+    }
+
     /// Goes to another page afterwards.
     pub fn then(self, href: impl Into<String>) -> Form {
         Form { redirect: Some(href.into()), ..self }
@@ -172,10 +189,15 @@ impl Form {
     pub async fn submit(self, cx: Context, values: &[(String, String)]) -> Result<Done> {
         let input = Input::read(&self.fields, values)?;
         let subject = if self.subject.is_empty() { input.text("name") } else { &self.subject };
-        let message =
-            if subject.is_empty() { self.title.into() } else { format!("{} · {subject}", self.title) };
+        let message = match self.done {
+            Some(message) => message.with(subject),
+            None if subject.is_empty() => self.title.into(),
+            None => format!("{} · {subject}", self.title),
+        };
         let done = self.submit.ok_or_else(Error::not_found)?(cx, input).await?;
-        Ok(Done { message, redirect: done.redirect.or(self.redirect), ..done })
+        let [redirect, upload] =
+            [done.redirect.or(self.redirect), done.upload].map(|it| it.as_deref().map(scoped));
+        Ok(Done { message, redirect, upload, ..done })
     }
 
     fn bound_json(&self) -> String {

@@ -6,19 +6,21 @@ mod field;
 mod form;
 mod page;
 mod table;
+pub mod viewer;
 
 use std::fmt;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
 use axum::response::{IntoResponse, Response};
-pub use blocks::{Code, Facts, Meter, Meters, Notice};
+pub use blocks::{Code, Facts, Meter, Meters, Notice, Tiles};
 pub use cell::{Badge, Cell, Tone, bytes, count, gibibytes, mebibytes};
 pub use field::{Choice, Field, Input};
 pub use form::{Done, Form, Reveal, quote};
 pub use page::Page;
 use serde::Serialize;
 pub use table::{PAGE_SIZE, Pager, Row, Table};
+pub use viewer::scoped;
 
 use crate::assets::asset;
 use crate::i18n::Text;
@@ -90,4 +92,16 @@ pub struct Button {
     pub label: Text,
     pub url: String,
     pub is_dangerous: bool,
+    pub is_immediate: bool,
+}
+
+impl Button {
+    /// Submits the form without showing it.
+    pub fn immediate(self) -> Button {
+        Button { is_immediate: true, ..self }
+    }
+
+    pub fn is_offered(&self) -> bool {
+        viewer::may_open(&self.url)
+    }
 }

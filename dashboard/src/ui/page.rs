@@ -59,11 +59,15 @@ impl Page {
         self
     }
 
-    pub fn respond(&self, cx: &Context) -> Response {
-        let html = Html::of(&Layout { page: self, cx, theme: cx.theme, sections: sections(cx) });
-        let policy = self.frame_origin.as_ref().map(|origin| {
-            [("content-security-policy", format!("{CONTENT_SECURITY_POLICY}; frame-src {origin}"))]
-        });
+    pub fn respond(mut self, cx: &Context) -> Response {
+        self.menu.retain(Button::is_offered);
+        self.buttons.retain(Button::is_offered);
+        self.upload = self.upload.filter(|_| cx.session.may_write);
+        let html = Html::of(&Layout { page: &self, cx, theme: cx.theme, sections: sections(cx) });
+        let policy = self
+            .frame_origin
+            .as_ref()
+            .map(|origin| [("content-security-policy", format!("{CONTENT_SECURITY_POLICY} {origin}"))]);
         (policy, html).into_response()
     }
 }

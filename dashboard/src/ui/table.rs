@@ -27,6 +27,10 @@ pub struct Table {
     /// Offered when the table is empty and its entries are created on another page.
     pub origin: Option<Link>,
     pub pager: Pager,
+    /// The bucket's URL and the actions on selected rows, if rows can be selected.
+    pub selection: Option<(String, Vec<Button>)>,
+    /// Leads to the complete list.
+    pub more: Option<Link>,
 }
 
 pub struct Row {
@@ -34,6 +38,9 @@ pub struct Row {
     name: String,
     cells: Vec<Cell>,
     download: Option<Link>,
+    button: Option<Button>,
+    /// Identifies the row in a selection.
+    pub key: String,
     menu: Vec<Button>,
 }
 
@@ -50,6 +57,8 @@ impl Table {
             first_step: None,
             origin: None,
             pager: Pager::default(),
+            selection: None,
+            more: None,
         }
     }
 
@@ -71,16 +80,32 @@ impl Table {
     }
 
     fn has_menus(&self) -> bool {
-        self.rows.iter().any(|row| !row.menu.is_empty())
+        self.rows.iter().any(|row| row.has_menu() || row.button.is_some())
     }
 }
 
 impl Row {
     pub fn new(name: impl Into<String>, cells: impl IntoIterator<Item = Cell>) -> Row {
-        Row { name: name.into(), cells: cells.into_iter().collect(), download: None, menu: Vec::new() }
+        Row {
+            name: name.into(),
+            cells: cells.into_iter().collect(),
+            download: None,
+            button: None,
+            key: String::new(),
+            menu: Vec::new(),
+        }
     }
 
-    pub fn menu(self, menu: Vec<Button>) -> Row {
+    fn has_menu(&self) -> bool {
+        !self.menu.is_empty() || self.download.is_some()
+    }
+
+    pub fn button(self, button: Button) -> Row {
+        Row { button: Some(button), ..self }
+    }
+
+    pub fn menu(self, mut menu: Vec<Button>) -> Row {
+        menu.retain(Button::is_offered);
         Row { menu, ..self }
     }
 
@@ -110,15 +135,41 @@ impl Pager {
 
     /// Truncates `items` to a page. The caller fetches one item more, to tell whether there is a next page.
     pub fn cut<T>(cx: &Context, items: &mut Vec<T>, marker: impl Fn(&T) -> String) -> Pager {
-        let href = |markers: &[&str]| {
-            let kept = ["tab", "prefix", "q", "key"].map(|name| (name, cx.param(name)));
-            let recent =
-                markers[markers.len().saturating_sub(MAX_TRAIL)..].iter().map(|marker| ("after", *marker));
-            api::url(&cx.path, &kept.into_iter().chain(recent).collect::<Vec<_>>())
+        Pager::cut_at(PAGE_SIZE, cx, items, marker)
+    }
+
+    /// Divides `items`, which `cut_at(window)` has left, into pages of `size`, and keeps the current one.
+    pub fn subdivide<T>(self, (window, size): (usize, usize), cx: &Context, items: &mut Vec<T>) -> Pager {
+        let last = items.len().saturating_sub(1) / size;
+        let page = cx.param("page").parse().unwrap_or(0).min(last);
+        items.drain(..page * size);
+        items.truncate(size);
+        let link = |href: &str, page: usize| {
+            format!("{href}{}page={page}", if href.contains('?') { '&' } else { '?' })
         };
+        let own = Pager::href(cx, &cx.params("after"));
+        Pager {
+            previous: if page > 0 {
+                Some(link(&own, page - 1))
+            } else {
+                self.previous.map(|href| link(&href, window / size - 1))
+            },
+            next: if page < last { Some(link(&own, page + 1)) } else { self.next },
+        }
+    }
+
+    fn href(cx: &Context, markers: &[&str]) -> String {
+        let kept = ["tab", "prefix", "q", "key"].map(|name| (name, cx.param(name)));
+        let recent =
+            markers[markers.len().saturating_sub(MAX_TRAIL)..].iter().map(|marker| ("after", *marker));
+        api::url(&cx.path, &kept.into_iter().chain(recent).collect::<Vec<_>>())
+    }
+
+    pub fn cut_at<T>(size: usize, cx: &Context, items: &mut Vec<T>, marker: impl Fn(&T) -> String) -> Pager {
+        let href = |markers: &[&str]| Pager::href(cx, markers);
         let trail = cx.params("after");
-        let last = (items.len() > PAGE_SIZE).then(|| marker(&items[PAGE_SIZE - 1]));
-        items.truncate(PAGE_SIZE);
+        let last = (items.len() > size).then(|| marker(&items[size - 1]));
+        items.truncate(size);
         Pager {
             previous: trail.split_last().map(|(_, earlier)| href(earlier)),
             next: last.map(|last| href(&[&trail[..], &[&last]].concat())),

@@ -131,6 +131,22 @@ impl Identity {
         Ok(Login::Token(token, says))
     }
 
+    /// Replaces a valid, unscoped token of a password login with one that has a full lifetime.
+    ///
+    /// No route offers this, because a stolen token would then never expire. The caller must keep both tokens to itself.
+    pub async fn renew(&self, token: &str) -> Result<String> {
+        let (old, now) = (self.claims(token, Duration::ZERO).await?, Timestamp::now());
+        if old.scope != ScopeId::Unscoped || old.methods & drivers::bit("password") == 0 {
+            return Err(Error::Unauthenticated);
+        }
+        let expires_at = now.after(Duration::from_secs(self.settings.token_life));
+        let (renewed, token) = self.issue(Claims { issued_at: now, expires_at, ..old }).await?;
+        match token.asker.password_expires_at {
+            Some(expiry) if expiry <= now => Err(Error::Unauthenticated),
+            _ => Ok(renewed),
+        }
+    }
+
     pub(crate) fn claims_for(&self, login: &LoginRow, methods: u16, old: Option<Claims>) -> Claims {
         let now = Timestamp::now();
         let end = now.after(Duration::from_secs(self.settings.token_life));

@@ -50,6 +50,12 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let server = own.server.clone();
     let mut node = Node::default();
     node.https_client.clone_from(&wiring.https_client);
+    if let (Some(identity), None) = (wiring.identity.clone(), &wiring.keystone) {
+        node.renew_token = Some(Box::new(move |token| {
+            let identity = identity.clone();
+            Box::pin(async move { identity.renew(token.expose()).await.ok().map(kodiak_auth::Secret::new) })
+        }));
+    }
     for bound in wiring.endpoints.listen.values() {
         let published = public_name::published(wiring.settings, *bound);
         node.listeners.push((published, public_name::local(*bound).to_string()));

@@ -50,7 +50,7 @@ pub struct Login {
 
 /// Identity in this process. Until [`Serving::serve`] it only validates tokens and keys.
 pub struct Serving {
-    identity: Identity,
+    pub(super) identity: Identity,
     tasks: JoinSet<()>,
     /// The id of the administrators' project, if it exists.
     pub admin_project: Option<String>,

@@ -128,6 +128,7 @@ impl Environment<'_> {
             local_urls,
             admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
             host: kodiak_host::Host::with_role(settings.host.clone(), compute::host_role(settings)),
+            identity: identity.as_ref().map(|serving| serving.identity.clone()),
             images: None,
             networks: None,
             compute: None,

@@ -64,6 +64,8 @@ pub struct Wiring<'a> {
     pub local_urls: BTreeMap<&'static str, String>,
     /// The id of the administrators' project, if identity runs in this process.
     pub admin_project: Option<String>,
+    /// The identity service, if it runs in this process.
+    pub identity: Option<kodiak_identity::Identity>,
     /// The private libvirt and OVN.
     pub host: kodiak_host::Host,
     /// The image service, once it has started.
