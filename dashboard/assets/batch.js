@@ -5,8 +5,11 @@ import { refresh } from "./navigate.js";
 import { Card, message } from "./progress.js";
 
 /** @typedef {{url: string, operation: string | object, item: string | null, then: string | null}} Job */
-/** @typedef {{item: string, marker: string}} Position An object or folder, and where in it to continue. */
-/** @typedef {{count: number, failures: [string, string][], marker: string | null}} Outcome */
+/** @typedef {{item: string, marker: string, copy_etag?: string}} Position An object or folder, and where in it to continue. */
+/** @typedef {{count: number, failures: {key: string, alert: string, copy_etag?: string}[], marker: string | null}} Outcome */
+
+/** How long a step may continue after a cancellation. Breaking off a move would leave objects under both names. */
+const GRACE_MILLISECONDS = 15_000;
 
 /** @param {string} selector */
 function boxes(selector) {
@@ -41,8 +44,11 @@ export function selectAll(isChecked) {
  * @param {boolean} isDryRun
  */
 async function* steps({ url, operation }, position, signal, isDryRun) {
+  const cutOff = new AbortController();
+  signal.onabort = () => setTimeout(() => cutOff.abort(), GRACE_MILLISECONDS);
   for (;;) {
-    const response = await request("POST", url, json({ operation, ...position, is_dry_run: isDryRun }), { signal });
+    signal.throwIfAborted();
+    const response = await request("POST", url, json({ operation, ...position, is_dry_run: isDryRun }), cutOff);
     /** @type {Outcome} */
     const outcome = await response.json();
     yield outcome;
@@ -58,32 +64,33 @@ async function* steps({ url, operation }, position, signal, isDryRun) {
  */
 async function run(job, positions, card) {
   let [done, total] = [0, 0];
-  /** Where a retry continues, by item. @type {Map<string, string>} */
+  /** Where a retry continues, by item. @type {Map<string, Position>} */
   const left = new Map();
   for (const isDryRun of [true, false]) {
     for (const position of positions.filter(({ item }) => !left.has(item)).map((it) => ({ ...it }))) {
-      const start = position.marker;
+      const start = { ...position };
       try {
         for await (const { count, failures } of steps(job, position, card.signal, isDryRun)) {
           if (isDryRun) total += count;
           else done += count - failures.length;
           card.show(done, total, `${done.toLocaleString()} / ${Math.max(done, total).toLocaleString()}`);
-          for (const [key, alert] of failures) {
+          for (const { key, alert, copy_etag } of failures) {
             card.fail(key, new Failure(500, "text/html", alert));
-            left.set(`o${key}`, "");
+            left.set(`o${key}`, { item: `o${key}`, marker: "", copy_etag });
           }
         }
       } catch (error) {
-        if (card.signal.aborted) return refresh();
         card.fail(position.item.slice(1), error);
-        left.set(position.item, isDryRun ? start : position.marker);
+        left.set(position.item, isDryRun ? start : position);
       }
     }
   }
-  if (job.then && card.failures === 0) await request("POST", job.then, new URLSearchParams()).catch((it) => card.fail("", it));
+  const hasSucceeded = card.failures === 0 && !card.signal.aborted;
+  if (job.then && hasSucceeded) await request("POST", job.then, new URLSearchParams()).catch((it) => card.fail("", it));
   await refresh();
-  if (card.failures === 0) toast(`${find(".label", card.element).textContent} · ${message("finished", done)}`);
-  card.end(() => run(job, Array.from(left, ([item, marker]) => ({ item, marker })), card));
+  const summary = message(card.signal.aborted ? "cancelled" : "finished", done);
+  if (card.failures === 0 || card.signal.aborted) toast(`${find(".label", card.element).textContent} · ${summary}`, 8000);
+  card.end(() => run(job, [...left.values()], card));
 }
 
 /**

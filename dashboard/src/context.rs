@@ -145,7 +145,9 @@ impl FromRequestParts<Arc<App>> for Context {
             session => (session, None),
         };
         let session = session.map_err(|error| match error.status {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            // The tabs of other projects stay logged in.
+            StatusCode::FORBIDDEN => logged_out(),
+            StatusCode::UNAUTHORIZED => {
                 app.sessions.remove(&login);
                 logged_out()
             }

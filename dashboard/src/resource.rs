@@ -431,6 +431,7 @@ pub fn detail_frame(cx: &Context, kind: &Kind, view: &View) -> Page {
             .iter()
             .filter(|_| cx.session.may_write)
             .map(|link| link.clone().current(*cx.path == link.href));
+        let tabs = tabs.filter(|(slug, _)| cx.session.may_write || *slug != "log");
         page.tabs = tabs.map(link).chain(own_pages).collect();
     }
     page

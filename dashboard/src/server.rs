@@ -219,13 +219,13 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
             Err(error) if error.status == StatusCode::UNAUTHORIZED => {
                 cx.login.forget_sessions();
                 match cx.login.session(&cx.app, cx.project()).await {
-                    // The tabs of other projects stay logged in.
-                    Err(error) if error.status == StatusCode::FORBIDDEN => {
-                        (error.status, Page::of_error(&error).respond(&cx)).into_response()
-                    }
-                    _ => {
+                    Err(error) if error.status == StatusCode::UNAUTHORIZED => {
                         cx.app.sessions.remove(&cx.login);
                         to_login(&scoped(&cx.path), true)
+                    }
+                    other => {
+                        let error = other.err().unwrap_or(error);
+                        (error.status, Page::of_error(&error).respond(&cx)).into_response()
                     }
                 }
             }

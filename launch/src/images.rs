@@ -47,6 +47,8 @@ pub struct Image {
     min_disk: Option<u64>,
     min_ram: Option<u64>,
     image_type: Option<String>,
+    #[serde(default)]
+    tags: Vec<String>,
     os_admin_user: Option<String>,
     os_distro: Option<String>,
     os_glance_failed_import: Option<String>,
@@ -161,11 +163,14 @@ impl Cloud {
         Ok(Entry { image: images.into_iter().min_by_key(|it| (!it.is_ready(), it.has_failed())), ..entry })
     }
 
-    /// Finds an image by id or name, or a catalogue entry by name or distribution.
+    /// Finds an image by id or name, or a catalogue entry by name or distribution. Another project's image needs its id.
     pub async fn find_source(&self, wanted: &str) -> Result<Source> {
         let mut images: Vec<Image> = self.list(IMAGE, "images", &[("status", "active")]).await?;
-        if images.iter().any(|image| self.trusts(image) && image.identify().contains(&wanted)) {
-            images.retain(|image| self.trusts(image));
+        images.retain(|image| self.trusts(image) || image.id == wanted);
+        // Concurrent first launches can each import the entry. Any of their images will do.
+        let (tag, mut imports) = (format!("catalogue:{wanted}"), 0..);
+        images.retain(|image| !image.tags.contains(&tag) || imports.next() == Some(0));
+        if images.iter().any(|image| image.identify().contains(&wanted)) {
             return choose("image", wanted, images, Image::identify).map(Source::from);
         }
         let mut entries = self.catalogue().await?;

@@ -56,12 +56,18 @@ struct Rule {
     port_range_min: Option<u16>,
     port_range_max: Option<u16>,
     remote_group_id: Option<String>,
+    remote_ip_prefix: Option<String>,
+    ethertype: String,
 }
 
 impl Group {
     fn admits_ssh(&self) -> bool {
         self.security_group_rules.iter().any(|rule| {
+            // A rule that narrows ssh itself is the user's decision. A wider one for some addresses is not about ssh.
+            let is_for_ssh = (rule.port_range_min, rule.port_range_max) == (Some(PORT), Some(PORT));
             rule.direction == "ingress"
+                && rule.ethertype == "IPv4"
+                && (is_for_ssh || matches!(rule.remote_ip_prefix.as_deref(), None | Some("0.0.0.0/0")))
                 && rule.remote_group_id.is_none()
                 && matches!(rule.protocol.as_deref(), None | Some("tcp" | "6"))
                 && (rule.port_range_min.unwrap_or(0)..=rule.port_range_max.unwrap_or(u16::MAX))

@@ -35,6 +35,7 @@ def retry(ui):
 
 def test_a_zip_holds_exactly_the_selection_or_fails(ui, s3):
     names = {"a": "a", f"d/사진 {MARKUP}": f"d/사진 {MARKUP}", "d/../../x": "d/%2E%2E/%2E%2E/x", "d//\\y": "d/%2F/%5Cy"}
+    names |= {"d/z": "d/z", "d/z/q": "d/z%2F/q"}
     for key in [*names, "ab", "d2/z"]:
         s3.put_object(Bucket="files", Key=f"top/{key}", Body=key.encode() * 50_000)
     s3.put_object(Bucket="files", Key="top/d/empty/")
@@ -69,12 +70,12 @@ def test_folders_are_copied_renamed_and_moved(ui, user, s3):
     assert ui.commands[-1] == "aws s3 cp s3://files/many2/ s3://files/copy/many2/ --recursive --no-overwrite"
     ui.finish()
     ui.choose("Rename", "many2/")
-    ui.submit({"Name": "few "})
+    ui.submit({"Name": " few"})
     ui.finish()
     ui.select("many/", MARKUP, action="Move")
     ui.submit({"Destination bucket": "other"})
     ui.finish()
-    assert keys(user) == ["copy/many2/x", "few/x"] and keys(user, "other") == [MARKUP, "many/", *MANY]
+    assert keys(user) == [" few/x", "copy/many2/x"] and keys(user, "other") == [MARKUP, "many/", *MANY]
     moved = s3.get_object(Bucket="other", Key=MARKUP)
     assert kept.items() <= moved.items() and moved["Body"].read() == large
 
@@ -108,16 +109,44 @@ def test_a_move_keeps_a_write_that_races_with_it(ui, user, s3):
     assert {read(s3, key if key in present else key.replace("many", "moved")) for key in rewritten} == {b"newer"}
 
 
-def test_a_cancelled_deletion_stops(ui, user, s3):
+def test_a_cancelled_move_stops_and_leaves_each_object_under_one_name(ui, user, s3):
     fill(user, MANY)
     ui.goto("/buckets/files")
-    ui.page.route("**/batch", lambda route: route.request.post_data_json["marker"] or route.continue_())
-    ui.choose("Delete", "many/")
-    ui.submit()
-    expect(ui.page.locator(".upload")).to_contain_text("200 / 230")
-    with ui.page.expect_event("requestfailed"):
-        ui.page.locator(".upload").get_by_role("button", name="Cancel").click()
-    assert keys(user) == MANY[200:]
+    held = []
+    ui.page.route("**/batch", lambda it: it.continue_() if it.request.post_data_json["is_dry_run"] else held.append(it))
+    ui.choose("Rename", "many/")
+    ui.submit({"Name": "few"})
+    until(lambda: ui.page.title() and held, "the first step")
+    expect(ui.page.locator(".upload")).to_contain_text("0 / 230")
+    ui.page.locator(".upload").get_by_role("button", name="Cancel").click()
+    held[0].continue_()
+    expect(ui.page.locator("#toasts")).to_contain_text("cancelled after 200")
+    assert keys(user) == [key.replace("many", "few") for key in MANY[:200]] + MANY[200:]
+
+
+def test_a_retried_move_replaces_only_its_own_copies(ui, user, s3):
+    fill(user, ["a", "b"])
+    deny(s3, "s3:DeleteObject", "*")
+    ui.goto("/buckets/files")
+    ui.select("a", "b", action="Move")
+    ui.submit({"Destination folder": " new"})
+    expect(failures(ui)).to_contain_text(["the original was kept"] * 2)
+    s3.delete_bucket_policy(Bucket="files")
+    s3.put_object(Bucket="files", Key=" new/b", Body=b"another")
+    ui.page.get_by_role("button", name="Retry").click()
+    expect(failures(ui)).to_have_count(1)
+    assert {key: read(s3, key) for key in keys(user)} == {" new/a": b"a", " new/b": b"another", "b": b"b"}
+    ui.choose("Rename", "1 B")
+    ui.refused({"Name": "folder/"}, "Use Move")
+
+
+def test_a_private_acl_is_not_reported_as_private_under_a_public_policy(ui, s3):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/*"}
+    s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Statement": [statement]}))
+    ui.goto("/buckets/files")
+    ui.choose("Change access")
+    ui.send()
+    expect(ui.dialog.get_by_role("heading")).to_have_text(["Public"])
 
 
 @pytest.mark.parametrize("status", ["Enabled", "Suspended"])

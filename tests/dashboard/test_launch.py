@@ -233,6 +233,9 @@ def test_a_damaged_download_starts_no_server_and_can_be_repeated(ui, user, mirro
 
 
 def test_the_card_says_why_a_server_is_unreachable_and_fixes_it(cloud, ui, user, log_in, kodiak):
+    rule = {"security_group_id": user.find("network", "security-groups", "default")["id"], "direction": "ingress"}
+    for narrowed in ({"ethertype": "IPv6"}, {"remote_ip_prefix": "10.0.0.0/24"}):
+        user.post("network", "/security-group-rules", security_group_rule=rule | narrowed)
     card = ui.main.get_by_role("region", name="Connect")
     cloud.admin.call("PUT", "network", f"/quotas/{user.project_id}", json={"quota": {"floatingip": 0}})
     launch(ui, "web")
@@ -286,6 +289,7 @@ def test_concurrent_launches_get_their_own_addresses_and_reuse_free_ones(user, k
             return [json.loads(output)[0] for output in outputs]
 
     first = launch_all("a", "b", "c")[0]
+    kodiak("launch", "debian-1", "by-name", "--no-network", **variables(user))
     kinds = ("networks", "routers", "security-groups")
     assert [len(user.all("network", kind, project_id=user.project_id)) for kind in kinds] == [1, 1, 2]
     reserved = {"floating_network_id": addresses(user)[0]["floating_network_id"]}
@@ -307,6 +311,7 @@ def test_on_the_node_a_launch_needs_no_settings_and_ignores_other_projects_image
     assert server["image"]["id"] != theirs and list(server["addresses"]) == ["private"]
     assert base64.b64decode(server["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\ntrue\n"
     kodiak("launch", "debian", "web", fails='a server named "web" exists')
+    user.image("debain")
     kodiak("launch", "debain", "db", fails="ubuntu-1")
     kodiak("ssh", "we", fails="Choose one of: web")
     kodiak("launch", "debian", "db", "--project", user.project, fails="no role")

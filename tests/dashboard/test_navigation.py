@@ -29,6 +29,10 @@ def test_each_tab_stays_in_its_project(cloud, ui, user, tmp_path):
     ui.page.reload()
     expect(ui.main.locator("tbody .name")).to_have_text(["mine", "new"])
     assert keys(other) == ["theirs"]
+    role = cloud.admin.find("identity", "roles", "member")["id"]
+    cloud.admin.call("DELETE", "identity", f"/projects/{other.project_id}/users/{user.id}/roles/{role}")
+    second.at("Log in")
+    ui.section("Volumes")
 
 
 def test_every_link_and_form_names_the_project(cloud, log_in):
@@ -123,4 +127,5 @@ def test_a_port_range_may_have_a_hyphen(ui, user):
     ui.choose("Add rule", "default")
     ui.submit({"Ports": "22-23"})
     assert "--dst-port 22:23" in ui.commands[-1]
-    assert (22, 23) in [(it["port_range_min"], it["port_range_max"]) for it in user.all("network", "security-group-rules")]
+    rules = user.all("network", "security-group-rules")
+    assert (22, 23) in [(it["port_range_min"], it["port_range_max"]) for it in rules]

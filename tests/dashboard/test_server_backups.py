@@ -18,7 +18,8 @@ def boot(user, name="web", volumes=(BLANK,), image=None):
     return user.wait("compute", "servers", name, status="ACTIVE")["id"]
 
 
-def set_metadata(user, server, **metadata):
+def set_metadata(user, server, schedule, **metadata):
+    metadata["kodiak:backup_schedule"] = schedule
     return user.call("POST", "compute", f"/servers/{server}/metadata", check=False, json={"metadata": metadata})
 
 
@@ -50,7 +51,7 @@ def back_up_months_later(user, server, schedule):
     with closing(sqlite3.connect(user.cloud.data / "control.db", timeout=60)) as db, db:
         db.execute("UPDATE compute_actions SET created_at = created_at - ? WHERE server_id = ?", (TWO_MONTHS, server))
         db.execute("UPDATE images SET created_at = created_at - ? WHERE owner = ?", (TWO_MONTHS, user.project_id))
-    assert set_metadata(user, server, backup_schedule=schedule).ok
+    assert set_metadata(user, server, schedule).ok
     results(user, server)
     return backups(user)[0]
 
@@ -80,7 +81,7 @@ def test_a_backup_is_scheduled_restored_and_deleted(ui, user):
 def test_concurrent_checks_make_one_backup_of_a_volume_backed_server(user):
     server = boot(user, volumes=[BLANK | {"boot_index": 0}, BLANK])
     with ThreadPoolExecutor(8) as pool:
-        assert all(pool.map(lambda _: set_metadata(user, server, backup_schedule="monthly=1").ok, range(8)))
+        assert all(pool.map(lambda _: set_metadata(user, server, "monthly=1").ok, range(8)))
     assert results(user, server) == ["success"]
     [backup] = backups(user)
     restored = boot(user, "restored", [], backup["id"])
@@ -126,7 +127,7 @@ def test_a_failed_backup_is_shown_leaves_nothing_and_keeps_the_last_one(cloud, u
 
 def test_a_server_that_is_deleted_during_its_backup_leaves_no_volume(user):
     server = boot(user)
-    assert set_metadata(user, server, backup_schedule="daily=1").ok
+    assert set_metadata(user, server, "daily=1").ok
     until(lambda: user.all("block-storage", "backups"), "the backup of the volume")
     user.call("DELETE", "compute", f"/servers/{server}")
     until(lambda: not user.all("block-storage", "volumes"), "the deletion of the volume")
@@ -135,11 +136,12 @@ def test_a_server_that_is_deleted_during_its_backup_leaves_no_volume(user):
 
 def test_a_schedule_that_cannot_be_followed_is_refused_or_reported(user):
     server = boot(user, volumes=[], image=user.image("strict", os_require_quiesce="yes"))
-    assert set_metadata(user, server, backup_schedule="sometimes").status_code == 400
-    assert set_metadata(user, server, backup_schedule="daily=1", backup_container="offsite").status_code == 400
+    user.post("compute", f"/servers/{server}/metadata", metadata={"backup_schedule": "of another tool"})
+    assert set_metadata(user, server, "sometimes").status_code == 400
+    assert set_metadata(user, server, "daily=1", backup_container="offsite").status_code == 400
     user.post("compute", f"/servers/{server}/action", pause=None)
     user.wait("compute", "servers", "web", status="PAUSED")
-    assert set_metadata(user, server, backup_schedule="daily=1").ok
+    assert set_metadata(user, server, "daily=1").ok
     assert results(user, server) == ["error"] and backups(user) == []
 
 

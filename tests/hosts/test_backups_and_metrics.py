@@ -8,6 +8,8 @@ from datacenter import SplitDatacenter, until
 CLOUD = SplitDatacenter
 MIB = 1 << 20
 
+MONTHLY = {"kodiak:backup_schedule": "monthly=1"}
+
 
 @pytest.fixture(scope="module")
 def tenant(cloud):
@@ -46,7 +48,7 @@ def test_a_backup_restores_every_disk_after_the_server_and_its_volume_are_gone(t
     device = web.attach(volume)
     web.ssh(f"echo volume | dd of={device} conv=sync,fsync")
     web.ssh("echo 0 > /proc/sys/vm/dirty_writeback_centisecs; echo unsynced > /note")
-    compute.post(f"/servers/{web.id}/metadata", json={"metadata": {"backup_schedule": "monthly=1"}}).raise_for_status()
+    compute.post(f"/servers/{web.id}/metadata", json={"metadata": MONTHLY}).raise_for_status()
     backup = only_backup(tenant, web.id)
     web.ssh(f"echo later | tee /note > {device}; sync")
     compute.delete_server(web.id)
@@ -59,7 +61,7 @@ def test_a_backup_restores_every_disk_after_the_server_and_its_volume_are_gone(t
 
 
 def test_the_conductors_start_a_backup_without_a_request(tenant):
-    server = tenant.create("unattended", metadata={"backup_schedule": "monthly=1"}, image_id=blank_image(tenant))
+    server = tenant.create("unattended", metadata=MONTHLY, image_id=blank_image(tenant))
     only_backup(tenant, server)
     tenant.api.compute.delete_server(server)
     until(lambda: not tenant.api.compute.get(f"/servers/{server}").ok, "the server to be deleted")
@@ -71,7 +73,7 @@ def test_a_backup_survives_a_crash_of_the_conductors(cloud, tenant):
     server = tenant.create("interrupted", image_id="", block_device_mapping=[blank | {"boot_index": 0}, blank, blank])
     tenant.wait(server)
     before = len(list(volumes.backups()))
-    compute.post(f"/servers/{server}/metadata", json={"metadata": {"backup_schedule": "monthly=1"}}).raise_for_status()
+    compute.post(f"/servers/{server}/metadata", json={"metadata": MONTHLY}).raise_for_status()
     until(lambda: list(volumes.snapshots()) or len(list(volumes.backups())) > before, "the backup to begin")
     conductors = [node for node in cloud.nodes if node.role == "conductor"]
     for node in conductors:

@@ -128,6 +128,9 @@ impl Volumes {
     /// Creates the volume of a mapping, once.
     pub async fn create(&self, server: &Server, mapping: &DeviceId, new: &NewVolume) -> Result<Volume> {
         let mut volume = json!(new);
+        if new.backup_id.is_some() {
+            volume["snapshot_id"] = Value::Null;
+        }
         volume["metadata"] = json!({ ORIGIN: mapping });
         let request = self.owned(server, Method::POST, "volumes").idempotency_key(&**mapping);
         unwrap(request.json(json!({ "volume": volume })), "volume").await

@@ -61,11 +61,16 @@ impl Operation<'_> {
             self.on_files(move |files| disks::create_scratch(files, &disk)).await?;
             self.expose("snapshot", vec![self.files().snapshot_scratch()]).await?;
             // A backup of the whole server has frozen it for its volumes already.
-            if !hypervisor.is_frozen(&guest.id) {
+            let was_frozen = hypervisor.is_frozen(&guest.id);
+            if !was_frozen {
                 self.freeze(Duration::ZERO).await?;
             }
             let exported = self.export_running(&socket.inside).await;
-            exported.and(hypervisor.thaw(&guest.id).await)?;
+            exported.and(if was_frozen {
+                self.end_freeze().await
+            } else {
+                hypervisor.thaw(&guest.id).await
+            })?;
             None
         } else {
             Some(self.export_stopped(root, &socket.outside).await?)

@@ -183,7 +183,6 @@ pub async fn begin(
         updated_at: now,
     };
     action.insert(db).await?;
-    tracing::info!(server = %server.id, action = action.name, request = actor.request, "server action");
     tracing::info!(
         request = action.request_id,
         server = %server.id,

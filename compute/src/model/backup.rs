@@ -12,8 +12,8 @@ use super::plan::Step::{Conductor, Guest, OnFailure};
 use super::plan::{NewImage, Step, Work, while_frozen};
 use super::server::Server;
 
-/// The key of the schedule in a server's metadata.
-pub const SCHEDULE: &str = "backup_schedule";
+/// The key of the schedule in a server's metadata. Other tools use the plain name for values of their own.
+pub const SCHEDULE: &str = "kodiak:backup_schedule";
 /// The key in a volume's metadata that says where its backups go.
 pub const CONTAINER: &str = "backup_container";
 /// The `image_type` of a backup, and the metadata key under which its volume backups have the image's id.
@@ -54,9 +54,9 @@ pub fn plan(server: &Server, now: Timestamp, has_agent: bool) -> Vec<Step> {
         copy = if has_agent { while_frozen(server, start, &discard) } else { vec![start] };
     }
     if has_root {
-        // This command thaws the guest itself, as soon as it has fixed the state of the root disk.
-        copy.retain(|step| *step.job() != Guest(Command::Thaw));
-        copy.push(Guest(Command::Snapshot { image: id.clone() }));
+        // This command ends the freeze once it has fixed the state of the root disk. `Thaw` then checks that it did.
+        let thaw = copy.iter().position(|step| *step.job() == Guest(Command::Thaw));
+        copy.insert(thaw.unwrap_or(copy.len()), Guest(Command::Snapshot { image: id.clone() }));
     }
     // After a schedule was shortened, expiring first frees the quota that this backup needs.
     let mut steps = vec![

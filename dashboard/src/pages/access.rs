@@ -1,7 +1,7 @@
 //! The user's own account: S3 keys, application credentials, client configuration and password.
 
 mod connect;
-mod limited_keys;
+pub mod limited_keys;
 mod parent_key;
 mod s3_keys;
 

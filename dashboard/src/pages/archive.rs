@@ -2,9 +2,9 @@
 //!
 //! A selection can be too long for a URL. The script posts it first, and gets a ticket for the download and its progress.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::Json;
 use axum::body::Body;
@@ -39,6 +39,10 @@ const ENTRY_COST: u32 = 512;
 /// Bytes for all downloads of this process.
 static MEMORY: Semaphore = Semaphore::const_new(384 << 20);
 
+/// The user of each running download.
+static USERS: Mutex<Vec<Weak<Id>>> = Mutex::new(Vec::new());
+const MAX_PER_USER: usize = 4;
+
 /// A login's latest downloads.
 #[derive(Default)]
 pub struct Archives(Mutex<VecDeque<Arc<Archive>>>);
@@ -71,11 +75,12 @@ fn find(cx: &Context) -> Result<Arc<Archive>> {
 }
 
 /// Checks the size of a selection and returns its ticket.
-pub async fn prepare(cx: Context, Json(items): Json<Vec<Item>>) -> Result<Json<String>> {
+pub async fn prepare(cx: Context, Json(mut items): Json<Vec<Item>>) -> Result<Json<String>> {
     let (bucket, prefix) = (buckets::id(&cx)?, cx.param("prefix").to_owned());
     if !(1..=MAX_ITEMS).contains(&items.len()) || items.iter().any(|item| !item.key().starts_with(&prefix)) {
         return Err(Error::invalid(t("Select 1 to {} entries of one folder.").with(MAX_ITEMS)));
     }
+    items.sort_by(|a, b| a.key().cmp(b.key()));
     let (mut objects, mut progress) = (0, Progress::default());
     for item in &items {
         let mut marker = Some(String::new());
@@ -177,24 +182,40 @@ impl Output {
     }
 }
 
+fn busy() -> Error {
+    Error::new(StatusCode::SERVICE_UNAVAILABLE, t("Too many archives are being downloaded. Try again later."))
+}
+
 fn reserve(bytes: u32) -> Result<SemaphorePermit<'static>> {
-    let busy = t("Too many archives are being downloaded. Try again later.");
-    MEMORY.try_acquire_many(bytes).map_err(|_| Error::new(StatusCode::SERVICE_UNAVAILABLE, busy))
+    MEMORY.try_acquire_many(bytes).map_err(|_| busy())
+}
+
+/// Counts a download against its user's limit, until the result is dropped.
+fn admit(user: &Id) -> Result<Arc<Id>> {
+    let (mut users, user) = (USERS.lock(), Arc::new(user.clone()));
+    users.retain(|other| other.strong_count() > 0);
+    if users.iter().filter_map(Weak::upgrade).filter(|other| *other == user).count() >= MAX_PER_USER {
+        return Err(busy());
+    }
+    users.push(Arc::downgrade(&user));
+    Ok(user)
 }
 
 async fn write(cx: &Context, archive: &Archive, sender: &Sender) -> Result<()> {
+    let _admitted = admit(&cx.login.user)?;
     let (mut memory, output) = (reserve(DOWNLOAD_COST)?, Output::default());
-    let mut zip = ZipWriter::new_stream(output.clone());
+    let (mut zip, mut files) = (ZipWriter::new_stream(output.clone()), HashSet::new());
     for item in &archive.items {
         let mut marker = Some(String::new());
         while let Some(after) = marker {
             let entries = item.entries(cx, &archive.bucket, false, (&after, LISTED)).await?;
             marker = entries.get(LISTED - 1).map(|last| last.name.clone());
             for entry in entries {
-                memory.merge(reserve(ENTRY_COST + 3 * entry.name.len() as u32)?);
+                memory.merge(reserve(ENTRY_COST + 4 * entry.name.len() as u32)?);
                 archive.progress.lock().key.clone_from(&entry.name);
                 let mut response =
-                    start_entry(cx, &mut zip, &entry.object(&archive.bucket), &archive.prefix).await?;
+                    start_entry(cx, &mut zip, &entry.object(&archive.bucket), &archive.prefix, &mut files)
+                        .await?;
                 loop {
                     output.send(sender).await;
                     cx.login.touch(&cx.app).await;
@@ -217,6 +238,7 @@ async fn start_entry(
     zip: &mut ZipWriter<StreamWriter<Output>>,
     object: &Object,
     prefix: &str,
+    files: &mut HashSet<String>,
 ) -> Result<reqwest::Response> {
     let response = cx.send(object.call(Method::GET)).await?;
     let modified =
@@ -237,19 +259,43 @@ async fn start_entry(
         .large_file(response.content_length().is_none_or(|size| size >= u32::MAX.into()));
     let path = object.key.strip_prefix(prefix).unwrap_or(&object.key);
     let started = match path.strip_suffix('/').filter(|_| response.content_length() == Some(0)) {
-        Some(folder) => zip.add_directory(entry_name(folder), options),
-        None => zip.start_file(entry_name(path), options),
+        Some(folder) => zip.add_directory(entry_name(folder, files), options),
+        None => {
+            let name = entry_name(path, files);
+            files.insert(name.clone());
+            zip.start_file(name, options)
+        }
     };
     started.map(|_| response).map_err(Error::unexpected)
 }
 
-/// Escapes what could make an unpacker write outside its folder.
-fn entry_name(path: &str) -> String {
+/// Escapes what could make an unpacker write outside its folder, and names that one of `files` has taken.
+fn entry_name(path: &str, files: &HashSet<String>) -> String {
     let escape = |name: &str| match name {
         "" => "%2F".to_owned(),
         "." | ".." => name.replace('.', "%2E"),
         _ if name.get(1..2) == Some(":") => name.replacen(':', "%3A", 1),
         _ => name.to_owned(),
     };
-    path.replace('\\', "%5C").split('/').map(escape).collect::<Vec<_>>().join("/")
+    path.replace('\\', "%5C").split('/').map(escape).fold(String::new(), |folder, name| {
+        let mut name = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+        while files.contains(&name) {
+            name += "%2F";
+        }
+        name
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_cannot_take_every_download() {
+        let [ada, bob] = ["ada", "bob"].map(|name| Id(name.into()));
+        let mut running: Vec<_> = (0..MAX_PER_USER).map(|_| admit(&ada).unwrap()).collect();
+        assert!(admit(&ada).is_err() && admit(&bob).is_ok());
+        running.pop();
+        assert!(admit(&ada).is_ok());
+    }
 }

@@ -130,7 +130,7 @@ pub fn kept<'a>(schedule: &'a str, period: &str) -> Option<&'a str> {
 }
 
 /// Edits a schedule. `call` merges metadata into the volume or server.
-pub fn schedule_form(subject: &str, current: &str, call: Call) -> Form {
+pub fn schedule_form(subject: &str, key: &'static str, current: &str, call: Call) -> Form {
     let field = |(period, label)| {
         Field::number(period, label, 1).optional().value(kept(current, period).unwrap_or(""))
     };
@@ -141,6 +141,6 @@ pub fn schedule_form(subject: &str, current: &str, call: Call) -> Form {
         let rule = |(period, _): &(&str, Text)| Some(format!("{period}={}", input.number(period)?));
         let rules: Vec<String> = PERIODS.iter().filter_map(rule).collect();
         let schedule = if rules.is_empty() { "none".to_owned() } else { rules.join(",") };
-        call.json(json!({ "metadata": { SCHEDULE: schedule } }))
+        call.json(json!({ "metadata": { key: schedule } }))
     })
 }

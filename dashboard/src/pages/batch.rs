@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use super::buckets;
-use super::object_copy::copy;
+use super::object_copy::{Replace, copy};
 use super::object_listing::{Entry, Item};
 use crate::api::{Id, header};
 use crate::context::Context;
@@ -65,13 +65,23 @@ pub struct Step {
     marker: String,
     /// Only counts the objects.
     is_dry_run: bool,
+    /// From the failure that this step retries.
+    copy_etag: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Failure {
+    key: String,
+    alert: Html,
+    /// A move has made this copy, but not deleted the original. A retry may replace it.
+    copy_etag: Option<String>,
 }
 
 #[derive(Serialize)]
 pub struct Outcome {
     /// Objects or versions, including those that failed.
     count: usize,
-    failures: Vec<(String, Html)>,
+    failures: Vec<Failure>,
     /// Where the next step starts, if there is one.
     marker: Option<String>,
 }
@@ -98,7 +108,7 @@ impl Destination {
 }
 
 pub async fn step(cx: Context, Json(step): Json<Step>) -> Result<Json<Outcome>> {
-    let (Step { operation, item, marker, is_dry_run }, bucket) = (step, buckets::id(&cx)?);
+    let (Step { operation, item, marker, is_dry_run, copy_etag }, bucket) = (step, buckets::id(&cx)?);
     let with_versions = matches!(operation, Operation::DeleteVersions | Operation::Undelete { .. });
     let mut limit = if is_dry_run { COUNTED_ENTRIES } else { STEP_ENTRIES };
     let mut entries = item.entries(&cx, &bucket, with_versions, (&marker, limit)).await?;
@@ -127,7 +137,7 @@ pub async fn step(cx: Context, Json(step): Json<Step>) -> Result<Json<Outcome>> 
     if !is_dry_run {
         let keys: Vec<_> = entries
             .chunk_by(|a, b| a.name == b.name)
-            .map(|versions| operation.apply_to_all(&cx, &bucket, versions))
+            .map(|versions| operation.apply_to_all(&cx, &bucket, versions, &copy_etag))
             .collect();
         outcome.failures = stream::iter(keys).buffered(CONCURRENT_KEYS).concat().await;
     }
@@ -136,17 +146,30 @@ pub async fn step(cx: Context, Json(step): Json<Step>) -> Result<Json<Outcome>> 
 
 impl Operation {
     /// The versions of one key take turns, oldest first.
-    async fn apply_to_all(&self, cx: &Context, bucket: &Id, versions: &[Entry]) -> Vec<(String, Html)> {
+    async fn apply_to_all(
+        &self,
+        cx: &Context,
+        bucket: &Id,
+        versions: &[Entry],
+        copy_etag: &Option<String>,
+    ) -> Vec<Failure> {
         let mut failures = Vec::new();
         for entry in versions.iter().rev() {
-            if let Err(error) = self.apply(cx, bucket, entry).await {
-                failures.push((entry.name.clone(), Html::of(&error)));
+            let mut copy_etag = copy_etag.clone();
+            if let Err(error) = self.apply(cx, bucket, entry, &mut copy_etag).await {
+                failures.push(Failure { key: entry.name.clone(), alert: Html::of(&error), copy_etag });
             }
         }
         failures
     }
 
-    async fn apply(&self, cx: &Context, bucket: &Id, entry: &Entry) -> Result<()> {
+    async fn apply(
+        &self,
+        cx: &Context,
+        bucket: &Id,
+        entry: &Entry,
+        copy_etag: &mut Option<String>,
+    ) -> Result<()> {
         let object = entry.object(bucket);
         let destination = match self {
             Operation::Delete | Operation::DeleteVersions => {
@@ -157,7 +180,12 @@ impl Operation {
         };
         let source = object.target(cx);
         let target = Target::bucket(cx, &destination.bucket).object(&destination.key_for(&object.key)?, "");
-        let copied = copy(cx, &source, &target, destination.may_replace).await?;
+        let replace = match destination.may_replace {
+            true => Replace::Anything,
+            false => copy_etag.as_deref().map_or(Replace::Nothing, Replace::ETag),
+        };
+        let (copied, etag) = copy(cx, &source, &target, replace).await?;
+        *copy_etag = Some(etag);
         if matches!(self, Operation::Move(_)) {
             let delete = source.call(Method::DELETE).header("if-match", header(&copied, "etag"));
             let delete = delete.header("x-amz-if-match-last-modified-time", header(&copied, "last-modified"));

@@ -61,8 +61,13 @@ pub async fn rename(cx: Context) -> Result<Form> {
     let command = "aws s3 mv s3://{id}/{key} s3://{id}/{parent}{name}{slash} {slash?--recursive:} {replace?:--no-overwrite}";
     let form = about(&cx, t("Rename"), command)?
         .note(t("Earlier versions, ACLs and retention stay with the old name."));
-    let name = Field::name().trimmed().value(from[parent(&from).len()..].trim_end_matches('/'));
+    let name = Field::name().value(from[parent(&from).len()..].trim_end_matches('/'));
     Ok(warn_of_parts(form, &bucket).fields([name, replace_field()]).run(async move |cx, input| {
+        if !item.is_folder() && input.text("name").ends_with('/') {
+            return Err(Error::invalid(t(
+                "An object's name cannot end with a slash. Use Move to put it into a folder.",
+            )));
+        }
         let slash = if item.is_folder() { "/" } else { "" };
         let to = format!("{}{}{slash}", parent(&from), checked_path(input.text("name"))?);
         let destination = Destination { bucket, from, to, may_replace: input.is_checked("replace") };
@@ -92,7 +97,7 @@ async fn transfer(cx: &Context, form: Form, operation: fn(Destination) -> Operat
     let form =
         form.fields([Field::select("bucket", t("Destination bucket"), buckets), folder, replace_field()]);
     Ok(form.run(async move |cx, input| {
-        let to = match input.text("folder").trim() {
+        let to = match input.text("folder") {
             "" | "/" => String::new(),
             folder => format!("{}/", checked_path(folder)?),
         };

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
 use crate::resource::{Kind, View, action, view};
-use crate::ui::{Cell, Done, Field, Form, bytes, count, scoped};
+use crate::ui::{Cell, Done, Field, Form, Reveal, bytes, count, scoped};
 
 const READ_ACL: &str = "x-container-read";
 const ANYONE: &str = ".r:*";
@@ -136,6 +136,9 @@ async fn access(cx: Context) -> Result<Form> {
     let form = Form::edit(t("Change access"), &id.0)
         .field(public.hint(t("Each object's page shows its public link.")))
         .command("aws s3api put-bucket-acl --bucket {id} --acl {public?public-read:private}");
+    let by_policy = super::bucket_settings::Exposure::of(&cx, &id).await.by_policy;
+    let note = t("The bucket policy keeps this bucket public. Change it on the Settings tab.");
+    let form = if by_policy { form.warning(note) } else { form };
     Ok(form.run(async move |cx, input| {
         // Reading a large object also needs access to its parts.
         let segments = segments_of(&id);
@@ -143,6 +146,9 @@ async fn access(cx: Context) -> Result<Form> {
         for (id, bucket) in parts.into_iter().chain([(id, bucket)]) {
             let acl = with_public(bucket.read_acl(), input.is_checked("public"));
             cx.send(Service::Swift.post(format!("/{id}")).header(READ_ACL, acl)).await?;
+        }
+        if by_policy && !input.is_checked("public") {
+            return Ok(Reveal { title: t("Public"), note, values: Vec::new() }.into());
         }
         Ok(Done::default())
     }))

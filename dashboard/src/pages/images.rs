@@ -226,7 +226,11 @@ async fn accept(cx: Context) -> Result<Form> {
     let project = cx.project().clone();
     Ok(Form::new(t("Accept shared image"))
         .note(t("Images that other projects share with you appear in your list after you accept them."))
-        .field(Field::select("image", t("Image"), offered.iter().map(|image| Choice::from(&image.named))))
+        .field(Field::select(
+            "image",
+            t("Image"),
+            offered.iter().map(|image| Choice::from(&image.named).named("")),
+        ))
         .command("openstack image set --accept {image}")
         .request(move |input| {
             Glance

@@ -35,6 +35,8 @@ pub static LAUNCHES: Kind = Kind {
 
 /// What the form offers.
 struct Options {
+    /// The ids of other projects' images that are not public.
+    foreign: Vec<String>,
     sources: Vec<Source>,
     flavors: Vec<Flavor>,
     networks: Vec<kodiak_launch::Named>,
@@ -83,8 +85,9 @@ impl Options {
             images.extract_if(.., |image| image.is_backup() || !cloud.trusts(image)).collect();
         let mut sources: Vec<Source> = images.into_iter().map(Source::from).collect();
         sources.extend(catalogue.into_iter().map(Source::from));
+        let foreign = last.iter().filter(|it| !cloud.trusts(it)).map(|it| it.id.clone()).collect();
         sources.extend(last.into_iter().map(Source::from));
-        Ok(Options { sources, flavors, networks, keys, groups })
+        Ok(Options { foreign, sources, flavors, networks, keys, groups })
     }
 
     fn image_fields(&self, wanted: &Id) -> Result<[Field; 2]> {
@@ -96,8 +99,11 @@ impl Options {
             source.flavor(&self.flavors).or(self.flavors.first()).map(|it| it.id.clone()).unwrap_or_default()
         };
         let images = self.sources.iter().map(|source| {
-            let label =
-                source.entry.as_ref().map_or(source.name.clone(), |it| t("{} (catalogue)").with(&it.title));
+            let label = match &source.entry {
+                Some(entry) => t("{} (catalogue)").with(&entry.title),
+                None if self.foreign.contains(&source.id) => t("Another project's {}").with(&source.name),
+                None => source.name.clone(),
+            };
             Choice::new(&source.id, label).sets("flavorRef", fitting(source))
         });
         let flavors =

@@ -40,8 +40,21 @@ impl Drop for Abort {
     }
 }
 
-/// Returns the headers of the source as it was copied.
-pub async fn copy(cx: &Context, source: &Target, target: &Target, may_replace: bool) -> Result<HeaderMap> {
+/// What a copy may replace at its destination.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Replace<'a> {
+    Anything,
+    Nothing,
+    ETag(&'a str),
+}
+
+/// Returns the headers of the source as it was copied, and the ETag of the copy.
+pub async fn copy(
+    cx: &Context,
+    source: &Target,
+    target: &Target,
+    replace: Replace<'_>,
+) -> Result<(HeaderMap, String)> {
     let explained = |error: Error| {
         let customer_key =
             t("This version cannot be read. If it has a customer-provided key, copy it with an S3 client.");
@@ -52,18 +65,26 @@ pub async fn copy(cx: &Context, source: &Target, target: &Target, may_replace: b
     let head = cx.send(source.call(Method::HEAD)).await.map_err(explained)?.headers().clone();
     let size: u64 = header(&head, "content-length").parse().map_err(Error::unexpected)?;
     // The commit checks this again, but only after the data has been copied.
-    if !may_replace && cx.send(target.call(Method::HEAD)).await.is_ok() {
+    if replace == Replace::Nothing && cx.send(target.call(Method::HEAD)).await.is_ok() {
         return Err(Error::new(
             StatusCode::CONFLICT,
-            t("The destination already has an object with this name."),
+            t("The destination already has this name. To overwrite it, start again and tick Replace."),
         ));
     }
-    let commit =
-        |call: Call| s3::fetch(cx, if may_replace { call } else { call.header("if-none-match", "*") });
+    let commit = |call: Call| {
+        s3::fetch(
+            cx,
+            match replace {
+                Replace::Anything => call,
+                Replace::Nothing => call.header("if-none-match", "*"),
+                Replace::ETag(etag) => call.header("if-match", etag),
+            },
+        )
+    };
     if size <= cx.app.settings.part_size {
         let call = with_headers(target.copy_from(source), &head, |name| REPEATED.contains(&name));
-        commit(call.header("x-amz-copy-source-if-match", header(&head, "etag"))).await?;
-        return Ok(head);
+        let copied = commit(call.header("x-amz-copy-source-if-match", header(&head, "etag"))).await?;
+        return Ok((head, copied.get("ETag").to_owned()));
     }
     let is_kept =
         |name: &str| REPEATED.contains(&name) || METADATA.contains(&name) || name.starts_with("x-amz-meta-");
@@ -78,9 +99,9 @@ pub async fn copy(cx: &Context, source: &Target, target: &Target, may_replace: b
     let id = s3::fetch(cx, start.header("content-length", "0")).await?.get("UploadId").to_owned();
     let mut abort = Abort(Some((cx.clone(), target.call(Method::DELETE).query("uploadId", &id))));
     let parts = copy_parts(cx, (source, target), &id, (size, header(&head, "etag"))).await?;
-    commit(target.call(Method::POST).query("uploadId", id).text(parts.to_string())).await?;
+    let copied = commit(target.call(Method::POST).query("uploadId", id).text(parts.to_string())).await?;
     abort.0.take();
-    Ok(head)
+    Ok((head, copied.get("ETag").to_owned()))
 }
 
 /// Copies all parts and returns their list. One CopyObject is limited to 5 GiB.

@@ -41,5 +41,5 @@ async fn copy(cx: &Context, object: &Object) -> Result<()> {
     }
     let source = object.target(cx);
     let current = source.clone().object(&object.key, "");
-    object_copy::copy(cx, &source, &current, true).await.map(drop)
+    object_copy::copy(cx, &source, &current, object_copy::Replace::Anything).await.map(drop)
 }

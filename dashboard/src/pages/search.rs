@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use serde_json::Value;
 
 use super::KINDS;
+use super::access::{S3_KEYS, limited_keys};
 use super::object_listing::Listing;
 use crate::api::Id;
 use crate::context::Context;
@@ -29,10 +30,16 @@ pub async fn results(cx: Context) -> Html {
         |kind: &Kind| kind.slug == "subnets" || pages.iter().any(|page| page.href == kind.crumb().href);
     let kinds = KINDS.iter().filter(|kind| !text.is_empty() && is_listed(kind));
     let searches: Vec<_> = kinds.map(|kind| resources(&cx, kind, text)).collect();
-    let (resources, objects) = tokio::join!(join_all(searches), objects(&cx, text));
+    let (resources, objects, keys) =
+        tokio::join!(join_all(searches), objects(&cx, text), limited_keys::names(&cx));
+    let keys = keys
+        .into_iter()
+        .filter(|name| !text.is_empty() && name.to_lowercase().contains(&wanted))
+        .take(MAX_PER_KIND);
+    let keys = keys.map(|name| (Link::new(name, S3_KEYS.crumb().href).icon(S3_KEYS.icon), S3_KEYS.title));
     pages.retain(|page| page.label.to_lowercase().contains(&wanted));
     let pages = pages.into_iter().map(|page| (page, t("Page")));
-    let mut found: Vec<_> = pages.chain(resources.into_iter().flatten()).chain(objects).collect();
+    let mut found: Vec<_> = pages.chain(resources.into_iter().flatten()).chain(objects).chain(keys).collect();
     found.sort_by_key(|(link, _)| rank(&link.label, &wanted));
     Html::of(&Results { found })
 }

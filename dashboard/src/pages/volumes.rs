@@ -198,7 +198,7 @@ async fn schedule(cx: Context) -> Result<Form> {
     let volume: Volume = VOLUMES.get(&cx).await?;
     let current = volume.metadata.get(SCHEDULE).map_or("daily=7,weekly=4", String::as_str);
     let call = Cinder.post(format!("/volumes/{}/metadata", volume.named.id));
-    Ok(schedule_form(volume.named.label(), current, call)
+    Ok(schedule_form(volume.named.label(), SCHEDULE, current, call)
         .command("openstack volume set --property backup_schedule={hourly,daily,weekly,monthly|none} {id}"))
 }
 

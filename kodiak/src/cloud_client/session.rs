@@ -116,7 +116,7 @@ impl Session {
                 match &projects[..] {
                     [project] => auth["scope"] = json!({ "project": { "id": project.id } }),
                     [] => bail!(
-                        "these credentials have no role in a project {wanted:?}: use that project's clouds.yaml"
+                        "these credentials have no role in a project {wanted:?}: get one, or use its clouds.yaml"
                     ),
                     _ => bail!("several projects are named {wanted:?}: use an id"),
                 }

@@ -28,6 +28,7 @@ pub struct Launch {
     /// An image's name or id, or a name or distribution in the catalogue.
     image: String,
     /// The server's name.
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     /// Name or id of the flavor. Default: the smallest that fits the image.
     #[arg(long)]

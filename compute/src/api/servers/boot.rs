@@ -444,6 +444,8 @@ async fn new_volume(
             let id = device.source()?;
             let backup = volumes.backup(call.acting(), id).await?.filter(Backup::is_complete);
             let backup = backup.ok_or_else(|| invalid(&format!("volume backup {id} is not available")))?;
+            // An older conductor ignores `backup_id`. This makes it fail instead of creating a blank volume.
+            new.snapshot_id = Some(backup.id.clone());
             (new.backup_id, size) = (Some(backup.id), size.or(Some(backup.size)));
             (backup.size, Metadata::new())
         }

@@ -105,7 +105,7 @@ async fn volume_type(
         kind = image.and_then(|image| image.properties().remove("cinder_img_volume_type"));
     }
     let kind = match kind.as_deref() {
-        None if volume.snapshot_id.is_some() || volume.backup_id.is_some() => return Ok(None),
+        None if volume.snapshot_id.is_some() => return Ok(None),
         None | Some("") => "default",
         Some(kind) => kind,
     };

@@ -66,6 +66,12 @@ async fn a_guest_has_cores_and_a_balloon_and_is_frozen_for_snapshots() {
     lab.expect(&guest, Command::Thaw, Running).await;
     assert_eq!(lab.ssh(GUEST, FROZEN).await, "thawed");
 
+    // The steps of a whole server's backup.
+    let root = Command::Snapshot { image: "root".into() };
+    for command in [Command::Freeze, root.clone(), Command::Thaw] {
+        lab.expect(&guest, command, Running).await;
+    }
+
     // Kodiak stops while the guest is frozen, and returns after the freeze has expired.
     lab.expect(&guest, Command::Freeze, Running).await;
     lab.halt().await;
@@ -77,6 +83,10 @@ async fn a_guest_has_cores_and_a_balloon_and_is_frozen_for_snapshots() {
         async || (lab.hypervisor.0.records.get(&guest.id).freeze == Some(Freeze::Ended)).then_some(());
     until("the thaw", has_ended).await;
     assert_eq!(lab.ssh(GUEST, FROZEN).await, "thawed");
+    assert!(matches!(lab.hypervisor.execute(&guest, &Command::Thaw).await, Err(Error::Conflict(_))));
+
+    // A second freeze for the root disk must not hide that the first had ended.
+    lab.expect(&guest, root, Running).await;
     assert!(matches!(lab.hypervisor.execute(&guest, &Command::Thaw).await, Err(Error::Conflict(_))));
 
     // QEMU reconnects to the restarted image server only when it reads from the image.

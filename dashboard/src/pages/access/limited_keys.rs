@@ -74,6 +74,10 @@ async fn list(cx: &Context) -> Result<Vec<LimitedKey>> {
     cx.fetch(S3.get("").flag(ROUTE), "").await
 }
 
+pub async fn names(cx: &Context) -> Vec<String> {
+    list(cx).await.iter().flatten().map(|key| key.name().to_owned()).collect()
+}
+
 /// Newest first. `None` if the user's role cannot manage keys, or there is no S3 service.
 pub async fn table(cx: &Context) -> Result<Option<Table>> {
     let mut keys = match list(cx).await {

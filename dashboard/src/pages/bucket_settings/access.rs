@@ -51,7 +51,7 @@ pub fn status(is_enabled: bool) -> Cell {
 /// Whether a bucket's ACL or policy is public and not blocked. A setting that cannot be read counts as not set.
 #[derive(Clone, Copy)]
 pub struct Exposure {
-    by_policy: bool,
+    pub by_policy: bool,
     ignores_acl: bool,
 }
 

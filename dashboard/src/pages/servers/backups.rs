@@ -9,7 +9,7 @@ use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Result, optional, without_exception};
 use crate::i18n::t;
-use crate::pages::backups::{BACKUPS, PERIODS, SCHEDULE, kept, schedule_form};
+use crate::pages::backups::{BACKUPS, PERIODS, kept, schedule_form};
 use crate::pages::images::IMAGES;
 use crate::ui::{
     Badge, Cell, Done, Facts, Form, Html, Link, Notice, PAGE_SIZE, Pager, Row, Table, Tone, bytes, gibibytes,
@@ -17,6 +17,7 @@ use crate::ui::{
 };
 
 /// The `image_type` of a backup, and the metadata key under which its volume backups have the image's id.
+const SCHEDULE: &str = "kodiak:backup_schedule";
 const SERVER_BACKUP: &str = "server_backup";
 
 #[derive(Deserialize)]
@@ -146,8 +147,10 @@ pub async fn tab(cx: Context) -> Result<Vec<Html>> {
 pub async fn schedule(cx: Context) -> Result<Form> {
     let server: Server = SERVERS.get(&cx).await?;
     let call = Nova.post(format!("/servers/{}/metadata", server.named.id));
-    Ok(schedule_form(server.named.label(), schedule_of(&server).unwrap_or("daily=7"), call)
-        .command("openstack server set --property backup_schedule={hourly,daily,weekly,monthly|none} {id}")
+    Ok(schedule_form(server.named.label(), SCHEDULE, schedule_of(&server).unwrap_or("daily=7"), call)
+        .command(
+            "openstack server set --property kodiak:backup_schedule={hourly,daily,weekly,monthly|none} {id}",
+        )
         .then(SERVERS.href(&server.named.id) + "?tab=backups"))
 }
 
@@ -159,11 +162,19 @@ pub async fn delete_backup(cx: Context) -> Result<Form> {
     commands.extend(parts.iter().map(|id| format!("openstack volume backup delete {}", quote(&id.0))));
     let form = Form::delete(backup.named.label()).computed_command(move |_| commands.join("\n"));
     Ok(form.run(move |cx, _| async move {
-        // A protected image refuses this, and then keeps its volume backups.
-        cx.send(IMAGES.service.delete(IMAGES.item_path(&cx, &cx.id()))).await?;
+        let mut is_in_use = backup.protected;
+        for id in &parts {
+            let part: Value = cx.fetch(Cinder.get(BACKUPS.item_path(&cx, id)), "backup").await?;
+            is_in_use |= matches!(part["status"].as_str(), Some("creating" | "restoring"));
+        }
+        if is_in_use {
+            return Err(crate::error::Error::invalid(t("The backup is protected or in use.")));
+        }
+        // The image goes last, so that the backup stays listed if a part cannot be deleted.
         for id in parts {
             cx.send(Cinder.delete(BACKUPS.item_path(&cx, &id))).await?;
         }
+        cx.send(IMAGES.service.delete(IMAGES.item_path(&cx, &cx.id()))).await?;
         Ok(Done::default())
     }))
 }
