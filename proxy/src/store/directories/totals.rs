@@ -56,6 +56,14 @@ impl Store {
                 true => self.container_row(container, &info),
                 false => Row::tombstone(container.to_owned(), self.clock.now()),
             };
+            // The deletion must be seen after the tombstone got its time. Otherwise a proxy that stalls, writes
+            // and then crashes would hide a container that was re-created meanwhile.
+            if row.deleted
+                && let Some(recreated) = state().await?.filter(|now| now.directory.exists())
+            {
+                info = recreated;
+                continue;
+            }
             self.write_account_row(account, row).await?;
             let Some(now) = state().await? else { return Ok(()) };
             let shown = |info: &DirectoryInfo| (info.directory.exists(), info.stats);
