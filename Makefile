@@ -176,7 +176,7 @@ dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromiu
 	@tests/dashboard/run tests/dashboard/test_smoke.py
 
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
-	@scripts/packages $(CLOUD_PACKAGES)
+	@scripts/packages $(CLOUD_PACKAGES) rclone
 	@tests/dashboard/run --guest --horizon tests/dashboard
 
 soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)

@@ -60,19 +60,26 @@ struct Rule {
     ethertype: String,
 }
 
+impl Rule {
+    fn admits_ssh(&self) -> bool {
+        self.direction == "ingress"
+            && self.ethertype == "IPv4"
+            && self.remote_group_id.is_none()
+            && matches!(self.protocol.as_deref(), None | Some("tcp" | "6"))
+            && (self.port_range_min.unwrap_or(0)..=self.port_range_max.unwrap_or(u16::MAX)).contains(&PORT)
+    }
+
+    /// Whether it admits ssh from anywhere, or the user has chosen its addresses for ssh alone.
+    fn settles_ssh(&self) -> bool {
+        let is_for_ssh = (self.port_range_min, self.port_range_max) == (Some(PORT), Some(PORT));
+        self.admits_ssh()
+            && (is_for_ssh || matches!(self.remote_ip_prefix.as_deref(), None | Some("0.0.0.0/0")))
+    }
+}
+
 impl Group {
     fn admits_ssh(&self) -> bool {
-        self.security_group_rules.iter().any(|rule| {
-            // A rule that narrows ssh itself is the user's decision. A wider one for some addresses is not about ssh.
-            let is_for_ssh = (rule.port_range_min, rule.port_range_max) == (Some(PORT), Some(PORT));
-            rule.direction == "ingress"
-                && rule.ethertype == "IPv4"
-                && (is_for_ssh || matches!(rule.remote_ip_prefix.as_deref(), None | Some("0.0.0.0/0")))
-                && rule.remote_group_id.is_none()
-                && matches!(rule.protocol.as_deref(), None | Some("tcp" | "6"))
-                && (rule.port_range_min.unwrap_or(0)..=rule.port_range_max.unwrap_or(u16::MAX))
-                    .contains(&PORT)
-        })
+        self.security_group_rules.iter().any(Rule::admits_ssh)
     }
 }
 
@@ -85,7 +92,7 @@ impl Cloud {
     /// The way in, or `None` if the server lacks an address or a security group for ssh.
     pub async fn login(&self, server: &Server) -> Result<Option<Login>> {
         for port in self.ports(&server.id).await? {
-            if !self.is_open(&port).await? {
+            if !self.is_open(&port, Rule::admits_ssh).await? {
                 continue;
             }
             let (address, floating_ip) = match (self.floating_ip(&port).await?, port.fixed_ips.first()) {
@@ -111,7 +118,7 @@ impl Cloud {
     /// Adds the security group, router and floating IP that a server lacks. It waits for a new server's port.
     pub async fn allow_ssh(&self, server: &str) -> Result<()> {
         let mut port = self.first_port(server).await?;
-        if !self.is_open(&port).await? {
+        if !self.is_open(&port, Rule::settles_ssh).await? {
             port.security_groups.push(self.ssh_group().await?);
             port.security_groups.sort();
             port.security_groups.dedup();
@@ -156,12 +163,13 @@ impl Cloud {
         Ok(network.is_external || network.shared || !self.has_routers().await?)
     }
 
-    async fn is_open(&self, port: &Port) -> Result<bool> {
+    async fn is_open(&self, port: &Port, counts: fn(&Rule) -> bool) -> Result<bool> {
         if port.security_groups.is_empty() {
             return Ok(!port.port_security_enabled);
         }
         let ids: Vec<_> = port.security_groups.iter().map(|id| ("id", id.as_str())).collect();
-        Ok(self.list::<Group>(NETWORK, "security-groups", &ids).await?.iter().any(Group::admits_ssh))
+        let groups: Vec<Group> = self.list(NETWORK, "security-groups", &ids).await?;
+        Ok(groups.iter().flat_map(|group| &group.security_group_rules).any(counts))
     }
 
     /// A rule that the user has narrowed to some addresses stays as it is.

@@ -3,7 +3,6 @@
 import datetime
 import json
 import os
-import shutil
 
 import pytest
 import requests
@@ -51,7 +50,6 @@ def test_the_form_and_its_command_create_the_same_key(ui, user, shell):
         assert abs(life - datetime.timedelta(days=7)) < datetime.timedelta(minutes=1)
 
 
-@pytest.mark.skipif(not shutil.which("rclone"), reason="rclone is not installed")
 def test_rclone_uploads_with_the_shown_file(ui, user, shell, tmp_path):
     connect(ui, {"Name": "sync", "Expires in": "Never"})
     (tmp_path / "rclone.conf").write_text(ui.revealed("rclone.conf"))

@@ -96,7 +96,7 @@ async fn volume_type(
     let missing = |what: &str, id: &str| {
         Error::invalid(format!("{what} {id} could not be found in project {}.", server.project_id))
     };
-    if let Some(id) = &volume.snapshot_id {
+    if let (Some(id), None) = (&volume.snapshot_id, &volume.backup_id) {
         volumes.snapshot(Acting::OwnerOf(server), id).await?.ok_or_else(|| missing("Snapshot", id))?;
     }
     let mut kind = volume.volume_type.clone();
