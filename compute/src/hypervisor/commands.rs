@@ -29,7 +29,9 @@ pub struct Operation<'a> {
 impl Operation<'_> {
     pub async fn execute(&self, command: &Command) -> Result<PowerState> {
         self.check_transit(command).await?;
-        if !matches!(command, Command::Thaw | Command::Destroy) {
+        let continues_freeze =
+            matches!(command, Command::Snapshot { .. }) && self.hypervisor.is_frozen(&self.guest.id);
+        if !continues_freeze && !matches!(command, Command::Thaw | Command::Destroy) {
             self.hypervisor.thaw(&self.guest.id).await?;
         }
         match command {
