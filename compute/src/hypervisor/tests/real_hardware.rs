@@ -66,10 +66,10 @@ async fn a_guest_has_cores_and_a_balloon_and_is_frozen_for_snapshots() {
     lab.expect(&guest, Command::Thaw, Running).await;
     assert_eq!(lab.ssh(GUEST, FROZEN).await, "thawed");
 
-    // The steps of a whole server's backup.
+    // The steps of a whole server's backup, each once: a repeated snapshot would be later than those of the volumes.
     let root = Command::Snapshot { image: "root".into() };
     for command in [Command::Freeze, root.clone(), Command::Thaw] {
-        lab.expect(&guest, command, Running).await;
+        lab.hypervisor.execute(&guest, &command).await.unwrap();
     }
 
     // Kodiak stops while the guest is frozen, and returns after the freeze has expired.
