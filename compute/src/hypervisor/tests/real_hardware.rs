@@ -85,12 +85,13 @@ async fn a_guest_has_cores_and_a_balloon_and_is_frozen_for_snapshots() {
     assert_eq!(lab.ssh(GUEST, FROZEN).await, "thawed");
     assert!(matches!(lab.hypervisor.execute(&guest, &Command::Thaw).await, Err(Error::Conflict(_))));
 
+    // QEMU reconnects to the restarted image server only when it reads from the image.
+    lab.ssh(GUEST, "dd if=/dev/vda1 of=/dev/null bs=1M count=1 iflag=direct").await;
+
     // A second freeze for the root disk must not hide that the first had ended.
     lab.expect(&guest, root, Running).await;
     assert!(matches!(lab.hypervisor.execute(&guest, &Command::Thaw).await, Err(Error::Conflict(_))));
 
-    // QEMU reconnects to the restarted image server only when it reads from the image.
-    lab.ssh(GUEST, "dd if=/dev/vda1 of=/dev/null bs=1M count=1 iflag=direct").await;
     lab.ssh(GUEST, "killall qemu-ga; ! pidof qemu-ga").await;
     let snapshot = Command::Snapshot { image: "unfrozen".into() };
     assert!(matches!(lab.hypervisor.execute(&guest, &snapshot).await, Err(Error::Conflict(_))));
