@@ -7,7 +7,7 @@
 //! | column family | key | value |
 //! | --- | --- | --- |
 //! | `objects` | policy, hash | where the newest version lies ([`ObjectEntry`]) |
-//! | `blocks` | policy, place, upload, index | where the block lies ([`Location`]) |
+//! | `blocks` | policy, place, upload, index | where the block lies ([`BlockEntry`]) |
 //! | `directories` | hash | the record of an account or container |
 //! | `totals` | hash | its [`Stats`] |
 //! | `rows` | hash, name | live rows |
@@ -25,15 +25,17 @@
 //! Integers in keys are big-endian, and a hash begins with its place: a partition, whatever the power of the
 //! ring, is one range of keys, and no key changes when the power grows.
 
+mod entries;
+mod family;
+mod keys;
+
 use std::cell::Cell;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kodiak_storage_api::{
-    BlockKey, DataId, DirectoryKey, KeyHash, NodeError, ObjectKey, Place, PolicyIndex, Stamp, Timestamp,
-};
+use kodiak_storage_api::NodeError;
 use rocksdb::{
     Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice, ErrorKind,
     FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBufferManager, WriteOptions,
@@ -41,82 +43,13 @@ use rocksdb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::entries::*;
+pub use self::family::Family;
+pub use self::keys::*;
 use crate::engine::deadline::Operations;
 use crate::engine::fault::Fault;
-use crate::engine::needle::Location;
 use crate::engine::{private, tables};
 use crate::replica::digests::{Grids, Sums, add_up};
-
-/// A column family.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Family {
-    /// Object versions.
-    Objects,
-    /// Blocks.
-    Blocks,
-    /// Accounts and containers.
-    Directories,
-    /// Their totals.
-    Totals,
-    /// Live rows.
-    Rows,
-    /// Deleted rows.
-    Tombstones,
-    /// Objects that end.
-    Expiring,
-    /// Extents to delete.
-    Freed,
-    /// Versions that came without a row.
-    Unlisted,
-    /// Containers whose totals have changed.
-    Changed,
-    /// Deleted accounts that are not empty.
-    Doomed,
-    /// Use of the volumes.
-    Volumes,
-    /// Sums of digests.
-    Digests,
-    /// Damaged items.
-    Quarantine,
-}
-
-impl Family {
-    const ALL: [Family; 14] = [
-        Family::Objects,
-        Family::Blocks,
-        Family::Directories,
-        Family::Totals,
-        Family::Rows,
-        Family::Tombstones,
-        Family::Expiring,
-        Family::Freed,
-        Family::Unlisted,
-        Family::Changed,
-        Family::Doomed,
-        Family::Volumes,
-        Family::Digests,
-        Family::Quarantine,
-    ];
-
-    fn name(self) -> &'static str {
-        match self {
-            Family::Objects => "objects",
-            Family::Blocks => "blocks",
-            Family::Directories => "directories",
-            Family::Totals => "totals",
-            Family::Rows => "rows",
-            Family::Tombstones => "tombstones",
-            Family::Expiring => "expiring",
-            Family::Freed => "freed",
-            Family::Unlisted => "unlisted",
-            Family::Changed => "changed",
-            Family::Doomed => "doomed",
-            Family::Volumes => "volumes",
-            Family::Digests => "digests",
-            Family::Quarantine => "quarantine",
-        }
-    }
-}
 
 /// Memory that the databases of all devices of a node share.
 pub struct IndexMemory {
@@ -441,204 +374,4 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, NodeError> {
 #[expect(clippy::expect_used, reason = "plain data into a growing vector: nothing to fail")]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("plain data")
-}
-
-/// The first key after every key that begins with `prefix`; none if those are the last ones.
-pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let mut bound = prefix.to_vec();
-    while let Some(last) = bound.pop() {
-        if last < 0xff {
-            bound.push(last + 1);
-            return Some(bound);
-        }
-    }
-    None
-}
-
-/// Length of an object's key.
-pub const OBJECT_KEY: usize = 18;
-/// Length of a directory's key.
-pub const DIRECTORY_KEY: usize = 16;
-
-/// Bytes of an object's key.
-pub fn object_key(key: &ObjectKey) -> [u8; OBJECT_KEY] {
-    let mut out = [0; OBJECT_KEY];
-    out[..2].copy_from_slice(&key.policy.0.to_be_bytes());
-    out[2..].copy_from_slice(&key.hash.0);
-    out
-}
-
-/// Bytes of a block's key.
-pub fn block_key(key: &BlockKey) -> [u8; 26] {
-    let mut out = [0; 26];
-    out[..2].copy_from_slice(&key.policy.0.to_be_bytes());
-    out[2..6].copy_from_slice(&key.place.0.to_be_bytes());
-    out[6..22].copy_from_slice(&key.data.0);
-    out[22..].copy_from_slice(&key.index.to_be_bytes());
-    out
-}
-
-/// The inverse of [`object_key`].
-pub fn parse_object_key(bytes: &[u8]) -> Option<ObjectKey> {
-    Some(ObjectKey { policy: parse_policy(bytes)?, hash: KeyHash(bytes.get(2..)?.try_into().ok()?) })
-}
-
-/// The inverse of [`block_key`].
-pub fn parse_block_key(bytes: &[u8]) -> Option<BlockKey> {
-    let place = Place(u32::from_be_bytes(bytes.get(2..6)?.try_into().ok()?));
-    let data = DataId(bytes.get(6..22)?.try_into().ok()?);
-    let index = u32::from_be_bytes(bytes.get(22..)?.try_into().ok()?);
-    Some(BlockKey { policy: parse_policy(bytes)?, place, data, index })
-}
-
-fn parse_policy(bytes: &[u8]) -> Option<PolicyIndex> {
-    Some(PolicyIndex(u16::from_be_bytes(*bytes.first_chunk()?)))
-}
-
-/// Bytes of a directory's key: also the prefix of its rows' keys.
-pub fn directory_key(key: &DirectoryKey) -> [u8; DIRECTORY_KEY] {
-    key.hash.0
-}
-
-/// The inverse of [`directory_key`], of the first bytes of a row's key too.
-pub fn parse_directory_key(bytes: &[u8]) -> Option<DirectoryKey> {
-    Some(DirectoryKey { hash: KeyHash(*bytes.first_chunk()?) })
-}
-
-/// The name in a row's key.
-pub fn row_name(key: &[u8]) -> Option<&str> {
-    std::str::from_utf8(key.get(DIRECTORY_KEY..)?).ok()
-}
-
-/// What the index knows of an object.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ObjectEntry {
-    /// Its needle.
-    pub location: Location,
-    /// Which write it is, and its place in the order.
-    pub stamp: Stamp,
-    /// It is a tombstone.
-    pub deleted: bool,
-    /// It owns extents.
-    pub extents: bool,
-    /// It ends at some time.
-    pub expires: bool,
-    /// It is damaged: not answered, and counted in no digest, until it is written again.
-    pub quarantined: bool,
-}
-
-const LOCATION_LEN: usize = 20;
-const STAMP_LEN: usize = 2 * Timestamp::ENCODED_LEN;
-const ENTRY_LEN: usize = LOCATION_LEN + STAMP_LEN + 1;
-
-impl ObjectEntry {
-    /// The value's bytes.
-    pub fn to_bytes(self) -> [u8; ENTRY_LEN] {
-        let mut out = [0; ENTRY_LEN];
-        out[..LOCATION_LEN].copy_from_slice(&location_bytes(&self.location));
-        let (ballot, origin) = out[LOCATION_LEN..ENTRY_LEN - 1].split_at_mut(Timestamp::ENCODED_LEN);
-        ballot.copy_from_slice(&self.stamp.ballot.to_bytes());
-        origin.copy_from_slice(&self.stamp.origin.to_bytes());
-        out[ENTRY_LEN - 1] = u8::from(self.deleted)
-            | u8::from(self.extents) << 1
-            | u8::from(self.expires) << 2
-            | u8::from(self.quarantined) << 3;
-        out
-    }
-
-    /// The inverse of [`ObjectEntry::to_bytes`].
-    pub fn from_bytes(bytes: &[u8]) -> Result<ObjectEntry, NodeError> {
-        let bad = || NodeError::Corrupt("index: invalid object entry".into());
-        let bytes: &[u8; ENTRY_LEN] = bytes.try_into().map_err(|_| bad())?;
-        let (ballot, origin) = bytes[LOCATION_LEN..ENTRY_LEN - 1].split_at(Timestamp::ENCODED_LEN);
-        let timestamp = |bytes: &[u8]| bytes.try_into().map(Timestamp::from_bytes).map_err(|_| bad());
-        let flags = bytes[ENTRY_LEN - 1];
-        Ok(ObjectEntry {
-            location: parse_location(bytes)?,
-            stamp: Stamp { ballot: timestamp(ballot)?, origin: timestamp(origin)? },
-            deleted: flags & 1 != 0,
-            extents: flags & 2 != 0,
-            expires: flags & 4 != 0,
-            quarantined: flags & 8 != 0,
-        })
-    }
-}
-
-/// Bytes of a location.
-pub fn location_bytes(location: &Location) -> [u8; LOCATION_LEN] {
-    let mut out = [0; LOCATION_LEN];
-    out[..4].copy_from_slice(&location.volume.to_be_bytes());
-    out[4..12].copy_from_slice(&location.offset.to_be_bytes());
-    out[12..16].copy_from_slice(&location.meta_len.to_be_bytes());
-    out[16..].copy_from_slice(&location.data_len.to_be_bytes());
-    out
-}
-
-/// What the index knows of a block.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BlockEntry {
-    /// Its needle.
-    pub location: Location,
-    /// It is damaged: not answered, and counted in no digest, until it is written again.
-    pub quarantined: bool,
-}
-
-impl BlockEntry {
-    /// From the value's bytes.
-    pub fn from_bytes(bytes: &[u8]) -> Result<BlockEntry, NodeError> {
-        Ok(BlockEntry { location: parse_location(bytes)?, quarantined: is_quarantined(bytes) })
-    }
-}
-
-/// A block's value once damage was found in it: not answered, and counted in no digest.
-pub fn quarantined_bytes(location: &Location) -> [u8; LOCATION_LEN + 1] {
-    let mut out = [1; LOCATION_LEN + 1];
-    out[..LOCATION_LEN].copy_from_slice(&location_bytes(location));
-    out
-}
-
-/// Whether a block's value says that it is damaged.
-pub fn is_quarantined(value: &[u8]) -> bool {
-    value.len() > LOCATION_LEN
-}
-
-/// The inverse of [`location_bytes`], of the first bytes of `bytes`.
-pub fn parse_location(bytes: &[u8]) -> Result<Location, NodeError> {
-    let bad = || NodeError::Corrupt("index: invalid location".into());
-    let bytes: &[u8; LOCATION_LEN] =
-        bytes.get(..LOCATION_LEN).and_then(|b| b.try_into().ok()).ok_or_else(bad)?;
-    let number =
-        |range: std::ops::Range<usize>| bytes[range].iter().fold(0u64, |n, b| n << 8 | u64::from(*b));
-    Ok(Location {
-        volume: number(0..4) as u32,
-        offset: number(4..12),
-        meta_len: number(12..16) as u32,
-        data_len: number(16..20) as u32,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_read_as_they_were_written() {
-        let policy = PolicyIndex(3);
-        let object = ObjectKey { policy, hash: KeyHash([9; 16]) };
-        assert_eq!(parse_object_key(&object_key(&object)), Some(object));
-        let block = BlockKey { policy, place: Place(70_000), data: DataId([8; 16]), index: 5 };
-        assert_eq!(parse_block_key(&block_key(&block)), Some(block));
-        assert_eq!(parse_block_key(&object_key(&object)), None);
-    }
-
-    #[test]
-    fn an_entry_is_read_as_it_was_written() {
-        let location = Location { volume: 7, offset: 1 << 40, meta_len: 300, data_len: 4096 };
-        let stamp = Stamp::first(Timestamp::from_micros(123_456_789, 5));
-        let stamp = stamp.again(Timestamp::from_micros(123_456_790, 6));
-        let entry =
-            ObjectEntry { location, stamp, deleted: true, extents: false, expires: true, quarantined: true };
-        assert_eq!(ObjectEntry::from_bytes(&entry.to_bytes()), Ok(entry));
-        assert!(ObjectEntry::from_bytes(&[0; 5]).is_err());
-    }
 }
