@@ -103,11 +103,11 @@ def test_lost_fragments_are_reported_by_every_command(new_node, root):
 
     for command in ["cluster", "watch"], ["cluster", "dispersion"], ["status"]:
         done = first.cli(*command, check=False)
-        assert done.returncode == 3 and "Lost objects: 4" in done.stdout and "in place" not in done.stdout, done
+        assert done.returncode == 3 and "Lost objects: 8" in done.stdout and "in place" not in done.stdout, done
     assert lost(first) == {path for path in objects if not swift(first).send("GET", path).ok}
     for node in others:
         node.kill()
-        assert metric(node.up(), "kodiak_objects_lost") == 4
+        assert metric(node.up(), "kodiak_objects_lost") == 8
 
 
 @pytest.mark.long

@@ -17,11 +17,11 @@ use crate::data;
 use crate::layout::disks;
 use crate::local::{self, Request};
 use crate::object_plane::devices::{self, DeviceChange, configuration};
+use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::object_plane::{member, ring_files, standalone};
 use crate::operator::Operator;
 use crate::output::{complain, say};
 use crate::progress::Progress;
-use crate::serve;
 use crate::settings::Settings;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
@@ -91,7 +91,7 @@ pub struct Named {
 pub struct Remove {
     #[command(flatten)]
     device: Named,
-    /// Remove a missing disk even if it holds the only copy of some data.
+    /// Remove the disk even if it may hold the only copy of some data.
     #[arg(long)]
     force: bool,
 }
@@ -268,20 +268,14 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
 
 fn replace_stopped(folder: &Path, settings: &Settings, new: &Slot, force: bool) -> Result<()> {
     let (_lock, disks, name) = (lock_stopped(folder)?, standalone::disks(settings)?, &new.device);
-    let problem = |slot: &Slot| Some(member::failed_device(slot, &disks.problem(slot)?.to_string()));
-    let failed: Vec<_> = member::slots(settings).iter().filter_map(problem).collect();
-    ensure!(
-        force || failed.iter().any(|it| it.name == *name),
-        "device {name} may still work. Start the node, and run this command again"
-    );
-    let is_needed = !force
-        && standalone::may_hold_last_copy(
-            &serve::placement(settings)?,
-            &settings.cluster.node,
-            name,
-            &failed,
+    if !force {
+        ensure!(
+            member::slots(settings).iter().any(|slot| slot.device == *name && disks.problem(slot).is_some()),
+            "device {name} may still work. Start the node, and run this command again"
         );
-    devices::initialize_replacement(folder, settings, new, is_needed)
+        Departure::of_device(&settings.cluster.node, name).check_from_command(settings, FORCE)?;
+    }
+    devices::initialize_replacement(folder, settings, new)
 }
 
 /// Drains the device first if it has only replicas.
@@ -325,11 +319,12 @@ fn remove(arguments: Remove) -> Result<()> {
     let mut operator = Operator::open(&folder)?;
     operator.refresh()?;
     let node = operator.node.clone();
-    if !force && has_failed(&operator, &name) {
-        let placement = operator.map().placement(serve::key(&settings)?)?;
-        ensure!(!standalone::has_single_copies(&placement), standalone::last_copy_error(&name));
-    }
     let in_map = operator.map().member(&node).is_some_and(|own| own.devices.iter().any(|it| it.name == name));
+    if in_map && !force {
+        let departure = Departure::of_device(&node, &name);
+        let departure = if has_failed(&operator, &name) { departure } else { departure.fragments_only() };
+        departure.check_from_command(&settings, FORCE)?;
+    }
     // A device that is only in the configuration was never started, or its removal was interrupted.
     if in_map || !settings.storage.devices.iter().any(|device| device.name == name) {
         remove_from_map(&folder, &mut operator, &name)?;

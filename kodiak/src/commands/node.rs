@@ -10,6 +10,7 @@ use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
 
 use crate::data;
 use crate::endpoints::shell_word;
+use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::operator::Operator;
 use crate::output::say;
 use crate::settings::Settings;
@@ -69,6 +70,9 @@ pub struct Replace {
     old: String,
     /// Name of the replacement node.
     new: String,
+    /// Give up a node that is down even if it may hold the only copy of some data.
+    #[arg(long)]
+    force: bool,
     /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -82,7 +86,10 @@ pub fn run(command: NodeCommand) -> Result<()> {
         NodeCommand::Remove(Remove { node: Named { name, data }, force }) => {
             (Change::Remove { name: name.clone(), force }, name, data)
         }
-        NodeCommand::Replace(Replace { old, new, data }) => {
+        NodeCommand::Replace(Replace { old, new, force, data }) => {
+            if !force {
+                check_replaceable(&data.clone().unwrap_or_else(data::default_folder), &old)?;
+            }
             (Change::Replace { old, new: new.clone() }, new, data)
         }
     };
@@ -119,6 +126,20 @@ pub fn run(command: NodeCommand) -> Result<()> {
     }
     say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+/// The cluster drains a node that works, but drops any other at once.
+fn check_replaceable(folder: &Path, name: &str) -> Result<()> {
+    let mut operator = Operator::open(folder)?;
+    operator.refresh()?;
+    let is_dropped = operator.map().members.iter().zip(operator.statuses()).any(|(member, status)| {
+        let works = status.is_ok_and(|status| status.devices.iter().any(|device| !device.failed));
+        member.name == name && !member.devices.is_empty() && !works
+    });
+    if !is_dropped {
+        return Ok(());
+    }
+    Departure::of_node(name).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)
 }
 
 fn warn_of_shared_replicas(map: &ClusterMap) {

@@ -32,7 +32,7 @@ fn whole_disk(entry: &Path) -> Option<u64> {
 }
 
 /// A device's folder inside the data directory is created at its first start.
-fn nearest_existing(slot: &Slot) -> Option<(&Path, u64)> {
+pub fn nearest_existing(slot: &Slot) -> Option<(&Path, u64)> {
     slot.path.ancestors().find_map(|path| Some((path, path.metadata().ok()?.dev())))
 }
 

@@ -50,11 +50,11 @@ pub struct Probe {
 }
 
 /// The address of a device's node object, and the device's index on it.
-type DeviceKey = (usize, DeviceIndex);
+pub(super) type DeviceKey = (usize, DeviceIndex);
 /// The partitions that each device lacks, or none if the device is unreachable.
-type Responses = HashMap<DeviceKey, Option<HashSet<(Tree, Partition)>>>;
+pub(super) type Responses = HashMap<DeviceKey, Option<HashSet<(Tree, Partition)>>>;
 
-fn key(replica: &Replica) -> DeviceKey {
+pub(super) fn key(replica: &Replica) -> DeviceKey {
     (Arc::as_ptr(&replica.node).addr(), replica.device)
 }
 
@@ -123,30 +123,7 @@ pub async fn all_are_complete(map: &Map) -> bool {
     ask_devices(map).await.values().all(|missing| missing.as_ref().is_some_and(HashSet::is_empty))
 }
 
-/// Whether other devices that respond are certain to have everything that a local device holds.
-pub async fn others_suffice(map: &Map, device: DeviceIndex) -> Result<bool, NodeError> {
-    let responses = ask_devices(map).await;
-    for tree in map.trees() {
-        let codec = if let Tree::Blocks(policy) = tree { map.codec(policy)? } else { None };
-        for partition in map.partitions(tree)? {
-            let replicas = map.replicas(tree, partition)?;
-            let is_complete = |replica: &&Replica| {
-                let lacking = responses.get(&key(replica)).and_then(Option::as_ref);
-                !is_local(replica, device)
-                    && lacking.is_some_and(|lacking| !lacking.contains(&(tree, partition)))
-            };
-            let needed = codec.as_ref().map_or(replicas.len().div_ceil(2), |codec| codec.code().data());
-            // An only replica that is being backfilled may still be on this device.
-            let may_hold = replicas.len() == 1 || replicas.iter().any(|replica| is_local(replica, device));
-            if may_hold && replicas.iter().filter(is_complete).count() < needed {
-                return Ok(false);
-            }
-        }
-    }
-    Ok(true)
-}
-
-async fn ask_devices(map: &Map) -> Responses {
+pub(super) async fn ask_devices(map: &Map) -> Responses {
     let mut devices: HashMap<DeviceKey, Replica> = HashMap::new();
     for tree in map.trees() {
         devices

@@ -13,6 +13,7 @@ use kodiak_storage_node::FailedDevice;
 use sha2::{Digest, Sha256};
 
 use crate::control_plane::identity::OPENRC;
+use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::object_plane::{assignments, member, ring_files};
 use crate::serve;
 use crate::settings::Settings;
@@ -194,13 +195,16 @@ pub fn reset(settings: &Settings, name: &str) -> Result<()> {
 
 /// Refuses to erase a device, also of a cluster member, that may hold the only copy of some data.
 pub fn check_erasable(settings: &Settings, slot: &Slot) -> Result<()> {
+    const CONSENT: &str = "empty the directory or mount a new disk, then run this command again";
+    if !slot.has_data() {
+        return Ok(());
+    }
     ensure!(
-        !slot.has_data() || !has_single_copies(&serve::placement(settings)?),
-        "{} holds data, and this store keeps only one replica. To discard that data, empty the directory or \
-         mount a new disk, then run this command again",
+        !has_single_copies(&serve::placement(settings)?),
+        "{} holds data, and this store keeps only one replica. To discard that data, {CONSENT}",
         slot.path.display()
     );
-    Ok(())
+    Departure::of_device(&settings.cluster.node, &slot.device).check_from_command(settings, CONSENT)
 }
 
 /// Removes a device that is drained or whose disk is missing. The node must be stopped. With `force`, a missing disk
@@ -210,10 +214,9 @@ pub fn remove(settings: &Settings, name: &str, force: bool) -> Result<()> {
     let placement = serve::placement(settings)?;
     let failed = check_devices(settings)?;
     if failed.iter().any(|device| device.name == name) {
-        ensure!(
-            force || !may_hold_last_copy(&placement, &settings.cluster.node, name, &failed),
-            last_copy_error(name)
-        );
+        if !force {
+            Departure::of_device(&settings.cluster.node, name).check_from_command(settings, FORCE)?;
+        }
         ring_files::without_device(settings, name)?.iter().try_for_each(ring_files::RingFile::save)?;
         return Ok(Devices::load(settings)?.disks.unlist(name)?);
     }
@@ -221,33 +224,12 @@ pub fn remove(settings: &Settings, name: &str, force: bool) -> Result<()> {
         rings(&placement).all(|ring| ring.devices().all(|device| device.name != name)),
         "device {name} is still in a ring. Start the node and run this command again, which then drains it"
     );
-    if has_single_copies(&placement) && handoff_partitions(settings, &placement, &slot)? > 0 {
+    if (!force || has_single_copies(&placement)) && handoff_partitions(settings, &placement, &slot)? > 0 {
         bail!(
             "device {name} still holds data. Start the node and wait until `kodiak cluster status` shows no handoffs"
         );
     }
     Ok(Devices::load(settings)?.disks.unlist(name)?)
-}
-
-/// Why a failed device is removed only with `--force`.
-pub fn last_copy_error(name: &str) -> String {
-    format!(
-        "device {name} is unavailable, and may hold the only copy of some data. Mount it and drain it, or give up \
-         that data with `kodiak device remove {name} --force`"
-    )
-}
-
-/// Whether the devices that still work might be unable to rebuild what a failed device holds.
-pub fn may_hold_last_copy(placement: &Placement, node: &str, name: &str, failed: &[FailedDevice]) -> bool {
-    let has_failed =
-        |device: &&kodiak_ring::Device| device.node == node && failed.iter().any(|it| it.name == device.name);
-    let shares_failure = |ring: &Ring| {
-        ring.all_partitions().any(|partition| {
-            ring.primaries(partition).any(|device| device.node == node && device.name == name)
-                && ring.primaries(partition).filter(has_failed).count() > 1
-        })
-    };
-    has_single_copies(placement) || rings(placement).any(shares_failure)
 }
 
 fn handoff_partitions(settings: &Settings, placement: &Placement, slot: &Slot) -> Result<u64> {

@@ -105,6 +105,24 @@ struct Named {
 }
 
 impl Store {
+    /// The object that uses, or may use, a block on `holder`. `None` if no record references the block.
+    ///
+    /// # Errors
+    /// When `holder` does not respond.
+    pub async fn block_user(
+        &self,
+        holder: &Replica,
+        key: BlockKey,
+    ) -> Result<Option<ObjectPath>, StoreError> {
+        let Some(info) = holder.node.block_infos(holder.device, vec![key]).await?.pop().flatten() else {
+            return Ok(None);
+        };
+        Ok(match self.ask_owner(&info.owner, key.policy).await {
+            Ok(Some(named)) if !named.contains(&key.data) => None,
+            _ => Some(parse(&info.owner).map_or(info.owner, |(_, object)| object_of(&object))),
+        })
+    }
+
     async fn collect_page(
         &self,
         local: &Replica,

@@ -24,10 +24,12 @@ use kodiak_storage_node::{DeviceSettings, FailedDevice};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::last_copy::{Departure, FORCE};
 use super::member::{self, Serving};
 use super::placement::placement;
 use super::ring_files::{self, RingFile};
 use super::{assignments, fenced, standalone};
+use crate::layout::disks::nearest_existing;
 use crate::metrics::Sources;
 use crate::recovery::mirror::Mirror;
 use crate::roles::Role;
@@ -70,7 +72,8 @@ pub struct Inventory {
 
 impl Inventory {
     pub fn of(settings: &Settings) -> Inventory {
-        let file_system = |it: &DeviceSettings| Some((it.name.clone(), it.path.metadata().ok()?.dev()));
+        // A device whose folder is gone keeps its share of the file system that held it.
+        let file_system = |it: &DeviceSettings| Some((it.name.clone(), nearest_existing(&slot(it))?.1));
         let file_systems = settings.storage.devices.iter().filter_map(file_system).collect();
         Inventory {
             file_systems,
@@ -139,12 +142,9 @@ pub fn slot(device: &DeviceSettings) -> Slot {
 }
 
 /// Gives an empty folder the place of a failed device, in the list of disks and the configuration. Erases nothing.
-pub fn initialize_replacement(folder: &Path, settings: &Settings, new: &Slot, is_needed: bool) -> Result<()> {
+pub fn initialize_replacement(folder: &Path, settings: &Settings, new: &Slot) -> Result<()> {
     let name = &new.device;
-    ensure!(
-        !is_needed,
-        "device {name} may hold the only copy of some data. Mount it again, or give up that data with --force"
-    );
+
     let mut others = settings.clone();
     others.storage.devices.retain(|device| device.name != *name);
     configuration::contains(&others, new)?;
@@ -241,8 +241,11 @@ impl Devices<'_> {
         force: bool,
     ) -> Result<()> {
         ensure!(self.has_failed(&device.name), "device {} has not failed", device.name);
-        let (new, is_needed) = (slot(&device), !force && self.may_hold_last_copy(&device.name).await);
-        current.with(move |settings| initialize_replacement(&folder, settings, &new, is_needed)).await?;
+        if !force {
+            self.check_last_copy(current, &device.name).await?;
+        }
+        let new = slot(&device);
+        current.with(move |settings| initialize_replacement(&folder, settings, &new)).await?;
         self.attach(current, device).await?;
         self.register(current).await
     }
@@ -251,9 +254,9 @@ impl Devices<'_> {
         self.sources.node.failed_devices().iter().any(|device| device.name == name)
     }
 
-    async fn may_hold_last_copy(&self, name: &str) -> bool {
-        let Some(device) = self.sources.node.device(name) else { return false };
-        !super::readiness::others_suffice(&self.store.current_map(), device).await.unwrap_or(false)
+    async fn check_last_copy(&self, current: &Current, name: &str) -> Result<()> {
+        let departure = Departure::of_device(&current.settings.cluster.node, name);
+        departure.check(self.store).await.map_err(|reason| departure.refusal(&reason, FORCE))
     }
 
     /// The partitions that wait for backfill. Moving more before that could leave one without a quorum.

@@ -24,7 +24,9 @@ impl Devices<'_> {
             return Ok(0);
         }
         if self.has_failed(&name) {
-            ensure!(force || !self.may_hold_last_copy(&name).await, standalone::last_copy_error(&name));
+            if !force {
+                self.check_last_copy(current, &name).await?;
+            }
         } else if let waiting @ 1.. = self.drain(current, &name).await? {
             return Ok(waiting);
         } else if let Some(device) = self
