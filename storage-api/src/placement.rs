@@ -334,6 +334,11 @@ impl Map {
         self.nodes.get(name)
     }
 
+    /// The name of a replica's node, for messages.
+    pub fn node_name(&self, replica: &Replica) -> Option<&str> {
+        self.nodes.iter().find(|(_, node)| Arc::ptr_eq(node, &replica.node)).map(|(name, _)| name.as_str())
+    }
+
     /// Whether there is no other node than that of whoever has this map.
     pub fn has_one_node(&self) -> bool {
         self.nodes.len() == 1

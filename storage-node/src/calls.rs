@@ -34,6 +34,14 @@ fn without_vote(written: Result<(), NodeError>, durability: RowDurability) -> Re
     }
 }
 
+/// Adds the device's name to a report of damage.
+fn locate(error: NodeError, device: &Device) -> NodeError {
+    match error {
+        NodeError::Corrupt(what) => NodeError::Corrupt(format!("device {}: {what}", device.shared.name)),
+        other => other,
+    }
+}
+
 fn due_work(
     device: &Device,
     kind: WorkKind,
@@ -106,7 +114,7 @@ impl StorageNode for Node {
                 device.shared.name
             )));
         }
-        read::object(&device, key, data).await
+        read::object(&device, key, data).await.map_err(|error| locate(error, &device))
     }
 
     async fn write_block(&self, device: DeviceIndex, block: BlockWrite) -> Result<(), NodeError> {
@@ -127,7 +135,7 @@ impl StorageNode for Node {
             Err(NodeError::NoBlock) if backfilling => {
                 Box::pin(self.read_moving_block(index, key, range)).await
             }
-            read => read,
+            read => read.map_err(|error| locate(error, &device)),
         }
     }
 

@@ -244,3 +244,52 @@ def test_large_objects_and_their_ranges_are_read_with_a_disk_missing(new_node):
     for begin in 0, 1, 2_000_000, 0:
         for key in "plain", "encrypted":
             assert s3.get_object(Bucket="large", Key=key, Range=f"bytes={begin}-")["Body"].read() == content[begin:]
+
+
+@pytest.mark.parametrize("origin", ["raised", pytest.param("new", marks=pytest.mark.long)])
+@pytest.mark.parametrize("moment", ["stopped", pytest.param("running", marks=pytest.mark.long)])
+def test_listings_survive_the_loss_of_the_index_path_and_a_disk(new_node, root, origin, moment):
+    layout = ("--devices", 3) if origin == "raised" else ("--erasure", "2+1")
+    node = new_node().up(*layout, "--index", root / "ssd", *STORE_ONLY)
+    objects = fill_buckets(node)
+    for path in list(objects)[::5]:
+        swift(node)("DELETE", path)
+        del objects[path]
+    if origin == "raised":
+        assert any("flushed" in it.read_text() for it in node.folder.glob("d?/listing-sources.json"))
+        node.cli("cluster", "set-replicas", 3)
+    node.cli("cluster", "watch")
+    if moment == "stopped":
+        node.kill()
+    (node.folder / "d1").rename(root / "dead")
+    (root / "ssd").rename(root / "dead ssd")
+    if moment == "stopped":
+        node.up()
+    else:
+        wait_until("both are rebuilt", lambda: node.log_text().count("device reopened") == 2)
+    assert_stored(node, objects)
+    assert len(swift(node)("GET").text.split()) == 6
+
+
+def test_a_missing_device_adds_no_capacity(new_node):
+    node = new_node().up("--erasure", "2+1", *STORE_ONLY)
+    before = summary(node)["policies"][0]["usable_bytes"]
+    assert summary(crash_and_lose(node, "d1"))["policies"][0]["usable_bytes"] == pytest.approx(before, rel=0.02)
+
+
+def test_a_warning_about_a_damaged_fragment_names_its_device(new_node):
+    node = new_node().up("--erasure", "2+1", *STORE_ONLY)
+    objects = fill(node, count=4)
+    start = objects["/filled/3"][:32]
+    [segment] = [it for it in node.folder.glob("d?/volumes/*") if start in head(it)]
+    with segment.open("r+b") as file:
+        file.seek(head(segment).index(start))
+        file.write(bytes(32))
+    assert_stored(node, objects)
+    warning = next(line for line in node.log_text().splitlines() if "fragment is damaged" in line)
+    assert f"device {segment.parent.parent.name}:" in warning and 'node="local"' in warning
+
+
+def head(segment):
+    with segment.open("rb") as file:
+        return file.read(4 << 20)

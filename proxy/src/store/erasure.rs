@@ -151,7 +151,10 @@ impl Fragments {
         let replica = self.replicas.get(fragment).ok_or_else(missing)?;
         let read = replica.node.read_block(replica.device, self.key.of_fragment(fragment), range).await;
         read.inspect_err(|error| match error {
-            NodeError::Corrupt(_) => tracing::warn!(key = ?self.key, fragment, %error, "fragment is damaged"),
+            NodeError::Corrupt(_) => {
+                let node = self.map.node_name(replica);
+                tracing::warn!(node, key = ?self.key, fragment, %error, "fragment is damaged");
+            }
             _ => tracing::debug!(key = ?self.key, fragment, %error, "fragment read failed"),
         })
     }

@@ -7,7 +7,7 @@
 //! | field of a source | meaning |
 //! | --- | --- |
 //! | `position` | The flushed index has the entries before this position in the source's log. |
-//! | `entries` | `none`: the source never sent any. `flushed`: all are flushed. `unflushed`: some may not be. |
+//! | `entries` | `none`: a rebuild needs none. `flushed`: all are flushed. `unflushed`: some may not be. |
 //!
 //! `unflushed` is durable before an entry is acknowledged. If such a source cannot be replayed, the device
 //! knows that its container listings may be incomplete, and does not serve them.
@@ -67,6 +67,10 @@ struct Peer {
 struct State {
     current: Stored,
     saved: Option<Stored>,
+    /// The entries have been copied to the device's own log since it was opened, or that was tried.
+    has_copied: bool,
+    /// An entry has arrived since that copy began.
+    has_received: bool,
 }
 
 /// What a device was like when it was opened.
@@ -112,7 +116,12 @@ impl Sources {
             }
         }
 
-        let state = Mutex::new(State { current: Stored { format: FORMAT, sources }, saved });
+        let state = Mutex::new(State {
+            current: Stored { format: FORMAT, sources },
+            saved,
+            has_copied: false,
+            has_received: false,
+        });
         let sources =
             Sources { folder, peers: RwLock::default(), state, is_rebuilt: opened.is_rebuilt, is_legacy };
         sources.follow(|| names.to_vec());
@@ -191,6 +200,7 @@ impl Sources {
             return Ok(());
         }
         let mut state = self.state.lock();
+        state.has_received = true;
         if let Some(source) = state.current.sources.get_mut(&peer.name) {
             source.entries = Entries::Unflushed;
         }
@@ -229,6 +239,38 @@ impl Sources {
             if source.entries == Entries::Unflushed && peer.flush.load(Ordering::Acquire) == CLEAN {
                 source.entries = Entries::Flushed;
             }
+        }
+        self.store(&mut state)
+    }
+
+    /// Whether a rebuild of the index would need another log, and a copy of the entries may end that.
+    pub fn needs_copy(&self) -> bool {
+        let is_complete = self.ensure_complete().is_ok();
+        let state = self.state.lock();
+        let is_needed = |peer: &Arc<Peer>| {
+            state.current.sources.get(&peer.name).is_some_and(|it| it.entries != Entries::None)
+        };
+        is_complete && !state.has_copied && self.peers.read().iter().flatten().any(is_needed)
+    }
+
+    /// Call before the index's entries are copied to the device's own log. Returns false while some are unflushed,
+    /// because [`Sources::received`] would not notice further ones.
+    pub fn begin_copy(&self) -> bool {
+        let mut state = self.state.lock();
+        state.has_received = false;
+        state.has_copied =
+            self.peers.read().iter().flatten().all(|it| it.flush.load(Ordering::Acquire) == CLEAN);
+        state.has_copied
+    }
+
+    /// Call when the copy is durable.
+    pub fn end_copy(&self) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if state.has_received {
+            return Ok(());
+        }
+        for source in state.current.sources.values_mut().filter(|it| it.entries == Entries::Flushed) {
+            source.entries = Entries::None;
         }
         self.store(&mut state)
     }

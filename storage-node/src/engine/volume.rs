@@ -68,7 +68,7 @@ impl VolumeSet {
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     lost += u64::from(disk.open(&folder.join(&name))?.size()? > FIRST_NEEDLE);
-                    tracing::error!(volume = name, %error, "skipped a log segment with a damaged header");
+                    tracing::error!(folder = %folder.display(), volume = name, %error, "skipped a log segment with a damaged header");
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
                 Err(error) => return Err(fault::at_path(&folder.join(&name), &error)),

@@ -11,6 +11,7 @@ mod fragments;
 mod hand_back;
 pub mod heal;
 pub(crate) mod on_demand;
+mod own_log;
 pub mod replicator;
 mod sequential;
 mod settle;
@@ -283,6 +284,11 @@ impl Repairer {
         let (may_be_stale, is_upgraded) =
             (was_away && !is_protected, self.is_upgraded.load(Ordering::Acquire));
         let name = &device.device.name;
+        if let Some(node) = self.local.get().filter(|_| healer.map.containers_share_nodes())
+            && let Err(error) = own_log::copy_listings(node, local.device, &healer.pace).await
+        {
+            tracing::warn!(device = name, %error, "failed to copy listings to the device's log; a restart retries");
+        }
         let pass = replicator::pass(healer, local, !may_be_stale, &device.jobs).await;
         if pass.as_ref().is_ok_and(|pass| pass.complete) {
             device.contact.note(begun).await;

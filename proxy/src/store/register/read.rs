@@ -108,7 +108,8 @@ impl Register<'_> {
             match replica.node.read_object(replica.device, key, data).await {
                 Ok(stored) => Ok(Seen::Intact(stored)),
                 Err(NodeError::Corrupt(what)) => {
-                    tracing::warn!(?key, what, "a replica of an object is damaged");
+                    let node = self.map.node_name(&replica);
+                    tracing::warn!(node, ?key, what, "a replica of an object is damaged");
                     let nothing = Timestamp::ZERO;
                     let known = replica.node.prepare(replica.device, key, nothing, nothing).await?;
                     Ok(Seen::Damaged(known.held))
