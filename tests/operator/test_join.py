@@ -37,9 +37,19 @@ def test_up_refuses_the_folder_of_a_failed_join(new_node):
         assert token[20:40] not in failed.stdout + failed.stderr
         assert "join" in node.cli("up", "--listen", FREE_PORT, check=False).stderr
         assert not node.config.exists()
+    assert f"kodiak node remove {node.name}" in failed.stderr
     # The last attempt was admitted, and can be repeated with other roles.
     assert join(node, "--roles", "proxy", "--listen", "localhost:0", token=token).returncode == 0
     assert node.up().s3().list_buckets()["Buckets"] == []
+
+
+def test_a_join_with_a_used_disk_registers_nothing(new_node, root):
+    first = new_node().init(*SMALL).up()
+    token = first.join_token()
+    (root / "used/file").mkdir(parents=True)
+    assert "not empty" in join(new_node("n2"), "--device", root / "used", token=token).stderr
+    assert len(first.status()["members"]) == 1
+    assert join(new_node("n3"), token=token).returncode == 0
 
 
 def test_a_join_leaves_an_existing_store_alone(new_node):

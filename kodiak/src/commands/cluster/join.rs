@@ -129,6 +129,10 @@ fn join(arguments: Join) -> Result<Roles> {
     }
     check_name(&node).map_err(|problem| anyhow!(problem))?;
     let lock = data::lock(&folder)?.context("another process is using the data directory")?;
+    let mut disks = home.disks(token.cluster, &node)?;
+    // A repeated join finds its own disks. The others are checked before the cluster registers this node.
+    let new_slots: Vec<_> = machine.slots().into_iter().filter(|slot| !disks.holds(slot)).collect();
+    new_slots.iter().try_for_each(|slot| slot.create_empty())?;
     // The key is on the disk before the cluster hears of it.
     let key = home.key()?;
     let request = Request::Join(Box::new(message::Join {
@@ -142,26 +146,29 @@ fn join(arguments: Join) -> Result<Roles> {
     let (welcome, shared) = ask_members(&token, &request, &roles)?;
     let shared = if roles.is_storage_only() { shared.without_control_plane() } else { shared };
     let notes = shared.notes();
-    key_file::adopt(&folder.join(data::PLACEMENT_KEY), &shared.placement_key)?;
     let mut settings = machine.settings(&node);
-    shared.adopt(&folder, machine.listen, &mut settings)?;
-    settings.roles = roles;
-    if let Some(url) = proxy_url {
-        settings.proxy.public_url = Some(url.trim_end_matches('/').to_owned());
-    }
-    ensure!(
-        settings.roles.is_all() || settings.has_services() || !needs_control_plane(&settings.roles),
-        "the api and volume roles require a cluster whose control plane is on PostgreSQL. Run this command again \
-         without them, or run `kodiak database migrate` on the node that has the control plane"
-    );
-    settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
-    let mut disks = home.disks(token.cluster, &node)?;
-    for slot in &machine.slots() {
-        // A repeated join finds its own.
-        if !disks.holds(slot) {
-            disks.set_up(slot)?;
+    // These checks need the cluster's settings, which only an admitted node receives.
+    let configure = || {
+        key_file::adopt(&folder.join(data::PLACEMENT_KEY), &shared.placement_key)?;
+        shared.adopt(&folder, machine.listen, &mut settings)?;
+        settings.roles = roles;
+        if let Some(url) = proxy_url {
+            settings.proxy.public_url = Some(url.trim_end_matches('/').to_owned());
         }
-    }
+        ensure!(
+            settings.roles.is_all() || settings.has_services() || !needs_control_plane(&settings.roles),
+            "the api and volume roles require a cluster whose control plane is on PostgreSQL. Run this command again \
+             without them, or run `kodiak database migrate` on the node that has the control plane"
+        );
+        settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
+        new_slots.iter().try_for_each(|slot| anyhow::Ok(disks.set_up(slot).map(drop)?))
+    };
+    configure().map_err(|error| {
+anyhow!(
+"{error:#}\n{node} stays registered, so that the same token can finish the join. To cancel it, run \
+             `kodiak node remove {node}` on a member"
+)
+})?;
     let map = home.settle(&welcome)?;
     data::write_settings(&folder, &settings)?;
     drop(lock);
