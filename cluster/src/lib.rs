@@ -37,6 +37,7 @@ pub use map::{
     RingFile, Token,
 };
 pub use membership::Membership;
+pub use membership::audit::Operation;
 pub use message::{Caller, Peer, Peers, Refusal, Request, Response};
 pub use register::{Accepted, Ballot, Denied, LearnError, Proposal, Register};
 pub use store::{StoreError, Stored};

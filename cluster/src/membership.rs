@@ -19,6 +19,7 @@ use crate::{
     NodeCertificate, Peer, Peers, Refusal, Register, Request, Response, Stored, TokenHash, certificates,
 };
 
+pub(crate) mod audit;
 mod propose;
 mod settle;
 
@@ -99,6 +100,7 @@ pub struct Membership {
     presences: Mutex<HashMap<String, Presence>>,
     on_start: OnceLock<OnStart>,
     pub(crate) on_query: OnceLock<OnQuery>,
+    on_operation: OnceLock<audit::OnOperation>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -125,6 +127,7 @@ impl Membership {
             presences: Mutex::default(),
             on_start: OnceLock::new(),
             on_query: OnceLock::new(),
+            on_operation: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),
@@ -191,6 +194,7 @@ impl Membership {
 
     /// Answers a request.
     pub async fn handle(self: &Arc<Self>, caller: Caller, request: Request) -> Response {
+        let operation = self.operation_of(&caller, &request);
         let answer = match (caller, request) {
             (_, Request::Join(join)) => {
                 self.admit(*join).await.map(|welcome| Response::Welcome(Box::new(welcome)))
@@ -198,7 +202,9 @@ impl Membership {
             (Caller::Anonymous, _) => Err(Refusal::Anonymous),
             (Caller::Member(name), request) => self.answer(name, request).await,
         };
-        answer.unwrap_or_else(Response::Refused)
+        let response = answer.unwrap_or_else(Response::Refused);
+        self.audit(operation, &response).await;
+        response
     }
 
     async fn answer(self: &Arc<Self>, caller: String, request: Request) -> Result<Response, Refusal> {

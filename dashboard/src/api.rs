@@ -2,9 +2,11 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
+use kodiak_listener::audit;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,6 +19,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The object store's limit on the duration of one PUT.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+tokio::task_local! {
+    /// The address that the APIs record for the calls of this task.
+    pub static BROWSER: Option<IpAddr>;
+}
+
+pub fn browser() -> Option<IpAddr> {
+    BROWSER.try_get().ok().flatten()
+}
 
 /// Percent-encodes one path segment or query value.
 pub fn encode(text: &str) -> String {
@@ -197,6 +208,9 @@ impl Call {
         let version = self.microversion.map(|version| ("openstack-api-version".into(), version.to_owned()));
         for (name, value) in self.headers.into_iter().chain(version) {
             request = request.header(&*name, value);
+        }
+        if let Some(signed) = browser().and_then(audit::browser::sign) {
+            request = request.header(&audit::browser::HEADER, signed);
         }
         if let Some(json) = &self.json {
             request = request.json(json);

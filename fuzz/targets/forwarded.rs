@@ -2,6 +2,7 @@
 #![no_main]
 
 use http::{HeaderMap, HeaderValue};
+use kodiak_listener::audit::browser;
 use kodiak_listener::{HeaderFamily, Peer, TrustedProxies};
 
 const NAMES: [&str; 6] =
@@ -14,6 +15,9 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             headers.append(*name, value);
         }
     }
+    browser::set_secret(b"secret");
+    let claimed = HeaderValue::from_bytes(data).map(|value| (browser::HEADER.clone(), value));
+    assert_eq!(browser::verify(&claimed.into_iter().collect()), None);
     let proxies = TrustedProxies::new(&["10.0.0.0/8".into()], HeaderFamily::Auto).unwrap();
     let peer = Peer::new(([10, 0, 0, 1], 1).into(), false, &proxies);
     let _ = peer.client(&mut headers.clone());

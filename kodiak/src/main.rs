@@ -5,6 +5,7 @@
 
 mod account;
 mod admin;
+mod audit;
 mod bootstrap;
 mod clock;
 mod cloud_client;
@@ -82,6 +83,8 @@ enum Command {
     Status(commands::status::Status),
     /// Print the log of a node that runs in the background or as the packaged service.
     Logs(commands::logs::Logs),
+    /// Search or export the audit trail of logins and changes, newest first.
+    Audit(commands::audit::Audit),
     /// Check that this node is ready, for the probes of a container.
     Health(commands::health::Health),
     /// List lost and damaged objects by name.
@@ -110,7 +113,7 @@ enum Command {
     /// Create and list buckets.
     #[command(subcommand)]
     Bucket(commands::bucket::BucketCommand),
-    /// Create, list and revoke S3 keys that are limited to a bucket or prefix.
+    /// Create, list and revoke S3 keys that are limited to a bucket or prefix, or explain the access of any key.
     #[command(subcommand)]
     Key(commands::key::KeyCommand),
     /// Create, list, rotate and back up the master keys of encryption at rest.
@@ -169,6 +172,7 @@ fn main() -> std::process::ExitCode {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
         Command::Status(status) => commands::status::run(status),
+        Command::Audit(audit) => commands::audit::run(audit),
         Command::Logs(logs) => commands::logs::run(logs),
         Command::Health(health) => commands::health::run(health),
         Command::Check(check) => commands::check::run(check),

@@ -26,6 +26,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
+use crate::audit::Auditing;
 use crate::bootstrap::{Bootstrap, formation};
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::Environment;
@@ -87,8 +88,7 @@ impl Process<'_> {
         let Process { settings, folder, log, recorder, transport } = self;
         let ObjectPlane { store, node, jobs, member, time, mirror, gate } = plane;
         let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
-        let clock = time.clock.clone();
-        kodiak_service::clock::set_source(move || clock.wall_micros());
+        share_clock(time.clock.clone());
         tokio::spawn(time.clone().run(cluster.clone()));
         let listeners = ClientListeners::bind(settings, &transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
@@ -108,6 +108,7 @@ impl Process<'_> {
             is_serving: AtomicBool::new(false),
         });
         sources.serve_queries();
+        let auditing = Auditing::start(settings, &store, &sources)?;
         let environment = Environment {
             settings,
             folder,
@@ -141,6 +142,7 @@ impl Process<'_> {
             mirror,
             gate,
             formed: Arc::default(),
+            auditing,
         };
         let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
         if !is_first_start {
@@ -153,6 +155,10 @@ impl Process<'_> {
         }
         server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
     }
+}
+
+fn share_clock(clock: Arc<kodiak_storage_api::Clock>) {
+    kodiak_service::clock::set_source(move || clock.wall_micros());
 }
 
 /// Every role coordinates reads and writes, so these settings apply to all of them.
@@ -185,6 +191,7 @@ struct Server<'a> {
     gate: Arc<Gate>,
     /// Notified once the node is not, or no longer, part of a cluster that is forming.
     formed: Arc<Notify>,
+    auditing: Auditing,
 }
 
 impl Server<'_> {
@@ -204,6 +211,7 @@ impl Server<'_> {
             served
         };
         let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
+        self.auditing.stop().await;
         if let Some(member) = self.member {
             member.end().await;
         }

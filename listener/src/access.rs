@@ -40,7 +40,8 @@ impl ByteCount {
         Counted { body, count: self, _entry: None }
     }
 
-    fn get(&self) -> u64 {
+    /// The bytes so far.
+    pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! A [`Listener`] bounds connections, terminates [`Tls`] and passes each [`Connection`] to a handler that speaks
 //! HTTP. For each request, the connection's [`Peer`] identifies the [`Client`], which may be behind one of the
-//! [`TrustedProxies`]. The [`access`] module writes the access log.
+//! [`TrustedProxies`]. The [`access`] module writes the access log, and [`audit`] collects audit entries.
 
 mod accept;
 pub mod access;
+pub mod audit;
 mod forwarded;
 mod pem;
 mod stream;

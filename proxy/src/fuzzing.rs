@@ -3,7 +3,7 @@
 pub use crate::s3::fuzzing as s3;
 pub use crate::swift::fuzzing as swift;
 
-/// `Range` and the conditions, of any headers: a line each.
+/// `Range` and the conditions, of any headers: a line each. Also audit searches and logged URLs.
 pub fn headers(text: &str, length: u64) {
     use crate::http::{Conditions, RequestedRanges, etags, parse_http_date};
     let mut map = http::HeaderMap::new();
@@ -19,6 +19,11 @@ pub fn headers(text: &str, length: u64) {
         }
         etags(line);
         parse_http_date(line);
+    }
+    crate::audit::query::fuzz(text);
+    if let Ok(uri) = text.parse() {
+        let line = crate::logging::request_line(&http::Method::GET, &uri, http::Version::HTTP_11);
+        assert!(line.matches('"').count() == 2 && !line.contains('\n'), "{line}");
     }
     let conditions = Conditions::from_headers(&map, "");
     conditions.decide(&["d41d8cd98f00b204e9800998ecf8427e"], 1_700_000_000);

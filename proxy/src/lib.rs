@@ -5,10 +5,12 @@
 //! merges, and a [`kodiak_storage_api::StorageNode`] stores.
 
 mod access;
+pub mod audit;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod http;
 pub mod large;
+mod logging;
 mod memory;
 mod policy;
 pub mod s3;

@@ -16,14 +16,14 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access};
+use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access, audit};
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
-use crate::stages;
+use crate::{logging, stages};
 use meters::Meters;
 use paced::Paced;
 use socket::{LargeReads, Socket};
@@ -183,7 +183,8 @@ impl Shared {
         let context = RequestContext { id: transaction_id(), peer: client.address };
         let id = context.id.clone();
         let front = self.fronts.choose(&request);
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let (method, uri, version) = (request.method().clone(), request.uri().clone(), request.version());
+        let origin = audit::Origin::new(&id, Some(client.address.ip()), request.headers());
         let body_timeout = Duration::from_secs(self.settings.body_timeout);
         let (kept, waits) = (asks_to_be_kept(&request), request.headers().contains_key(EXPECT));
         let traffic = if Arc::ptr_eq(front, &self.fronts.swift) { &self.swift } else { &self.s3 };
@@ -194,10 +195,16 @@ impl Shared {
         };
         let handler =
             front.handle(request.map(|body| RequestBody::incoming(body, body_timeout, received)), context);
-        let mut response = match entry {
-            Some(entry) => logged::record(entry, handler).await,
-            None => handler.await,
+        let handler = match entry {
+            Some(entry) => Box::pin(logged::record(entry, handler)),
+            None => handler,
         };
+        let handler = std::pin::pin!(logging::collect(handler));
+        let (mut response, records) =
+            audit::record(origin, handler, |(response, _)| response.status().as_u16()).await;
+        if !records.is_empty() {
+            logging::respond(records, (&method, &uri, version), &mut response);
+        }
         if let Ok(value) = HeaderValue::from_str(&id) {
             let headers = response.headers_mut();
             headers.insert(TRANSACTION_ID, value.clone());

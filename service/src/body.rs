@@ -33,6 +33,7 @@ pub(crate) async fn receive<S: Send + Sync>(request: Request, state: &S) -> Resu
 
 /// Reads JSON.
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    crate::audit::set_body(bytes);
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let body = serde_path_to_error::deserialize(&mut json).map_err(|error| {
         if error.inner().is_syntax() || error.inner().is_eof() {

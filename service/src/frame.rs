@@ -18,7 +18,7 @@ use http::header::{CONTENT_TYPE, HOST, VARY, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
-use kodiak_listener::{Client, access};
+use kodiak_listener::{Client, access, audit};
 use tracing::Instrument;
 use uuid::Uuid;
 
@@ -129,18 +129,22 @@ async fn respond(frame: &Frame, id: Arc<str>, mut request: Request, next: Next) 
     request.extensions_mut().insert(BaseUrl(base));
     request.extensions_mut().insert(leisure.clone());
     let span = tracing::info_span!("request", id = &*id);
+    let origin = audit::Origin::new(&id, peer.map(|peer| peer.ip()), request.headers());
     let answer = coming_from(peer.map(|peer| peer.ip()), AssertUnwindSafe(next.run(request)).catch_unwind());
     let mut answer = pin!(on_behalf(Some(id.clone()), answer).instrument(span));
-    let answered = match tokio::time::timeout(frame.time_limit, &mut answer).await {
-        Err(_) if leisure.0.load(Ordering::Relaxed) => Ok(answer.await),
-        answered => answered,
-    };
-    let response = match answered {
-        Ok(Ok(response)) => response,
-        Ok(Err(_)) => Error::internal("the handler panicked").into_response(),
-        Err(_) => Error::Unavailable("The request timed out.".into()).into_response(),
-    };
-    let mut response = frame.render(response);
+    let handler = pin!(async {
+        let answered = match tokio::time::timeout(frame.time_limit, &mut answer).await {
+            Err(_) if leisure.0.load(Ordering::Relaxed) => Ok(answer.await),
+            answered => answered,
+        };
+        match answered {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) => Error::internal("the handler panicked").into_response(),
+            Err(_) => Error::Unavailable("The request timed out.".into()).into_response(),
+        }
+    });
+    let mut response =
+        frame.render(audit::record(origin, handler, |response| response.status().as_u16()).await);
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("X-Auth-Token"));
     if let Ok(id) = HeaderValue::from_str(&id) {

@@ -8,6 +8,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Extension, Router};
 use http::Method;
 
+use crate::audit::audited;
 use crate::context::Gate;
 use crate::error::Error;
 
@@ -111,8 +112,9 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
         path: &'static str,
         handler: H,
     ) -> Self {
-        self.router = self.router.route(path, on(filter(&method), handler));
-        self.table.push(Route { method, path, rule: None });
+        let route = Route { method, path, rule: None };
+        self.router = self.router.route(path, audited(&route, on(filter(&route.method), handler)));
+        self.table.push(route);
         self
     }
 
@@ -144,8 +146,10 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
         rule: &'static str,
         handler: H,
     ) -> Self {
-        self.router = self.router.route(path, guarded(rule, on(filter(&method), handler)));
-        self.table.push(Route { method, path, rule: Some(rule) });
+        let route = Route { method, path, rule: Some(rule) };
+        self.router =
+            self.router.route(path, audited(&route, guarded(rule, on(filter(&route.method), handler))));
+        self.table.push(route);
         self
     }
 }

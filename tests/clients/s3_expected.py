@@ -97,14 +97,14 @@ OPERATIONS = {
 
 # Bucket configuration that cannot be set. Reading it gives the default, and deleting it changes nothing.
 FIXED = {
-    "accelerate", "analytics", "cors", "intelligent-tiering", "inventory", "lifecycle", "logging",
+    "accelerate", "analytics", "cors", "intelligent-tiering", "inventory", "lifecycle",
     "metrics", "notification", "object-lock", "policy", "policyStatus",
     "replication", "requestPayment", "website",
 }
 
 # Operations whose members are covered by the tests of their feature.
 TESTED_ELSEWHERE = {
-    "GetBucketPolicyStatus",
+    "GetBucketPolicyStatus", "GetBucketLogging", "PutBucketLogging",
     *(f"{verb}Bucket{setting}" for verb in ("Get", "Put", "Delete") for setting in ("Policy", "Cors", "Website")),
     "DeleteBucketLifecycle", "GetBucketLifecycle", "GetBucketLifecycleConfiguration", "PutBucketLifecycle",
     "PutBucketLifecycleConfiguration", "GetObjectLegalHold", "GetObjectLockConfiguration", "GetObjectRetention",

@@ -31,6 +31,7 @@ SETTINGS = {  # Subresource: the operations' suffix, and the actions that read, 
     "object-lock": ("ObjectLockConfiguration", "GetBucketObjectLockConfiguration", "PutBucketObjectLockConfiguration",
                     None),
     "encryption": ("BucketEncryption", "GetEncryptionConfiguration", *["PutEncryptionConfiguration"] * 2),
+    "logging": ("BucketLogging", "GetBucketLogging", "PutBucketLogging", None),
     "notification": ("BucketNotificationConfiguration", "GetBucketNotification", "PutBucketNotification", None),
 }
 # Operation, method, path below the bucket, and action.
@@ -40,7 +41,7 @@ OPERATIONS = [
     for verb, action in zip(("GET", "PUT", "DELETE"), actions, strict=True) if action
 ] + [
     ("DeleteBucketLifecycle", "DELETE", "?lifecycle", "PutLifecycleConfiguration"),
-    ("FixedConfiguration", "GET", "?logging", "GetBucketLogging"),
+    ("FixedConfiguration", "GET", "?accelerate", "GetAccelerateConfiguration"),
     ("FixedConfiguration", "DELETE", "?replication", "PutReplicationConfiguration"),
     ("HeadBucket", "HEAD", "", "ListBucket"),
     ("DeleteBucket", "DELETE", "", "DeleteBucket"),

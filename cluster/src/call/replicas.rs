@@ -55,12 +55,18 @@ impl tonic::server::UnaryService<ReplicaCount> for Service {
     fn call(&mut self, request: tonic::Request<ReplicaCount>) -> Self::Future {
         let (membership, caller) = (self.membership.clone(), self.caller.clone());
         Box::pin(async move {
+            let ReplicaCount { replicas, policies } = request.get_ref();
+            let resource = format!("replicas={replicas} {}", policies.join(" "));
+            let operation =
+                caller.as_ref().ok().map(|caller| membership.operation(caller, "SetReplicas", resource));
             let changed = match caller {
                 Ok(Caller::Member(_)) => membership.set_replicas(request.get_ref()).await,
                 Ok(Caller::Anonymous) => Err(Refusal::Anonymous),
                 Err(refusal) => Err(refusal),
             };
-            Ok(tonic::Response::new(changed.map_or_else(Response::Refused, |map| Response::Done(map.epoch))))
+            let response = changed.map_or_else(Response::Refused, |map| Response::Done(map.epoch));
+            membership.audit(operation, &response).await;
+            Ok(tonic::Response::new(response))
         })
     }
 }

@@ -134,12 +134,13 @@ pub async fn download(cx: Context) -> Result<Response> {
     let disposition =
         format!("attachment; filename*=UTF-8''{}.zip", encode(name.unwrap_or(&archive.bucket.0)));
     let (sender, mut receiver) = mpsc::channel(2);
+    let browser = crate::api::browser();
     tokio::spawn(LANGUAGE.scope(Language::current(), async move {
         let written = tokio::select! {
             biased;
             () = sender.closed() => None,
             () = archive.cancelled.notified() => None,
-            written = write(&cx, &archive, &sender) => Some(written),
+            written = crate::api::BROWSER.scope(browser, write(&cx, &archive, &sender)) => Some(written),
         };
         let is_complete = matches!(written, Some(Ok(())));
         archive.progress.lock().error = written.and_then(Result::err).map(|error| Html::of(&error));

@@ -166,10 +166,15 @@ impl Pager {
     }
 
     pub fn cut_at<T>(size: usize, cx: &Context, items: &mut Vec<T>, marker: impl Fn(&T) -> String) -> Pager {
-        let href = |markers: &[&str]| Pager::href(cx, markers);
-        let trail = cx.params("after");
         let last = (items.len() > size).then(|| marker(&items[size - 1]));
         items.truncate(size);
+        Pager::before(cx, last)
+    }
+
+    /// For an API that returns the marker of the next page.
+    pub fn before(cx: &Context, last: Option<String>) -> Pager {
+        let href = |markers: &[&str]| Pager::href(cx, markers);
+        let trail = cx.params("after");
         Pager {
             previous: trail.split_last().map(|(_, earlier)| href(earlier)),
             next: last.map(|last| href(&[&trail[..], &[&last]].concat())),

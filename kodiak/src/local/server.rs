@@ -13,6 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use super::{Contents, Line, Request, Status, socket_name};
+use crate::audit;
 use crate::metrics::Sources;
 use crate::object_plane::devices::Devices;
 use crate::object_plane::member;
@@ -61,7 +62,7 @@ async fn send(stream: &mut UnixStream, line: Line<Value>) -> Result<()> {
 }
 
 async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'_>) -> Result<Value> {
-    let mut line = String::new();
+    let (mut line, uid) = (String::new(), stream.peer_cred()?.uid());
     BufReader::new((&mut *stream).take(MAX_REQUEST)).read_line(&mut line).await?;
     Ok(match serde_json::from_str(&line)? {
         Request::Status => {
@@ -74,9 +75,15 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
         Request::Contents => json!(contents(devices).await?),
         Request::ConfirmClock => {
             sources.time.confirm();
+            audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;
             json!(sources.time.problem())
         }
-        Request::Device(folder, change) => json!(devices.change(folder, change).await?),
+        Request::Device(folder, change) => {
+            let described = audit::describe_device_change(&change);
+            let moving = devices.change(folder, change).await;
+            audit::record_command(uid, described, moving.as_ref().map(|partitions| *partitions == 0)).await;
+            json!(moving?)
+        }
     })
 }
 

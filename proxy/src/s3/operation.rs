@@ -54,6 +54,8 @@ pub(super) enum Operation {
     DeleteBucketEncryption,
     GetBucketNotificationConfiguration,
     PutBucketNotificationConfiguration,
+    GetBucketLogging,
+    PutBucketLogging,
     /// Any operation on bucket configuration that always has its default value.
     FixedConfiguration,
     ListObjects,
@@ -87,7 +89,7 @@ struct Subresources {
 }
 
 /// The subresources of a bucket's typed settings.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 11] = [
     "policy",
     "policyStatus",
     "ownershipControls",
@@ -98,6 +100,7 @@ const SETTINGS: [&str; 10] = [
     "object-lock",
     "encryption",
     "notification",
+    "logging",
 ];
 
 const BUCKET: Subresources = Subresources {
@@ -193,6 +196,8 @@ impl Operation {
             (&Method::DELETE, Some("encryption")) => Operation::DeleteBucketEncryption,
             (&Method::GET, Some("notification")) => Operation::GetBucketNotificationConfiguration,
             (&Method::PUT, Some("notification")) => Operation::PutBucketNotificationConfiguration,
+            (&Method::GET, Some("logging")) => Operation::GetBucketLogging,
+            (&Method::PUT, Some("logging")) => Operation::PutBucketLogging,
             (_, Some("acl" | "tagging" | "versioning")) => return Err(S3Error::method_not_allowed()),
             (_, Some(name)) if SETTINGS.contains(&name) => return Err(S3Error::method_not_allowed()),
             (_, Some(name)) if configuration::is_fixed(name) => Operation::FixedConfiguration,

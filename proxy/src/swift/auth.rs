@@ -41,6 +41,7 @@ impl SwiftFront {
         let user = text(["x-auth-user", "x-storage-user"]);
         let key = text(["x-auth-key", "x-storage-pass"]);
         let (Some(user), Some(key)) = (user, key) else { return Err(unauthorized(None)) };
+        kodiak_listener::audit::describe("swift", kodiak_listener::audit::LOGIN, "");
         let login = match self.authenticator.login(user, &Secret::new(key)).await {
             Ok(login) => login,
             Err(AuthError::Invalid) => return Err(unauthorized(None)),
@@ -50,6 +51,7 @@ impl SwiftFront {
         let scheme =
             if crate::http::Client::of(&parts.extensions).secure { "https" } else { &self.settings.scheme };
         kodiak_listener::access::set_user(&login.principal.user);
+        crate::audit::set_caller(&login.principal, &login.principal.user);
         let token = login.token.expose();
         let response = Response::builder()
             .header("x-storage-url", format!("{scheme}://{host}/v1/{}", login.principal.account))
@@ -129,7 +131,10 @@ impl SwiftFront {
     /// may allow it.
     pub(super) async fn container_to_read(&self, call: &Call) -> Result<Arc<Directory>, SwiftError> {
         match self.store.container_record(call.account(), call.container()).await {
-            Ok(container) => Ok(container),
+            Ok(container) => {
+                self.log_access(call, &container);
+                Ok(container)
+            }
             Err(error) => Err(self.hide(call, Want::Read, error).await),
         }
     }
@@ -139,6 +144,7 @@ impl SwiftFront {
     pub(super) async fn container_for(&self, call: &Call, want: Want) -> Result<Arc<Directory>, SwiftError> {
         match self.store.container_record(call.account(), call.container()).await {
             Ok(container) => {
+                self.log_access(call, &container);
                 self.authorize(call, &container, want).await?;
                 Ok(container)
             }
@@ -150,6 +156,7 @@ impl SwiftFront {
     pub(super) async fn container_info(&self, call: &Call, want: Want) -> Result<DirectoryInfo, SwiftError> {
         match self.store.container(call.account(), call.container()).await {
             Ok(info) => {
+                self.log_access(call, &info.directory);
                 self.authorize(call, &info.directory, want).await?;
                 Ok(info)
             }

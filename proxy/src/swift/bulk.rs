@@ -120,7 +120,7 @@ impl SwiftFront {
     pub(super) async fn delete_one(&self, call: &Call, report: &mut Deleted) {
         // The parameters belong to the bulk request. A `version-id` would change the action that is authorized.
         let call = &Call { query: Default::default(), ..call.clone() };
-        report.count(call, self.try_delete(call).await);
+        report.count(call, super::audit::item(call, Box::pin(self.try_delete(call))).await);
     }
 
     async fn try_delete(&self, call: &Call) -> Result<(), SwiftError> {

@@ -132,7 +132,7 @@ impl SwiftFront {
         // The body goes when the PUT ends, so that the rest of a file that was refused is passed over.
         let store = async {
             let mut body = RequestBody::pieces(body, Some(head.size));
-            self.object(&put, &mut body).await
+            super::audit::item(&put, Box::pin(self.object(&put, &mut body))).await
         };
         let (forwarded, stored) = tokio::join!(forward(files, pieces, head.size), store);
         match stored {
@@ -177,7 +177,7 @@ impl SwiftFront {
         let target = Target { object: None, ..target.clone() };
         let mut put = call.with_target(Method::PUT, target);
         (put.query, put.headers) = (Query::default(), HeaderMap::new());
-        match self.container(&put).await {
+        match super::audit::item(&put, Box::pin(self.container(&put))).await {
             Ok(_) => {
                 done.containers_created += 1;
                 Ok(())

@@ -172,7 +172,7 @@ impl SwiftFront {
         // The body goes when the PUT ends: nobody sends to one that was refused.
         let store = async {
             let mut body = RequestBody::pieces(body, None);
-            self.object(put, &mut body).await
+            super::audit::item(put, Box::pin(self.object(put, &mut body))).await
         };
         let (sent, stored) = tokio::join!(send(form, pieces, max), store);
         sent?;

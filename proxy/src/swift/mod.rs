@@ -9,6 +9,7 @@
 mod account;
 mod account_acl;
 mod acl;
+mod audit;
 mod auth;
 mod bounded_json;
 mod bulk;
@@ -114,7 +115,7 @@ impl SwiftFront {
         let temp_url = self.temp_url(&mut call, peer).await?;
         let form = formpost::boundary(&call).filter(|_| temp_url.is_none());
         if temp_url.is_none() && form.is_none() {
-            call.principal = self.authenticate(&call).await?;
+            call.principal = self.authenticate(&call).await.inspect_err(|_| audit::describe(&call))?;
         }
         let mut answer = match form {
             Some(boundary) => self.form_post(&call, &boundary, body).await,
@@ -132,9 +133,14 @@ impl SwiftFront {
     }
 
     async fn dispatch(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        if self.is_archive(call) {
+            return self.extract_archive(call, body).await;
+        }
+        if self.is_bulk_delete(call) {
+            return self.bulk_delete(call, body).await;
+        }
+        audit::describe(call);
         match (&call.target.container, &call.target.object) {
-            _ if self.is_archive(call) => self.extract_archive(call, body).await,
-            _ if self.is_bulk_delete(call) => self.bulk_delete(call, body).await,
             (None, _) => self.account(call).await,
             _ if staticweb::asks(call) => self.web(call, body).await,
             (Some(_), None) => self.container(call).await,

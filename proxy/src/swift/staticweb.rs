@@ -100,6 +100,7 @@ impl SwiftFront {
             Err(error) => return Err(error.into()),
         };
         let site = Site::of(&info.directory);
+        self.log_access(call, &info.directory);
         if let Err(denied) = self.authorize(call, &info.directory, Want::List).await {
             return self.error_page(call, &site, Err(denied)).await;
         }

@@ -152,7 +152,8 @@ pub async fn start(cx: Context, launch: Launch) -> Result<Done> {
     let (accepted, acceptance) = oneshot::channel();
     let task =
         Task { cloud: cloud(&cx, cx.project()), cx: cx.clone(), id: id.clone(), accepted: Some(accepted) };
-    tokio::spawn(LANGUAGE.scope(Language::current(), task.run(launch)));
+    let work = crate::api::BROWSER.scope(crate::api::browser(), task.run(launch));
+    tokio::spawn(LANGUAGE.scope(Language::current(), work));
     acceptance.await.map_err(Error::unexpected)??;
     Ok(Done { redirect: Some(cx.app.launches.get(&cx, &id)?.href()), ..Done::default() })
 }

@@ -5,7 +5,7 @@ use crate::s3::call::Call;
 use crate::s3::operation::Operation;
 
 /// The actions that read and change each subresource of [`Operation::FixedConfiguration`].
-const FIXED: [(&str, Action, Action); 8] = [
+const FIXED: [(&str, Action, Action); 7] = [
     ("accelerate", Action::GetAccelerateConfiguration, Action::PutAccelerateConfiguration),
     ("analytics", Action::GetAnalyticsConfiguration, Action::PutAnalyticsConfiguration),
     (
@@ -14,7 +14,6 @@ const FIXED: [(&str, Action, Action); 8] = [
         Action::PutIntelligentTieringConfiguration,
     ),
     ("inventory", Action::GetInventoryConfiguration, Action::PutInventoryConfiguration),
-    ("logging", Action::GetBucketLogging, Action::PutBucketLogging),
     ("metrics", Action::GetMetricsConfiguration, Action::PutMetricsConfiguration),
     ("replication", Action::GetReplicationConfiguration, Action::PutReplicationConfiguration),
     ("requestPayment", Action::GetBucketRequestPayment, Action::PutBucketRequestPayment),
@@ -59,6 +58,8 @@ pub(super) fn of(operation: Operation, call: &Call) -> Action {
         PutBucketEncryption | DeleteBucketEncryption => Action::PutEncryptionConfiguration,
         GetBucketNotificationConfiguration => Action::GetBucketNotification,
         PutBucketNotificationConfiguration => Action::PutBucketNotification,
+        GetBucketLogging => Action::GetBucketLogging,
+        PutBucketLogging => Action::PutBucketLogging,
         FixedConfiguration => {
             let (_, read, change) = FIXED.into_iter().find(|(name, ..)| call.has(name)).unwrap_or(FIXED[0]);
             if call.is_read() { read } else { change }

@@ -19,11 +19,8 @@ const NAMED: [(&str, &str); 4] = [
     ("metrics", "ListMetricsConfigurationsResult"),
 ];
 /// Subresources that every bucket has, switched off: the root of what a GET of them answers.
-const OFF: [(&str, &str); 3] = [
-    ("accelerate", "AccelerateConfiguration"),
-    ("logging", "BucketLoggingStatus"),
-    ("requestPayment", "RequestPaymentConfiguration"),
-];
+const OFF: [(&str, &str); 2] =
+    [("accelerate", "AccelerateConfiguration"), ("requestPayment", "RequestPaymentConfiguration")];
 
 /// Whether [`S3Front::fixed_configuration`] serves this subresource.
 pub(in crate::s3) fn is_fixed(subresource: &str) -> bool {

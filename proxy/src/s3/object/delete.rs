@@ -81,6 +81,7 @@ impl S3Front {
         let deletes: Vec<_> = wanted.objects.into_iter().map(delete).collect();
         let mut done = stream::iter(deletes).buffered(AT_ONCE);
         while let Some((done, named)) = done.next().await {
+            self.log_delete(call, &named.key, named.version.as_deref(), done.as_ref().err());
             match done {
                 Ok(_) if wanted.quiet == Some(true) => {}
                 Ok((requested, deletion)) => {
@@ -116,6 +117,8 @@ impl S3Front {
         if named.key.len() > MAX_KEY {
             return Err(S3Error::key_too_long());
         }
+        // A refused key does no I/O, so a batch of them would otherwise never let other requests run.
+        tokio::task::coop::consume_budget().await;
         self.permit_delete(call, &named.key, named.version.as_deref())?;
         let target = Target {
             key: &named.key,

@@ -47,12 +47,16 @@ impl S3Front {
         let head = parts.method == Method::HEAD;
         let served = async {
             let visit = self.begin_visit(parts, bucket).await?;
+            self.log_access(&visit.call, &visit.key, || format!("WEBSITE.{}.OBJECT", visit.call.method));
             let record = self.bucket_record(&visit.call).await?;
             let site = self.store.setting::<Website>(&record)?;
             cors.bucket = Some(record);
             self.route(&visit, &*site.ok_or_else(|| no_website(&visit.call))?).await
         };
-        served.await.or_else(|error| error_page(&error, request_id, head))
+        served
+            .await
+            .inspect_err(crate::s3::audit::error)
+            .or_else(|error| error_page(&error, request_id, head))
     }
 
     async fn begin_visit(&self, mut parts: Parts, bucket: &str) -> Result<Visit, S3Error> {

@@ -152,6 +152,10 @@ impl Inspector<'_> {
     async fn note(&mut self, result: Result<Option<Finding>, StoreError>) {
         self.result.checked += 1;
         let Some(finding) = self.note_failure(result).flatten() else { return };
+        // Nobody can restore or delete these, so the store would be reported as critical forever.
+        if finding.lost && finding.name.split('/').next() == Some(crate::audit::archive::ACCOUNT) {
+            return tracing::warn!(name = finding.name, "a part of the audit trail is lost");
+        }
         if let Some(found) = self.found {
             // The counts are still of use without a receiver.
             let _ = found.send(finding.clone()).await;

@@ -1,0 +1,72 @@
+//! `kodiak audit`: searches and exports the audit trail.
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use hyper::Method;
+use kodiak_listener::audit::Entry;
+use serde::Deserialize;
+
+use crate::output::{complain, say};
+use crate::s3_client::Target;
+
+const PAGE: usize = 1000;
+
+/// See `kodiak audit --help`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  kodiak audit action=Login result=denied
+  kodiak audit photos since=2030-01-31
+  kodiak audit --all --json > audit.jsonl")]
+pub struct Audit {
+    /// Text to find, or FIELD=VALUE. The fields are `since`, `until`, `service`, `action`, `resource`, `user`,
+    /// `account`, `project`, `address`, `result`, `request_id` and `node`.
+    #[arg(value_name = "TERM")]
+    terms: Vec<String>,
+    /// Print at most this many entries.
+    #[arg(long, default_value_t = 100, conflicts_with = "all")]
+    limit: usize,
+    /// Print every matching entry.
+    #[arg(long)]
+    all: bool,
+    /// Print one JSON object on each line, with all fields.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    entries: Vec<Entry>,
+    marker: Option<String>,
+}
+
+/// Runs the command.
+pub fn run(Audit { terms, limit, all, json, target }: Audit) -> Result<()> {
+    ensure!(!terms.iter().any(|term| term.starts_with("limit=")), "use --limit instead of the term limit=");
+    let (mut left, mut position) = (if all { usize::MAX } else { limit }, String::new());
+    while left > 0 {
+        let search = format!("{} limit={} {position}", terms.join(" "), left.min(PAGE));
+        let body = target.call(Method::GET, kodiak_proxy::audit::ROUTE, &search, Vec::new())?;
+        let page: Page =
+            serde_json::from_slice(&body).context("cannot parse the audit trail: upgrade the server")?;
+        for entry in &page.entries {
+            say!("{}", if json { serde_json::to_string(entry)? } else { line(entry) });
+        }
+        let Some(marker) = page.marker else { return Ok(()) };
+        (left, position) = (left.saturating_sub(page.entries.len()), format!("marker={marker}"));
+    }
+    complain(format_args!("Stopped after {limit} entries. --all prints the older ones too."));
+    Ok(())
+}
+
+fn line(
+    Entry { time, result, user, user_name, address, service, action, resource, details, .. }: &Entry,
+) -> String {
+    let user = if user_name.is_empty() { user } else { user_name };
+    let [user, address] = [user, address].map(|text| if text.is_empty() { "-" } else { text });
+    let name = details.get("name").or(details.get("id")).map_or("", String::as_str);
+    format!("{time}  {result:7}  {address:15}  {user:16}  {service} {action} {resource} {name}")
+        .trim_end()
+        .to_owned()
+}
