@@ -1,6 +1,6 @@
 //! Users from the configuration, as Swift's TempAuth has them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -45,6 +45,7 @@ struct Known {
 pub struct FixedUsers {
     users: HashMap<String, Known>,
     access_keys: HashMap<String, (Secret, Principal)>,
+    accounts: HashSet<String>,
     life: Duration,
     now: fn() -> SystemTime,
 }
@@ -69,7 +70,8 @@ impl FixedUsers {
             let (key, tokens) = (user.key.clone(), TokenKey::of(secret, &user.key));
             by_name.insert(name, Known { key, tokens, principal });
         }
-        FixedUsers { users: by_name, access_keys, life: life.0, now: SystemTime::now }
+        let accounts = by_name.values().map(|known| known.principal.account.clone()).collect();
+        FixedUsers { users: by_name, access_keys, accounts, life: life.0, now: SystemTime::now }
     }
 
     /// Issues and checks tokens by another clock than the system's.
@@ -104,6 +106,10 @@ impl Authenticator for FixedUsers {
     async fn credential(&self, access_key: &str) -> Result<Credential, AuthError> {
         let (secret, principal) = self.access_keys.get(access_key).ok_or(AuthError::Invalid)?;
         Ok(Credential { secret: secret.clone(), principal: principal.clone() })
+    }
+
+    async fn is_suspended(&self, account: &str) -> Result<bool, AuthError> {
+        Ok(!self.accounts.contains(account))
     }
 }
 

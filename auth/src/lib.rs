@@ -66,4 +66,16 @@ pub trait Authenticator: Send + Sync + 'static {
 
     /// The key pair of an S3 access key.
     async fn credential(&self, access_key: &str) -> Result<Credential, AuthError>;
+
+    /// Whether the owner of a storage account, such as `AUTH_test`, has been disabled or removed. The account's IAM users
+    /// and roles are then refused. It is called on each of their requests, so it must be cheap.
+    async fn is_suspended(&self, _account: &str) -> Result<bool, AuthError> {
+        Ok(false)
+    }
+
+    /// Whether an access key comes from a trust or a restricted application credential. It must then create no
+    /// credentials that would outlive it.
+    async fn is_delegated(&self, _access_key: &str) -> Result<bool, AuthError> {
+        Ok(false)
+    }
 }

@@ -80,7 +80,11 @@ if (document.querySelector("[data-login]")) {
   const binding = localStorage.getItem(BINDING) ?? randomId();
   localStorage.setItem(BINDING, binding);
   find("[name=binding]").setAttribute("value", binding);
-  find("[data-login] button").removeAttribute("disabled");
+  for (const button of document.querySelectorAll("[data-login] button")) button.removeAttribute("disabled");
+  // A provider's redirect works once. A reload or a change of language must not repeat it.
+  if (location.pathname !== "/login") {
+    history.replaceState(null, "", `/login?next=${encodeURIComponent(find("[name=next]").getAttribute("value") ?? "")}`);
+  }
 } else {
   await startSession();
 }

@@ -28,4 +28,5 @@ mod ui;
 
 pub use node::Node;
 pub use server::{Upstream, https_router, node_router, router};
+pub use session::{SsoProvider, SsoSettings};
 pub use settings::Settings;

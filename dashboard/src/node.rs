@@ -22,6 +22,8 @@ pub struct Node {
     pub console: Option<(String, Router)>,
     /// Exchanges an unscoped token for one with a full lifetime. Without it, a login ends with its first token.
     pub renew_token: Option<Renew>,
+    /// The OpenID providers that the login page offers.
+    pub sso: Vec<crate::SsoProvider>,
 }
 
 impl Node {

@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, archive, batch, health, images, launch, login, multipart, objects, overview, search, servers,
-    topology, transfer,
+    access, archive, audit, batch, health, images, launch, login, multipart, objects, overview, search,
+    servers, topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
@@ -121,9 +121,11 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
         cookie_name,
         public_origin,
     });
+    let audited = middleware::from_fn(login::audit::record);
     let routes = Router::new()
         .route("/assets/{version}/{name}", get(assets::serve))
-        .route("/login", get(login::show).post(login::submit))
+        .route("/login", post(login::submit).route_layer(audited.clone()).get(login::show))
+        .route("/login/sso/{id}", get(login::sso::finish).route_layer(audited).post(login::sso::start))
         .merge(project_routes())
         .nest("/p/{in_project}/", project_routes())
         .nest("/p/{in_project}", Router::new().route("/", page(handler!(overview::page))))
@@ -159,8 +161,11 @@ fn project_routes() -> Router<Arc<App>> {
         .route("/servers/{id}/console", page(handler!(servers::console)))
         .route("/launches/{id}", get(launch::pending::page))
         .route("/topology", page(handler!(topology::page)))
+        .route("/s3-keys", page(handler!(access::keys_page)))
         .route("/account", page(handler!(access::page)))
         .route("/account/{file}", get(access::download))
+        .route("/audit", page(handler!(audit::page)))
+        .route("/audit/export", get(audit::export))
         .route("/health", page(handler!(health::page)))
         .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
         .route("/{kind}", page(handler!(resource::list_page)))
@@ -173,10 +178,11 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let is_allowed = is_read || app.is_same_origin(request.headers(), is_https);
     let language = Language::of(request.headers());
     // A user's upload or change runs to its end, however long that takes.
-    let has_timeout = is_read || request.uri().path() == "/login";
+    let has_timeout = is_read || request.uri().path().starts_with("/login");
     let timeout =
         if has_timeout { Duration::from_secs(app.settings.server.request_timeout) } else { Duration::MAX };
     let span = crate::error::log::span(&request);
+    let browser = request.extensions().get::<Client>().map(|client| client.address.ip());
     let respond = async {
         if is_allowed {
             let late = |_| {
@@ -189,6 +195,7 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
             t("The request came from another site. Behind a reverse proxy, set dashboard.public_url.");
         Error::new(StatusCode::FORBIDDEN, message).into_response()
     };
+    let respond = crate::api::BROWSER.scope(browser, respond);
     let mut response =
         LANGUAGE.scope(language, VIEWER.scope(Default::default(), respond)).instrument(span).await;
     for (name, value) in HEADERS {

@@ -1,16 +1,20 @@
 //! Sessions, kept in memory. The browser gets a random id and never sees a Keystone token.
 
+mod attempt;
 mod login;
+mod provider;
 mod scope;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+pub use attempt::Attempt;
 use http::HeaderMap;
 use http::header::COOKIE;
 use kodiak_auth::Secret;
 pub use login::Login;
 use parking_lot::Mutex;
+pub use provider::{SsoProvider, SsoSettings, refused};
 pub use scope::{SUBJECT_TOKEN, keystone, scope};
 use time::OffsetDateTime;
 

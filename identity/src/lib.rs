@@ -45,7 +45,7 @@ use kodiak_service::policy::{Policy, PolicyError};
 use kodiak_service::{Error, Result, Routes, error, openapi};
 
 pub use directory::DirectorySettings;
-pub use federation::OpenIdSettings;
+pub use federation::{Issuer, OpenIdSettings, TokenError};
 pub use manager::Identity;
 pub use settings::{Bootstrap, CatalogEntry, PasswordPolicy, PasswordSettings, Settings};
 

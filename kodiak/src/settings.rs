@@ -22,9 +22,11 @@ use kodiak_storage_api::{Mode, Protection, check_policy_name};
 use kodiak_storage_node::{IndexSettings, NodeSettings};
 use serde::{Deserialize, Serialize};
 
+use crate::audit::AuditSettings;
 use crate::control_plane::compute;
 use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
+use crate::object_plane::issuers::IssuerSettings;
 use crate::object_plane::users::RoleSettings;
 use crate::object_plane::webhooks::WebhookSettings;
 use crate::roles::{self, Role, Roles};
@@ -49,6 +51,9 @@ pub struct Settings {
     /// Metrics for Prometheus.
     #[serde(default)]
     pub metrics: MetricsSettings,
+    /// The audit trail and the delivery of bucket logs.
+    #[serde(default, skip_serializing_if = "AuditSettings::is_default")]
+    pub audit: AuditSettings,
     /// HTTPS on every client listener, if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSettings>,
@@ -91,6 +96,9 @@ pub struct Settings {
     /// The web dashboard, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<kodiak_dashboard::Settings>,
+    /// The providers of `[identity.openid]` that the dashboard's login page offers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sso: BTreeMap<String, kodiak_dashboard::SsoSettings>,
     /// The private libvirt and OVN, which compute and network start when they first need them.
     #[serde(default)]
     pub host: kodiak_host::Settings,
@@ -183,6 +191,9 @@ pub struct ProxySettings {
     /// The destinations of event notifications, by name.
     #[serde(default, rename = "webhook", skip_serializing_if = "BTreeMap::is_empty")]
     pub webhooks: BTreeMap<String, WebhookSettings>,
+    /// The OpenID Connect issuers whose tokens STS accepts, by name.
+    #[serde(default, rename = "issuer", skip_serializing_if = "BTreeMap::is_empty")]
+    pub issuers: BTreeMap<String, IssuerSettings>,
     /// The job that applies lifecycle rules.
     #[serde(default, skip_serializing_if = "LifecycleSettings::is_default")]
     pub lifecycle: LifecycleSettings,
@@ -270,6 +281,8 @@ impl Settings {
         let trusted = settings.proxy.keystone.iter_mut().filter_map(|keystone| keystone.ca_file.as_mut());
         let trusted =
             trusted.chain(settings.proxy.webhooks.values_mut().filter_map(|it| it.ca_file.as_mut()));
+        let issuers = settings.proxy.issuers.values_mut();
+        let trusted = trusted.chain(issuers.flat_map(|it| it.ca_file.iter_mut().chain(&mut it.jwks_file)));
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
         let stores = settings.chunks.stores.values_mut().filter_map(StoreSettings::path_mut);
         let indexes =
@@ -363,6 +376,7 @@ impl Settings {
 
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
+        self.audit.check()?;
         roles::check(self)?;
         self.name.as_deref().map(crate::public_name::parse).transpose().context("invalid name")?;
         let LifecycleSettings { day, rate } = self.proxy.lifecycle;

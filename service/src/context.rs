@@ -106,6 +106,11 @@ pub trait Verifier: Send + Sync + 'static {
 
     /// The access key of this name, or [`Error::Unauthenticated`].
     async fn access_key(&self, access: &str) -> Result<AccessKey>;
+
+    /// False if the project with this ID does not exist, or if it or its domain is disabled. The result is not cached.
+    async fn is_project_enabled(&self, _id: &str) -> Result<bool> {
+        Ok(true)
+    }
 }
 
 /// What stands before every route that names a rule.
@@ -130,6 +135,7 @@ impl Gate {
     ) -> Result<Context> {
         let token = token(headers).filter(|token| token.len() <= MAX_TOKEN).ok_or(Error::Unauthenticated)?;
         let token = crate::peer::assume(self.verifier.verify(token).await?, headers)?;
+        crate::audit::set_caller(&token.asker);
         let leave = token.asker.delegation.as_ref();
         if leave.is_some_and(|leave| !leave.permits(self.service, method.as_str(), path)) {
             return Err(Error::Unauthenticated);
@@ -168,6 +174,7 @@ impl Context {
     /// Whether they may do it to this target. A route whose rule compares anything with a target must ask before it
     /// answers or changes anything; the answer of one that never asked is withheld.
     pub fn permit(&self, target: &Target) -> Result<()> {
+        crate::audit::set_target(target);
         self.decided.store(true, Ordering::Relaxed);
         match self.policy.judge(self.rule, &self.token.asker, Some(target)) {
             Verdict::Yes => Ok(()),
@@ -177,6 +184,7 @@ impl Context {
 
     /// As [`Context::permit`], by another rule: that of an action which only the body names.
     pub fn permit_as(&self, rule: &str, target: &Target) -> Result<()> {
+        crate::audit::set_target(target);
         self.decided.store(true, Ordering::Relaxed);
         if self.passes(rule, target) { Ok(()) } else { Err(Error::Forbidden(rule.into())) }
     }

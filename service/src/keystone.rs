@@ -282,6 +282,25 @@ impl Keystone {
         let says: Token = self.ask::<Answer>(VALIDATE_KEY, ask).await?.token.into();
         Ok(AccessKey { secret, asker: says.asker })
     }
+
+    /// A project or a domain, unless Keystone reports it as disabled or missing.
+    async fn enabled(&self, kind: &str, id: &str) -> Result<Option<Value>> {
+        let mut url = reqwest::Url::parse(&self.url(&format!("{kind}s"))).map_err(Error::internal)?;
+        url.path_segments_mut().map_err(|()| Error::internal("invalid Keystone URL"))?.push(id);
+        let response = self.send(|| self.http.get(url.clone())).await?;
+        match response.status() {
+            StatusCode::NOT_FOUND => Ok(None),
+            StatusCode::FORBIDDEN => Err(Error::Unavailable(format!(
+                "Keystone denies identity:get_{kind} to the service user. Give that user {}.",
+                READ_KEY.needs
+            ))),
+            _ => {
+                let body: Value = parse(response).await?;
+                let unexpected = || Error::Unavailable(format!("Keystone returned an invalid {kind}."));
+                Ok(body[kind]["enabled"].as_bool().ok_or_else(unexpected)?.then(|| body[kind].clone()))
+            }
+        }
+    }
 }
 
 #[async_trait]
@@ -295,6 +314,11 @@ impl Verifier for Keystone {
     async fn access_key(&self, access: &str) -> Result<AccessKey> {
         let id = *blake3::hash(access.as_bytes()).as_bytes();
         self.remembered(&self.keys, id, self.ask_key(access)).await
+    }
+
+    async fn is_project_enabled(&self, id: &str) -> Result<bool> {
+        let Some(project) = self.enabled("project", id).await? else { return Ok(false) };
+        Ok(self.enabled("domain", project["domain_id"].as_str().unwrap_or_default()).await?.is_some())
     }
 }
 

@@ -11,6 +11,7 @@
 //! - [`call`] and [`fields`] parse what the project-based APIs have in common. [`peer`] calls other services, and
 //!   [`heartbeat`] runs periodic work. A [`schedule`] says when backups are due.
 //! - [`db`] is SQLite or PostgreSQL behind queries that are written once.
+//! - [`audit`] describes logins and changes for the audit trail.
 //! - [`log`] is what the process logs, and changes while it runs.
 //! - [`vault`] seals what nobody may read in the database.
 //! - [`once`] gives a request that comes again its first answer; [`quota`] counts before something is made.
@@ -21,6 +22,7 @@
 //! - [`openapi`] says to programs what is served, and [`version`] are the discovery documents; [`microversion`] is what a client asks for of
 //!   an API that changes in small steps.
 
+pub mod audit;
 pub mod body;
 pub mod call;
 pub mod chunks;
@@ -41,6 +43,7 @@ pub mod nbd;
 pub mod objects;
 pub mod once;
 pub mod openapi;
+pub mod openid;
 pub mod page;
 pub mod peer;
 pub mod policy;

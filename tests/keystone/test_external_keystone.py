@@ -1,6 +1,7 @@
 """The set-up in docs/identity.md works beside OpenStack Keystone, and each mistake in it is reported."""
 
 import dataclasses
+import json
 import time
 
 import boto3
@@ -33,8 +34,8 @@ def account(node, member):
     return f"{node.endpoints['s3']['url']}/v1/AUTH_{member.project}"
 
 
-def s3(node, key):
-    return boto3.client("s3", endpoint_url=node.endpoints["s3"]["url"], region_name="us-east-1",
+def s3(node, key, service="s3"):
+    return boto3.client(service, endpoint_url=node.endpoints["s3"]["url"], region_name="us-east-1",
                         aws_access_key_id=key["access"], aws_secret_access_key=key["secret"],
                         config=Config(retries={"total_max_attempts": 1}))
 
@@ -94,6 +95,29 @@ def test_the_documented_setup_serves_swift_s3_images_and_volumes(keystone, node,
     keystone.call("DELETE", "auth/tokens", headers={"X-Subject-Token": revoked})
     assert call("GET", account(node, ada), revoked).status_code == 401
     assert "service user" not in node.log()
+
+
+def test_iam_users_stop_with_their_project(keystone, node, ada):
+    node.start(url=keystone.url, user="kodiak")
+    domain = keystone.create("domain", name="apps")
+    project = keystone.create("project", name="apps", domain_id=domain)
+    user = keystone.user("owner", f"projects/{project}", "member")
+    token = keystone.token("owner", {"project": {"id": project}})
+    owner = good(call("POST", f"{keystone.url}/users/{user}/credentials/OS-EC2", token, {"tenant_id": project}))
+    iam = s3(node, owner.json()["credential"], "iam")
+    iam.create_user(UserName="app")
+    policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}]}
+    iam.put_user_policy(UserName="app", PolicyName="all", PolicyDocument=json.dumps(policy))
+    created = iam.create_access_key(UserName="app")["AccessKey"]
+    key = {"access": created["AccessKeyId"], "secret": created["SecretAccessKey"]}
+    assert s3_status(node, key) == 200
+    for kind, name in [("project", project), ("domain", domain)]:
+        keystone.call("PATCH", f"{kind}s/{name}", {kind: {"enabled": False}})
+        until(lambda: s3_status(node, key) == 403)
+        keystone.call("PATCH", f"{kind}s/{name}", {kind: {"enabled": True}})
+        until(lambda: s3_status(node, key) == 200)
+    keystone.call("DELETE", f"projects/{project}")
+    until(lambda: s3_status(node, key) == 403)
 
 
 def test_only_the_admin_project_and_the_system_administer_the_cloud(keystone, node, ada):

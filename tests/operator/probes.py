@@ -25,6 +25,14 @@ def s3_client(node: Node, access_key: str, secret_key: str) -> Any:
     return boto3.client("s3", endpoint_url=s3["url"], region_name=s3["region"], config=config, **keys)
 
 
+def iam_client(node: Node, access_key: str = "", secret_key: str = "") -> Any:
+    """An IAM client, by default with the first configured user's key."""
+    s3 = node.endpoints()["s3"]
+    keys = {"aws_access_key_id": access_key or s3["access_key"]}
+    keys["aws_secret_access_key"] = secret_key or s3["secret_key"]
+    return boto3.client("iam", endpoint_url=s3["url"], region_name=s3["region"], config=Config(proxies={}), **keys)
+
+
 def list_status(client: Any) -> int:
     """The HTTP status of ListBuckets."""
     try:

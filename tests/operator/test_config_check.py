@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from nodes import Node, kodiak
 
+ISSUER = '\n[proxy.issuer.a]\nurl = "https://localhost"\n'
+OPENID = '\n[identity.openid.a]\nissuer = "https://localhost"\naudience = "kodiak"\n'
 #: By name: a pattern in kodiak.toml, its replacement, and what the error must mention.
 MISTAKES = {
     "shared folder": ('path = "d2"', 'path = "rings/../d1"', "devices d1 and d2 both use"),
@@ -25,6 +27,13 @@ MISTAKES = {
     "password cost": (r"(?m)^passes = \d+", "passes = 0", "identity.passwords"),
     "policy rule": (r"\Z", '\n[image.policy]\nget_image = "role:a and"\n', "get_image"),
     "dashboard": (r"part_size = \d+", "part_size = 1", "dashboard.part_size"),
+    "issuer over HTTP": (r"\Z", '\n[proxy.issuer.a]\nurl = "http://localhost:1@host.invalid"\n', "https://"),
+    "issuer's keys": (r"\Z", ISSUER + 'jwks_file = "openrc"\n', "JSON Web Key Set"),
+    "issuer's authority": (r"\Z", ISSUER + 'ca_file = "absent.pem"\n', "absent.pem"),
+    "issuer's accounts": (r"\Z", ISSUER + 'accounts = ["lab"]\n', "AUTH_lab"),
+    "repeated issuer": (r"\Z", ISSUER + ISSUER.replace(".a]", ".b]"), "another section"),
+    "sign-on without a provider": (r"\Z", '\n[sso.a]\nclient_secret = "hunter2"\n', "[identity.openid.a]"),
+    "sign-on scopes": (r"\Z", OPENID + '[sso.a]\nscopes = ["email"]\n', "sso.a.scopes"),
 }
 
 

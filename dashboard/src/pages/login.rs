@@ -1,5 +1,8 @@
 //! Logging in and out, and switching the project.
 
+pub mod audit;
+pub mod sso;
+
 use std::sync::Arc;
 
 use askama::Template;
@@ -18,7 +21,7 @@ use crate::context::{Context, theme};
 use crate::error::{Error, Result};
 use crate::i18n::{Language, Text, t};
 use crate::server::App;
-use crate::session::{Login, SUBJECT_TOKEN, cookie, keystone, scope};
+use crate::session::{Login, SUBJECT_TOKEN, SsoProvider, cookie, keystone, scope};
 use crate::ui::{Html, Notice, Tone, icon};
 
 const RECEIPT: &str = "openstack-auth-receipt";
@@ -57,16 +60,21 @@ struct LoginPage<'a> {
     theme: &'a str,
     form: &'a Credentials,
     message: Option<Html>,
+    providers: &'a [SsoProvider],
+}
+
+fn page(app: &App, headers: &HeaderMap, form: &Credentials, message: Option<Html>) -> Html {
+    Html::of(&LoginPage { theme: theme(headers), form, message, providers: &app.node.sso })
 }
 
 fn notice(text: Text) -> Html {
     Html::of(&Notice { tone: Tone::Warning, text: text.into() })
 }
 
-pub async fn show(Query(arrival): Query<Arrival>, headers: HeaderMap) -> Html {
+pub async fn show(State(app): State<Arc<App>>, Query(arrival): Query<Arrival>, headers: HeaderMap) -> Html {
     let form = Credentials { next: arrival.next, ..Credentials::default() };
     let message = (!arrival.expired.is_empty()).then(|| notice(t("Your session has expired. Log in again.")));
-    Html::of(&LoginPage { theme: theme(&headers), form: &form, message })
+    page(&app, &headers, &form, message)
 }
 
 pub async fn submit(
@@ -75,11 +83,7 @@ pub async fn submit(
     Form(mut form): Form<Credentials>,
 ) -> Response {
     let (status, message) = match log_in(&app, &mut form, cookie(&headers, PROJECT_COOKIE)).await {
-        Ok(Some(login)) => {
-            let cookies = cookies(&app, &login);
-            app.sessions.insert(Arc::new(login));
-            return (cookies, Redirect::to(local_path(&form.next))).into_response();
-        }
+        Ok(Some(login)) => return admit(&app, login, &form.next),
         Ok(None) if form.receipt.is_empty() => (
             StatusCode::OK,
             Some(notice(t("Your password has expired. Enter it again and choose a new one."))),
@@ -87,7 +91,13 @@ pub async fn submit(
         Ok(None) => (StatusCode::OK, None),
         Err(error) => (error.status, Some(Html::of(&error))),
     };
-    (status, Html::of(&LoginPage { theme: theme(&headers), form: &form, message })).into_response()
+    (status, page(&app, &headers, &form, message)).into_response()
+}
+
+fn admit(app: &App, login: Login, next: &str) -> Response {
+    let cookies = cookies(app, &login);
+    app.sessions.insert(Arc::new(login));
+    (cookies, Redirect::to(local_path(next))).into_response()
 }
 
 /// Only a path on this site may follow a login.
@@ -107,6 +117,11 @@ async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -
         form.expired_user.clear();
     }
     let Some(token) = authenticate(app, form).await? else { return Ok(None) };
+    open_project(app, token, last_project, &form.binding).await.map(Some)
+}
+
+/// Starts a login in the user's last project, or else in their first.
+async fn open_project(app: &App, token: Secret, last_project: Option<&str>, binding: &str) -> Result<Login> {
     let page = |marker: String| {
         let call = Service::Identity.get("/auth/projects").header("x-auth-token", token.expose());
         async move { api::successful(keystone(app, call.query("marker", marker)).await?).await }
@@ -117,7 +132,8 @@ async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -
     let project =
         project.or(projects.first()).ok_or_else(|| Error::new(StatusCode::FORBIDDEN, no_project))?;
     let session = scope(app, &token, &project.id).await?;
-    Ok(Some(Login::new(token, session, form.binding.chars().take(MAX_BINDING).collect())))
+    audit::set_user(&session);
+    Ok(Login::new(token, session, binding.chars().take(MAX_BINDING).collect()))
 }
 
 /// Gets an unscoped token.

@@ -5,6 +5,7 @@
 //! groups that the mapping puts them into they leave when a later log-in says so, or some seconds after the end of
 //! `authorization_ttl`.
 
+mod issuer;
 mod openid;
 mod rules;
 
@@ -16,6 +17,7 @@ use kodiak_service::context::Token;
 use kodiak_service::db::{Connection, Record, Row, Select, execute, rows};
 use kodiak_service::{Error, Result, values};
 
+pub use issuer::{Issuer, TokenError};
 pub use openid::{OpenId, OpenIdSettings};
 pub use rules::parse;
 use rules::{LocalProject, Mapped};
@@ -37,31 +39,46 @@ impl Identity {
         protocol: &str,
         given: &str,
     ) -> Result<(String, Token)> {
-        let (provider, mapping) = {
-            let mut db = self.db.read().await?;
-            let found = IdentityProvider::get(&mut db, provider).await?.filter(|provider| provider.enabled);
-            let found = found.ok_or(Error::Unauthenticated)?;
-            let protocol = Protocol::get(&mut db, &format!("{provider}/{protocol}")).await?;
-            let mapping = protocol.ok_or(Error::Unauthenticated)?.mapping_id;
-            (found, Mapping::get(&mut db, &mapping).await?.ok_or(Error::Unauthenticated)?)
-        };
-        let (issuer, said) = self.openid.check(&provider.id, given).await?;
-        if !provider.remote_ids.contains(&issuer) {
-            return Err(Error::Unauthenticated);
-        }
-        let mapped = rules::apply(&parse(&mapping.rules)?, &said)?.ok_or(Error::Unauthenticated)?;
+        // Only the holder of a valid token learns which part of the set-up refuses it.
+        let (issuer, said) = self.openid.check(provider, given).await?;
+        let (provider, mapping) = self.registration(provider, protocol, &issuer).await?;
+        let mapped = rules::apply(&parse(&mapping.rules)?, &said)?.ok_or_else(|| {
+            let attributes: Vec<&String> = said.keys().collect();
+            tracing::info!(mapping = mapping.id, ?attributes, "no mapping rule matches a federated login");
+            Error::NotAdmitted("No mapping rule matches this user.".into())
+        })?;
         let user = match mapped.user.kind.as_deref() {
             Some("local") => self.local(&mapped).await?,
             _ => self.take_in(&provider, protocol, &mapped).await?,
         };
         let login = logins::login(&mut *self.db.read().await?, &user).await?;
-        let login = login.filter(|login| login.enabled).ok_or(Error::Unauthenticated)?;
+        let login = login
+            .filter(|login| login.enabled)
+            .ok_or_else(|| Error::NotAdmitted("The user is disabled.".into()))?;
         let methods = drivers::bit("mapped");
         // Of whom more is asked here, a provider's word is not enough.
         if !suffice(&login.options, methods) {
             return Err(Error::Unauthenticated);
         }
         self.issue(self.claims_for(&login, methods, None)).await
+    }
+
+    async fn registration(
+        &self,
+        id: &str,
+        protocol: &str,
+        issuer: &str,
+    ) -> Result<(IdentityProvider, Mapping)> {
+        let refuse = |why: &str| Error::NotAdmitted(format!("The identity provider {id} {why}."));
+        let mut db = self.db.read().await?;
+        let provider = IdentityProvider::get(&mut db, id).await?.filter(|provider| provider.enabled);
+        let provider = provider.ok_or_else(|| refuse("is disabled or not registered"))?;
+        if !provider.remote_ids.iter().any(|remote| remote == issuer) {
+            return Err(refuse(&format!("lacks the remote ID {issuer}")));
+        }
+        let found = Protocol::get(&mut db, &format!("{id}/{protocol}")).await?;
+        let mapping = found.ok_or_else(|| refuse(&format!("has no protocol {protocol}")))?.mapping_id;
+        Ok((provider, Mapping::get(&mut db, &mapping).await?.ok_or(Error::Unauthenticated)?))
     }
 
     /// Somebody who is here already.

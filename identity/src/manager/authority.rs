@@ -168,4 +168,12 @@ impl Verifier for Identity {
     async fn access_key(&self, access: &str) -> Result<AccessKey> {
         Identity::access_key(self, access).await
     }
+
+    async fn is_project_enabled(&self, id: &str) -> Result<bool> {
+        let mut db = self.db.read().await?;
+        match self.enabled_project(&mut db, id).await {
+            Err(Error::Unauthenticated) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
 }

@@ -1,13 +1,14 @@
 //! Wires the dashboard, and the admin API that shares its listener.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use axum::routing::any_service;
-use kodiak_dashboard::{Node, Upstream};
+use kodiak_dashboard::{Node, SsoProvider, Upstream};
 use kodiak_service::serve;
 
 use crate::control_plane::descriptor::{Address, Descriptor};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::endpoints::Endpoints;
+use crate::settings::Settings;
 use crate::{admin, public_name};
 
 /// The web dashboard.
@@ -36,6 +37,25 @@ fn hint(url: &str, endpoints: &Endpoints) -> String {
     }
 }
 
+/// Joins each `[sso.NAME]` with its `[identity.openid.NAME]`. Nothing is contacted yet.
+pub fn sso_providers(settings: &Settings) -> Result<Vec<SsoProvider>> {
+    let mut providers = Vec::new();
+    for (name, sso) in &settings.sso {
+        ensure!(
+            settings.proxy.keystone.is_none(),
+            "remove [sso.{name}]: it does not work with [proxy.keystone]"
+        );
+        let openid = settings.identity.as_ref().and_then(|identity| identity.openid.get(name));
+        let openid =
+            openid.with_context(|| format!("[sso.{name}] requires [identity.openid.{name}]: add it"))?;
+        let client = kodiak_service::client::client(openid.ca_file.as_deref())
+            .with_context(|| format!("cannot set up sso.{name}"))?;
+        let provider = SsoProvider::new(name, sso.clone(), &openid.issuer, &openid.audience, client);
+        providers.push(provider.map_err(anyhow::Error::msg)?);
+    }
+    Ok(providers)
+}
+
 async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let mut own =
         wiring.settings.dashboard.clone().context("the configuration has no section [dashboard]")?;
@@ -49,6 +69,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
     let server = own.server.clone();
     let mut node = Node::default();
+    node.sso = sso_providers(wiring.settings)?;
     node.https_client.clone_from(&wiring.https_client);
     if let (Some(identity), None) = (wiring.identity.clone(), &wiring.keystone) {
         node.renew_token = Some(Box::new(move |token| {

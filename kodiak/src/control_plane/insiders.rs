@@ -59,6 +59,10 @@ impl Verifier for Insiders {
     async fn access_key(&self, access: &str) -> Result<AccessKey> {
         self.others.access_key(access).await
     }
+
+    async fn is_project_enabled(&self, id: &str) -> Result<bool> {
+        self.others.is_project_enabled(id).await
+    }
 }
 
 #[cfg(test)]

@@ -56,4 +56,8 @@ impl Verifier for LateVerifier {
     async fn access_key(&self, access: &str) -> Result<AccessKey> {
         self.unless_down(self.identity()?.access_key(access)).await
     }
+
+    async fn is_project_enabled(&self, id: &str) -> Result<bool> {
+        self.unless_down(self.identity()?.is_project_enabled(id)).await
+    }
 }

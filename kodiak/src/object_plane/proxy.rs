@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::endpoints::{S3, Swift};
 use crate::metrics::{Sources, why_no_traffic};
+use crate::object_plane::issuers;
 use crate::object_plane::placement::key_bytes;
 use crate::object_plane::users::{Users, admin_account};
 use crate::public_name::published;
@@ -45,10 +46,12 @@ impl Proxy {
             keystone,
             roles: proxy.roles.clone(),
             admin_account: admin_account(settings),
+            projects: Default::default(),
         });
         let swift = SwiftFront::new(store.clone(), users.clone(), proxy.swift.clone());
         let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
         s3.enable_limited_keys(&key);
+        s3.trust_issuers(Arc::new(issuers::build(&proxy.issuers)?));
         s3.serve_websites(proxy.website.front());
         s3.serve_website_hosts(proxy.website.hosts.clone());
         s3.serve_health(sources);

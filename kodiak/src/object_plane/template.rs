@@ -30,6 +30,8 @@ pub struct Template {
     proxy: ProxySettings,
     forwarding: ForwardingSettings,
     repair: RepairSettings,
+    #[serde(default)]
+    audit: crate::audit::AuditSettings,
     control_plane: Option<ControlPlane>,
 }
 
@@ -43,6 +45,8 @@ struct ControlPlane {
     image_catalogue: Option<kodiak_image::CatalogueSettings>,
     volume: Option<kodiak_volume::Settings>,
     dashboard: Option<kodiak_dashboard::Settings>,
+    #[serde(default)]
+    sso: BTreeMap<String, kodiak_dashboard::SsoSettings>,
 }
 
 impl Template {
@@ -56,6 +60,7 @@ impl Template {
             image_catalogue: settings.image_catalogue.clone(),
             volume: settings.volume.as_ref().map(volume::cluster_wide),
             dashboard: settings.dashboard.clone(),
+            sso: settings.sso.clone(),
         });
         let mut template = Template {
             uses_sqlite: control_plane.is_none() && settings.has_services(),
@@ -65,6 +70,7 @@ impl Template {
             proxy: settings.proxy.clone(),
             forwarding: settings.forwarding.clone(),
             repair: settings.storage.repair.clone(),
+            audit: settings.audit.clone(),
             control_plane,
         };
         let (mut files, mut required) = (BTreeMap::new(), identity_files(settings));
@@ -88,13 +94,17 @@ impl Template {
 
     /// The keys that name a file, each with the name that the file gets in a new member's data folder.
     fn named_files(&mut self) -> Vec<(String, &mut PathBuf)> {
-        let ProxySettings { encryption, keystone, webhooks, .. } = &mut self.proxy;
+        let ProxySettings { encryption, keystone, webhooks, issuers, .. } = &mut self.proxy;
         let mut files = vec![
             ("root.key".to_owned(), encryption.root_key.as_mut()),
             ("keystone-ca.pem".to_owned(), keystone.as_mut().and_then(|keystone| keystone.ca_file.as_mut())),
         ];
         for (number, webhook) in webhooks.values_mut().enumerate() {
             files.push((format!("webhook-{number}-ca.pem"), webhook.ca_file.as_mut()));
+        }
+        for (number, issuer) in issuers.values_mut().enumerate() {
+            files.push((format!("issuer-{number}-ca.pem"), issuer.ca_file.as_mut()));
+            files.push((format!("issuer-{number}-jwks.json"), issuer.jwks_file.as_mut()));
         }
         if let Some(ControlPlane { chunks, image_catalogue, .. }) = &mut self.control_plane {
             files.push((
@@ -149,11 +159,13 @@ impl Template {
         (proxy.listen, proxy.server, proxy.swift.policies) = (own.listen, own.server, own.swift.policies);
         (proxy.read_affinity, proxy.write_affinity) = (own.read_affinity, own.write_affinity);
         (settings.forwarding, settings.storage.repair) = (self.forwarding, self.repair);
+        settings.audit = self.audit;
         let Some(plane) = self.control_plane else { return Ok(()) };
         settings.database.url = Some(plane.database);
         (settings.queue, settings.chunks) = (plane.queue, plane.chunks);
         (settings.image, settings.dashboard) = (plane.image, plane.dashboard);
         settings.image_catalogue = plane.image_catalogue;
+        settings.sso = plane.sso;
         let host = settings.cluster.node.clone();
         settings.volume = plane.volume.map(|shared| kodiak_volume::Settings { host, ..shared });
         for service in SERVICES {

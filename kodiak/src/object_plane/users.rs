@@ -1,5 +1,7 @@
 //! Whom the store serves: the users of the configuration, and Keystone's.
 
+mod projects;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -54,6 +56,8 @@ pub struct Users {
     pub roles: RoleSettings,
     /// See [`admin_account`].
     pub admin_account: Option<String>,
+    /// Which of Keystone's projects are disabled or deleted.
+    pub projects: projects::Projects,
 }
 
 impl Users {
@@ -109,6 +113,10 @@ fn refusal(error: Error) -> AuthError {
 #[async_trait]
 impl Authenticator for Users {
     async fn login(&self, user: &str, key: &Secret) -> Result<Login, AuthError> {
+        // Only an existing user is recorded, because any other name may be a password.
+        if let Ok(Credential { principal, .. }) = self.fixed.credential(user).await {
+            kodiak_listener::audit::set_actor(&principal.account, &principal.user);
+        }
         self.fixed.login(user, key).await
     }
 
@@ -138,5 +146,28 @@ impl Authenticator for Users {
             }
             (answer, _) => answer,
         }
+    }
+
+    async fn is_suspended(&self, account: &str) -> Result<bool, AuthError> {
+        if !self.fixed.is_suspended(account).await? || self.admin_account.as_deref() == Some(account) {
+            return Ok(false);
+        }
+        match (&self.keystone, account.strip_prefix("AUTH_")) {
+            (Some(keystone), Some(project)) => {
+                let unknown = || {
+                    AuthError::Unavailable(format!("cannot check whether the project {project} is enabled"))
+                };
+                self.projects.is_suspended(keystone, project).await.ok_or_else(unknown)
+            }
+            _ => Ok(true),
+        }
+    }
+
+    async fn is_delegated(&self, access_key: &str) -> Result<bool, AuthError> {
+        let (Err(_), Some(keystone)) = (self.fixed.credential(access_key).await, &self.keystone) else {
+            return Ok(false);
+        };
+        let key = keystone.access_key(access_key).await.map_err(refusal)?;
+        Ok(key.asker.delegation.as_ref().is_some_and(|delegation| delegation.is_restricted()))
     }
 }

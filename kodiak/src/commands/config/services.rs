@@ -8,7 +8,7 @@ use kodiak_service::keystone::Keystone;
 use kodiak_service::vault::Vault;
 
 use super::Findings;
-use crate::object_plane::webhooks;
+use crate::object_plane::{issuers, webhooks};
 use crate::roles::Role;
 use crate::settings::Settings;
 
@@ -69,6 +69,9 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     }
     if let Some(dashboard) = &settings.dashboard {
         findings.record(dashboard.check().map_err(anyhow::Error::msg));
+        findings.record(crate::control_plane::dashboard::sso_providers(settings));
+    } else if !settings.sso.is_empty() {
+        findings.warnings.push("[sso] has no effect on this node, which has no [dashboard]".into());
     }
 }
 
@@ -90,6 +93,7 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     }
     findings.record(proxy.encryption.check().context("proxy.encryption.root_key"));
     findings.record(webhooks::build(&proxy.webhooks));
+    findings.record(issuers::build(&proxy.issuers));
     if let Some(keystone) = &proxy.keystone {
         findings.record(Keystone::new(keystone.clone()).map_err(explain).context("[proxy.keystone]"));
     }

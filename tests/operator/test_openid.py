@@ -1,0 +1,206 @@
+"""Single sign-on and STS's issuers with faulty providers, and on nodes that have joined."""
+
+import html
+import json
+import tempfile
+from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+import requests
+from nodes import Api, Node
+from openid_provider import DISCOVERY, Key, Provider
+from probes import iam_client
+
+SMALL = ("--replicas", 1, "--part-power", 4)
+SECRET = "hunter2 &="
+BAD_TOKENS = [
+    ({"exp": 1}, "expired"),
+    ({"exp": None}, "lacks a valid exp"),
+    ({"nbf": 1 << 40}, "not valid yet"),
+    ({"alg": "none"}, "signed JWT"),
+    ({"alg": "HS256"}, "must be signed with"),
+    ({"iss": "https://localhost/other"}, "issuer"),
+]
+
+
+@pytest.fixture(scope="module")
+def provider():
+    with Provider() as provider:
+        yield provider
+        provider.shutdown()
+
+
+@pytest.fixture(autouse=True)
+def reset(provider):
+    provider.reset()
+
+
+def start_with_sso(node, provider):
+    """Only `work` is registered in Keystone."""
+    with node.config.open("a") as config:
+        for name in ("work", "other"):
+            config.write(f'\n[identity.openid.{name}]\nissuer = "{provider.url}"\naudience = "kodiak"\n')
+            config.write(f'[sso.{name}]\nclient_secret = "{SECRET}"\nprotocol = "oidc"\n')
+    keystone = node.up().keystone(node.admin_token())
+    local = {"user": {"name": "{0}"}, "projects": [{"name": "lab", "roles": [{"name": "member"}]}]}
+    for path, body in {
+        "identity_providers/work": {"identity_provider": {"remote_ids": [provider.url], "enabled": True}},
+        "mappings/all": {"mapping": {"rules": [{"remote": [{"type": "OIDC-sub"}], "local": [local]}]}},
+        "identity_providers/work/protocols/oidc": {"protocol": {"mapping_id": "all"}},
+    }.items():
+        keystone("PUT", f"/OS-FEDERATION/{path}", json=body)
+    return node
+
+
+@pytest.fixture(scope="module")
+def node(provider):
+    with tempfile.TemporaryDirectory(prefix="kodiak-") as folder:
+        node = Node(Path(folder) / "data")
+        try:
+            node.up().stop()
+            yield start_with_sso(node, provider)
+            assert "hunter2" not in node.log_text() and "eyJ" not in node.log_text()
+        finally:
+            node.kill()
+
+
+class Browser(requests.Session):
+    def __init__(self, node, provider):
+        super().__init__()
+        self.trust_env, self.url, self.provider, self.name = False, node.endpoints()["dashboard"], provider, "work"
+
+    def press(self, **form):
+        return self.post(f"{self.url}/login/sso/{self.name}", {"binding": "b", **form}, headers={"Origin": self.url})
+
+    def begin(self, **form):
+        """The query that the provider would get."""
+        return dict(parse_qsl(urlsplit(self.press(**form).headers["Refresh"].removeprefix("0; url=")).query))
+
+    def come_back(self, begun, **query):
+        query = {"state": begun["state"], "code": "c", **query}
+        return self.get(f"{self.url}/login/sso/{self.name}", params=query, allow_redirects=False)
+
+    def finish(self, begun, key=None, **claims):
+        claims = {"iss": self.provider.url, "nonce": begun["nonce"], **claims}
+        self.provider.responses["/token"] = {"id_token": (key or self.provider.key).token(**claims)}
+        return self.come_back(begun)
+
+
+@pytest.fixture
+def browser(node, provider):
+    return Browser(node, provider)
+
+
+def assert_refused(response, message):
+    assert response.status_code >= 400 and message in html.unescape(response.text), response.text
+    assert "kodiak_session" not in response.headers.get("Set-Cookie", "")
+
+
+def test_a_bad_id_token_logs_nobody_in(browser):
+    unbound = [(claims, "invalid response") for claims in ({"nonce": "x"}, {"nonce": None}, {"azp": "x"})]
+    for claims, message in [*BAD_TOKENS, *unbound, ({"aud": "x"}, "audience"), ({"key": Key()}, "signature")]:
+        assert_refused(browser.finish(browser.begin(), **claims), message)
+    assert browser.finish(browser.begin(), aud=["kodiak", "x"], azp="kodiak").status_code == 303
+
+
+def test_a_faulty_provider_is_reported(browser, provider, node):
+    for body, message in [
+        (None, "work is unavailable"),
+        ({"id_token": "x" * (1 << 20)}, "work is unavailable"),
+        ({"error": "invalid_client"}, "refused the login: invalid_client"),
+        ({"id_token": "a.b.c"}, "invalid response"),
+        ([], "invalid response"),
+    ]:
+        provider.responses["/token"] = body
+        assert_refused(browser.come_back(browser.begin()), message)
+    good = provider.responses[DISCOVERY]
+    for body in (None, {}, good | {"issuer": f"{provider.url}/x"}, good | {"authorization_endpoint": "javascript:1"}):
+        provider.responses[DISCOVERY] = body
+        assert_refused(browser.press(), "work is unavailable")
+    assert "more than 1048576 bytes" in node.log_text() and "names another issuer" in node.log_text()
+
+
+def test_a_login_ends_once_with_the_browser_and_provider_that_began_it(browser, node, provider):
+    begun, provider.form = browser.begin(), {}
+    assert_refused(Browser(node, provider).finish(begun), "another browser")
+    for state in ("", "a" + "é" * 20, begun["state"][:-1]):
+        assert_refused(browser.come_back(begun, state=state), "another browser")
+    assert_refused(browser.come_back(browser.begin(), iss=f"{provider.url}/x"), "invalid response")
+    browser.name = "other"
+    assert_refused(browser.finish(begun), "another browser")
+    assert provider.form == {}
+    assert_refused(browser.finish(browser.begin()), "other is disabled or not registered")
+    browser.name = "work"
+    assert browser.finish(begun).status_code == 303
+    assert_refused(browser.finish(begun), "another browser")
+    assert browser.post(f"{browser.url}/login/sso/work", {"a": 1}, headers={"Origin": provider.url}).status_code == 403
+    browser.name = "unknown"
+    assert browser.press().status_code == browser.come_back(begun).status_code == 404
+
+
+def test_each_tab_returns_to_its_own_local_link(browser):
+    tabs = [browser.begin(next=link) for link in ("/buckets", "//localhost/", "/" + "x" * 5000)]
+    assert [browser.finish(tab).headers["Location"] for tab in tabs] == ["/buckets", "/", "/"]
+    for _ in range(10):
+        browser.begin()
+    assert sum("kodiak_sso" in cookie.name for cookie in browser.cookies) == 3
+
+
+def test_the_secret_is_in_the_form_only_if_the_provider_needs_that(browser, provider):
+    assert browser.finish(browser.begin()).status_code == 303 and "client_secret" not in provider.form
+    provider.responses[DISCOVERY]["token_endpoint_auth_methods_supported"] = ["client_secret_post"]
+    assert browser.finish(browser.begin()).status_code == 303 and provider.form["client_secret"] == SECRET
+
+
+@pytest.mark.long
+def test_a_joined_node_finishes_a_login_that_another_began(new_node, new_database, provider):
+    first = start_with_sso(new_node().init(*SMALL, KODIAK_DATABASE=new_database()), provider)
+    browser = Browser(first, provider)
+    begun = browser.begin()
+    browser.url = new_node("n2").join(first).up().endpoints()["dashboard"]
+    assert browser.finish(begun).status_code == 303 and provider.form["redirect_uri"] == begun["redirect_uri"]
+    assert browser.get(f"{browser.url}/buckets", allow_redirects=False).status_code == 200
+
+
+def trust(node, url, name):
+    """The ARN of a new role for the issuer's subject `ada`."""
+    iam = iam_client(node)
+    arn = iam.create_open_id_connect_provider(Url=url, ClientIDList=["kodiak"])["OpenIDConnectProviderArn"]
+    statement = {"Effect": "Allow", "Principal": {"Federated": arn}, "Action": "sts:AssumeRoleWithWebIdentity"}
+    statement["Condition"] = {"StringEquals": {f"{url.split('//')[1]}:sub": "ada"}}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    return iam.create_role(RoleName=name, AssumeRolePolicyDocument=policy)["Role"]["Arn"]
+
+
+def assume(node, role, token):
+    form = {"Action": "AssumeRoleWithWebIdentity", "Version": "2011-06-15", "RoleSessionName": "test"}
+    form |= {"RoleArn": role, "WebIdentityToken": token}
+    return Api(node.endpoints()["s3"]["url"]).send("POST", "/", data=form)
+
+
+def test_a_joined_node_without_a_database_verifies_web_tokens(new_node, provider):
+    first, old, new = new_node().init(*SMALL), Key(), Key()
+    pods, down, theirs = (f"{provider.url}/{name}" for name in ("pods", "down", "theirs"))
+    (first.folder / "pods.json").write_text(json.dumps(old.jwks))
+    with first.config.open("a") as config:
+        config.write(f'\n[proxy.issuer.pods]\nurl = "{pods}"\njwks_file = "pods.json"\n')
+        config.write(f'[proxy.issuer.web]\nurl = "{provider.url}/"\n[proxy.issuer.down]\nurl = "{down}"\n')
+        config.write(f'[proxy.issuer.theirs]\nurl = "{theirs}"\naccounts = ["AUTH_theirs"]\n')
+    second = new_node("n2").join(first.up(), "--roles", "proxy").up()
+    assert assume(second, trust(first, provider.url, "web"), provider.key.token(iss=provider.url)).ok
+    assert_refused(assume(second, trust(first, down, "down"), old.token(iss=down)), "IDPCommunicationError")
+    with pytest.raises(Exception, match="CreateOpenIDConnectProvider"):
+        trust(first, theirs, "theirs")
+
+    role = trust(first, pods, "pods")
+    assert assume(first, role, old.token(iss=pods)).ok and assume(second, role, old.token(iss=pods)).ok
+    for claims, message in BAD_TOKENS:
+        assert_refused(assume(second, role, old.token(**{"iss": pods} | claims)), message)
+    assert_refused(assume(second, role, provider.key.token(iss=pods)), "signature")
+    [copy] = second.folder.glob("issuer-*-jwks.json")
+    copy.write_text("{")
+    assert_refused(assume(second, role, old.token(iss=pods)), "IDPCommunicationError")
+    copy.write_text(json.dumps(new.jwks))
+    assert assume(second, role, new.token(iss=pods)).ok
+    assert_refused(assume(second, role, old.token(iss=pods)), "signature")
