@@ -83,10 +83,10 @@ fn message(body: &str) -> String {
         let message = object.get("message").or(nested).and_then(Value::as_str).unwrap_or(body);
         return without_exception(message).to_owned();
     }
-    if body.starts_with("<?xml")
+    if (body.starts_with("<?xml") || body.starts_with("<ErrorResponse"))
         && let Ok(error) = Element::parse(body)
     {
-        return error.get("Message").to_owned();
+        return error.find("Error").unwrap_or(&error).get("Message").to_owned();
     }
     let paragraph = body.strip_prefix("<html>").and_then(|page| page.split_once("<p>")?.1.split_once("</p>"));
     paragraph.map_or(body, |(text, _)| text).trim().to_owned()
@@ -129,6 +129,7 @@ mod tests {
             "<html><h1>Conflict</h1><p>no</p></html>",
             r#"{"overLimit": {"message": "VolumeLimitExceeded: no"}}"#,
             "<?xml version=\"1.0\"?><Error><Code>Bad</Code><Message>no</Message></Error>",
+            "<ErrorResponse><Error><Message>no</Message></Error></ErrorResponse>",
             "no\n",
         ] {
             assert_eq!(message(body), "no");

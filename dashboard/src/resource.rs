@@ -352,7 +352,10 @@ fn kind(cx: &Context) -> Result<&'static Kind> {
 }
 
 pub async fn list_page(cx: Context) -> Result<Page> {
-    let kind = kind(&cx)?;
+    list_page_of(kind(&cx)?, cx).await
+}
+
+pub async fn list_page_of(kind: &Kind, cx: Context) -> Result<Page> {
     let call = match kind.search {
         Some(filter) => kind.list(&cx).query(filter, cx.param("q")),
         None => kind.list(&cx),

@@ -1,6 +1,8 @@
 //! The user's own account: S3 keys, application credentials, client configuration and password.
 
+mod check;
 mod connect;
+mod iam;
 pub mod limited_keys;
 mod parent_key;
 mod s3_keys;
@@ -9,7 +11,8 @@ use askama::Template;
 use axum::response::{IntoResponse, Response};
 pub use connect::connect_application;
 use http::StatusCode;
-pub use s3_keys::S3_KEYS;
+pub use iam::IAM;
+pub use s3_keys::{S3_KEYS, keys_page};
 use serde::Deserialize;
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod archive;
+pub mod audit;
 pub mod backups;
 pub mod batch;
 mod batch_forms;
@@ -44,6 +45,7 @@ use crate::resource::Kind;
 pub static KINDS: &[&Kind] = &[
     &access::ACCOUNT,
     &access::CREDENTIALS,
+    &access::IAM,
     &access::S3_KEYS,
     &backups::BACKUPS,
     &backups::SNAPSHOTS,

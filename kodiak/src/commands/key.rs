@@ -1,4 +1,6 @@
-//! `kodiak key`: S3 access keys that are limited to one bucket or prefix.
+//! `kodiak key`: S3 access keys that are limited to one bucket or prefix, and access checks for any key.
+
+mod explain;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
@@ -26,7 +28,7 @@ pub enum KeyCommand {
     /// Create a key for one bucket or prefix.
     #[command(after_help = CREATE)]
     Create(Create),
-    /// List the account's limited keys, oldest first.
+    /// List the account's limited keys, oldest first. `aws iam list-access-keys` lists those of an IAM user.
     #[command(after_help = "Example: kodiak key list --json")]
     List(Common),
     /// Revoke a key on every node. Its presigned URLs stop working too.
@@ -37,6 +39,9 @@ pub enum KeyCommand {
         #[command(flatten)]
         common: Common,
     },
+    /// Say why a request would be allowed or denied, without performing it.
+    #[command(after_help = explain::HELP)]
+    Explain(explain::Explain),
 }
 
 /// The options of every `kodiak key` command.
@@ -97,6 +102,7 @@ pub fn run(command: KeyCommand) -> Result<()> {
     match command {
         KeyCommand::Create(arguments) => create(arguments),
         KeyCommand::List(common) => list(&common),
+        KeyCommand::Explain(arguments) => explain::run(arguments),
         KeyCommand::Revoke { access_key, common } => {
             common.target.call(Method::DELETE, KEYS_ROUTE, &access_key, Vec::new())?;
             if common.json {

@@ -5,6 +5,7 @@ use serde_json::json;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
+use super::limited_keys::ROUTE;
 use super::{parent_key, s3_keys};
 use crate::api::Service::S3;
 use crate::api::{self, Id};
@@ -56,7 +57,9 @@ pub async fn connect_application(cx: Context) -> Result<Form> {
         if let Some(expiry) = expiry {
             request["expires"] = expiry.format(&Rfc3339).map_err(Error::unexpected)?.into();
         }
-        let key = api::body(parent_key::post(&cx, request.to_string()).await?, "").await?;
+        let parent = parent_key::find_or_create(&cx).await?;
+        let response = parent_key::post(&cx, &parent, "s3", Some(ROUTE), request.to_string()).await?;
+        let key = api::body(response, "").await?;
         Ok(settings(&cx, &bucket, key).into())
     }))
 }

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::json;
 
+use super::iam::{self, Entity, IAM};
 use super::limited_keys::{self, delete_limited};
 use super::{exports, parent_key};
 use crate::api::Service::{Admin, Identity, S3};
@@ -11,9 +12,9 @@ use crate::context::Context;
 use crate::error::{Result, optional};
 use crate::i18n::t;
 use crate::pages::projects::PROJECTS;
-use crate::resource::{Kind, View, action, handler, view};
+use crate::resource::{Kind, View, action, handler, list_page_of, view};
 use crate::status::ConfiguredKey;
-use crate::ui::{Cell, Code, Facts, Form, Html, Reveal, Row, Table};
+use crate::ui::{Cell, Code, Facts, Form, Html, Link, Page, Reveal, Row, Table};
 
 pub static S3_KEYS: Kind = Kind {
     slug: "s3-keys",
@@ -50,6 +51,36 @@ impl From<S3Key> for View {
             .column(t("Project"), Cell::reference(&PROJECTS, key.tenant_id))
             .only_if(!is_parent, &["show_secret"])
     }
+}
+
+pub async fn keys_page(cx: Context) -> Result<Page> {
+    let (tab, has_iam) = (Entity::of(&cx).ok(), cx.session.may_write && cx.has(S3));
+    let mut page = match tab {
+        Some(entity) if !cx.param("id").is_empty() => return iam::detail_page(&cx, entity).await,
+        Some(entity) => iam::list_page(&cx, entity).await?,
+        None => list_page_of(&S3_KEYS, cx).await?,
+    };
+    if has_iam {
+        page.tabs.push(Link::new(t("Keys"), S3_KEYS.crumb().href).current(tab.is_none()));
+        page.tabs.extend(Entity::ALL.map(|entity| entity.crumb().current(tab == Some(entity))));
+        page.buttons.extend(["create_session", "check_access"].map(|action| IAM.button(action, &[])));
+    }
+    Ok(page.block(&guide()))
+}
+
+fn guide() -> Facts {
+    let kinds = [
+        (t("S3 key"), t("For your own tools. An EC2 credential with all your permissions in the project.")),
+        (t("Limited key"), t("For an application with one bucket. It ends when you leave the project.")),
+        (t("IAM user"), t("For an application with policies of its own. It belongs to the project.")),
+        (t("IAM role"), t("For pods and catalogs, which assume it to get temporary credentials.")),
+        (t("Temporary credentials"), t("For one job. They expire within hours, and are not listed.")),
+        (
+            t("Keys in kodiak.toml"),
+            t("For the operator. To change one, edit the file and restart each node."),
+        ),
+    ];
+    Facts::new(t("Which kind to use"), kinds.map(|(kind, purpose)| (kind, purpose.into())))
 }
 
 /// A list that cannot be read shows its error, and leaves the others usable.
@@ -117,9 +148,11 @@ async fn delete(cx: Context) -> Result<Form> {
     let key: S3Key = S3_KEYS.get(&cx).await?;
     let warning = match parent_key::is_parent(&key.access) {
         true => t(
-            "Every application that you connected in this key's project loses its access. This cannot be undone.",
+            "Every application that you connected in this key's project loses its access, and your temporary credentials end. IAM users are not affected. This cannot be undone.",
         ),
-        false => t("Limited keys that were created with this key stop working too. This cannot be undone."),
+        false => t(
+            "Limited keys and temporary credentials that were created with this key stop working too. This cannot be undone.",
+        ),
     };
     let form = Form::delete(&key.access).warning(warning).command("openstack ec2 credentials delete {id}");
     Ok(form.call(Identity.delete(S3_KEYS.item_path(&cx, &cx.id()))))
