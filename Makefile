@@ -31,8 +31,9 @@ INSTALL_PACKAGES := dpkg-dev adduser systemd man-db zsh fish
 SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_api memory swift_features \
 	symlinks encryption versioning identity_sdk keystone_users images volumes metrics commands https acls
 SMOKE += notifications archives saved_files quotas s3_details https_services
-SMOKE += object_lock lifecycle write_path
+SMOKE += object_lock bucket_logging lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
+SMOKE += iam sts identity_policies
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 ENV := . scripts/env.sh;
@@ -186,7 +187,7 @@ clients: dev ## Run all tests with real clients
 	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user
 	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
-applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, AWS's JavaScript SDK and a browser upload
+applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
 	@tests/applications/run tests/applications
 
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results
@@ -269,7 +270,7 @@ bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,0
 	@$(ENV) bench/volume/project_size.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 	@$(ENV) scripts/postgres bench/volume/project_size.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
-bench-s3: build ## Measure the cost of bucket policies and encryption (ARGS="--before OTHER-KODIAK")
+bench-s3: build ## Measure the cost of policies, sessions, logging and encryption (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-container: image ## Measure the image's size, its start, and its memory in 256 MiB (needs root)
