@@ -45,13 +45,13 @@ class S3Endpoint:
     def host(self) -> str:
         return urllib.parse.urlsplit(self.url).netloc
 
-    def request(self, method: str, target: str, body: bytes = b"") -> Response:
+    def request(self, method: str, target: str, body: bytes = b"", service: str = "s3") -> Response:
         """The target must be in canonical form: escaped, with sorted parameters that each have a `=`."""
         path, _, query = target.partition("?")
         stamp, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
         headers = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode(), "content-type": "text/plain",
                    "host": self.host, "x-amz-content-sha256": digest, "x-amz-date": stamp}
-        names, scope = ";".join(headers), f"{stamp[:8]}/{self.region}/s3/aws4_request"
+        names, scope = ";".join(headers), f"{stamp[:8]}/{self.region}/{service}/aws4_request"
         canonical = "\n".join([method, path, query, *map(":".join, headers.items()), "", names, digest])
         text = f"AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
         signature = f"AWS4{self.secret_key}".encode()

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what a bucket policy and encryption cost, and compares a plain bucket with another build.
+"""Measures what policies, sessions, logging and encryption cost, and compares a plain bucket with another build.
 
 All variants run at once and take short turns, so that changes in the host's speed affect them alike. Each round gives a
 ratio to the plain bucket, and the report shows the medians and quartiles.
@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from identities import CALLERS, endpoints_of
+
 BUCKET = "bench"
 SMALL = ["--size", "4KiB", "--concurrency", "64"]
 LARGE = ["--size", "8MiB", "--concurrency", "8"]
@@ -32,6 +34,8 @@ LOADS = {
 LIMITS = dict.fromkeys(LOADS, TURN) | {"PUT 8 MiB": ["--warmup", "0s", "--count", "24"]}
 ENCRYPTION = """<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>
 <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"""
+LOGGING = """<BucketLoggingStatus><LoggingEnabled><TargetBucket>logs</TargetBucket><TargetPrefix>bench/</TargetPrefix>
+</LoggingEnabled></BucketLoggingStatus>"""
 
 
 @dataclass(frozen=True)
@@ -69,8 +73,8 @@ def configure(endpoints: dict[str, Any], variant: Variant) -> None:
     login = {"X-Auth-User": swift["user"], "X-Auth-Key": swift["key"]}
     with urllib.request.urlopen(urllib.request.Request(swift["auth_url"], headers=login)) as response:
         headers = {"Authorization": f"Bearer {response.headers['X-Auth-Token']}", "Content-Type": "text/plain"}
-    for query, body in ("", ""), (f"?{variant.subresource}", variant.configuration):
-        url = f"{endpoints['s3']['url']}/{BUCKET}{query}"
+    for path, body in ("logs", ""), (BUCKET, ""), (f"{BUCKET}?{variant.subresource}", variant.configuration):
+        url = f"{endpoints['s3']['url']}/{path}"
         urllib.request.urlopen(urllib.request.Request(url, body.encode(), headers, method="PUT")).close()
 
 
@@ -96,12 +100,14 @@ def measure(bench: Path, endpoints: Path, load: str) -> Figures:
     command = [str(bench), "load", *place, *objects, "--json", str(report), *LOADS[load], *LIMITS[load]]
     subprocess.run(command, check=True, capture_output=True)
     run = json.loads(report.read_text())["runs"][0]
+    if run["errors"]:
+        raise SystemExit(f"{load} with {endpoints}: {run['errors']} requests failed")
     return Figures(run["operations_per_second"], run["server_cpu_us_per_operation"])
 
 
-def run_round(bench: Path, nodes: dict[Variant, Path]) -> dict[str, dict[str, Figures]]:
+def run_round(bench: Path, nodes: dict[Variant, Path], loads: list[str]) -> dict[str, dict[str, Figures]]:
     figures: dict[str, dict[str, Figures]] = {variant.name: {} for variant in nodes}
-    for load in LOADS:
+    for load in loads:
         for variant, endpoints in nodes.items():
             if variant.loads in load:
                 figures[variant.name][load] = measure(bench, endpoints, load)
@@ -128,24 +134,31 @@ def main() -> None:
     parser.add_argument("programs", type=Path, help="the folder with kodiak and kodiak-bench")
     parser.add_argument("--before", type=Path, help="another kodiak binary to compare with")
     parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument(
+        "--access", action="store_true", help="only 4 KiB objects, without bucket policy and encryption"
+    )
     given = parser.parse_args()
     kodiak = given.programs.resolve() / "kodiak"
-    variants = [
-        Variant("policy", kodiak, "GET 4 KiB", "policy", policy()),
-        Variant("plain", kodiak),
-        *([Variant("before", given.before.resolve())] if given.before else []),
-        Variant("encrypted", kodiak, "", "encryption", ENCRYPTION),
-    ]
+    plain = Variant("plain", kodiak)
+    variants = [plain, *([Variant("before", given.before.resolve())] if given.before else [])]
+    variants.append(Variant("logging", kodiak, "GET 4 KiB", "logging", LOGGING))
+    if not given.access:
+        variants.append(Variant("policy", kodiak, "GET 4 KiB", "policy", policy()))
+        variants.append(Variant("encrypted", kodiak, "", "encryption", ENCRYPTION))
+    loads = [load for load in LOADS if "4 KiB" in load or not given.access]
     bench, rounds = given.programs / "kodiak-bench", []
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kodiak-s3-", dir="/var/tmp")))
         nodes = [(variant, stack.enter_context(running(variant, folder))) for variant in variants]
+        # These read the plain node's objects, so only the key differs.
+        for caller in CALLERS:
+            nodes.append((Variant(caller, kodiak, "GET 4 KiB"), endpoints_of(caller, dict(nodes)[plain], BUCKET)))
         # The first round only creates the objects and fills the caches.
-        run_round(bench, dict(nodes))
+        run_round(bench, dict(nodes), loads)
         for number in range(given.rounds):
             first = number % len(nodes)
-            rounds.append(run_round(bench, dict(nodes[first:] + nodes[:first])))
-    for variant in variants:
+            rounds.append(run_round(bench, dict(nodes[first:] + nodes[:first]), loads))
+    for variant, _ in nodes:
         report(variant.name, [one[variant.name] for one in rounds], [one["plain"] for one in rounds])
 
 

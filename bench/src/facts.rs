@@ -61,7 +61,7 @@ fn blank_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let mut shown = Vec::new();
     for argument in arguments {
         let name = argument.split('=').next().unwrap_or_default().to_string();
-        let names_secret = ["--secret-key", "--key"].contains(&name.as_str());
+        let names_secret = ["--secret-key", "--session-token", "--key"].contains(&name.as_str());
         shown.push(match (secret, names_secret && argument.contains('=')) {
             (true, _) => "***".to_string(),
             (false, true) => format!("{name}=***"),

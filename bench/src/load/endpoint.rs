@@ -51,6 +51,7 @@ pub struct S3Entry {
     pub url: String,
     pub access_key: String,
     pub secret_key: String,
+    pub session_token: Option<String>,
     #[serde(default = "default_region")]
     pub region: String,
 }
@@ -88,8 +89,8 @@ pub struct Endpoint {
 impl Endpoint {
     /// An S3 service of a file.
     pub fn of_s3(entry: S3Entry, signed_payload: bool) -> Endpoint {
-        let S3Entry { url, access_key, secret_key, region } = entry;
-        let credentials = Credentials { access_key, secret_key, region, signed_payload };
+        let S3Entry { url, access_key, secret_key, session_token, region } = entry;
+        let credentials = Credentials { access_key, secret_key, session_token, region, signed_payload };
         Endpoint { url, access: Access::S3(Arc::new(credentials)) }
     }
 

@@ -73,6 +73,9 @@ pub struct LoadArgs {
     access_key: Option<String>,
     #[arg(long, help_heading = "Endpoint", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
     secret_key: Option<String>,
+    /// Token of temporary credentials, with --s3. An endpoints file has it as `s3.session_token`
+    #[arg(long, help_heading = "Endpoint", env = "AWS_SESSION_TOKEN", hide_env_values = true)]
+    session_token: Option<String>,
     #[arg(long, help_heading = "Endpoint", default_value = "us-east-1")]
     region: String,
     /// Sign the SHA-256 of each body instead of using UNSIGNED-PAYLOAD
@@ -306,7 +309,13 @@ fn endpoint(args: &mut LoadArgs) -> anyhow::Result<(Endpoint, Api)> {
     if let Some(url) = args.s3.clone() {
         let access_key = args.access_key.clone().context("--s3 needs --access-key")?;
         let secret_key = args.secret_key.clone().context("--s3 needs --secret-key")?;
-        let entry = S3Entry { url, access_key, secret_key, region: args.region.clone() };
+        let entry = S3Entry {
+            url,
+            access_key,
+            secret_key,
+            session_token: args.session_token.clone(),
+            region: args.region.clone(),
+        };
         return Ok((Endpoint::of_s3(entry, args.signed_payload), Api::S3));
     }
     let auth_url = args.swift.clone().context("specify --s3, --swift or --endpoints")?;

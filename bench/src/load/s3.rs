@@ -22,6 +22,8 @@ pub struct Credentials {
     pub access_key: String,
     /// Secret key.
     pub secret_key: String,
+    /// Required with a temporary access key.
+    pub session_token: Option<String>,
     /// Region of the signature.
     pub region: String,
     /// Whether bodies are covered by the signature.
@@ -87,6 +89,9 @@ impl Signer {
         };
         request.add_header("x-amz-content-sha256", payload);
         request.add_header("x-amz-date", self.stamp.as_str());
+        if let Some(token) = &self.credentials.session_token {
+            request.add_header("x-amz-security-token", token.as_str());
+        }
         request.headers.sort_unstable_by_key(|header| header.name);
         let mut headers = std::mem::take(&mut self.headers);
         headers.clear();
@@ -164,6 +169,7 @@ mod tests {
         let credentials = Credentials {
             access_key: "AKIAIOSFODNN7EXAMPLE".into(),
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
+            session_token: None,
             region: "us-east-1".into(),
             signed_payload: false,
         };
@@ -231,6 +237,7 @@ mod tests {
         let credentials = Credentials {
             access_key: "a".into(),
             secret_key: "s".into(),
+            session_token: None,
             region: "r".into(),
             signed_payload: true,
         };
