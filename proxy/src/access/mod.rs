@@ -1,12 +1,13 @@
 //! Authorization for both APIs. This module does no I/O.
 //!
-//! [`authorize`] decides one action on one bucket or object from the requester's key scope, the bucket policy, the
-//! requester's role in the bucket's account, and the ACLs. `s3::access` and `swift::permissions` translate requests
-//! into actions.
+//! [`authorize`] decides one action on one bucket or object from the requester's key scope, its identity and session
+//! policies, the bucket policy, the requester's role in the bucket's account, and the ACLs. `s3::access` and
+//! `swift::permissions` translate requests into actions.
 
 mod acl;
 pub(crate) mod container_acl;
 mod owner;
+mod reason;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -19,9 +20,10 @@ pub(crate) use acl::{Acl, Grant, Grantee, OBJECT_ACL, Permission, archive_acl, r
 pub(crate) use owner::{
     BUCKET_CREATOR, LISTED_OWNER, OBJECT_OWNER, ObjectOwner, account_of, bucket_owner_id,
 };
+pub(crate) use reason::Reason;
 pub(crate) use settings::{Ownership, PublicAccessBlock};
 
-use crate::policy::{self, Action, Context, Decision, Policy, Scope};
+use crate::policy::{self, Action, Caller, Context, Decision, Identity, Match, Policy, Scope};
 use container_acl::AccessList;
 
 /// The sender of a request.
@@ -31,6 +33,7 @@ pub(crate) struct Requester<'a> {
     pub(crate) principal: Option<&'a Principal>,
     /// The limits of the access key that signed the request.
     pub(crate) scope: Option<&'a Scope>,
+    pub(crate) identity: Option<&'a Identity>,
     pub(crate) delegated: Delegated,
 }
 
@@ -91,7 +94,7 @@ pub(crate) enum Verdict {
     Allowed,
     /// Nothing grants the action.
     NotGranted,
-    /// The bucket policy denies the action, whatever else grants it.
+    /// A policy denies the action, whatever else grants it.
     Denied,
 }
 
@@ -111,45 +114,95 @@ pub(crate) fn authorize(
     resource: &Resource<'_>,
     context: &dyn Context,
 ) -> Verdict {
+    decide(requester, action, resource, context).verdict()
+}
+
+/// [`authorize`] with the rule that decided.
+pub(crate) fn decide<'a>(
+    requester: &Requester<'a>,
+    action: Action,
+    resource: &Resource<'a>,
+    context: &dyn Context,
+) -> Reason<'a> {
     let Resource { account, bucket, key, .. } = *resource;
-    let principal = requester.principal;
-    let request = policy::Request { principal, action, account, bucket, key, context };
+    let (principal, caller) = (requester.principal, Caller::of(requester.identity));
+    let mut request = policy::Request { principal, caller, action, account, bucket, key, context };
     if requester.scope.is_some_and(|scope| !scope.allows(&request)) {
-        return Verdict::NotGranted;
+        return Reason::OutsideScope;
     }
-    // No policy can lock the owner out for good.
-    if manages_policy(action) && principal.is_some_and(|principal| principal.owns(account)) {
-        return Verdict::Allowed;
-    }
-    let decision = resource.policy.map_or(Decision::Neither, |policy| policy.evaluate(&request));
-    if decision == Decision::Deny {
-        return Verdict::Denied;
-    }
-    let granted = match other_owner(action, resource) {
-        // The bucket's owner can deny access to another account's object, but cannot grant it.
-        Some(owner) => principal.is_some_and(|p| p.user == owner.user || has_role(p, owner.account, action)),
-        None => {
-            by_account(requester, action, account)
-                || decision == Decision::Allow && !is_restricted(principal, resource)
-        }
+    let own = match caller.permissions(&request) {
+        Ok(own) => own,
+        Err(statement) => return Reason::Deny(statement),
     };
-    if granted || by_acl(requester, action, resource, context) {
-        Verdict::Allowed
-    } else {
-        Verdict::NotGranted
+    request.caller.permitted = own.grant.is_some();
+    // No bucket policy can lock the owner out for good.
+    let is_exempt = manages_policy(action) && principal.is_some_and(|principal| principal.owns(account));
+    let of_bucket = |statement| Match { policy: "the bucket policy", statement };
+    let grant = match resource.policy.filter(|_| !is_exempt).map(|policy| policy.decide(&request)) {
+        Some((Decision::Deny, statement)) => return Reason::Deny(of_bucket(statement)),
+        Some((Decision::Allow, statement)) => Some(of_bucket(statement)),
+        _ => None,
+    };
+    if own.exceeds_session {
+        return Reason::ExceedsSession;
     }
+    let is_in = |account: &str| principal.is_some_and(|principal| principal.account == account);
+    let lacks_permission = caller.entity().is_some() && own.grant.is_none();
+    // Access across accounts needs the consent of both.
+    if lacks_permission && !is_in(account) {
+        return Reason::NoIdentityPolicy;
+    }
+    let refusal = match (other_owner(action, resource), own.grant, grant) {
+        // The bucket's owner can deny access to another account's object, but cannot grant it.
+        (Some(owner), ..) => {
+            let owns = |p: &Principal| p.user == owner.user || has_role(p, owner.account, action);
+            if principal.is_some_and(owns) || own.grant.is_some() && is_in(owner.account) {
+                return Reason::ObjectOwner;
+            }
+            Reason::ForeignObject
+        }
+        _ if by_account(requester, action, account) => return Reason::AccountRole,
+        (_, Some(grant), _) if is_in(account) => return Reason::Allow(grant),
+        (.., Some(_)) if is_restricted(principal, resource) => Reason::PublicAccessBlock,
+        (.., Some(grant)) => return Reason::Allow(grant),
+        _ if lacks_permission => Reason::NoIdentityPolicy,
+        _ => Reason::NoGrant,
+    };
+    // A grant to an account or to all users does not replace the policies of an IAM user or role.
+    let grantee = if lacks_permission { &Requester::default() } else { requester };
+    if by_acl(grantee, action, resource, context) { Reason::Acl } else { refusal }
 }
 
 /// Whether a `Deny` statement matches. Unlike [`authorize`], this also holds outside the scope of a limited key.
 pub(crate) fn is_denied(
-    principal: Option<&Principal>,
+    requester: &Requester<'_>,
     action: Action,
     resource: &Resource<'_>,
     context: &dyn Context,
 ) -> bool {
-    let Resource { account, bucket, key, policy, .. } = *resource;
-    let request = policy::Request { principal, action, account, bucket, key, context };
-    policy.is_some_and(|policy| policy.evaluate(&request) == Decision::Deny)
+    authorize(&Requester { scope: None, ..*requester }, action, resource, context) == Verdict::Denied
+}
+
+/// Decides an STS action on a role. A web identity has no principal.
+pub(crate) fn may_assume(
+    requester: &Requester<'_>,
+    action: Action,
+    role: &policy::Entity,
+    trust: &Policy,
+    context: &dyn Context,
+) -> bool {
+    let (principal, caller, account) =
+        (requester.principal, Caller::of(requester.identity), &role.principal.account);
+    let mut request =
+        policy::Request { principal, caller, action, account, bucket: &role.arn, key: None, context };
+    let Ok(own) = caller.permissions(&request) else { return false };
+    request.caller.permitted = own.grant.is_some();
+    let may_leave =
+        own.grant.is_some() || caller.entity().is_none_or(|entity| entity.principal.account == *account);
+    requester.scope.is_none()
+        && !own.exceeds_session
+        && may_leave
+        && trust.evaluate(&request) == Decision::Allow
 }
 
 /// Whether only the bucket's own account may perform the action.

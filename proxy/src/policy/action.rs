@@ -1,18 +1,20 @@
-//! S3's IAM actions.
+//! The IAM actions of S3 and STS.
 
 use super::pattern;
 
 macro_rules! actions {
-    (account: $($account:ident)*; bucket: $($bucket:ident)*; object: $($object:ident)*;) => {
+    (role: $($role:ident)*; account: $($account:ident)*; bucket: $($bucket:ident)*; object: $($object:ident)*;) => {
         /// An IAM action, named as in a policy without the `s3:` prefix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Action {
-            $($account,)* $($bucket,)* $($object,)*
+            $($role,)* $($account,)* $($bucket,)* $($object,)*
         }
 
+        const ON_ROLE: Actions = Actions(0 $(| 1 << Action::$role as u32)*);
         const ON_BUCKET: Actions = Actions(0 $(| 1 << Action::$bucket as u32)*);
         const ON_OBJECT: Actions = Actions(0 $(| 1 << Action::$object as u32)*);
         const NAMES: &[(&str, Action)] = &[
+            $((stringify!($role), Action::$role),)*
             $((stringify!($account), Action::$account),)*
             $((stringify!($bucket), Action::$bucket),)*
             $((stringify!($object), Action::$object),)*
@@ -22,6 +24,7 @@ macro_rules! actions {
 
 // Actions of features that Kodiak lacks are listed too, so that a policy written for AWS is valid here.
 actions! {
+    role: AssumeRole AssumeRoleWithWebIdentity TagSession SetSourceIdentity;
     account: ListAllMyBuckets;
     bucket:
         CreateBucket DeleteBucket GetBucketLocation ListBucket ListBucketVersions ListBucketMultipartUploads
@@ -61,12 +64,27 @@ impl Action {
         NAMES[self as usize].0
     }
 
+    /// The S3 action of this name, in any case, with or without `s3:`.
+    pub(crate) fn parse(name: &str) -> Option<Action> {
+        let name = name.strip_prefix("s3:").unwrap_or(name);
+        let (_, action) = NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        Some(*action).filter(|action| !action.is_on_role())
+    }
+
+    pub(crate) fn is_on_object(self) -> bool {
+        ON_OBJECT.contains(self)
+    }
+
+    pub(super) fn is_on_role(self) -> bool {
+        ON_ROLE.contains(self)
+    }
+
     /// Whether the action changes nothing.
     pub(crate) fn is_read(self) -> bool {
         self.name().starts_with("Get") || self.name().starts_with("List")
     }
 
-    pub(super) fn is_listing(self) -> bool {
+    pub(crate) fn is_listing(self) -> bool {
         LISTINGS.contains(&self)
     }
 }
@@ -79,11 +97,15 @@ impl Actions {
     /// The actions that an `Action` value names. Case is ignored and wildcards are allowed.
     pub(super) fn named(value: &str) -> Actions {
         let value = value.to_ascii_lowercase();
-        let glob = if value == "*" { Some("*") } else { value.strip_prefix("s3:") };
-        let Some(glob) = glob else { return Actions::default() };
+        let (service, glob) = match value.split_once(':') {
+            Some(("s3", glob)) => (ON_ROLE.complement(), glob),
+            Some(("sts", glob)) => (ON_ROLE, glob),
+            None if value == "*" => (Actions(u128::MAX), "*"),
+            _ => return Actions::default(),
+        };
         let glob = pattern::Pattern::glob(glob);
         let named = NAMES.iter().filter(|(name, _)| glob.matches_fixed(&name.to_ascii_lowercase()));
-        Actions(named.fold(0, |set, (_, action)| set | (1 << *action as u32)))
+        Actions(service.0 & named.fold(0, |set, (_, action)| set | (1 << *action as u32)))
     }
 
     pub(super) fn contains(self, action: Action) -> bool {
@@ -104,6 +126,10 @@ impl Actions {
 
     pub(super) fn any_listing(self) -> bool {
         LISTINGS.into_iter().any(|action| self.contains(action))
+    }
+
+    pub(super) fn any_on_role(self) -> bool {
+        self.0 & ON_ROLE.0 != 0
     }
 
     pub(super) fn any_on_bucket(self) -> bool {

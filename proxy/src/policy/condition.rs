@@ -12,6 +12,7 @@ use super::json::Json;
 use super::key::{Key, TLS_VERSION, Value, parse_number, parse_time};
 use super::parse::Malformed;
 use super::pattern::{Pattern, Syntax};
+use super::principal::starts_with_number;
 
 /// One key under one operator. It holds if the request's value matches any of the policy's values.
 #[derive(Debug)]
@@ -123,21 +124,62 @@ impl Condition {
         Ok(conditions)
     }
 
-    pub(super) fn holds(&self, request: &Request<'_>) -> bool {
+    /// `allows` is the effect of the condition's statement.
+    pub(super) fn holds(&self, request: &Request<'_>, allows: bool) -> bool {
+        if let Some(entity) = request.caller.entity()
+            && matches!(self.key, Key::UserId | Key::PrincipalArn)
+            && matches!(self.test, Test::Patterns(_))
+            && allows != self.operator.negated
+            && request.is_foreign()
+        {
+            // Another account chooses its own names, so only a value with its number or a unique ID can let it in.
+            let is_anchored = |start: &str| starts_with_number(start) || start.starts_with(&entity.id);
+            let mut anchored = self.patterns().iter().filter(|pattern| is_anchored(pattern.literal_start()));
+            let matches = |value: Value<'_>| {
+                value.with_text(|text| anchored.any(|pattern| pattern.matches(text, Some(request))))
+            };
+            return self.key.value(request).is_some_and(matches) != self.operator.negated;
+        }
+        let holds = self.holds_for(self.key.value(request), request);
+        if self.key != Key::TokenIssueTime || request.caller.entity().is_some_and(|entity| entity.is_role) {
+            return holds;
+        }
+        // The key can revoke a user's sessions, but must not give them more than the user has without one.
+        let without = self.holds_for(None, request);
+        if allows { holds && without } else { holds || without }
+    }
+
+    fn holds_for(&self, value: Option<Value<'_>>, request: &Request<'_>) -> bool {
         let passes = |value: &Value<'_>| self.test.matches(value, request) != self.operator.negated;
-        match (&self.test, self.key.value(request)) {
+        match (&self.test, value) {
             (Test::Null(wanted), value) => wanted.contains(&value.is_none()),
             (_, None) => self.operator.if_missing,
             (_, Some(Value::TagKeys(tags))) => {
-                let mut results = tags.iter().map(|(key, _)| passes(&Value::Text(key.into())));
-                if self.operator.all_values {
-                    results.all(|passed| passed)
-                } else {
-                    results.any(|passed| passed)
-                }
+                self.combine(tags.iter().map(|(key, _)| passes(&Value::Text(key.into()))))
             }
-            (_, Some(value)) => passes(&value),
+            (_, Some(Value::List(texts))) => {
+                self.combine(texts.iter().map(|text| passes(&Value::Text(text.into()))))
+            }
+            (_, Some(value)) => {
+                (self.test.matches(&value, request) || self.names_alias(request)) != self.operator.negated
+            }
         }
+    }
+
+    fn combine(&self, mut results: impl Iterator<Item = bool>) -> bool {
+        if self.operator.all_values { results.all(|passed| passed) } else { results.any(|passed| passed) }
+    }
+
+    fn names_alias(&self, request: &Request<'_>) -> bool {
+        // A wildcard that was written for an account's name must not match its number.
+        let mut numbered =
+            self.patterns().iter().filter(|pattern| starts_with_number(pattern.literal_start()));
+        numbered.any(|pattern| self.key.alias(request).is_some_and(|alias| pattern.matches_fixed(&alias)))
+    }
+
+    /// Whether a request that has the key must match one of the listed strings.
+    pub(super) fn lists_values(&self) -> bool {
+        !self.operator.negated && matches!(self.test, Test::Patterns(_))
     }
 
     /// Whether only a request that has one of the listed values passes.
@@ -147,8 +189,11 @@ impl Condition {
 
     /// The condition's key and the variables in its values.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
-        let patterns = if let Test::Patterns(patterns) = &self.test { patterns.as_slice() } else { &[] };
-        patterns.iter().flat_map(Pattern::variables).chain([&self.key])
+        self.patterns().iter().flat_map(Pattern::variables).chain([&self.key])
+    }
+
+    pub(super) fn patterns(&self) -> &[Pattern] {
+        if let Test::Patterns(patterns) = &self.test { patterns } else { &[] }
     }
 }
 

@@ -8,7 +8,7 @@ use time::format_description::well_known::{Iso8601, Rfc3339};
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 use super::pattern::Text;
-use super::principal::{account_id, split};
+use super::principal::{account_id, account_number, member_arn, split};
 use super::{Action, Fact, Request, SignaturePlace};
 
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
@@ -37,13 +37,17 @@ const HEADERS: [&str; 15] = [
 
 /// Keys that no request to an existing bucket has here. A name that ends in `/` is followed by a tag key.
 const ABSENT: &str = "aws:assumedroot aws:calledvia aws:calledviafirst aws:calledvialast aws:chatbotsourcearn \
-    aws:ec2instancesourceprivateipv4 aws:ec2instancesourcevpc aws:federatedprovider aws:multifactorauthage \
+    aws:ec2instancesourceprivateipv4 aws:ec2instancesourcevpc aws:multifactorauthage \
     aws:multifactorauthpresent aws:principalorgpaths aws:principalservicename aws:principalservicenameslist \
-    aws:principaltag/ aws:requesttag/ aws:resourceorgid aws:resourceorgpaths aws:resourcetag/ aws:sourceidentity \
-    aws:sourceorgid aws:sourceorgpaths aws:sourcevpcarn aws:tagkeys aws:tokenissuetime aws:vpceaccount \
+    aws:resourceorgid aws:resourceorgpaths \
+    aws:sourceorgid aws:sourceorgpaths aws:sourcevpcarn aws:vpceaccount \
     aws:vpceorgid aws:vpceorgpaths aws:vpcsourceip s3:accessgrantsinstancearn s3:accesspointnetworkorigin \
     s3:accesspointtag/ s3:buckettag/ s3:destinationregion s3:inventoryaccessibleoptionalfields \
-    s3:isreplicationpauserequest s3:locationconstraint";
+    s3:isreplicationpauserequest";
+
+/// Keys that sessions, STS requests or CreateBucket supply by name.
+const NAMED: &str = "aws:federatedprovider aws:requesttag/ aws:resourcetag/ aws:sourceidentity aws:tagkeys \
+    s3:locationconstraint sts:durationseconds sts:externalid sts:rolesessionname sts:sourceidentity sts:transitivetagkeys";
 
 /// Absent keys whose fixed value makes a statement non-public.
 const ABSENT_SOURCES: &str = "aws:principalorgid aws:sourceaccount aws:sourcearn aws:sourceowner aws:sourcevpc \
@@ -79,6 +83,10 @@ pub(super) enum Key {
     UserId,
     UserName,
     ResourceAccount,
+    PrincipalTag(String),
+    TokenIssueTime,
+    /// One of [`NAMED`], a claim of a web identity token, or a key of another service. It is in lowercase.
+    Named(String),
     Absent,
     AbsentSource,
 }
@@ -94,11 +102,16 @@ pub(super) enum Value<'a> {
     Address(IpAddr),
     /// The keys of these tags. There is at least one.
     TagKeys(&'a [(String, String)]),
+    List(&'a [String]),
 }
 
 impl Key {
     /// Key names ignore case, apart from the tag key in `s3:ExistingObjectTag/Name`.
     pub(super) fn parse(name: &str) -> Option<Key> {
+        let whole = name.to_lowercase();
+        if !matches!(whole.split_once(':')?.0, "aws" | "s3" | "sts") {
+            return Some(Key::Named(whole));
+        }
         let (name, tag) = name.split_at(name.find('/').map_or(name.len(), |slash| slash + 1));
         if name.ends_with('/') && tag.is_empty() {
             return None;
@@ -110,12 +123,14 @@ impl Key {
             "aws:principalaccount" => Key::PrincipalAccount,
             "aws:principalarn" => Key::PrincipalArn,
             "aws:principalisawsservice" => Key::PrincipalIsService,
+            "aws:principaltag/" => Key::PrincipalTag(tag.to_lowercase()),
             "aws:principaltype" => Key::PrincipalType,
             "aws:referer" => Key::Header("referer"),
             "aws:requestedregion" => Key::Region,
             "aws:resourceaccount" | "s3:resourceaccount" => Key::ResourceAccount,
             "aws:securetransport" => Key::SecureTransport,
             "aws:sourceip" => Key::SourceIp,
+            "aws:tokenissuetime" => Key::TokenIssueTime,
             "aws:useragent" => Key::Header("user-agent"),
             "aws:userid" => Key::UserId,
             "aws:username" => Key::UserName,
@@ -139,6 +154,7 @@ impl Key {
             "s3:tlsversion" => Key::TlsVersion,
             "s3:versionid" => Key::VersionId,
             "s3:x-amz-copy-source" => Key::CopySource,
+            name if NAMED.split(' ').any(|named| named == name) => Key::Named(whole),
             name if ABSENT.split(' ').any(|absent| absent == name) => Key::Absent,
             name if ABSENT_SOURCES.split(' ').any(|absent| absent == name) => Key::AbsentSource,
             name => Key::Header(HEADERS.into_iter().find(|header| name.strip_prefix("s3:") == Some(header))?),
@@ -166,6 +182,7 @@ impl Key {
             tags.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
         };
         let boolean = |value: bool| if value { "true" } else { "false" };
+        let entity = request.caller.entity();
         let text = match self {
             Key::Header(name) | Key::LockHeader(name) => context.header(name)?,
             // Other operations ignore these parameters, so a client could set them freely there.
@@ -184,15 +201,33 @@ impl Key {
             Key::SignatureVersion if context.signature()?.v4 => "AWS4-HMAC-SHA256",
             Key::SignatureVersion => "AWS",
             Key::PrincipalAccount => user().map_or("anonymous", |(account, _)| account),
+            Key::PrincipalTag(name) => request.caller.tag(name)?,
+            Key::PrincipalArn if entity.is_some() => &entity?.arn,
+            Key::PrincipalType if entity.is_some_and(|entity| entity.is_role) => "AssumedRole",
             Key::PrincipalType => user().map_or("Anonymous", |_| "User"),
             Key::PrincipalIsService => user().map(|_| "false")?,
             Key::ViaService => "false",
+            Key::UserId if entity.is_some() => request.caller.identity?.user_id()?,
+            // Any account can create an IAM user of any name, so the name means nothing elsewhere.
+            Key::UserName if entity.is_some() => {
+                &entity.filter(|user| !user.is_role && user.principal.account == request.account)?.name
+            }
             Key::UserId => request.principal.map_or("anonymous", |principal| &principal.user),
             Key::UserName => user()?.1,
             Key::ResourceAccount => account_id(request.account),
             _ => return self.computed_value(request),
         };
         Some(Value::Text(text.into()))
+    }
+
+    /// The key's value with the account's number in place of its name.
+    pub(super) fn alias(&self, request: &Request<'_>) -> Option<String> {
+        Some(match self {
+            Key::ResourceAccount => account_number(request.account).to_string(),
+            Key::PrincipalAccount => account_number(&request.principal?.account).to_string(),
+            Key::PrincipalArn if request.caller.entity().is_none() => member_arn(request.principal?),
+            _ => return None,
+        })
     }
 
     fn computed_value<'a>(&self, request: &Request<'a>) -> Option<Value<'a>> {
@@ -207,6 +242,15 @@ impl Key {
             }
             Key::RequestTagKeys => {
                 Value::TagKeys(Some(context.request_tags()).filter(|tags| !tags.is_empty())?)
+            }
+            Key::TokenIssueTime => Value::Time(request.caller.session()?.issued),
+            Key::Named(name) => {
+                let of_session = || request.caller.session()?.values.get(name).map(Vec::as_slice);
+                match context.values(name).or_else(of_session)? {
+                    [] => return None,
+                    [only] => Value::Text(only.into()),
+                    several => Value::List(several),
+                }
             }
             Key::CurrentTime => Value::Time(context.now().seconds()),
             Key::EpochTime => Value::Number(context.now().seconds() as f64),
@@ -236,7 +280,7 @@ impl Value<'_> {
             Value::Time(seconds) => OffsetDateTime::from_unix_timestamp(*seconds as i64)
                 .ok()
                 .and_then(|at| at.format(&Rfc3339).ok()),
-            Value::TagKeys(_) => None,
+            Value::TagKeys(_) | Value::List(_) => None,
         };
         formatted.is_some_and(|text| test(text.as_str().into()))
     }

@@ -1,16 +1,18 @@
-//! The IAM policy language, as S3 bucket policies use it. This module does no I/O.
+//! The IAM policy language, for bucket, identity, session and trust policies. This module does no I/O.
 //!
 //! `parse` validates a document and compiles it into statements. Evaluation matches actions by bit set, asks the
 //! [`Context`] only for the condition keys that a matching statement uses, and does not allocate.
 
 mod action;
 mod condition;
+mod identity;
 mod json;
 mod key;
 mod parse;
 mod pattern;
 mod principal;
 mod public;
+mod resource;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -19,30 +21,41 @@ use kodiak_auth::Principal;
 use kodiak_storage_api::Timestamp;
 
 pub(crate) use action::Action;
+pub(crate) use identity::{Caller, Entity, Identity, Limit, Match, NamedPolicy, SessionFacts, Tags};
 pub(crate) use json::minify;
-pub(crate) use parse::{MAX_BYTES, Malformed};
+pub(crate) use parse::{MAX_BYTES, Malformed, PolicyKind};
+pub(crate) use principal::{MEMBER_PATH, account_id, account_number, member_arn};
 pub(crate) use scope::Scope;
 
 use crate::http::Client;
 use crate::store::BucketSetting;
 use action::Actions;
 use condition::Condition;
-use pattern::Pattern;
+
 use principal::Principals;
+use resource::Resources;
 
 /// One action on one resource.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     /// `None` for an anonymous request.
     pub(crate) principal: Option<&'a Principal>,
+    pub(crate) caller: Caller<'a>,
     pub(crate) action: Action,
     /// The storage account that holds the bucket, such as `AUTH_test`.
     pub(crate) account: &'a str,
-    /// The unqualified bucket name. Empty for `ListAllMyBuckets`.
+    /// The unqualified bucket name. Empty for `ListAllMyBuckets`. For an STS action, the role's ARN.
     pub(crate) bucket: &'a str,
     /// The object key. `None` for an action on the bucket.
     pub(crate) key: Option<&'a str>,
     pub(crate) context: &'a dyn Context,
+}
+
+impl Request<'_> {
+    /// Whether the caller is in another account than the resource.
+    fn is_foreign(&self) -> bool {
+        self.principal.is_some_and(|principal| principal.account != self.account)
+    }
 }
 
 /// The facts that condition keys are derived from.
@@ -80,6 +93,16 @@ pub(crate) trait Context {
     /// Whether the request starts a multipart upload or sends a part, which creates no object yet.
     fn is_upload_step(&self) -> bool {
         false
+    }
+
+    /// Whether all accounts share one namespace of buckets.
+    fn has_global_names(&self) -> bool {
+        false
+    }
+
+    /// The values of a condition key of an STS or CreateBucket request, by its lowercase name.
+    fn values(&self, _key: &str) -> Option<&[String]> {
+        None
     }
 }
 
@@ -119,7 +142,7 @@ pub(crate) enum Decision {
     Neither,
 }
 
-/// A compiled bucket policy.
+/// A compiled policy.
 #[derive(Debug)]
 pub(crate) struct Policy {
     /// Deny statements come first, so the first match decides.
@@ -131,10 +154,12 @@ pub(crate) struct Policy {
 
 #[derive(Debug)]
 struct Statement {
+    /// Its position from 1, and its `Sid`.
+    label: String,
     allows: bool,
     actions: Actions,
     principals: Principals,
-    resources: Vec<Pattern>,
+    resources: Resources,
     /// The statement has `NotResource`.
     other_resources: bool,
     conditions: Vec<Condition>,
@@ -142,10 +167,15 @@ struct Statement {
 
 impl Policy {
     pub(crate) fn evaluate(&self, request: &Request<'_>) -> Decision {
+        self.decide(request).0
+    }
+
+    /// The decision, and the label of the statement that made it.
+    pub(crate) fn decide(&self, request: &Request<'_>) -> (Decision, &str) {
         match self.statements.iter().find(|statement| statement.applies(request)) {
-            Some(statement) if statement.allows => Decision::Allow,
-            Some(_) => Decision::Deny,
-            None => Decision::Neither,
+            Some(statement) if statement.allows => (Decision::Allow, &statement.label),
+            Some(statement) => (Decision::Deny, &statement.label),
+            None => (Decision::Neither, ""),
         }
     }
 
@@ -168,9 +198,9 @@ impl Policy {
 impl Statement {
     fn applies(&self, request: &Request<'_>) -> bool {
         self.actions.contains(request.action)
-            && self.resources.iter().any(|pattern| pattern.matches_resource(request)) != self.other_resources
+            && self.resources.include(request, self.allows != self.other_resources) != self.other_resources
             && self.principals.include(request, self.allows)
-            && self.conditions.iter().all(|condition| condition.holds(request))
+            && self.conditions.iter().all(|condition| condition.holds(request, self.allows))
     }
 }
 

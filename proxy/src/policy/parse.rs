@@ -4,12 +4,16 @@ use super::action::Actions;
 use super::condition::Condition;
 use super::json::{Json, Object};
 use super::key::Key;
-use super::pattern::{Pattern, Syntax};
+use super::pattern::Pattern;
 use super::principal::Principals;
+use super::resource::{Resources, resource_path};
 use super::{Policy, Statement};
 
 /// The largest policy, not counting white space between tokens.
 pub(crate) const MAX_BYTES: usize = 20 << 10;
+
+/// Bounds the time that one evaluation takes. Any caller can write a session policy.
+const MAX_WILDCARDS: usize = 128;
 
 const STATEMENT_FIELDS: [&str; 9] = [
     "Sid",
@@ -22,6 +26,16 @@ const STATEMENT_FIELDS: [&str; 9] = [
     "NotResource",
     "Condition",
 ];
+
+/// Where a policy is attached, which decides the elements that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicyKind {
+    Bucket,
+    /// The permissions of a user, group, role or session. It has no principals.
+    Identity,
+    /// The callers that may assume a role. It has no resources.
+    Trust,
+}
 
 /// The reason for a `MalformedPolicy` error.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +54,14 @@ struct Element<'a> {
 impl Policy {
     /// With `bucket`, also checks that the statements can apply to that bucket. Stored policies are parsed without.
     pub(crate) fn parse(text: &str, bucket: Option<&str>) -> Result<Policy, Malformed> {
+        Policy::compile(text, PolicyKind::Bucket, bucket)
+    }
+
+    pub(crate) fn parse_as(text: &str, kind: PolicyKind) -> Result<Policy, Malformed> {
+        Policy::compile(text.trim_start_matches('\u{feff}'), kind, None)
+    }
+
+    fn compile(text: &str, kind: PolicyKind, bucket: Option<&str>) -> Result<Policy, Malformed> {
         let document: Json = serde_json::from_str(text)
             .map_err(|error| Malformed(format!("Policies must be valid JSON: {error}")))?;
         let document = fields(&document, "A policy", &["Version", "Id", "Statement"])?;
@@ -55,23 +77,29 @@ impl Policy {
         let (mut statements, mut ids) = (Vec::new(), Vec::new());
         for element in elements {
             let element = fields(element, "A statement", &STATEMENT_FIELDS)?;
+            let mut label = (statements.len() + 1).to_string();
             if let Some(id) = optional_string(element, "Sid")?.filter(|id| !id.is_empty()) {
                 if ids.contains(&id) {
                     return malformed(format!("Statement IDs (SID) in a single policy must be unique: {id}"));
                 }
                 ids.push(id);
+                label = format!("{label} ({id:?})");
             }
-            statements.push(Statement::parse(element, variables)?);
+            statements.push(Statement::parse(element, label, kind, variables)?);
             if let (Some(bucket), Some(statement)) = (bucket, statements.last()) {
                 check_applies(element, statement, bucket)?;
             }
         }
+        if kind != PolicyKind::Bucket && statements.iter().map(Statement::cost).sum::<usize>() > MAX_WILDCARDS
+        {
+            return malformed(format!(
+                "A policy can have at most {MAX_WILDCARDS} wildcards, not counting a final *."
+            ));
+        }
         statements.sort_by_key(|statement| statement.allows);
         let mut facts = [Actions::default(); 3];
         for statement in &statements {
-            let in_resources = statement.resources.iter().flat_map(Pattern::variables);
-            let keys = statement.conditions.iter().flat_map(Condition::keys).chain(in_resources);
-            for fact in keys.filter_map(Key::fact) {
+            for fact in statement.keys().filter_map(Key::fact) {
                 facts[fact as usize] = facts[fact as usize].union(statement.actions);
             }
         }
@@ -80,39 +108,107 @@ impl Policy {
 }
 
 impl Statement {
-    fn parse(statement: &Object, variables: bool) -> Result<Statement, Malformed> {
+    fn parse(
+        statement: &Object,
+        label: String,
+        kind: PolicyKind,
+        variables: bool,
+    ) -> Result<Statement, Malformed> {
         let allows = match optional_string(statement, "Effect")? {
             Some("Allow") => true,
             Some("Deny") => false,
             Some(other) => return malformed(format!("Invalid effect: {other}")),
             None => return malformed("Missing required field Effect"),
         };
-        let principal = Element::find(statement, "Principal")?;
-        if principal.negated && allows {
-            return malformed("NotPrincipal can be used only with \"Effect\": \"Deny\".");
-        }
-        let action = Element::find(statement, "Action")?;
-        let mut actions = Actions::default();
-        for name in action.strings("Action")? {
-            let named = Actions::named(name);
-            if named.is_empty() {
-                return malformed(format!("Policy has invalid action: {name}"));
+        let principals = match kind {
+            PolicyKind::Identity => prohibit(statement, "Principal").map(|()| Principals::everyone())?,
+            _ => {
+                let principal = Element::find(statement, "Principal")?;
+                if principal.negated && allows {
+                    return malformed("NotPrincipal can be used only with \"Effect\": \"Deny\".");
+                }
+                Principals::parse(principal.value, principal.negated)?
             }
-            actions = actions.union(named);
-        }
-        let resource = Element::find(statement, "Resource")?;
-        let patterns = resource.strings("Resource")?.into_iter();
-        let resources = patterns.map(|arn| Pattern::parse(resource_path(arn)?, Syntax::Glob, variables));
+        };
+        let actions = parse_actions(&Element::find(statement, "Action")?, kind)?;
+        let (resources, other_resources) = match kind {
+            PolicyKind::Trust => prohibit(statement, "Resource").map(|()| (Resources::default(), true))?,
+            _ => {
+                let resource = Element::find(statement, "Resource")?;
+                (Resources::parse(&resource.strings("Resource")?, kind, variables)?, resource.negated)
+            }
+        };
         let conditions = statement.get("Condition").map(|block| Condition::parse_block(block, variables));
-        Ok(Statement {
-            allows,
-            actions: if action.negated { actions.complement() } else { actions },
-            principals: Principals::parse(principal.value, principal.negated)?,
-            resources: resources.collect::<Result<_, _>>()?,
-            other_resources: resource.negated,
-            conditions: conditions.transpose()?.unwrap_or_default(),
-        })
+        let conditions = conditions.transpose()?.unwrap_or_default();
+        let statement =
+            Statement { label, allows, actions, principals, resources, other_resources, conditions };
+        statement.check_keys(kind).map(|()| statement)
     }
+
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.conditions.iter().flat_map(Condition::keys).chain(self.resources.variables())
+    }
+
+    fn cost(&self) -> usize {
+        self.conditions
+            .iter()
+            .flat_map(Condition::patterns)
+            .chain(self.resources.patterns())
+            .map(Pattern::cost)
+            .sum()
+    }
+
+    fn check_keys(&self, kind: PolicyKind) -> Result<(), Malformed> {
+        for key in self.keys().filter(|_| kind == PolicyKind::Bucket) {
+            if let Key::Named(name) = key
+                && !name.starts_with("aws:")
+                && !name.starts_with("s3:")
+            {
+                return malformed(format!("Policy has an invalid condition key: {name}"));
+            }
+        }
+        // An issuer such as GitHub signs tokens for anyone.
+        for provider in self.principals.providers().filter(|_| kind == PolicyKind::Trust && self.allows) {
+            let subject = Key::Named(format!("{provider}:sub").to_lowercase());
+            if !self.conditions.iter().any(|condition| condition.key == subject && condition.lists_values()) {
+                return malformed(format!(
+                    "The statement needs a StringEquals or StringLike condition on {provider}:sub."
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn prohibit(statement: &Object, name: &str) -> Result<(), Malformed> {
+    match statement.keys().find(|field| field.trim_start_matches("Not") == name) {
+        Some(field) => malformed(format!("Has prohibited field {field}")),
+        None => Ok(()),
+    }
+}
+
+fn parse_actions(element: &Element<'_>, kind: PolicyKind) -> Result<Actions, Malformed> {
+    let mut actions = Actions::default();
+    for name in element.strings("Action")? {
+        let named = Actions::named(name);
+        let is_word = |word: &str, others: &str| {
+            !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+        };
+        let is_well_formed = name
+            .split_once(':')
+            .is_some_and(|(service, action)| is_word(service, "-") && is_word(action, "*?"));
+        let is_valid = match kind {
+            PolicyKind::Bucket => !named.is_empty(),
+            PolicyKind::Trust => named.any_on_role(),
+            // As on AWS, an unknown action matches nothing. The policies of backup products list several.
+            PolicyKind::Identity => !named.is_empty() || is_well_formed,
+        };
+        if !is_valid {
+            return malformed(format!("Policy has invalid action: {name}"));
+        }
+        actions = actions.union(named);
+    }
+    Ok(if element.negated { actions.complement() } else { actions })
 }
 
 /// Rejects resources outside the bucket, and actions and conditions that could never take effect.
@@ -139,14 +235,6 @@ fn check_applies(element: &Object, statement: &Statement, bucket: &str) -> Resul
         return malformed("Conditions do not apply to combination of actions and resources in statement");
     }
     Ok(())
-}
-
-/// The `bucket` or `bucket/key` part of an S3 ARN.
-fn resource_path(arn: &str) -> Result<&str, Malformed> {
-    let path = arn.strip_prefix("arn:aws:s3:::").filter(|path| !path.is_empty());
-    path.ok_or_else(|| {
-        Malformed(format!("Policy has invalid resource: {arn} is not arn:aws:s3:::BUCKET[/KEY]."))
-    })
 }
 
 fn fields<'a>(value: &'a Json, what: &str, known: &[&str]) -> Result<&'a Object, Malformed> {

@@ -152,6 +152,22 @@ impl Pattern {
         self.tokens.iter().all(|token| matches!(token, Token::Literal(_)))
     }
 
+    /// The text before the first wildcard or variable.
+    pub(super) fn literal_start(&self) -> &str {
+        if let Some(Token::Literal(text)) = self.tokens.first() { text } else { "" }
+    }
+
+    /// The number of wildcards and variables from the first wildcard on, without a final `*`. Each can be tried at every
+    /// position of the text.
+    pub(super) fn cost(&self) -> usize {
+        let rest = self
+            .tokens
+            .iter()
+            .skip_while(|token| matches!(token, Token::Literal(_) | Token::Variable { .. }));
+        rest.filter(|token| !matches!(token, Token::Literal(_))).count()
+            - usize::from(matches!(self.tokens.last(), Some(Token::Any { .. })))
+    }
+
     pub(super) fn variables(&self) -> impl Iterator<Item = &Key> {
         self.tokens
             .iter()

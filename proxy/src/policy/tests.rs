@@ -45,7 +45,15 @@ fn user(name: &str, owner: bool) -> Principal {
 }
 
 fn get<'a>(principal: Option<&'a Principal>, key: &'a str, context: &'a Facts) -> Request<'a> {
-    Request { principal, action: Action::GetObject, account: "AUTH_a", bucket: "b", key: Some(key), context }
+    Request {
+        principal,
+        caller: Caller::default(),
+        action: Action::GetObject,
+        account: "AUTH_a",
+        bucket: "b",
+        key: Some(key),
+        context,
+    }
 }
 
 /// A statement that lets everyone read, with some elements replaced. `null` removes one.

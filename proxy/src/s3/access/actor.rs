@@ -2,7 +2,7 @@
 
 use super::Check;
 use super::facts::Facts;
-use crate::access::{self, Resource};
+use crate::access::{self, Resource, Verdict};
 use crate::policy::Action;
 use crate::s3::call::Call;
 use crate::store::{Actor, Api, EventOrigin, Store};
@@ -13,7 +13,7 @@ impl Actor for Call {
     }
 
     fn origin(&self) -> EventOrigin {
-        EventOrigin::new(&self.principal.user, self.context.as_deref())
+        EventOrigin::new(self.caller_name(), self.context.as_deref())
     }
 
     fn is_admin(&self) -> bool {
@@ -22,6 +22,13 @@ impl Actor for Call {
 
     fn is_denied(&self, store: &Store, action: Action, resource: &Resource<'_>) -> bool {
         let check = Check { action, key: resource.key, version: None, object: resource.object, prefix: None };
-        access::is_denied(self.requester().principal, action, resource, &Facts::new(store, self, check))
+        let (requester, facts) = (self.requester(), Facts::new(store, self, check));
+        // Identity and session policies usually forbid deletions by leaving them out.
+        let needs_grant = action == Action::DeleteObject
+            && requester
+                .identity
+                .is_some_and(|identity| identity.entity.is_some() || !identity.limits.is_empty());
+        access::is_denied(&requester, action, resource, &facts)
+            || needs_grant && access::authorize(&requester, action, resource, &facts) != Verdict::Allowed
     }
 }

@@ -9,11 +9,12 @@ use super::{Check, actions};
 use crate::access::decode_tags;
 use crate::http::{Client, RequestBody};
 use crate::policy::{Action, Context, Fact, Signature};
+use crate::s3::bucket::CreateBucketConfiguration;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::s3::operation::Operation;
 use crate::s3::{S3Front, tags, xml};
-use crate::store::Store;
+use crate::store::{BucketNames, Store};
 
 const TAGGING: &str = "x-amz-tagging";
 const LOCK_MODE: &str = "x-amz-object-lock-mode";
@@ -23,11 +24,15 @@ const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 /// Options that an operation takes from elsewhere than its headers, under the names of those headers. They replace
 /// the headers, which the handler ignores and which could otherwise satisfy a condition.
 #[derive(Clone, Debug, Default)]
-pub(in crate::s3) struct Supplied(Vec<(String, Option<String>)>);
+pub(in crate::s3) struct Supplied {
+    headers: Vec<(String, Option<String>)>,
+    /// Condition keys that no header has, by their lowercase names.
+    keys: Vec<(String, Vec<String>)>,
+}
 
 impl Supplied {
     pub(super) fn set(&mut self, name: &str, value: Option<String>) {
-        self.0.push((name.to_owned(), value));
+        self.headers.push((name.to_owned(), value));
     }
 }
 
@@ -55,7 +60,7 @@ impl Context for Facts<'_> {
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        match self.call.supplied.0.iter().find(|(supplied, _)| supplied == name) {
+        match self.call.supplied.headers.iter().find(|(supplied, _)| supplied == name) {
             Some((_, value)) => value.as_deref(),
             None => self.call.header(name),
         }
@@ -78,6 +83,14 @@ impl Context for Facts<'_> {
 
     fn signature(&self) -> Option<Signature> {
         self.call.signature
+    }
+
+    fn values(&self, key: &str) -> Option<&[String]> {
+        self.call.supplied.keys.iter().find(|(name, _)| name == key).map(|(_, values)| values.as_slice())
+    }
+
+    fn has_global_names(&self) -> bool {
+        self.store.bucket_names() == BucketNames::Global
     }
 
     fn is_upload_step(&self) -> bool {
@@ -107,7 +120,13 @@ struct LockBody {
 }
 
 impl S3Front {
-    /// Reads the tags or lock settings in a body if the bucket policy tests them, and leaves the body for the handler.
+    async fn peek_xml(&self, call: &Call, body: &mut RequestBody) -> Result<bytes::Bytes, S3Error> {
+        let sent = xml::body(body).await?;
+        *body = RequestBody::full(sent.clone());
+        self.receive_xml(call, &mut RequestBody::full(sent)).await
+    }
+
+    /// Reads the tags or lock settings in a body if a policy tests them, and leaves the body for the handler.
     pub(super) async fn facts_in_body(
         &self,
         call: &Call,
@@ -115,8 +134,15 @@ impl S3Front {
         body: &mut RequestBody,
     ) -> Result<Supplied, S3Error> {
         let mut supplied = Supplied::default();
-        let Some(policy) = &call.policy else { return Ok(supplied) };
+        if !call.has_policies() {
+            return Ok(supplied);
+        }
         let fact = match operation {
+            Operation::CreateBucket => {
+                let text = Box::pin(self.peek_xml(call, body)).await?;
+                supplied.keys = CreateBucketConfiguration::parse(&text)?.condition_keys()?;
+                return Ok(supplied);
+            }
             Operation::PutObjectTagging => Fact::RequestTags,
             Operation::PutObjectRetention | Operation::PutObjectLegalHold => Fact::ObjectLock,
             Operation::CopyObject if call.header("x-amz-tagging-directive") != Some("REPLACE") => {
@@ -125,12 +151,10 @@ impl S3Front {
             }
             _ => return Ok(supplied),
         };
-        if !policy.uses(fact, actions::of(operation, call)) {
+        if !call.policies_use(fact, actions::of(operation, call)) {
             return Ok(supplied);
         }
-        let sent = xml::body(body).await?;
-        *body = RequestBody::full(sent.clone());
-        let text = self.receive_xml(call, &mut RequestBody::full(sent)).await?;
+        let text = Box::pin(self.peek_xml(call, body)).await?;
         if fact == Fact::RequestTags {
             supplied.set(TAGGING, Some(tags::parse(&text, tags::MAX_OBJECT)?));
         } else {
@@ -166,5 +190,6 @@ pub(super) fn of_upload(recorded: &str) -> Supplied {
     let recorded = decode_tags(recorded);
     let value =
         |option: &str| recorded.iter().find(|(name, _)| name == option).map(|(_, value)| value.clone());
-    Supplied(UPLOAD_OPTIONS.into_iter().map(|option| (option.to_owned(), value(option))).collect())
+    let headers = UPLOAD_OPTIONS.into_iter().map(|option| (option.to_owned(), value(option))).collect();
+    Supplied { headers, keys: Vec::new() }
 }

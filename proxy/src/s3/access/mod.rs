@@ -6,6 +6,7 @@
 
 mod actions;
 mod actor;
+pub(super) mod explain;
 mod facts;
 pub(super) mod grants;
 mod resolve;
@@ -27,12 +28,15 @@ use super::operation::Operation;
 use crate::access::{self, BUCKET_CREATOR, Object, Resource, Verdict};
 use crate::http::RequestBody;
 use crate::large::{Guard, Reading};
-use crate::policy::{Action, Fact, Policy, SignaturePlace};
+use crate::policy::{Action, Fact, Policy, SignaturePlace, account_number};
 use crate::store::{OpenObject, Store, StoreError, Versioning, is_delete_marker};
 use facts::Facts;
 
 pub(super) use facts::Supplied;
 pub(super) use resolve::split_qualified;
+
+/// Bounds the text that the wildcards of a caller's own policies are matched against.
+const MAX_VALUE: usize = 16 << 10;
 
 const RESTRICTED_HEADERS: [(&str, Action); 4] = [
     ("x-amz-tagging-count", Action::GetObjectTagging),
@@ -89,6 +93,16 @@ impl S3Front {
         let action = actions::of(operation, call);
         call.action = Some(action);
         check_signature(call, operation)?;
+        if call.identity.is_some()
+            && call
+                .headers
+                .values()
+                .map(|value| value.len())
+                .chain(call.parameters().map(|(_, value)| value.len()))
+                .any(|length| length > MAX_VALUE)
+        {
+            return Err(S3Error::too_long("value of a header or parameter", MAX_VALUE));
+        }
         check_expected_owner(call, "x-amz-expected-bucket-owner")?;
         if !matches!(operation, Operation::CopyObject | Operation::UploadPartCopy) {
             check_expected_owner(call, "x-amz-source-expected-bucket-owner")?;
@@ -169,7 +183,7 @@ impl S3Front {
 
     /// Refuses a batch delete before its body is read if no key can be allowed.
     fn authorize_batch(&self, call: &Call) -> Result<(), S3Error> {
-        if call.policy.is_some() {
+        if call.has_policies() {
             return Ok(());
         }
         require(self.decide_for_bucket(call, Action::DeleteObject))
@@ -178,6 +192,19 @@ impl S3Front {
     /// Checks one more action on a key of the request's bucket.
     pub(super) fn permit(&self, call: &Call, action: Action, key: &str) -> Result<(), S3Error> {
         require(Check { key: Some(key), ..Check::of(call, action) }.decide(&self.store, call))
+    }
+
+    /// Checks one more action on the request's bucket.
+    pub(super) fn permit_on_bucket(&self, call: &Call, action: Action) -> Result<(), S3Error> {
+        // Terraform looks for these words, and then sets a bucket's tags in a second request.
+        let denied = |_| {
+            S3Error::denied(format!(
+                "{} is not authorized to perform: s3:{}",
+                call.caller_name(),
+                action.name()
+            ))
+        };
+        require(Check::of(call, action).decide(&self.store, call)).map_err(denied)
     }
 
     /// Checks one key of a batch delete.
@@ -223,7 +250,7 @@ impl S3Front {
 
     /// Removes the headers of a GetObject response that need a permission of their own.
     pub(super) fn withhold(&self, call: &Call, headers: &mut HeaderMap) {
-        if call.policy.is_none() && call.scope.is_none() && call.principal.reads(call.account()) {
+        if call.policy.is_none() && !call.is_restricted() && call.principal.reads(call.account()) {
             return;
         }
         for (header, action) in RESTRICTED_HEADERS {
@@ -276,11 +303,11 @@ pub(super) fn check_object(store: &Store, call: &Call, record: Option<&ObjectRec
 fn depends_on_object(call: &Call, action: Action) -> bool {
     // As on AWS, the tags of an object have no say in its deletion.
     let tagged = !matches!(action, Action::DeleteObject | Action::DeleteObjectVersion)
-        && call.policy.as_ref().is_some_and(|policy| policy.uses(Fact::ExistingTags, action));
+        && call.policies_use(Fact::ExistingTags, action);
     call.key.is_some() && (tagged || access::object_permission(action).is_some())
 }
 
-/// Accepts the ID that responses show, the bucket's creator, and the account with or without `AUTH_`.
+/// Accepts the ID that responses show, the bucket's creator, the account with or without `AUTH_`, and its number.
 fn check_expected_owner(call: &Call, header: &str) -> Result<(), S3Error> {
     if !crate::http::has_header(&call.headers, header) {
         return Ok(());
@@ -288,7 +315,9 @@ fn check_expected_owner(call: &Call, header: &str) -> Result<(), S3Error> {
     let (account, bucket) = (call.account(), call.record.as_deref());
     for expected in call.headers.get_all(header) {
         let creator = bucket.and_then(|bucket| bucket.header(BUCKET_CREATOR));
-        let ids = [Some(call.owner_id()), Some(account), account.strip_prefix("AUTH_"), creator];
+        let number = account_number(account).to_string();
+        let ids =
+            [Some(call.owner_id()), Some(&number), Some(account), account.strip_prefix("AUTH_"), creator];
         if !ids.into_iter().flatten().any(|id| id.as_bytes() == expected.as_bytes()) {
             return Err(S3Error::access_denied());
         }

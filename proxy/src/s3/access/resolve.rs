@@ -66,6 +66,7 @@ impl S3Front {
         match call.record {
             Some(_) => Ok(()),
             None if call.scope.is_some() => Err(S3Error::access_denied()),
+            None if call.identity.is_some() => Err(call.missing_bucket()),
             None if self.reveals_missing_buckets() || call.principal.reads(call.account()) => {
                 Err(call.missing_bucket())
             }
@@ -117,6 +118,9 @@ impl S3Front {
             self.resolve(&mut source).await?;
         }
         self.require_bucket(&source)?;
+        self.log_access(&source, key, || {
+            format!("REST.COPY.{}_GET", if call.has("uploadId") { "PART" } else { "OBJECT" })
+        });
         check_expected_owner(&source, "x-amz-source-expected-bucket-owner")?;
         Ok(source)
     }

@@ -17,7 +17,7 @@ use crate::s3::error::S3Error;
 use crate::s3::operation::Operation;
 use crate::store::{BucketNames, NewObject};
 
-/// Stored with a multipart upload in a bucket that has a policy: its options and [`INITIATOR`], as a query string.
+/// Stored with a multipart upload that policies apply to: its options and [`INITIATOR`], as a query string.
 const UPLOAD_FACTS: &str = "x-object-sysmeta-s3-upload-facts";
 const INITIATOR: &str = "initiator";
 
@@ -98,7 +98,7 @@ impl S3Front {
             }
         }
         let mut stamp = self.ownership_headers(call, &bucket, writer, acl).await?;
-        if operation == Operation::CreateMultipartUpload && call.policy.is_some() {
+        if operation == Operation::CreateMultipartUpload && call.has_policies() {
             stamp.push((UPLOAD_FACTS.into(), recorded_facts(call)));
         }
         call.stamp = stamp;
@@ -166,7 +166,7 @@ impl S3Front {
     /// Authorizes a request on a multipart upload. Conditions see the options that the upload was created with.
     pub(super) async fn authorize_part(&self, call: &mut Call, action: Action) -> Result<(), S3Error> {
         let mut initiated = false;
-        if call.policy.is_some() {
+        if call.has_policies() {
             match self.begun(call).await {
                 Ok(begun) => {
                     if let Some(recorded) = begun.record.header(UPLOAD_FACTS) {

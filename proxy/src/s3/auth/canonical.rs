@@ -23,6 +23,8 @@ pub(super) struct SignedHeaders<'a> {
     pub(super) names: &'a str,
     pub(super) presigned: bool,
     pub(super) folding: Folding,
+    /// The body's SHA-256 in hex, for a service whose requests do not state it.
+    pub(super) body_hash: Option<&'a str>,
 }
 
 /// Writes the canonical request to `out`.
@@ -41,7 +43,8 @@ pub(super) fn canonical_request(
     out.push('\n');
     out.push_str(signed.names);
     out.push('\n');
-    match parts.headers.get("x-amz-content-sha256").map(|value| value.to_str()) {
+    let stated = || parts.headers.get("x-amz-content-sha256").map(|value| value.to_str());
+    match signed.body_hash.map(Ok).or_else(stated) {
         Some(Ok(hash)) => out.push_str(hash),
         Some(Err(_)) => return Err(S3Error::signature()),
         None => out.push_str(hash_of_query(parts.uri.query()).unwrap_or("UNSIGNED-PAYLOAD")),
@@ -111,7 +114,7 @@ fn query(text: &str, out: &mut String) {
 }
 
 fn headers(parts: &Parts, signed: &SignedHeaders<'_>, out: &mut String) -> Result<(), S3Error> {
-    let SignedHeaders { names: signed_headers, presigned, folding } = *signed;
+    let SignedHeaders { names: signed_headers, presigned, folding, .. } = *signed;
     let mut host = false;
     for name in signed_headers.split(';') {
         host |= name == "host";

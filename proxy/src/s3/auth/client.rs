@@ -7,7 +7,7 @@ use kodiak_auth::Secret;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 
-use super::sigv4::{ALGORITHM, SigningKeys, amz_time, sign};
+use super::sigv4::{ALGORITHM, amz_time, sign, signing_key};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
@@ -35,16 +35,17 @@ impl AdminClient {
         body: Vec<u8>,
     ) -> http::Result<Request<Vec<u8>>> {
         let query = format!("{route}={}", utf8_percent_encode(value, RESERVED));
-        self.signed(method, "/", &query, body)
+        self.signed("s3", method, "/", &query, body)
     }
 
     /// A signed CreateBucket request.
     pub fn create_bucket(&self, name: &str) -> http::Result<Request<Vec<u8>>> {
-        self.signed(Method::PUT, &format!("/{}", utf8_percent_encode(name, RESERVED)), "", Vec::new())
+        self.signed("s3", Method::PUT, &format!("/{}", utf8_percent_encode(name, RESERVED)), "", Vec::new())
     }
 
-    fn signed(
+    pub(in crate::s3) fn signed(
         &self,
+        service: &str,
         method: Method,
         path: &str,
         query: &str,
@@ -57,9 +58,9 @@ impl AdminClient {
         let payload = hex::encode(Sha256::digest(&body));
         let headers = format!("host:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n");
         let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{SIGNED_HEADERS}\n{payload}");
-        let scope = format!("{date}/{region}/s3/aws4_request");
+        let scope = format!("{date}/{region}/{service}/aws4_request");
         let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
-        let key = SigningKeys::default().get(access_key, secret_key, date, region);
+        let key = signing_key(secret_key, date, region, service);
         let signature = hex::encode(sign(&key, to_sign.as_bytes()));
         let authorization = format!(
             "{ALGORITHM} Credential={access_key}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}"
@@ -85,4 +86,12 @@ impl AdminClient {
         let Error { code, message } = crate::s3::xml::parse(body).ok()?;
         Some(format!("{code}: {message}"))
     }
+}
+
+/// The body of an STS or IAM request.
+#[cfg(test)]
+pub(in crate::s3) fn form(action: &str, parameters: &[(&str, &str)]) -> Vec<u8> {
+    let pairs =
+        parameters.iter().map(|(name, value)| format!("&{name}={}", utf8_percent_encode(value, RESERVED)));
+    format!("Action={action}{}", pairs.collect::<String>()).into_bytes()
 }

@@ -11,19 +11,48 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use http::request::Parts;
-use kodiak_auth::{AuthError, Credential, Principal, Request};
+use kodiak_auth::{AuthError, Credential, Principal, Request, Secret};
 
 use super::S3Front;
 use super::call;
 use super::error::S3Error;
+use crate::access::Requester;
 use crate::http::header;
-use crate::policy::{Scope, Signature, SignaturePlace};
+use crate::policy::{Identity, Scope, Signature, SignaturePlace};
 use sigv4::{Claim, Payload, Verified};
+
+pub(super) const SESSION_TOKEN: &str = "x-amz-security-token";
+
+/// The user or role behind an access key, and the key's limits.
+#[derive(Default)]
+pub(super) struct Holder {
+    pub(super) principal: Principal,
+    pub(super) scope: Option<Arc<Scope>>,
+    pub(super) identity: Option<Arc<Identity>>,
+}
+
+impl Holder {
+    pub(super) fn requester(&self) -> Requester<'_> {
+        let (scope, identity) = (self.scope.as_deref(), self.identity.as_deref());
+        Requester { principal: Some(&self.principal), scope, identity, ..Requester::default() }
+    }
+
+    pub(super) fn of(principal: Principal) -> Holder {
+        Holder { principal, scope: None, identity: None }
+    }
+}
+
+/// The session token in a request's headers or query.
+pub(super) fn session_token<'a>(parts: &'a Parts, query: &'a [(String, String)]) -> Option<&'a str> {
+    let in_query = || query.iter().find(|(name, _)| name.eq_ignore_ascii_case(SESSION_TOKEN));
+    header(&parts.headers, SESSION_TOKEN).or_else(|| in_query().map(|(_, token)| token.as_str()))
+}
 
 /// The sender of a request, and what its signature says of the body.
 pub(super) struct Sender {
     pub(super) principal: Principal,
     pub(super) scope: Option<Arc<Scope>>,
+    pub(super) identity: Option<Arc<Identity>>,
     pub(super) signature: Option<Signature>,
     pub(super) payload: Payload,
     pub(super) verified: Verified,
@@ -31,21 +60,25 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn anonymous() -> Sender {
-        Sender::of(Principal::default(), None, None)
+        Sender::of(Holder::default(), None)
     }
 
     /// A sender whose signature does not cover the body.
-    pub(super) fn of(
-        principal: Principal,
-        scope: Option<Arc<Scope>>,
-        signature: Option<Signature>,
-    ) -> Sender {
+    pub(super) fn of(Holder { principal, scope, identity }: Holder, signature: Option<Signature>) -> Sender {
         Sender {
             principal,
             scope,
+            identity,
             signature,
             payload: Payload::Unsigned,
             verified: Verified::without_chunks(),
+        }
+    }
+
+    pub(super) fn name_in_access_log(&self) {
+        let name = self.identity.as_deref().and_then(Identity::arn).unwrap_or(&self.principal.user);
+        if !name.is_empty() {
+            kodiak_listener::access::set_user(name);
         }
     }
 }
@@ -72,37 +105,35 @@ impl S3Front {
         let sender = if let Some(token) = crate::http::bearer_token(&parts.headers) {
             let principal = self.token_holder(token, parts.method.as_str()).await?;
             presigned::merge_v2(parts, query)?;
-            Sender { payload: unchained_payload(parts)?, ..Sender::of(principal, None, None) }
+            Sender { payload: unchained_payload(parts)?, ..Sender::of(Holder::of(principal), None) }
         } else if let Some(claim) = sigv2::Claim::parse(parts, query)? {
-            let (credential, scope) = self.key_holder(&claim.access_key).await?;
+            let (secret, holder) = self.key_holder(&claim.access_key, session_token(parts, query)).await?;
             presigned::merge_v2(parts, query)?;
             let host = header(&parts.headers, "host").unwrap_or("");
             let bucket = call::bucket_of_host(host, &self.settings.domains);
-            claim.verify(parts, query, bucket.as_deref(), (&credential.secret, self.store.now()))?;
+            claim.verify(parts, query, bucket.as_deref(), (&secret, self.store.now()))?;
             let place = if claim.is_presigned() { SignaturePlace::Query } else { SignaturePlace::Header };
             let signature = Signature { v4: false, place, signed_at: None };
-            let sender = Sender::of(credential.principal, scope, Some(signature));
+            let sender = Sender::of(holder, Some(signature));
             Sender { payload: unchained_payload(parts)?, ..sender }
         } else if let Some(claim) = Claim::parse(parts, query)? {
-            let (credential, scope) = self.key_holder(&claim.access_key).await?;
+            let (secret, holder) = self.key_holder(&claim.access_key, session_token(parts, query)).await?;
             let now = (self.required_region(), self.store.now());
-            let verified = claim.verify(parts, &credential.secret, &self.keys, now)?;
+            let verified = claim.verify(parts, &secret, &self.keys, now)?;
             let merged = presigned::merge_v4(parts, query)?;
             let payload = match claim.payload {
                 Payload::Unsigned if merged => sigv4::optional_payload(parts)?,
                 payload => payload,
             };
             let signature = Some(Signature { v4: true, place, signed_at: claim.signed_at() });
-            Sender { principal: credential.principal, scope, signature, payload, verified }
+            Sender { payload, verified, ..Sender::of(holder, signature) }
         } else if in_header {
             return Err(S3Error::invalid_argument("The Authorization header is not valid UTF-8."));
         } else {
             presigned::merge_v2(parts, query)?;
             Sender { payload: unchained_payload(parts)?, ..Sender::anonymous() }
         };
-        if !sender.principal.user.is_empty() {
-            kodiak_listener::access::set_user(&sender.principal.user);
-        }
+        sender.name_in_access_log();
         Ok(sender)
     }
 
@@ -122,15 +153,29 @@ impl S3Front {
         }
     }
 
-    /// The secret and user of an access key, and the key's limits.
+    /// The secret and holder of any access key.
     pub(super) async fn key_holder(
         &self,
         access_key: &str,
-    ) -> Result<(Credential, Option<Arc<Scope>>), S3Error> {
-        match self.limited_key(access_key).await? {
-            Some((credential, scope)) => Ok((credential, Some(scope))),
-            None => Ok((self.credential(access_key).await?, None)),
+        token: Option<&str>,
+    ) -> Result<(Secret, Holder), S3Error> {
+        match self.session(access_key, token)? {
+            Some(session) => Box::pin(self.session_holder(&session)).await,
+            None => self.long_term_key(access_key).await,
         }
+    }
+
+    pub(super) async fn long_term_key(&self, access_key: &str) -> Result<(Secret, Holder), S3Error> {
+        if let Some(number) = super::iam::account_of_key(access_key)
+            && let Some(found) = Box::pin(self.user_key(number, access_key)).await?
+        {
+            return Ok(found);
+        }
+        let (Credential { secret, principal }, scope) = match self.limited_key(access_key).await? {
+            Some((credential, scope)) => (credential, Some(scope)),
+            None => (self.credential(access_key).await?, None),
+        };
+        Ok((secret, Holder { principal, scope, identity: None }))
     }
 
     pub(super) async fn credential(&self, access_key: &str) -> Result<Credential, S3Error> {

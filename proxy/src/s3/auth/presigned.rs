@@ -8,12 +8,13 @@ use http::{HeaderName, HeaderValue, Method};
 use crate::s3::error::S3Error;
 
 /// The parameters of signature version 4 itself.
-const SIGNATURE: [&str; 7] = [
+const SIGNATURE: [&str; 8] = [
     "X-Amz-Algorithm",
     "X-Amz-Content-Sha256",
     "X-Amz-Credential",
     "X-Amz-Date",
     "X-Amz-Expires",
+    "X-Amz-Security-Token",
     "X-Amz-Signature",
     "X-Amz-SignedHeaders",
 ];

@@ -43,6 +43,8 @@ pub(in crate::s3) struct Claim {
     /// Seconds, of a presigned URL.
     expires: Option<i64>,
     pub(in crate::s3) payload: Payload,
+    /// The service and the body's SHA-256, unless the service is S3.
+    other_service: Option<(&'static str, String)>,
 }
 
 /// What `x-amz-content-sha256` says of the body.
@@ -100,7 +102,7 @@ impl Claim {
     /// Reads the claim of a request; none if it is not signed.
     pub(in crate::s3) fn parse(parts: &Parts, query: &[(String, String)]) -> Result<Option<Claim>, S3Error> {
         if let Some(authorization) = header(&parts.headers, "authorization") {
-            return Claim::of_header(parts, authorization).map(Some);
+            return Claim::of_header(parts, authorization, false).map(Some);
         }
         let find = |name: &str| query.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str());
         if find("X-Amz-Algorithm").is_some() {
@@ -112,7 +114,22 @@ impl Claim {
         Ok(None)
     }
 
-    fn of_header(parts: &Parts, authorization: &str) -> Result<Claim, S3Error> {
+    /// Reads the claim of an STS or IAM request. Its signature always covers the body.
+    pub(in crate::s3) fn parse_for(
+        service: &'static str,
+        parts: &Parts,
+        query: &[(String, String)],
+        body: &[u8],
+    ) -> Result<Option<Claim>, S3Error> {
+        let claim = match header(&parts.headers, "authorization") {
+            Some(authorization) => Some(Claim::of_header(parts, authorization, true)?),
+            None => Claim::parse(parts, query)?,
+        };
+        let other_service = Some((service, hex::encode(Sha256::digest(body))));
+        Ok(claim.map(|claim| Claim { other_service, ..claim }))
+    }
+
+    fn of_header(parts: &Parts, authorization: &str, hash_is_optional: bool) -> Result<Claim, S3Error> {
         let Some(fields) = authorization.strip_prefix(ALGORITHM) else {
             return Err(S3Error::invalid_argument("Unsupported Authorization Type"));
         };
@@ -146,7 +163,8 @@ impl Claim {
             time,
             signed_at,
             expires: None,
-            payload: payload(parts, None, false)?,
+            payload: payload(parts, None, hash_is_optional)?,
+            other_service: None,
         })
     }
 
@@ -185,6 +203,7 @@ impl Claim {
             signed_at,
             expires: Some(expires),
             payload: payload(parts, find("X-Amz-Content-Sha256"), true)?,
+            other_service: None,
         })
     }
 
@@ -197,11 +216,16 @@ impl Claim {
         (region, now): (Option<&str>, u64),
     ) -> Result<Verified, S3Error> {
         let malformed = if self.expires.is_some() { malformed_query } else { malformed };
+        let (service, body_hash) = match &self.other_service {
+            Some((service, hash)) => (*service, Some(hash.as_str())),
+            None => ("s3", None),
+        };
         let mut scope = self.scope.split('/');
-        let (Some(date), Some(of), Some("s3"), Some("aws4_request"), None) =
-            (scope.next(), scope.next(), scope.next(), scope.next(), scope.next())
+        let (Some(date), Some(of), true, Some("aws4_request"), None) =
+            (scope.next(), scope.next(), scope.next() == Some(service), scope.next(), scope.next())
         else {
-            return Err(malformed("The credential scope must be date/region/s3/aws4_request."));
+            let message = format!("The credential scope must be date/region/{service}/aws4_request.");
+            return Err(S3Error::new(http::StatusCode::BAD_REQUEST, malformed("").code, message));
         };
         if let Some(region) = region.filter(|region| *region != of) {
             let message = format!("The region '{of}' is wrong; expecting '{region}'");
@@ -211,11 +235,18 @@ impl Claim {
             return Err(error.with_header("x-amz-bucket-region", region));
         }
         self.check_time(date, now as i64)?;
-        let key = keys.get(&self.access_key, secret, date, of);
+        let key = match service {
+            "s3" => keys.get(&self.access_key, secret, date, of),
+            _ => signing_key(secret, date, of, service),
+        };
         for folding in [Folding::Spaces, Folding::Whitespace] {
             let mut canonical = String::with_capacity(1024);
-            let signed =
-                SignedHeaders { names: &self.signed_headers, presigned: self.expires.is_some(), folding };
+            let signed = SignedHeaders {
+                names: &self.signed_headers,
+                presigned: self.expires.is_some(),
+                folding,
+                body_hash,
+            };
             canonical_request(parts, &signed, &mut canonical)?;
             let mut hash = [0; 64];
             hex::encode_to_slice(Sha256::digest(canonical.as_bytes()), &mut hash)
@@ -329,10 +360,10 @@ fn sign_parts(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
 }
 
 /// The key of a day and a region.
-fn signing_key(secret: &Secret, date: &str, region: &str) -> [u8; 32] {
+pub(super) fn signing_key(secret: &Secret, date: &str, region: &str, service: &str) -> [u8; 32] {
     let key = sign(format!("AWS4{}", secret.expose()).as_bytes(), date.as_bytes());
     let key = sign(&key, region.as_bytes());
-    let key = sign(&key, b"s3");
+    let key = sign(&key, service.as_bytes());
     sign(&key, b"aws4_request")
 }
 
@@ -358,7 +389,7 @@ impl SigningKeys {
         if let Some(known) = self.keys.read().get(access_key).and_then(|keys| keys.iter().find(fits)) {
             return known.key;
         }
-        let key = signing_key(secret, date, region);
+        let key = signing_key(secret, date, region, "s3");
         if date.len() + region.len() > MAX_CACHED_SCOPE {
             return key;
         }
@@ -425,7 +456,7 @@ mod tests {
         for region in (0..200).map(|length| "r".repeat(length)) {
             assert_eq!(
                 keys.get(ACCESS, &secret(), "20130524", &region),
-                signing_key(&secret(), "20130524", &region)
+                signing_key(&secret(), "20130524", &region, "s3")
             );
         }
         let cached: usize = keys.keys.read()[ACCESS].iter().map(|key| key.region.len()).sum();

@@ -6,7 +6,7 @@
 //! A key acts as the user that created it. It stops working when it expires, or when the access key that created it
 //! does.
 
-mod routes;
+pub(super) mod routes;
 
 use std::sync::Arc;
 
@@ -126,11 +126,15 @@ impl BucketSetting for StoredKey {
     }
 }
 
-/// The key from which the secrets of all limited keys are derived.
+/// The key from which the secrets of one kind of access key are derived.
 pub(super) struct RootKey(Zeroizing<[u8; 32]>);
 
 impl RootKey {
-    fn secret_of(&self, access_key: &str) -> Secret {
+    pub(super) fn derive(context: &str, cluster_secret: &[u8; 32]) -> RootKey {
+        RootKey(blake3::derive_key(context, cluster_secret).into())
+    }
+
+    pub(super) fn secret_of(&self, access_key: &str) -> Secret {
         let digest = blake3::keyed_hash(&self.0, access_key.as_bytes());
         Secret::new(hex::encode(&digest.as_bytes()[..SECRET_BYTES]))
     }
@@ -143,9 +147,10 @@ fn id_prefix(account: &str) -> String {
 }
 
 impl S3Front {
-    /// Turns limited keys on. Every node must pass the same `cluster_secret`. Only the first call has an effect.
+    /// Turns limited keys, IAM and STS on. Every node must pass the same `cluster_secret`. Only the first call has an effect.
     pub fn enable_limited_keys(&self, cluster_secret: &[u8; 32]) {
-        self.root_key.get_or_init(|| RootKey(blake3::derive_key(DERIVATION_CONTEXT, cluster_secret).into()));
+        self.root_key.get_or_init(|| RootKey::derive(DERIVATION_CONTEXT, cluster_secret));
+        self.iam.enable(cluster_secret);
     }
 
     /// The credential and scope of a limited key. `None` for any other access key, and for a revoked one.

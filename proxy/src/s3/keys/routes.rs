@@ -70,7 +70,7 @@ impl KeyRecord {
 
 impl S3Front {
     pub(in crate::s3) async fn manage_keys(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        if call.scope.is_some() || !call.principal.owns(&call.principal.account) {
+        if call.is_restricted() || !call.principal.owns(&call.principal.account) {
             return Err(S3Error::denied(
                 "Only an owner of the account, with an unlimited key, can manage keys.",
             ));
@@ -97,6 +97,8 @@ impl S3Front {
             )));
         }
         let access_key = id_prefix(account) + &hex::encode_upper(rand::random::<[u8; RANDOM_BYTES]>());
+        crate::s3::audit::resource(&access_key);
+        kodiak_listener::audit::detail("bucket", &terms.limits.bucket);
         let created = iso_millis(self.store.clock().now());
         let record =
             KeyRecord { account: account.clone(), user: call.principal.user.clone(), parent, terms, created };
@@ -186,6 +188,7 @@ async fn revoke(store: &Store, account: &str, access_key: &str) -> Result<(), St
     if key.is_some_and(|key| key.record.account != account) {
         return Err(StoreError::NoContainer);
     }
+    crate::s3::audit::resource(access_key);
     // This needs only a quorum. Deleting the container can need every replica.
     store.update_container(ACCOUNT, access_key, vec![(StoredKey::HEADER.into(), String::new())]).await?;
     tracing::info!(access_key, "revoked a limited key");
@@ -195,7 +198,7 @@ async fn revoke(store: &Store, account: &str, access_key: &str) -> Result<(), St
     Ok(())
 }
 
-fn json(value: &impl Serialize) -> Answer {
+pub(in crate::s3) fn json(value: &impl Serialize) -> Answer {
     let body = serde_json::to_string(value).map_err(|_| S3Error::internal())?;
     let builder = Response::builder()
         .header("content-type", "application/json")

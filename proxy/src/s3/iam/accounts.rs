@@ -1,0 +1,248 @@
+//! Caches and changes the IAM records of accounts.
+//!
+//! A node uses its copy for [`LEASE`] after it asked a quorum for the revision. A change is acknowledged only after every
+//! such lease has ended, so it then holds on every node.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kodiak_auth::{Principal, Secret};
+use kodiak_storage_api::{Timestamp, budget};
+use parking_lot::RwLock;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::api::limit_exceeded;
+use super::records::{Kind, Record, Records};
+use super::{Keys, Result};
+use crate::policy::{
+    Entity, Identity, Malformed, NamedPolicy, Policy, PolicyKind, account_id, account_number,
+};
+use crate::s3::S3Front;
+use crate::s3::error::S3Error;
+use crate::store::{LEASE, OUTLAST, StoreError};
+
+/// The stored size of one account's records.
+const MAX_BYTES: usize = 4 << 20;
+/// The stored size of all cached records, above which those without a lease are dropped.
+const CACHE_BYTES: usize = 32 << 20;
+/// What a cache entry counts for besides its records.
+const ENTRY_BYTES: usize = 1 << 10;
+const ATTEMPTS: u64 = 30;
+/// Through groups, few records can give many users many policies each.
+const CACHED_ATTACHMENTS: usize = 50_000;
+const LOCKS: usize = 4096;
+
+/// One revision of an account's records. Policies are compiled when they are first used.
+#[derive(Default)]
+pub(super) struct Account {
+    pub(super) records: Records,
+    revision: Option<Timestamp>,
+    bytes: usize,
+    /// The user ID and secret of each active access key.
+    pub(super) keys: HashMap<String, (String, Secret)>,
+    identities: RwLock<HashMap<String, Arc<Identity>>>,
+    /// By document, so that the users of a group or a managed policy share one copy.
+    policies: RwLock<HashMap<String, Arc<Policy>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Cache {
+    leases: RwLock<Leases>,
+    reading: Locks,
+    /// These only reduce conflicts. The compare-and-set orders changes.
+    changing: Locks,
+}
+
+struct Locks(Vec<Mutex<()>>);
+
+impl Default for Locks {
+    fn default() -> Locks {
+        Locks((0..LOCKS).map(|_| Mutex::default()).collect())
+    }
+}
+
+#[derive(Default)]
+struct Leases {
+    accounts: HashMap<u64, (Arc<Account>, Instant)>,
+    bytes: usize,
+}
+
+pub(super) fn damaged(why: impl std::fmt::Display) -> S3Error {
+    StoreError::Corrupt(format!("IAM records: {why}")).into()
+}
+
+impl Account {
+    pub(super) fn decode(revision: Timestamp, stored: &[u8], secrets: &Keys) -> Result<Account> {
+        let records: Records = serde_json::from_slice(stored).map_err(damaged)?;
+        let mut keys = HashMap::new();
+        for user in records.all(Kind::User) {
+            for (access_key, _) in user.keys.iter().filter(|(_, key)| key.active) {
+                keys.insert(access_key.clone(), (user.id.clone(), secrets.secret_of(access_key, &user.id)));
+            }
+        }
+        Ok(Account { records, revision: Some(revision), bytes: stored.len(), keys, ..Account::default() })
+    }
+
+    /// The user or role with this ID, with all its policies.
+    pub(super) fn identity(&self, id: &str) -> Result<Option<Arc<Identity>>> {
+        if let Some(known) = self.identities.read().get(id) {
+            return Ok(Some(known.clone()));
+        }
+        let Some(record) = self.records.get(id) else { return Ok(None) };
+        let entity = self.entity(record)?;
+        let policies = entity.policies.len();
+        let identity = Arc::new(Identity { entity: Some(Arc::new(entity)), ..Identity::default() });
+        let mut identities = self.identities.write();
+        if identities.len() * policies > CACHED_ATTACHMENTS {
+            identities.clear();
+        }
+        identities.insert(id.to_owned(), identity.clone());
+        Ok(Some(identity))
+    }
+
+    pub(super) fn entity(&self, record: &Record) -> Result<Entity> {
+        let find = |id: &String| self.records.get(id).ok_or_else(|| damaged(format!("{id} is missing")));
+        let mut policies = Vec::new();
+        for holder in [Ok(record)].into_iter().chain(record.groups.iter().map(find)) {
+            let holder = holder?;
+            for (name, document) in &holder.inline {
+                let name = format!("the inline policy {name} of the {} {}", holder.kind.noun(), holder.name);
+                policies.push(NamedPolicy { name, policy: self.compiled(document)? });
+            }
+            for id in &holder.attached {
+                policies.push(self.managed(find(id)?)?);
+            }
+        }
+        let Records { account, account_aliases, .. } = &self.records;
+        let user = format!("{}:{}", account_id(account), record.id);
+        Ok(Entity {
+            principal: Principal { user, account: account.clone(), ..Principal::default() },
+            is_role: record.kind == Kind::Role,
+            id: record.id.clone(),
+            name: record.name.clone(),
+            arn: self.records.arn(record),
+            account_aliases: account_aliases.clone(),
+            tags: record.tags.iter().map(|(key, value)| (key.to_lowercase(), value.clone())).collect(),
+            policies,
+        })
+    }
+
+    /// The default version of a managed policy.
+    pub(super) fn managed(&self, Record { name, versions, .. }: &Record) -> Result<NamedPolicy> {
+        let version = versions
+            .all
+            .get(&versions.default)
+            .ok_or_else(|| damaged(format!("{name} has no default version")))?;
+        Ok(NamedPolicy {
+            name: format!("the managed policy {name}"),
+            policy: self.compiled(&version.document)?,
+        })
+    }
+
+    fn compiled(&self, document: &str) -> Result<Arc<Policy>> {
+        if let Some(known) = self.policies.read().get(document) {
+            return Ok(known.clone());
+        }
+        let policy = Arc::new(
+            Policy::parse_as(document, PolicyKind::Identity).map_err(|Malformed(why)| damaged(why))?,
+        );
+        self.policies.write().insert(document.to_owned(), policy.clone());
+        Ok(policy)
+    }
+}
+
+impl Cache {
+    fn get(&self, number: u64) -> Option<(Arc<Account>, Instant)> {
+        self.leases.read().accounts.get(&number).cloned()
+    }
+
+    fn leased(&self, number: u64, at: Instant) -> Option<Arc<Account>> {
+        self.get(number).filter(|(_, until)| *until > at).map(|(account, _)| account)
+    }
+
+    fn keep(&self, number: u64, account: Arc<Account>, until: Instant) {
+        let Leases { accounts, bytes } = &mut *self.leases.write();
+        *bytes += account.bytes + ENTRY_BYTES;
+        *bytes -= accounts.insert(number, (account, until)).map_or(0, |(old, _)| old.bytes + ENTRY_BYTES);
+        if *bytes > budget::scaled(CACHE_BYTES).max(2 * MAX_BYTES) {
+            let now = Instant::now();
+            accounts.retain(|kept, (_, until)| *kept == number || *until > now);
+            *bytes = accounts.values().map(|(account, _)| account.bytes + ENTRY_BYTES).sum();
+        }
+    }
+}
+
+impl S3Front {
+    /// The account's records, with every change that was acknowledged before this call. They may be empty.
+    pub(super) async fn iam_account(&self, number: u64) -> Result<Arc<Account>> {
+        let (cache, asked) = (&self.iam.accounts, Instant::now());
+        if let Some(account) = cache.leased(number, asked) {
+            return Ok(account);
+        }
+        let renew = async {
+            let _reading = cache.reading.0[number as usize % LOCKS].lock().await;
+            match cache.leased(number, asked) {
+                Some(account) => Ok(account),
+                None => self.latest_account(number).await,
+            }
+        };
+        Box::pin(renew).await
+    }
+
+    async fn latest_account(&self, number: u64) -> Result<Arc<Account>> {
+        let asked = Instant::now();
+        let account = match (self.store.iam_revision(number).await?, self.iam.accounts.get(number)) {
+            (revision, Some((known, _))) if known.revision == revision => known,
+            (None, _) => Arc::default(),
+            (Some(_), _) => match self.store.read_iam(number).await {
+                Ok((revision, stored)) => Arc::new(Account::decode(revision, &stored, self.iam.keys()?)?),
+                Err(StoreError::NoObject) => Arc::default(),
+                Err(error) => return Err(error.into()),
+            },
+        };
+        self.iam.accounts.keep(number, account.clone(), asked + LEASE);
+        Ok(account)
+    }
+
+    /// Applies `change` atomically. It runs again if another node changes the account first.
+    pub(super) async fn change_account<T>(
+        &self,
+        account: &str,
+        change: impl Fn(&Records) -> Result<(Records, T)>,
+    ) -> Result<T> {
+        let result = self.swap_records(account_number(account), change).await;
+        // Also after an error: a repeated deletion finds nothing, and its client takes that as success.
+        sleep(OUTLAST).await;
+        result
+    }
+
+    async fn swap_records<T>(
+        &self,
+        number: u64,
+        change: impl Fn(&Records) -> Result<(Records, T)>,
+    ) -> Result<T> {
+        let _changing = self.iam.accounts.changing.0[number as usize % LOCKS].lock().await;
+        for attempt in 1..=ATTEMPTS {
+            let current = self.latest_account(number).await?;
+            let (records, result) = change(&current.records)?;
+            let stored = serde_json::to_vec(&records).map_err(damaged)?;
+            // A full account must still be able to deactivate a key, which adds a byte.
+            if stored.len() > (current.bytes + 1).clamp(MAX_BYTES, MAX_BYTES + (64 << 10)) {
+                return Err(limit_exceeded("MiB of IAM records for an account", MAX_BYTES >> 20));
+            }
+            match self.store.write_iam(number, current.revision, stored.into()).await {
+                Ok(true) => return Ok(result),
+                Ok(false) => {}
+                // The outcome of a write can be unknown after a race with another node.
+                Err(StoreError::Unavailable(_)) if self.latest_account(number).await?.records == records => {
+                    return Ok(result);
+                }
+                Err(error) => return Err(error.into()),
+            }
+            sleep(Duration::from_millis(rand::random_range(0..10 * attempt))).await;
+        }
+        Err(S3Error::slow_down())
+    }
+}

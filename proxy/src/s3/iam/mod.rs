@@ -1,0 +1,170 @@
+//! AWS's STS and IAM APIs, on the S3 port.
+//!
+//! `wire` reads requests and writes responses. `api` changes an account's `records`, which `accounts` stores and caches.
+//! `sts` issues the session tokens of `token`, and `credentials` turns keys and tokens into callers for [`crate::access`].
+
+mod accounts;
+mod api;
+mod credentials;
+pub(super) mod fuzzing;
+mod records;
+mod session_request;
+mod sts;
+#[cfg(test)]
+mod tests;
+mod token;
+mod web;
+mod wire;
+
+use std::sync::{Arc, OnceLock};
+
+use http::request::Parts;
+use http::{Method, StatusCode};
+use kodiak_auth::Secret;
+
+pub(super) use records::account_of_key;
+pub use web::{Issuers, WebTokenError};
+
+use super::S3Front;
+use super::auth::sigv4::Claim;
+use super::auth::{Holder, session_token};
+use super::call::bucket_of_host;
+use super::error::{Answer, S3Error};
+use super::keys::RootKey;
+use super::xml::Xml;
+use crate::http::{RequestBody, header};
+use crate::policy::{Identity, member_arn};
+use wire::{Params, Service};
+
+/// The longest policy document, percent-encoded, and the other parameters.
+const MAX_BODY: usize = 512 << 10;
+
+type Result<T = ()> = std::result::Result<T, S3Error>;
+
+#[derive(Default)]
+pub(super) struct State {
+    keys: OnceLock<Keys>,
+    accounts: accounts::Cache,
+    sessions: credentials::SessionCache,
+    issuers: OnceLock<Arc<dyn Issuers>>,
+}
+
+struct Keys {
+    secrets: RootKey,
+    tokens: token::TokenKey,
+}
+
+impl Keys {
+    /// Changing a context would change every secret, or end every session.
+    fn derive(cluster_secret: &[u8; 32]) -> Keys {
+        Keys {
+            secrets: RootKey::derive("kodiak secrets of IAM and STS keys v1", cluster_secret),
+            tokens: token::TokenKey::derive("kodiak STS session tokens v1", cluster_secret),
+        }
+    }
+
+    /// `unique` is the ID of the key's user, or the session's token.
+    fn secret_of(&self, access_key: &str, unique: &str) -> Secret {
+        self.secrets.secret_of(&[access_key, unique].concat())
+    }
+}
+
+impl State {
+    pub(super) fn enable(&self, cluster_secret: &[u8; 32]) {
+        self.keys.get_or_init(|| Keys::derive(cluster_secret));
+    }
+
+    fn keys(&self) -> Result<&Keys> {
+        self.keys.get().ok_or_else(S3Error::not_implemented)
+    }
+}
+
+/// The verified signer of an STS or IAM request.
+struct Signer {
+    access_key: String,
+    secret: Secret,
+    holder: Holder,
+    session: Option<Arc<credentials::Session>>,
+}
+
+impl Signer {
+    fn arn(&self) -> String {
+        let arn = self.holder.identity.as_deref().and_then(Identity::arn);
+        arn.map_or_else(|| member_arn(&self.holder.principal), str::to_owned)
+    }
+}
+
+impl S3Front {
+    pub(super) fn is_iam_request(&self, parts: &Parts, query: &[(String, String)]) -> bool {
+        parts.uri.path() == "/"
+            && (parts.method == Method::POST && query.iter().all(|(name, _)| wire::is_signing(name))
+                || matches!(parts.method, Method::GET | Method::POST)
+                    && query.iter().any(|(name, _)| name == "Action"))
+            && bucket_of_host(header(&parts.headers, "host").unwrap_or(""), &self.settings.domains).is_none()
+    }
+
+    pub(super) async fn answer_iam(
+        &self,
+        parts: Parts,
+        query: Vec<(String, String)>,
+        body: &mut RequestBody,
+        id: &str,
+    ) -> Answer {
+        let mut service = Service::Sts;
+        let result = async {
+            let too_long = || wire::invalid(format!("The request is longer than {} KiB.", MAX_BODY >> 10));
+            let body = body.collect_up_to(MAX_BODY).await?.ok_or_else(too_long)?;
+            let params = Params::parse(&query, &body)?;
+            let action = params.action()?;
+            service = if sts::ACTIONS.contains(&action) { Service::Sts } else { Service::Iam };
+            let operation = (service == Service::Iam).then(|| api::Operation::named(action)).transpose()?;
+            if operation.map_or(action != "GetCallerIdentity", |operation| operation.changes) {
+                params.audit(service, action);
+            }
+            params.check_version(service)?;
+            let xml: Xml = if action == "AssumeRoleWithWebIdentity" {
+                self.assume_with_web_identity(&parts, &params).await?
+            } else {
+                let signer = self.signer(service, &parts, &query, &body).await?;
+                match operation {
+                    Some(operation) => self.run_iam(operation, &signer, &params).await?,
+                    None => self.run_sts(&parts, &signer, &params).await?,
+                }
+            };
+            wire::success(service, action, xml, id)
+        };
+        result.await.inspect_err(super::audit::error).or_else(|error| wire::failure(service, &error, id))
+    }
+
+    async fn signer(
+        &self,
+        service: Service,
+        parts: &Parts,
+        query: &[(String, String)],
+        body: &[u8],
+    ) -> Result<Signer> {
+        let incomplete =
+            |error: S3Error| wire::bad_request("IncompleteSignature", error.message().to_owned());
+        let unsigned = || {
+            S3Error::new(StatusCode::FORBIDDEN, "MissingAuthenticationToken", "The request is not signed.")
+        };
+        let claim =
+            Claim::parse_for(service.name(), parts, query, body).map_err(incomplete)?.ok_or_else(unsigned)?;
+        let token = session_token(parts, query);
+        let (secret, holder) = self.key_holder(&claim.access_key, token).await?;
+        // SDKs sign for us-east-1 when they take the endpoint for a global one.
+        claim.verify(parts, &secret, &self.keys, (None, self.store.now())).map_err(|error| {
+            S3Error::new(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", error.message().to_owned())
+        })?;
+        let name = holder.identity.as_deref().and_then(Identity::arn).unwrap_or(&holder.principal.user);
+        kodiak_listener::access::set_user(name);
+        crate::audit::set_caller(&holder.principal, name);
+        let session = self.session(&claim.access_key, token)?;
+        Ok(Signer { access_key: claim.access_key, secret, holder, session })
+    }
+
+    /// A node of an earlier release would refuse the new credentials.
+    async fn require_iam_everywhere(&self) -> Result {
+        Ok(self.store.require_current_level("IAM and STS").await?)
+    }
+}

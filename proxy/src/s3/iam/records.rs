@@ -1,0 +1,216 @@
+//! The stored form of an account's users, groups, roles, policies and providers: one JSON document without secrets.
+//!
+//! Unknown fields are an error, so that this release never ignores a restriction that a later one has stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use crate::policy::account_number;
+
+const KEY_PREFIX: &str = "AKIA";
+/// An access key is the prefix, the account's number in hex, and a random part of the same length.
+const KEY_PART: usize = 10;
+const BUILT_IN_ID: &str = "ANPA0000000000000000";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Records {
+    /// The storage account.
+    pub(super) account: String,
+    pub(super) account_aliases: Vec<String>,
+    /// By unique ID. Records refer to each other by ID, so a re-created name inherits nothing.
+    pub(super) entities: BTreeMap<String, Record>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Kind {
+    #[default]
+    User,
+    Group,
+    Role,
+    Policy,
+    Provider,
+}
+
+/// One entity. The fields that its kind lacks are empty.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Record {
+    pub(super) kind: Kind,
+    pub(super) id: String,
+    /// A provider's name is its URL without the scheme.
+    pub(super) name: String,
+    pub(super) path: String,
+    /// Seconds since 1970.
+    pub(super) created: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) description: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) tags: BTreeMap<String, String>,
+    /// Policy documents by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) inline: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) attached: BTreeSet<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) groups: BTreeSet<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) keys: BTreeMap<String, AccessKey>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) role: Role,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) versions: Versions,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) provider: Provider,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AccessKey {
+    pub(super) created: u64,
+    pub(super) active: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Role {
+    pub(super) trust: String,
+    pub(super) max_session: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Versions {
+    pub(super) all: BTreeMap<u64, Version>,
+    pub(super) default: u64,
+    /// The highest number so far. Numbers are not reused.
+    pub(super) last: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Version {
+    pub(super) document: String,
+    pub(super) created: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Provider {
+    pub(super) url: String,
+    pub(super) client_ids: BTreeSet<String>,
+    /// Returned as given. The operator's configuration decides which certificates are trusted.
+    pub(super) thumbprints: Vec<String>,
+}
+
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The managed policies that every account has. Their IDs follow from their positions, so add new ones at the end.
+static BUILT_IN: LazyLock<Vec<Record>> = LazyLock::new(|| {
+    let write = "s3:Get* s3:List* s3:PutObject s3:DeleteObject* s3:AbortMultipartUpload s3:PutObject*Tagging s3:PutObjectRetention";
+    let policies = [
+        ("AmazonS3ReadOnlyAccess", "Reads all buckets and objects of the account.", "s3:Get* s3:List*"),
+        (
+            "KodiakS3ReadWriteAccess",
+            "Reads, writes and deletes objects, but changes no bucket or ACL.",
+            write,
+        ),
+        ("AmazonS3FullAccess", "Does everything with the buckets and objects of the account.", "s3:*"),
+    ];
+    let record = |(index, (name, description, actions)): (usize, (&str, &str, &str))| {
+        let actions: Vec<&str> = actions.split(' ').collect();
+        let statement = serde_json::json!({"Effect": "Allow", "Action": actions, "Resource": "*"});
+        Record {
+            kind: Kind::Policy,
+            id: format!("{BUILT_IN_ID}{index}"),
+            name: name.into(),
+            path: "/".into(),
+            description: description.into(),
+            versions: Versions::first(format!(r#"{{"Version":"2012-10-17","Statement":[{statement}]}}"#), 0),
+            ..Record::default()
+        }
+    };
+    policies.into_iter().enumerate().map(record).collect()
+});
+
+impl Kind {
+    /// Its name in actions, parameters and responses.
+    pub(super) fn word(self) -> &'static str {
+        ["User", "Group", "Role", "Policy", "OpenIDConnectProvider"][self as usize]
+    }
+
+    /// Its name in ARNs and messages.
+    pub(super) fn noun(self) -> &'static str {
+        ["user", "group", "role", "policy", "oidc-provider"][self as usize]
+    }
+
+    pub(super) fn new_id(self) -> String {
+        random_id(["AIDA", "AGPA", "AROA", "ANPA", "AOPA"][self as usize], 17)
+    }
+}
+
+impl Versions {
+    pub(super) fn first(document: String, created: u64) -> Versions {
+        Versions { all: BTreeMap::from([(1, Version { document, created })]), default: 1, last: 1 }
+    }
+}
+
+impl Record {
+    pub(super) fn is_built_in(&self) -> bool {
+        self.id.starts_with(BUILT_IN_ID)
+    }
+}
+
+impl Records {
+    pub(super) fn get(&self, id: &str) -> Option<&Record> {
+        self.entities.get(id).or_else(|| BUILT_IN.iter().find(|policy| policy.id == id))
+    }
+
+    pub(super) fn all(&self, kind: Kind) -> impl Iterator<Item = &Record> {
+        self.entities.values().chain(BUILT_IN.iter()).filter(move |record| record.kind == kind)
+    }
+
+    /// The members of a group, or the entities that a policy is attached to.
+    pub(super) fn referring_to(&self, id: &str) -> impl Iterator<Item = &Record> {
+        self.entities
+            .values()
+            .filter(move |record| record.attached.contains(id) || record.groups.contains(id))
+    }
+
+    /// Names ignore case.
+    pub(super) fn named(&self, kind: Kind, name: &str) -> Option<&Record> {
+        self.entities.values().find(|record| record.kind == kind && record.name.eq_ignore_ascii_case(name))
+    }
+
+    pub(super) fn with_arn(&self, kind: Kind, arn: &str) -> Option<&Record> {
+        self.all(kind).find(|record| arn.ends_with(&record.name) && self.arn(record) == arn)
+    }
+
+    pub(super) fn arn(&self, record: &Record) -> String {
+        let account =
+            if record.is_built_in() { "aws".into() } else { account_number(&self.account).to_string() };
+        format!("arn:aws:iam::{account}:{}{}{}", record.kind.noun(), record.path, record.name)
+    }
+}
+
+pub(super) fn random_id(prefix: &str, length: usize) -> String {
+    const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+    prefix
+        .chars()
+        .chain((0..length).map(|_| char::from(BASE32[rand::random_range(0..BASE32.len())])))
+        .collect()
+}
+
+pub(super) fn new_access_key(account: &str) -> String {
+    random_id(&format!("{KEY_PREFIX}{:0KEY_PART$X}", account_number(account)), KEY_PART)
+}
+
+/// The account number in an access key that has the form of an IAM user's.
+pub(in crate::s3) fn account_of_key(access_key: &str) -> Option<u64> {
+    let rest = access_key.strip_prefix(KEY_PREFIX).filter(|rest| rest.len() == 2 * KEY_PART)?;
+    u64::from_str_radix(rest.get(..KEY_PART)?, 16).ok()
+}

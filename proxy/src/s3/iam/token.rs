@@ -1,0 +1,109 @@
+//! Session tokens. The server stores nothing of a session, so its token works on every node.
+//!
+//! A token is [`PREFIX`] and the base64url of a 16-byte salt and the AES-256-GCM encryption of [`Claims`] as deflated
+//! JSON. The salt selects the AES key, so the nonce is fixed. The session's access key is the associated data.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flate2::Compression;
+use flate2::bufread::{DeflateDecoder, DeflateEncoder};
+use kodiak_auth::{Principal, Secret};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::records::is_default;
+use crate::policy::{SessionFacts, Tags};
+
+/// It ends with the format's version.
+pub(super) const PREFIX: &str = "KDST1";
+/// Reverse proxies commonly limit a header or a URL to 8 KiB.
+pub(super) const MAX_TOKEN: usize = 6 << 10;
+const MAX_CLAIMS: usize = 32 << 10;
+const SALT: usize = 16;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Claims {
+    pub(super) origin: Origin,
+    /// The account number and ID of each assumed role. The last one gives the session its permissions.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) roles: Vec<(u64, String)>,
+    /// Seconds since 1970.
+    pub(super) expires: u64,
+    pub(super) facts: SessionFacts,
+    /// The keys of the tags that pass to the next role.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) transitive: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) limits: Vec<PackedLimit>,
+}
+
+/// The credential that a chain of sessions started with. Every request checks that it is still valid.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Origin {
+    /// An access key and its [`TokenKey::fingerprint`].
+    Key(String, u64),
+    /// The account number and ID of a provider, and the audience of the web identity token.
+    Web(u64, String, String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct PackedLimit {
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) policy: Option<String>,
+    /// The IDs of managed policies.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) managed: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) tags: Tags,
+}
+
+pub(super) struct TokenKey(Zeroizing<[u8; 32]>);
+
+impl TokenKey {
+    pub(super) fn derive(context: &str, cluster_secret: &[u8; 32]) -> TokenKey {
+        TokenKey(blake3::derive_key(context, cluster_secret).into())
+    }
+
+    /// Changes when an access key gets another secret or user.
+    pub(super) fn fingerprint(&self, secret: &Secret, principal: &Principal) -> u64 {
+        // The first part is longer than a salt, so no fingerprint is part of an AES key.
+        let parts = ["fingerprint of a key", &principal.account, &principal.user, secret.expose()];
+        let [a, b, c, d, e, f, g, h, ..] =
+            *blake3::keyed_hash(&self.0, parts.join("\0").as_bytes()).as_bytes();
+        u64::from_le_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    fn cipher(&self, salt: &[u8]) -> Option<(LessSafeKey, Nonce)> {
+        let key = UnboundKey::new(&AES_256_GCM, blake3::keyed_hash(&self.0, salt).as_bytes()).ok()?;
+        Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
+    }
+
+    /// `None` if the claims are too large.
+    pub(super) fn encrypt(&self, access_key: &str, claims: &Claims) -> Option<String> {
+        let json = serde_json::to_vec(claims).ok().filter(|json| json.len() <= MAX_CLAIMS)?;
+        let (salt, mut packed) = (rand::random::<[u8; SALT]>(), Vec::new());
+        DeflateEncoder::new(&json[..], Compression::default()).read_to_end(&mut packed).ok()?;
+        let (cipher, nonce) = self.cipher(&salt)?;
+        cipher.seal_in_place_append_tag(nonce, Aad::from(access_key), &mut packed).ok()?;
+        let token = PREFIX.to_owned() + &URL_SAFE_NO_PAD.encode([&salt[..], &packed].concat());
+        Some(token).filter(|token| token.len() <= MAX_TOKEN)
+    }
+
+    /// The claims and their length. `None` unless this cluster issued the token for this access key.
+    pub(super) fn decrypt(&self, access_key: &str, token: &str) -> Option<(Claims, usize)> {
+        let mut bytes =
+            URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX).filter(|_| token.len() <= MAX_TOKEN)?).ok()?;
+        let (salt, encrypted) = bytes.split_at_mut_checked(SALT)?;
+        let (cipher, nonce) = self.cipher(salt)?;
+        let packed = cipher.open_in_place(nonce, Aad::from(access_key), encrypted).ok()?;
+        let mut json = Vec::new();
+        DeflateDecoder::new(&*packed).take(MAX_CLAIMS as u64).read_to_end(&mut json).ok()?;
+        Some((serde_json::from_slice(&json).ok()?, json.len()))
+    }
+}

@@ -1,0 +1,73 @@
+//! Stores the IAM records of each account as one object, which changes by compare-and-set.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use kodiak_storage_api::{ObjectPath, Timestamp};
+
+use super::{NewObject, Precondition, Store, StoreError};
+use crate::policy::account_number;
+
+/// Clients cannot address an account whose name begins with a dot.
+pub(super) const ACCOUNT: &str = ".iam";
+const CONTAINER: &str = "accounts";
+
+fn path(number: u64) -> ObjectPath {
+    ObjectPath::new(ACCOUNT, CONTAINER, &number.to_string())
+}
+
+impl Store {
+    /// When the records of the account with this number were last written.
+    pub(crate) async fn iam_revision(&self, number: u64) -> Result<Option<Timestamp>, StoreError> {
+        let Some(container) = self.find_bucket(ACCOUNT, CONTAINER).await? else { return Ok(None) };
+        match self.head(&path(number), container.policy).await {
+            Err(StoreError::NoObject) => Ok(None),
+            record => Ok(Some(record?.timestamp)),
+        }
+    }
+
+    pub(crate) async fn read_iam(self: &Arc<Self>, number: u64) -> Result<(Timestamp, Vec<u8>), StoreError> {
+        let policy = self.container_record(ACCOUNT, CONTAINER).await?.policy;
+        let object = self.open(&path(number), policy).await?;
+        let append = async |mut all: Vec<u8>, piece: Bytes| {
+            all.extend_from_slice(&piece);
+            Ok(all)
+        };
+        let content = object.read(0..object.record().size).try_fold(Vec::new(), append).await?;
+        Ok((object.record().timestamp, content))
+    }
+
+    /// Returns false if the stored revision is no longer `replaces`.
+    pub(crate) async fn write_iam(
+        self: &Arc<Self>,
+        number: u64,
+        replaces: Option<Timestamp>,
+        content: Bytes,
+    ) -> Result<bool, StoreError> {
+        let container = self.find_bucket(ACCOUNT, CONTAINER).await?;
+        let policy = container.map_or_else(|| self.registry_policy(), |container| container.policy);
+        if self.is_available(policy) {
+            return Err(StoreError::Refused("IAM needs a storage policy in strict mode. Add one.".into()));
+        }
+        if replaces.is_none() {
+            self.create_hidden(ACCOUNT, CONTAINER, policy).await?;
+        }
+        let mut upload = self.upload(path(number), policy, false);
+        upload.write(content).await?;
+        let condition = replaces.map_or(Precondition::Absent, Precondition::Is);
+        match self.commit(upload.finish().await?, NewObject::default(), condition).await {
+            Err(StoreError::PreconditionFailed | StoreError::NoObject | StoreError::Conflict(_)) => Ok(false),
+            committed => committed.map(|_| true),
+        }
+    }
+
+    /// Removes the records of a deleted account, so that a later account of that name inherits no keys.
+    pub(super) async fn reap_iam(&self, account: &str) -> Result<(), StoreError> {
+        let Some(container) = self.find_bucket(ACCOUNT, CONTAINER).await? else { return Ok(()) };
+        let path = path(account_number(account));
+        let Some(stored) = self.newest(&path, container.policy, false).await? else { return Ok(()) };
+        self.require_deleted(account).await?;
+        self.reap_object(&path, container.policy, Some(stored.stamp.ballot)).await
+    }
+}
