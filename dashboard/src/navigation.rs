@@ -51,6 +51,7 @@ pub fn sections(cx: &Context) -> Vec<Section> {
             vec![
                 of(&access::S3_KEYS),
                 of(&access::CREDENTIALS),
+                page(Service::S3, t("Audit trail"), "audit", "file").filter(|_| cx.session.may_write),
                 page(Service::Identity, t("Account"), "account", "user"),
             ],
         ),

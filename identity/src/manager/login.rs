@@ -169,6 +169,7 @@ impl Identity {
         if let Some(DelegationId::Trust(trust)) = &claims.delegation {
             self.use_trust(trust).await?;
         }
+        kodiak_service::audit::token_issued(&token);
         Ok((self.keys.seal(Kind::Token, &claims)?, token))
     }
 
@@ -238,7 +239,11 @@ impl Identity {
             }
             _ => return Err(Error::invalid("Specify the user by ID, or by name and domain.")),
         };
-        logins::login(&mut *self.db.read().await?, &id).await
+        let login = logins::login(&mut *self.db.read().await?, &id).await?;
+        if login.is_some() {
+            kodiak_service::audit::login_attempt(&id, who.name.as_deref().filter(|_| who.id.is_none()));
+        }
+        Ok(login)
     }
 
     /// Ends all tokens everywhere, those too that somebody else could make who knows the keys.

@@ -115,6 +115,10 @@ impl Environment<'_> {
             return Ok(Services { verifier, compute: None, identity, tasks: JoinSet::new() });
         };
         let insiders = Insiders::new(verifier.clone());
+        let admin_project = identity.as_ref().and_then(|identity| identity.admin_project.clone());
+        kodiak_service::audit::set_account_alias(
+            admin_project.clone().zip(crate::object_plane::users::admin_account(settings)),
+        );
         let mut wiring = Wiring {
             settings,
             control,
@@ -126,7 +130,7 @@ impl Environment<'_> {
             verifier: Arc::new(insiders),
             keystone: self.keystone.clone(),
             local_urls,
-            admin_project: identity.as_ref().and_then(|identity| identity.admin_project.clone()),
+            admin_project,
             host: kodiak_host::Host::with_role(settings.host.clone(), compute::host_role(settings)),
             identity: identity.as_ref().map(|serving| serving.identity.clone()),
             images: None,

@@ -15,7 +15,7 @@ use super::auth::sigv4::{Payload, Verified};
 use super::error::S3Error;
 use crate::access::{Delegated, Requester, account_of, bucket_owner_id};
 use crate::http::{Client, header};
-use crate::policy::{Action, Policy, Scope, Signature};
+use crate::policy::{Action, Fact, Identity, Policy, Scope, Signature};
 pub(super) use crate::store::valid_bucket_name;
 
 /// Longest key, bytes.
@@ -38,6 +38,7 @@ pub(super) struct Call {
     pub(super) principal: Principal,
     /// The limits of the access key.
     pub(super) scope: Option<Arc<Scope>>,
+    pub(super) identity: Option<Arc<Identity>>,
     pub(super) signature: Option<Signature>,
     pub(super) payload: Payload,
     pub(super) verified: Verified,
@@ -60,7 +61,7 @@ impl Call {
         settings: &S3Settings,
         sender: Sender,
     ) -> Result<Call, S3Error> {
-        let Sender { principal, scope, signature, payload, verified } = sender;
+        let Sender { principal, scope, identity, signature, payload, verified } = sender;
         let path = percent_decode_str(parts.uri.path()).decode_utf8();
         let path = path.map_err(|_| S3Error::invalid_uri())?;
         if path.contains('\0') {
@@ -90,6 +91,7 @@ impl Call {
             context: parts.extensions.get().cloned(),
             principal,
             scope,
+            identity,
             signature,
             payload,
             verified,
@@ -126,7 +128,33 @@ impl Call {
 
     pub(super) fn requester(&self) -> Requester<'_> {
         let principal = Some(&self.principal).filter(|_| !self.is_anonymous());
-        Requester { principal, scope: self.scope.as_deref(), delegated: Delegated::Nothing }
+        Requester {
+            principal,
+            scope: self.scope.as_deref(),
+            identity: self.identity.as_deref(),
+            delegated: Delegated::Nothing,
+        }
+    }
+
+    /// Whether a limited key, an IAM user or a session signed the request.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.scope.is_some() || self.identity.is_some()
+    }
+
+    /// The caller in logs and events: an ARN for IAM users and roles, and `account:user` otherwise.
+    pub(super) fn caller_name(&self) -> &str {
+        self.identity.as_deref().and_then(Identity::arn).unwrap_or(&self.principal.user)
+    }
+
+    /// Whether the bucket or the caller may have a policy.
+    pub(super) fn has_policies(&self) -> bool {
+        self.policy.is_some() || self.identity.is_some()
+    }
+
+    /// Whether the decision on `action` can depend on `fact`.
+    pub(super) fn policies_use(&self, fact: Fact, action: Action) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.uses(fact, action))
+            || self.identity.as_ref().is_some_and(|identity| identity.uses(fact, action))
     }
 
     /// The account that holds the bucket, or the signer's if there is no bucket.

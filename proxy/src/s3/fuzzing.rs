@@ -70,6 +70,7 @@ pub fn xml_body(body: &[u8]) {
     let _ = super::lock::parse_retention(body, 1_700_000_000_000);
     let _ = super::lock::parse_legal_hold(body);
     let _ = super::lifecycle::parse(body);
+    let _ = super::logging::parse(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
     // What is accepted must be readable after it is stored.
     if let Ok(cors) = Cors::parse(body) {
@@ -91,4 +92,9 @@ pub fn policy(body: &[u8]) {
 /// Encryption headers, bucket encryption configurations, stored envelopes and root key files.
 pub fn encryption(data: &[u8]) {
     super::encryption::fuzz(data);
+}
+
+/// An identity or trust policy, a session token, stored IAM records, or IAM requests with one on each line.
+pub fn iam(data: &[u8]) {
+    super::iam::fuzzing::run(data);
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod acl;
+mod audit;
 mod auth;
 mod body;
 mod bucket;
@@ -16,9 +17,11 @@ mod encryption;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod iam;
 mod keys;
 mod lifecycle;
 mod lock;
+mod logging;
 mod minio;
 mod multipart;
 mod notification;
@@ -57,7 +60,9 @@ pub use lifecycle::run_lifecycle;
 use object::post;
 use operation::Operation;
 
+pub use access::explain::ROUTE as EXPLAIN_ROUTE;
 pub use auth::client::AdminClient;
+pub use iam::{Issuers, WebTokenError};
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
 pub use minio::HealthCheck;
 pub use website::WebsiteSettings;
@@ -88,6 +93,7 @@ pub struct S3Front {
     settings: S3Settings,
     keys: SigningKeys,
     root_key: OnceLock<keys::RootKey>,
+    iam: iam::State,
     websites: OnceLock<WebsiteSettings>,
     website_hosts: OnceLock<BTreeMap<String, String>>,
     health: OnceLock<Arc<dyn HealthCheck>>,
@@ -107,6 +113,7 @@ impl S3Front {
             settings,
             keys: SigningKeys::default(),
             root_key: OnceLock::new(),
+            iam: iam::State::default(),
             websites: OnceLock::new(),
             website_hosts: OnceLock::new(),
             health: OnceLock::new(),
@@ -146,32 +153,49 @@ impl S3Front {
             return Box::pin(self.post_object(parts, body)).await;
         }
         let query = query::parse(parts.uri.query().unwrap_or(""))?;
+        if self.is_iam_request(&parts, &query) {
+            return Box::pin(self.answer_iam(parts, query, body, id)).await;
+        }
         minio::refuse_event_stream(&query)?;
         let sender = self.authenticate(&mut parts, &query).await?;
         let mut call = Call::new(parts, query, &self.settings, sender)?;
         if call.is_read() {
             crate::stages::next().await;
         }
-        let is_admin = call.bucket.is_none() && (call.has(KEYRING_ROUTE) || call.has(keys::ROUTE));
+        let is_admin = call.bucket.is_none()
+            && [KEYRING_ROUTE, keys::ROUTE, EXPLAIN_ROUTE, crate::audit::ROUTE]
+                .iter()
+                .any(|route| call.has(route));
         // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
         if is_admin && call.signature.is_some_and(|signature| !signature.v4) {
             return Err(S3Error::denied("This route requires signature version 4."));
         }
+        if is_admin && call.has(crate::audit::ROUTE) {
+            return Box::pin(self.search_audit(&call)).await;
+        }
         if is_admin && call.has(KEYRING_ROUTE) {
+            audit::key_route(&call);
             return Box::pin(self.manage_keyring(&call, body)).await;
         }
+        if is_admin && call.has(EXPLAIN_ROUTE) {
+            return Box::pin(self.explain(&call, body)).await;
+        }
         if is_admin {
+            audit::key_route(&call);
             return Box::pin(self.manage_keys(&call, body)).await;
         }
         let operation = match Operation::parse(&call) {
             Err(_) if call.is_anonymous() => return Err(S3Error::access_denied()),
             parsed => parsed?,
         };
+        audit::operation(&call, operation);
         options::check(&call, operation)?;
         // A bucket is always created in the signer's account.
         if operation != Operation::CreateBucket {
             self.resolve(&mut call).await?;
             cors.bucket = call.record.clone();
+            audit::bucket_owner(&call);
+            self.log_access(&call, call.key(), || logging::operation_name(&call, operation));
         } else {
             Box::pin(self.refuse_existing_bucket(&call)).await?;
         }
@@ -226,6 +250,8 @@ impl S3Front {
             Operation::DeleteBucketEncryption => self.delete_encryption(call).await,
             Operation::GetBucketNotificationConfiguration => self.get_notification(call).await,
             Operation::PutBucketNotificationConfiguration => self.put_notification(call, body).await,
+            Operation::GetBucketLogging => self.get_logging(call).await,
+            Operation::PutBucketLogging => self.put_logging(call, body).await,
             Operation::FixedConfiguration => self.fixed_configuration(call).await,
             Operation::ListObjects => self.list_v1(call).await,
             Operation::ListObjectsV2 => self.list_v2(call).await,
@@ -286,6 +312,7 @@ impl Front for S3Front {
             Ok(response) => response,
             Err(error) => {
                 tracing::debug!(id = context.id, code = error.code, message = error.message(), "refused");
+                audit::error(&error);
                 if !waits {
                     body.linger();
                 }

@@ -28,6 +28,22 @@ impl Xml {
         Xml("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n".into())
     }
 
+    /// Elements for [`Xml::append`].
+    pub(super) fn fragment() -> Xml {
+        Xml(String::new())
+    }
+
+    pub(super) fn append(&mut self, fragment: Xml) {
+        self.0.push_str(&fragment.0);
+    }
+
+    /// An element whose content `write` adds.
+    pub(super) fn within(&mut self, name: &str, write: impl FnOnce(&mut Xml)) {
+        self.open(name);
+        write(self);
+        self.close(name);
+    }
+
     /// A document with this root, in S3's namespace.
     pub(super) fn root(name: &str) -> Xml {
         let mut xml = Xml::document();

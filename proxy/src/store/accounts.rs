@@ -109,7 +109,7 @@ impl Store {
 
     /// Whether an account lives, from memory where that is not old. Where nobody can tell, it does: objects
     /// may be there though their account's replicas are not.
-    pub(super) async fn lives(&self, account: &str) -> bool {
+    pub(crate) async fn lives(&self, account: &str) -> bool {
         let account = owner_of(account);
         let known = self.living.get(account);
         if let Some((lives, age)) = known

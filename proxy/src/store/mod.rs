@@ -20,6 +20,7 @@ pub(crate) mod fixture;
 mod garbage;
 mod handoff;
 mod hedge;
+mod iam;
 mod integrity;
 mod internal;
 mod lifecycle;
@@ -76,6 +77,7 @@ pub(crate) use object_lock::{
 };
 pub use open::OpenObject;
 pub use reaper::ReaperSettings;
+pub(crate) use records::{LEASE, OUTLAST};
 pub(crate) use settings::BucketSetting;
 pub use shards::Whose;
 pub use upgrade::Peer;
@@ -198,6 +200,7 @@ pub struct Store {
     shards: Shards,
     living: Living,
     events: events::Events,
+    pub(crate) bucket_logs: crate::logging::Buffer,
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
     reaper_pace: reaper::Pace,
@@ -307,6 +310,7 @@ impl Store {
             shards: Shards::new(),
             living: Living::default(),
             events: events::Events::default(),
+            bucket_logs: Default::default(),
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),
             reaper_pace: reaper::Pace::default(),

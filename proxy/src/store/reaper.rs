@@ -82,6 +82,7 @@ impl Store {
             marked => marked?,
         }
         tracing::info!(account, "reaping deleted account");
+        self.reap_iam(account).await?;
         // The uploads go before the account: its record is what reminds of them.
         for name in [account.to_owned(), format!("{UPLOADS}{account}"), format!("{PARTS}{account}")] {
             self.empty_account(&name, mark).await?;
@@ -212,7 +213,7 @@ impl Store {
     }
 
     /// Deletes the version of this ballot, and its row. Where there is none, the row that says otherwise.
-    async fn reap_object(
+    pub(super) async fn reap_object(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,

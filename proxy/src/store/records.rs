@@ -19,9 +19,9 @@ use super::locks::KeyLocks;
 use super::{Store, StoreError, Weakness};
 
 /// How long a record is used after it was asked for.
-const LEASE: Duration = Duration::from_millis(100);
+pub(crate) const LEASE: Duration = Duration::from_millis(100);
 /// How long a change waits: clocks may run at rates that differ by half.
-const OUTLAST: Duration = Duration::from_millis(150);
+pub(crate) const OUTLAST: Duration = Duration::from_millis(150);
 /// Records that are kept; beyond, those whose time has come go, and if none has, all.
 const KEPT: usize = 16 << 10;
 

@@ -18,8 +18,10 @@ const ACCOUNT: &str = "\0cluster";
 const PROTECTIONS: u32 = 1;
 /// The level that understands the journal records of versioned keys.
 const JOURNAL: u32 = 2;
+/// The level that accepts the credentials of IAM and STS.
+const IAM: u32 = 3;
 /// This build's level.
-const LEVEL: u32 = JOURNAL;
+const LEVEL: u32 = IAM;
 /// Set once any member has used journal records. From then on every member must, whichever nodes join.
 const JOURNAL_IN_USE: &str = "x-account-sysmeta-version-journal";
 const RETRY: Duration = Duration::from_millis(250);
@@ -46,6 +48,8 @@ struct Peers {
     peers: Vec<Peer>,
     /// Whether all of them have been seen to have the level [`PROTECTIONS`].
     upgraded: AtomicBool,
+    /// The same for [`IAM`].
+    current: AtomicBool,
     /// Whether [`JOURNAL_IN_USE`] has been seen.
     journal: AtomicBool,
     grace_ends: Option<Instant>,
@@ -84,14 +88,24 @@ impl Store {
 
     /// Fails until every member enforces `feature`. After one success it does no I/O until the members change.
     pub(crate) async fn require_upgraded(&self, feature: &str) -> Result<(), StoreError> {
+        self.require_level(PROTECTIONS, feature).await
+    }
+
+    /// [`Store::require_upgraded`] for a feature of the level [`IAM`].
+    pub(crate) async fn require_current_level(&self, feature: &str) -> Result<(), StoreError> {
+        self.require_level(IAM, feature).await
+    }
+
+    async fn require_level(&self, level: u32, feature: &str) -> Result<(), StoreError> {
         let known = self.upgrade.0.load_full();
-        if known.peers.is_empty() || known.upgraded.load(Ordering::Relaxed) {
+        let seen = if level == PROTECTIONS { &known.upgraded } else { &known.current };
+        if known.peers.is_empty() || seen.load(Ordering::Relaxed) {
             return Ok(());
         }
         loop {
-            let behind = behind(Box::pin(self.levels()).await?.as_ref(), &known.peers, PROTECTIONS);
+            let behind = behind(Box::pin(self.levels()).await?.as_ref(), &known.peers, level);
             if behind.is_empty() {
-                known.upgraded.store(true, Ordering::Relaxed);
+                seen.store(true, Ordering::Relaxed);
                 return Ok(());
             }
             if known.grace_ends.is_none_or(|end| Instant::now() >= end) {

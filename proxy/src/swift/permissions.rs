@@ -53,7 +53,7 @@ impl<'a> Check<'a> {
             (None, Some(Level::Write | Level::Admin)) => Delegated::Everything,
             (None, Some(Level::Nothing) | None) => Delegated::Nothing,
         };
-        let requester = Requester { principal: call.principal.as_ref(), scope: None, delegated };
+        let requester = Requester { principal: call.principal.as_ref(), delegated, ..Requester::default() };
         let facts = Facts { store, call, check: self, tags: OnceCell::new() };
         access::authorize(&requester, self.action, &resource, &facts)
     }
@@ -120,7 +120,8 @@ impl Actor for Call {
     fn is_denied(&self, store: &Store, action: Action, resource: &Resource<'_>) -> bool {
         let check = Check { action, key: resource.key, object: resource.object, prefix: None };
         let facts = Facts { store, call: self, check, tags: OnceCell::new() };
-        access::is_denied(self.principal.as_ref(), action, resource, &facts)
+        let requester = Requester { principal: self.principal.as_ref(), ..Requester::default() };
+        access::is_denied(&requester, action, resource, &facts)
     }
 }
 

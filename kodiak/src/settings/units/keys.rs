@@ -19,6 +19,8 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("*.server.header_timeout", Kind::Duration(SECONDS)),
     ("*.server.max_body", Kind::Size(BYTES)),
     ("*.server.request_timeout", Kind::Duration(SECONDS)),
+    ("audit.bucket_log_interval", Kind::Duration(SECONDS)),
+    ("audit.retention", Kind::Duration(SECONDS)),
     ("chunks.free_after", Kind::Duration(SECONDS)),
     ("chunks.memory", Kind::Size(BYTES)),
     ("chunks.size", Kind::Size(BYTES)),

@@ -22,9 +22,9 @@ use super::paging::{decode_token, encode_token};
 use super::response::{iso_millis, owner};
 use super::tags::{self, TagSet};
 use super::xml::{self, Xml};
-use crate::access::{Acl, BUCKET_CREATOR, Ownership};
+use crate::access::{Acl, BUCKET_CREATOR, Ownership, decode_tags};
 use crate::http::{RequestBody, empty};
-use crate::policy::Scope;
+use crate::policy::{Action, Scope};
 use crate::store::{BucketNames, StoreError};
 
 /// Most buckets of one page.
@@ -43,6 +43,29 @@ pub(super) struct CreateBucketConfiguration {
     /// The type and redundancy of a directory bucket.
     #[serde(rename = "Bucket")]
     kind: Option<IgnoredAny>,
+}
+
+impl CreateBucketConfiguration {
+    pub(super) fn parse(text: &[u8]) -> Result<CreateBucketConfiguration, S3Error> {
+        if text.is_empty() { Ok(CreateBucketConfiguration::default()) } else { xml::parse(text) }
+    }
+
+    pub(super) fn condition_keys(self) -> Result<Vec<(String, Vec<String>)>, S3Error> {
+        let tags =
+            decode_tags(&self.tags.map(|set| set.stored(tags::MAX_BUCKET)).transpose()?.unwrap_or_default());
+        let mut keys = vec![
+            (
+                "s3:locationconstraint".to_owned(),
+                self.location.iter().map(|name| name.trim().to_owned()).collect(),
+            ),
+            ("aws:tagkeys".to_owned(), tags.iter().map(|(key, _)| key.clone()).collect()),
+        ];
+        keys.extend(
+            tags.into_iter()
+                .map(|(key, value)| (format!("aws:requesttag/{key}").to_lowercase(), vec![value])),
+        );
+        Ok(keys)
+    }
 }
 
 /// The access settings of a CreateBucket request.
@@ -149,11 +172,12 @@ impl S3Front {
         let access = Access::requested(call)?;
         let mut headers = vec![(BUCKET_CREATOR.to_owned(), call.principal.user.clone())];
         let text = self.receive_xml(call, body).await?;
-        let wanted = if text.is_empty() { CreateBucketConfiguration::default() } else { xml::parse(&text)? };
+        let wanted = CreateBucketConfiguration::parse(&text)?;
         if wanted.zone.is_some() || wanted.kind.is_some() {
             let message = "Directory buckets are not supported.";
             return Err(S3Error::new(StatusCode::NOT_IMPLEMENTED, "NotImplemented", message));
         }
+        self.permit_initial_settings(call, &access, wanted.tags.is_some())?;
         if let Some(set) = wanted.tags {
             headers.push((tags::BUCKET.into(), set.stored(tags::MAX_BUCKET)?));
         }
@@ -178,6 +202,24 @@ impl S3Front {
         let builder =
             Response::builder().header("location", format!("/{bucket}")).header("content-length", 0);
         Ok(builder.body(empty())?)
+    }
+
+    /// A caller that may only create buckets must not create a public or locked one.
+    fn permit_initial_settings(&self, call: &Call, access: &Access, has_tags: bool) -> Result<(), S3Error> {
+        let locks = call
+            .header("x-amz-bucket-object-lock-enabled")
+            .is_some_and(|value| !value.eq_ignore_ascii_case("false"));
+        let needed = [
+            (access.acl.as_ref().is_some_and(Acl::is_shared), Action::PutBucketAcl),
+            (access.ownership.is_some(), Action::PutBucketOwnershipControls),
+            (locks, Action::PutBucketObjectLockConfiguration),
+            (locks, Action::PutBucketVersioning),
+            (has_tags, Action::TagResource),
+        ];
+        needed
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+            .try_for_each(|(_, action)| self.permit_on_bucket(call, action))
     }
 
     /// The headers that store a new bucket's ACL and ownership controls. Claims its name where that is needed.

@@ -16,7 +16,7 @@ pub const KEYRING_ROUTE: &str = "kodiak-keyring";
 
 impl S3Front {
     pub(in crate::s3) async fn manage_keyring(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        if !call.principal.reseller_admin || call.scope.is_some() {
+        if !call.principal.reseller_admin || call.is_restricted() {
             return Err(S3Error::denied("Only a reseller administrator can manage the keyring."));
         }
         let body = match call.method {
@@ -45,6 +45,9 @@ impl S3Front {
             }
             error => error.into(),
         })?;
+        crate::s3::audit::resource(
+            &versions.iter().map(|version| version.name.as_str()).collect::<Vec<_>>().join(" "),
+        );
         let json = serde_json::to_string(&versions).map_err(|_| S3Error::internal())?;
         let builder = Response::builder()
             .header("content-type", "application/json")

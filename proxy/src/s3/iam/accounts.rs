@@ -30,6 +30,8 @@ const CACHE_BYTES: usize = 32 << 20;
 /// What a cache entry counts for besides its records.
 const ENTRY_BYTES: usize = 1 << 10;
 const ATTEMPTS: u64 = 30;
+const MAX_UNDECIDED: usize = 5;
+const KEPT_CHANGES: usize = 128;
 /// Through groups, few records can give many users many policies each.
 const CACHED_ATTACHMENTS: usize = 50_000;
 const LOCKS: usize = 4096;
@@ -224,20 +226,36 @@ impl S3Front {
         change: impl Fn(&Records) -> Result<(Records, T)>,
     ) -> Result<T> {
         let _changing = self.iam.accounts.changing.0[number as usize % LOCKS].lock().await;
+        // After a race with another node, the store may not know whether a write took effect. The list of changes tells.
+        let (mut undecided, mut first_base) = (HashMap::new(), None);
         for attempt in 1..=ATTEMPTS {
             let current = self.latest_account(number).await?;
-            let (records, result) = change(&current.records)?;
+            let changes = &current.records.changes;
+            if let Some(result) = changes.iter().find_map(|id| undecided.remove(id)) {
+                return Ok(result);
+            }
+            if undecided.is_empty() {
+                first_base = changes.first().copied();
+            }
+            let is_forgotten =
+                changes.len() == KEPT_CHANGES && !first_base.is_some_and(|id| changes.contains(&id));
+            if is_forgotten || undecided.len() == MAX_UNDECIDED {
+                return Err(S3Error::unavailable());
+            }
+            let ((mut records, result), id) = (change(&current.records)?, rand::random());
+            records.changes.insert(0, id);
+            records.changes.truncate(KEPT_CHANGES);
             let stored = serde_json::to_vec(&records).map_err(damaged)?;
-            // A full account must still be able to deactivate a key, which adds a byte.
-            if stored.len() > (current.bytes + 1).clamp(MAX_BYTES, MAX_BYTES + (64 << 10)) {
+            // A full account must still be able to deactivate a key, which adds a few bytes.
+            if stored.len() > (current.bytes + 32).clamp(MAX_BYTES, MAX_BYTES + (64 << 10)) {
                 return Err(limit_exceeded("MiB of IAM records for an account", MAX_BYTES >> 20));
             }
             match self.store.write_iam(number, current.revision, stored.into()).await {
                 Ok(true) => return Ok(result),
                 Ok(false) => {}
-                // The outcome of a write can be unknown after a race with another node.
-                Err(StoreError::Unavailable(_)) if self.latest_account(number).await?.records == records => {
-                    return Ok(result);
+                Err(StoreError::Unavailable(why)) => {
+                    tracing::debug!(why, "the outcome of an IAM change is unknown");
+                    undecided.insert(id, result);
                 }
                 Err(error) => return Err(error.into()),
             }

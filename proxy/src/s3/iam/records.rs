@@ -20,6 +20,9 @@ pub(super) struct Records {
     /// The storage account.
     pub(super) account: String,
     pub(super) account_aliases: Vec<String>,
+    /// The random IDs of the latest changes, newest first.
+    #[serde(default)]
+    pub(super) changes: Vec<u64>,
     /// By unique ID. Records refer to each other by ID, so a re-created name inherits nothing.
     pub(super) entities: BTreeMap<String, Record>,
 }

@@ -21,8 +21,8 @@ use super::form::{Fields, Form, boundary};
 use crate::http::{RequestBody, decode_text, empty, header};
 use crate::policy::{Signature, SignaturePlace};
 use crate::s3::S3Front;
-use crate::s3::auth::Sender;
 use crate::s3::auth::sigv4::{Payload, sign, signed_at};
+use crate::s3::auth::{SESSION_TOKEN, Sender};
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
@@ -137,9 +137,7 @@ impl S3Front {
         }
         set_headers(&mut parts, &fields)?;
         check_sent_headers(&sent, &parts.headers)?;
-        if !sender.principal.user.is_empty() {
-            kodiak_listener::access::set_user(&sender.principal.user);
-        }
+        sender.name_in_access_log();
         parts.method = Method::PUT;
         // The `base64` command wraps its output.
         let policy: String = fields.get("policy").unwrap_or("").split_ascii_whitespace().collect();
@@ -163,6 +161,7 @@ impl S3Front {
         call.payload = Payload::Form { least, most };
         options::check(&call, Operation::PutObject)?;
         self.resolve(&mut call).await?;
+        self.log_access(&call, call.key(), || "REST.POST.OBJECT".into());
         self.authorize(&mut call, Operation::PutObject).await?;
         let (sender, pieces) = mpsc::channel(PIECES);
         let store = async {
@@ -184,10 +183,10 @@ impl S3Front {
         let policy = fields.get("policy").ok_or_else(S3Error::access_denied)?;
         let missing = || S3Error::invalid_argument("A signature field is missing or malformed.");
         if let Some(access_key) = fields.get("awsaccesskeyid") {
-            let (credential, limits) = self.key_holder(access_key).await?;
+            let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
-            return match sha1_mac(&credential.secret, policy).ct_eq(given.as_slice()).into() {
-                true => Ok(Sender::of(credential.principal, limits, signature(false))),
+            return match sha1_mac(&secret, policy).ct_eq(given.as_slice()).into() {
+                true => Ok(Sender::of(holder, signature(false))),
                 false => Err(S3Error::signature()),
             };
         }
@@ -199,13 +198,13 @@ impl S3Front {
                 "The form must be signed with AWS4-HMAC-SHA256 for this cluster's region.",
             ));
         }
-        let (credential, limits) = self.key_holder(access_key).await?;
-        let key = self.keys.get(access_key, &credential.secret, date, region);
+        let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
+        let key = self.keys.get(access_key, &secret, date, region);
         let mut given = [0; 32];
         hex::decode_to_slice(fields.get("x-amz-signature").ok_or_else(missing)?, &mut given)
             .map_err(|_| S3Error::signature())?;
         match sign(&key, policy.as_bytes()).ct_eq(&given).into() {
-            true => Ok(Sender::of(credential.principal, limits, signature(true))),
+            true => Ok(Sender::of(holder, signature(true))),
             false => Err(S3Error::signature()),
         }
     }

@@ -233,7 +233,7 @@ impl Store {
     }
 
     /// A policy in `available` mode could accept two claims of one name during a partition.
-    fn registry_policy(&self) -> PolicyIndex {
+    pub(super) fn registry_policy(&self) -> PolicyIndex {
         let policies = self.policies();
         let default = self.map().internal_policy();
         let mut candidates = [default].into_iter().chain(policies.iter().map(|(index, _)| index));

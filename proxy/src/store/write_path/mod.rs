@@ -92,7 +92,7 @@ impl From<WriteError> for StoreError {
 }
 
 impl Store {
-    /// Whether the container's policy denies the actor an action on one key.
+    /// Whether a policy denies the actor an action on one key.
     pub(super) fn denies(
         &self,
         actor: &dyn Actor,
@@ -100,9 +100,9 @@ impl Store {
         (container, key): (&Directory, &str),
         object: Object<'_>,
     ) -> Result<bool, StoreError> {
-        let Some(policy) = self.setting::<Policy>(container)? else { return Ok(false) };
+        let policy = self.setting::<Policy>(container)?;
         let (account, bucket) = container.name.split_once('/').unwrap_or_default();
-        let (key, record, policy) = (Some(key), Some(container), Some(&*policy));
+        let (key, record, policy) = (Some(key), Some(container), policy.as_deref());
         Ok(actor.is_denied(self, action, &Resource { account, bucket, key, record, policy, object }))
     }
 }

@@ -165,8 +165,7 @@ impl Write<'_> {
             return Err(WriteError::Invalid(message));
         }
         if expires_at.is_some() && self.denies_delete(container)? {
-            let message =
-                "The object cannot have an expiry, because the bucket policy denies s3:DeleteObject.";
+            let message = "The object cannot have an expiry, because a policy denies s3:DeleteObject.";
             return Err(WriteError::Denied(message.into()));
         }
         Ok(())
