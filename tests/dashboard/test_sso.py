@@ -75,7 +75,9 @@ def test_a_link_survives_the_login_and_the_user_gets_working_keys(cloud, open_br
     s3.create_bucket(Bucket="notes")
     ui.section("Buckets")
     expect(ui.row("notes")).to_be_visible()
-    ui.section("App credentials")
+    ui.goto("/account")
+    expect(ui.page.locator("main")).to_contain_text("You logged in with single sign-on")
+    expect(ui.page.locator("main")).not_to_contain_text(re.compile("password", re.IGNORECASE))
     ui.press("Create credential")
     assert ui.send({"Name": "laptop"}).ok
     ui.close()

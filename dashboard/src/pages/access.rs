@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::resource::{Kind, View, action, view};
-use crate::ui::{Cell, Choice, Code, Facts, Field, Form, Page, Reveal, quote};
+use crate::ui::{Cell, Choice, Code, Facts, Field, Form, Notice, Page, Reveal, Tone, quote};
 
 /// The account has a page of its own. This kind only holds its forms.
 pub static ACCOUNT: Kind = Kind {
@@ -125,6 +125,7 @@ fn client_file(cx: &Context, name: &str) -> Option<String> {
     let (user, domain, project) =
         (session.user.name.as_str(), session.user_domain.id.0.as_str(), cx.project().0.as_str());
     match name {
+        _ if cx.login.is_sso => None,
         "clouds.yaml" => Some(clouds_yaml(
             cx,
             "password",
@@ -159,6 +160,12 @@ pub async fn page(cx: Context) -> Result<Page> {
         (t("S3 endpoint"), Cell::code(cx.public_url(S3))),
     ];
     let mut page = Page::new(t("Account")).block(&Facts::new(t("Details"), facts));
+    if cx.login.is_sso {
+        let text =
+            t("You logged in with single sign-on. Command-line clients need an application credential.");
+        page.buttons = vec![CREDENTIALS.button("create_credential", &[])];
+        return Ok(page.block(&Notice { tone: Tone::Neutral, text: text.into() }));
+    }
     for name in ["clouds.yaml", "openrc"] {
         let file = Code::new(name, client_file(&cx, name).unwrap_or_default());
         page = page.block(&Code { download: Some(format!("/account/{name}")), ..file });

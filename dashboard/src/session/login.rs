@@ -24,6 +24,8 @@ pub struct Login {
     /// separate for each port, so the script can detect a cookie that a page on another port has planted.
     pub binding: String,
     pub user: Id,
+    /// The user logged in at a provider, and usually has no password here.
+    pub is_sso: bool,
     /// The lifetime of one token.
     pub lifetime: Duration,
     pub archives: Archives,
@@ -51,6 +53,7 @@ impl Login {
             id: random_secret(),
             binding,
             user: session.user.id.clone(),
+            is_sso: false,
             lifetime,
             archives: Archives::default(),
             started,

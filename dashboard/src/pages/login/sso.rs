@@ -108,5 +108,7 @@ async fn log_in(
         Error { message, ..error }
     })?;
     let token = Secret::new(api::header(response.headers(), SUBJECT_TOKEN));
-    open_project(app, token, cookie(headers, PROJECT_COOKIE), &attempt.binding).await
+    let mut login = open_project(app, token, cookie(headers, PROJECT_COOKIE), &attempt.binding).await?;
+    login.is_sso = true;
+    Ok(login)
 }
