@@ -15,9 +15,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::local::{self, Request};
 use crate::metrics::Sources;
 use crate::object_plane::devices::DeviceChange;
 use crate::object_plane::placement::key_bytes;
+use crate::output::complain;
 use crate::settings::Settings;
 
 const DAY: u64 = 86_400;
@@ -159,4 +161,16 @@ pub async fn record_command(
     if previous.as_ref() != Some(&entry) {
         submit(entry).await;
     }
+}
+
+/// Has the node, if it runs, record a command that bypasses it. The error is left out, because it can quote a secret.
+pub fn report<T, E>(settings: &Settings, action: &str, resource: &str, result: Result<T, E>) -> Result<T, E> {
+    let request =
+        Request::Record { action: action.into(), resource: resource.into(), has_failed: result.is_err() };
+    // `ask` starts a runtime, and this thread may already be in one.
+    let sent = std::thread::scope(|scope| scope.spawn(|| local::ask::<()>(settings, &request)).join());
+    if let Ok(Err(error)) = sent {
+        complain(format_args!("Warning: the node did not add this command to the audit trail: {error:#}"));
+    }
+    result
 }

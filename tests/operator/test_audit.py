@@ -1,6 +1,7 @@
 """The audit trail: what it records, who may read it, and what it survives."""
 
 import json
+import os
 import re
 import socket
 import time
@@ -232,6 +233,11 @@ def test_acknowledged_changes_survive_a_kill(new_node):
     trail = entries(node)
     assert [it["resource"] for it in trail if it["service"] == "s3"] == ["killed-2", "killed-1", "killed-0"]
     one(trail, action="AddDevice", status=200)
+
+
+def test_a_command_that_writes_to_the_database(node):
+    assert "audit trail" not in kodiak("identity", "rotate", "--config", node.config).stderr
+    one(entries(node), action="RotateTokenKeys", user=f"uid:{os.geteuid()}", result="success")
 
 
 @pytest.mark.long

@@ -25,7 +25,10 @@ def control(new_node):
 
 
 def token_for(control, name):
-    return json.loads(control.cli("host", "token", name, "--json").stdout)["token"]
+    token = json.loads(control.cli("host", "token", name, "--json").stdout)["token"]
+    recorded = control.cli("audit", "--json", "action=CreateHostToken", f"resource={name}").stdout
+    assert '"success"' in recorded and token not in recorded
+    return token
 
 
 def hosts(control):

@@ -11,7 +11,7 @@ use crate::control_plane::backup::Backups;
 use crate::control_plane::{backup, binding, identity};
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{data, operator, serve};
+use crate::{audit, data, operator, serve};
 
 /// See `kodiak identity --help`.
 #[derive(Subcommand, Debug)]
@@ -115,7 +115,8 @@ fn rotate(config: &Path) -> Result<()> {
     let settings = Settings::load(config)?;
     operator::runtime()?.block_on(async {
         let database = binding::open_for_command(&settings).await?;
-        identity::open(&settings, database).await?.end_all_tokens().await.context("cannot rotate the keys")
+        let ended = identity::open(&settings, database).await?.end_all_tokens().await;
+        audit::report(&settings, "RotateTokenKeys", "", ended).context("cannot rotate the keys")
     })?;
     say!("Revoked all tokens.");
     Ok(())
@@ -128,7 +129,8 @@ fn bootstrap(config: &Path) -> Result<()> {
     let made = operator::runtime()?.block_on(async {
         let database = binding::open_for_command(&settings).await?;
         let identity = identity::open(&settings, database).await?;
-        identity::bootstrap(&identity, &identity::Urls::of(&settings)?, given).await
+        let made = identity::bootstrap(&identity, &identity::Urls::of(&settings)?, given).await;
+        audit::report(&settings, "BootstrapIdentity", "admin", made)
     })?;
     match made {
         Some(password) if printed => say!("Created user admin with password {}", password.expose()),

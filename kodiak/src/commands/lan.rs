@@ -147,7 +147,9 @@ impl Node {
                 std::process::exit(1);
             }
         } else {
-            self.store(lan).await?;
+            let (action, interface) =
+                lan.map_or(("DisableLan", String::new()), |lan| ("EnableLan", lan.interface.to_owned()));
+            crate::audit::report(&self.settings, action, &interface, self.store(lan).await)?;
         }
         if std::env::var_os(CHILD).is_some() {
             return Ok(());

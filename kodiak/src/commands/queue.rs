@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::control_plane::binding;
 use crate::output::say;
 use crate::settings::Settings;
-use crate::{data, operator};
+use crate::{audit, data, operator};
 
 const LIST: &str = "Examples:
   kodiak queue list --data /srv/kodiak
@@ -91,7 +91,7 @@ pub fn run(command: QueueCommand) -> Result<()> {
 
 impl Place {
     /// Opens the queue as it is, whether the store is up or not.
-    async fn open(self) -> Result<(Database, Queue)> {
+    async fn open(self) -> Result<(Settings, Database, Queue)> {
         let folder = self.data.unwrap_or_else(data::default_folder);
         let settings = Settings::load(&self.config.unwrap_or_else(|| folder.join(data::CONFIG)))?;
         let file = &settings.database.file;
@@ -100,12 +100,12 @@ impl Place {
         let database = binding::open_for_command(&settings).await?;
         let queue = Queue::open(QueueSettings::default(), database.clone()).await;
         let queue = queue.context("cannot open the queue")?;
-        Ok((database, queue))
+        Ok((settings, database, queue))
     }
 }
 
 async fn list(place: Place, limit: u32, json: bool) -> Result<()> {
-    let (_, queue) = place.open().await?;
+    let (.., queue) = place.open().await?;
     let letters = queue.dead_letters(limit).await?;
     if json {
         say!("{:#}", letters.iter().map(in_json).collect::<Value>());
@@ -121,7 +121,7 @@ async fn list(place: Place, limit: u32, json: bool) -> Result<()> {
 }
 
 async fn show(place: Place, id: &str, json: bool) -> Result<()> {
-    let (_, queue) = place.open().await?;
+    let (.., queue) = place.open().await?;
     let letter = queue.dead_letter(id).await?;
     if json {
         say!("{:#}", in_json(&letter));
@@ -133,23 +133,23 @@ async fn show(place: Place, id: &str, json: bool) -> Result<()> {
 }
 
 async fn retry(jobs: Jobs) -> Result<()> {
-    let (database, queue) = jobs.place.open().await?;
+    let (settings, database, queue) = jobs.place.open().await?;
     let mut db = database.write().await?;
     for id in &jobs.ids {
         queue.revive(&mut db, id).await?;
     }
-    db.commit().await?;
+    audit::report(&settings, "RetryJobs", &jobs.ids.join(" "), db.commit().await)?;
     jobs.ids.iter().for_each(|id| say!("Queued {id} for retry."));
     Ok(())
 }
 
 async fn forget(jobs: Jobs) -> Result<()> {
-    let (database, queue) = jobs.place.open().await?;
+    let (settings, database, queue) = jobs.place.open().await?;
     let mut db = database.write().await?;
     for id in &jobs.ids {
         queue.discard(&mut db, id).await?;
     }
-    db.commit().await?;
+    audit::report(&settings, "DropJobs", &jobs.ids.join(" "), db.commit().await)?;
     jobs.ids.iter().for_each(|id| say!("Dropped {id}."));
     Ok(())
 }

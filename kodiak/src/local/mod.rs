@@ -41,6 +41,8 @@ pub enum Request {
     /// Changes the node and the configuration in this data folder. The result is the number of partitions that must
     /// move before the request is repeated, or 0 when it is done.
     Device(PathBuf, DeviceChange),
+    /// Adds a command that has written to the database to the audit trail.
+    Record { action: String, resource: String, has_failed: bool },
 }
 
 /// The state of one node.
@@ -110,8 +112,10 @@ pub fn ask_with_findings<T: DeserializeOwned>(
             || owned.any(|path| path.metadata().is_ok_and(|file| file.uid() == user)),
         "user {user}, who owns none of the node's files, responds in its place"
     );
-    stream
-        .set_read_timeout(matches!(request, Request::Status | Request::Contents).then_some(STATUS_TIMEOUT))?;
+    stream.set_read_timeout(
+        matches!(request, Request::Status | Request::Contents | Request::Record { .. })
+            .then_some(STATUS_TIMEOUT),
+    )?;
     writeln!(stream, "{}", serde_json::to_string(request)?).context(ENDED)?;
     for line in BufReader::new(stream).lines() {
         match serde_json::from_str(&line.context(ENDED)?).context(ENDED)? {

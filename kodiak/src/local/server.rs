@@ -78,6 +78,12 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
             audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;
             json!(sources.time.problem())
         }
+        Request::Record { action, resource, has_failed } => {
+            let error = anyhow::anyhow!("the command failed");
+            audit::record_command(uid, (&action, resource), if has_failed { Err(&error) } else { Ok(true) })
+                .await;
+            Value::Null
+        }
         Request::Device(folder, change) => {
             let described = audit::describe_device_change(&change);
             let moving = devices.change(folder, change).await;

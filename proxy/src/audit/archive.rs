@@ -105,13 +105,16 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
             store.create_container(ACCOUNT, CONTAINER, policy, Vec::new()).await?.0.directory.policy
         }
     };
+    // An entry that a slow clock has dated must not expire early.
+    let now = store.clock().wall_micros().max(store.clock().last().micros());
     let mut writes = Vec::new();
     for ((view, _), (newest, oldest, lines)) in batches {
         writes.push(async move {
             let path = ObjectPath::new(ACCOUNT, CONTAINER, &format!("{view}{newest}-{oldest}"));
             let mut upload = store.upload(path, policy, false);
             upload.write(lines.into()).await?;
-            let expires_at = Some(newest.micros().div_ceil(1_000_000).saturating_add(retention.as_secs()));
+            let expires_at =
+                Some(newest.micros().max(now).div_ceil(1_000_000).saturating_add(retention.as_secs()));
             let object = NewObject { expires_at, ..NewObject::default() };
             store.commit(upload.finish().await?, object, Precondition::None).await.map(drop)
         });
@@ -205,6 +208,14 @@ pub(crate) async fn search(
 mod tests {
     use super::*;
     use crate::store::fixture::Fixture;
+
+    #[tokio::test]
+    async fn an_entry_from_a_slow_clock_is_kept() {
+        let (fixture, mut entry) = (Fixture::with(|_| {}).await, Entry::default());
+        entry.id = Id::new(MINUTE_MICROS, 0).to_string();
+        store(&fixture.store, &encode(&entry), Duration::from_secs(3600)).await.unwrap();
+        assert_eq!(search(&fixture.store, None, &Query::parse("").unwrap()).await.unwrap().entries, [entry]);
+    }
 
     #[tokio::test]
     async fn pages_of_overlapping_batches_return_each_entry_once() {

@@ -41,6 +41,7 @@ const MAX_DETAIL: usize = 512;
 /// An encoded entry. Dropping it releases its request.
 struct Queued {
     line: Vec<u8>,
+    tenant: String,
     class: Class,
     _saved: oneshot::Sender<()>,
 }
@@ -114,11 +115,19 @@ impl Trail {
         while queued.recv_many(&mut batch, QUEUE).await > 0 {
             let (batch, trail) = (std::mem::take(&mut batch), self.clone());
             let append = move |spool: &mut Spool| {
+                // Changes wait for one sync together. Other requests are released before it.
+                let mut changes = Vec::new();
                 for entry in batch {
-                    match spool.append(&entry.line, entry.class == Class::Change) {
-                        true => count("recorded"),
-                        false => trail.count_drop(),
+                    let is_change = entry.class == Class::Change;
+                    if spool.append(&entry.line, &entry.tenant, is_change) {
+                        count("recorded");
+                        changes.extend(is_change.then_some(entry));
+                    } else {
+                        trail.count_drop();
                     }
+                }
+                if !changes.is_empty() {
+                    spool.sync();
                 }
             };
             self.with_spool(append).await;
@@ -181,7 +190,8 @@ impl Sink for Trail {
         if self.limits.lock().admit(class, &entry) {
             self.complete(&mut entry);
             shorten(&mut entry, class);
-            if self.queue.try_send(Queued { line: archive::encode(&entry), class, _saved }).is_err() {
+            let (line, tenant) = (archive::encode(&entry), limit::tenant(&entry).to_owned());
+            if self.queue.try_send(Queued { line, tenant, class, _saved }).is_err() {
                 self.count_drop();
             }
         } else {

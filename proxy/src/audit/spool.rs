@@ -1,8 +1,8 @@
 //! Local files that hold entries until the store has them. Memory takes over if the folder cannot be written.
 //!
-//! A sealed segment never changes. Appends are not synced, because a segment usually lives for only a few seconds.
+//! A sealed segment never changes. An append survives a power loss only after [`Spool::sync`].
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -17,12 +17,16 @@ const SEGMENT_BYTES: usize = 192 << 10;
 const OVERHEAD: usize = 4096;
 const EXTENSION: &str = "jsonl";
 
+#[derive(Default)]
 struct Segment {
     path: PathBuf,
     bytes: usize,
     /// The content, if there is no file.
     memory: Vec<u8>,
-    is_synced: bool,
+    /// Bytes of each tenant. It is empty for a segment of an earlier process.
+    shares: HashMap<String, usize>,
+    /// The value of `bytes` at the last sync.
+    synced: usize,
 }
 
 pub(super) struct Spool {
@@ -31,6 +35,7 @@ pub(super) struct Spool {
     open: Option<(Segment, Option<File>)>,
     bytes: usize,
     memory: usize,
+    shares: HashMap<String, usize>,
     has_warned: bool,
 }
 
@@ -40,12 +45,20 @@ impl Spool {
         let paths = fs::read_dir(&folder).into_iter().flatten().flatten().map(|file| file.path());
         let segment = |path: PathBuf| {
             let bytes = OVERHEAD + path.metadata().map_or(0, |file| file.len() as usize);
-            Segment { path, bytes, memory: Vec::new(), is_synced: false }
+            Segment { path, bytes, ..Segment::default() }
         };
         let sealed: VecDeque<_> =
             paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION)).map(segment).collect();
         let bytes = sealed.iter().map(|segment| segment.bytes).sum();
-        let mut spool = Spool { folder, sealed, open: None, bytes: 0, memory: 0, has_warned: false };
+        let mut spool = Spool {
+            folder,
+            sealed,
+            open: None,
+            bytes: 0,
+            memory: 0,
+            shares: HashMap::new(),
+            has_warned: false,
+        };
         spool.resize(bytes);
         spool
     }
@@ -55,22 +68,24 @@ impl Spool {
         metrics::gauge!("kodiak_audit_spool_bytes").set(bytes as f64);
     }
 
-    /// Returns false if the spool is full. Half of it is reserved for changes.
-    pub(super) fn append(&mut self, line: &[u8], is_change: bool) -> bool {
-        let share = if is_change { 1 } else { 2 };
-        if self.bytes >= MAX_BYTES / share || self.memory >= MAX_MEMORY / share {
+    /// Returns false if the spool is full. A quarter of it is reserved for changes, and a tenant can hold only as much
+    /// as it leaves free.
+    pub(super) fn append(&mut self, line: &[u8], tenant: &str, is_change: bool) -> bool {
+        let (held, quarters) = (self.shares.get(tenant).copied().unwrap_or(0), if is_change { 4 } else { 3 });
+        let is_full = |used: usize, limit: usize| used + held.min(used) >= limit / 4 * quarters;
+        if is_full(self.bytes, MAX_BYTES) || is_full(self.memory, MAX_MEMORY) {
             return false;
         }
         if self.open.as_ref().is_some_and(|(segment, _)| segment.bytes >= SEGMENT_BYTES) {
             self.seal();
         }
-        if let Err(error) = self.write(line) {
+        if let Err(error) = self.write(line, tenant) {
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(%error, folder = %self.folder.display(), "cannot write the audit spool; using memory");
             }
             self.seal();
             self.begin(self.new_path(), None);
-            return self.write(line).is_ok();
+            return self.write(line, tenant).is_ok();
         }
         true
     }
@@ -80,15 +95,17 @@ impl Spool {
     }
 
     fn begin(&mut self, path: PathBuf, file: Option<File>) {
-        self.open =
-            Some((Segment { path, bytes: OVERHEAD, memory: Vec::new(), is_synced: file.is_none() }, file));
+        self.open = Some((Segment { path, bytes: OVERHEAD, ..Segment::default() }, file));
         self.resize(self.bytes + OVERHEAD);
     }
 
-    fn write(&mut self, line: &[u8]) -> io::Result<()> {
+    fn write(&mut self, line: &[u8], tenant: &str) -> io::Result<()> {
         if self.open.is_none() {
             // Creating the file reports any failure that matters.
-            let _ = DirBuilder::new().mode(0o700).create(&self.folder);
+            let _ = DirBuilder::new()
+                .mode(0o700)
+                .create(&self.folder)
+                .and_then(|()| sync(&self.folder.join("..")));
             let path = self.new_path();
             let file = File::create_new(&path)?;
             self.begin(path, Some(file));
@@ -102,6 +119,9 @@ impl Spool {
             }
         }
         segment.bytes += line.len();
+        for shares in [&mut segment.shares, &mut self.shares] {
+            *shares.entry(tenant.into()).or_default() += line.len();
+        }
         self.resize(self.bytes + line.len());
         Ok(())
     }
@@ -112,11 +132,17 @@ impl Spool {
         self.sealed.len()
     }
 
-    /// Protects the sealed segments against power loss while the store is unavailable.
+    /// Protects every file against power loss. A failure is not retried, because the kernel reports it only once.
     pub(super) fn sync(&mut self) {
-        let sync = |path: &Path| File::open(path).and_then(|file| file.sync_all()).is_ok();
-        for segment in self.sealed.iter_mut().filter(|segment| !segment.is_synced) {
-            segment.is_synced = sync(&segment.path) && sync(&self.folder);
+        let segments = self.sealed.iter_mut().chain(self.open.as_mut().map(|(segment, _)| segment));
+        for segment in segments.filter(|segment| segment.memory.is_empty() && segment.synced < segment.bytes)
+        {
+            let is_new = std::mem::replace(&mut segment.synced, segment.bytes) == 0;
+            if let Err(error) =
+                sync(&segment.path).and_then(|()| if is_new { sync(&self.folder) } else { Ok(()) })
+            {
+                tracing::warn!(%error, file = %segment.path.display(), "cannot sync the audit spool");
+            }
         }
     }
 
@@ -139,8 +165,17 @@ impl Spool {
         // A file that stays is stored again by the next process, which adds no duplicates.
         let _ = fs::remove_file(path);
         self.memory -= segment.memory.len();
+        for (tenant, bytes) in segment.shares {
+            if let Some(held) = self.shares.remove(&tenant).filter(|held| *held > bytes) {
+                self.shares.insert(tenant, held - bytes);
+            }
+        }
         self.resize(self.bytes - segment.bytes);
     }
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]
@@ -148,22 +183,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_bounded_on_disk_and_in_memory_and_reserves_half_for_changes() {
-        let (root, line) = (tempfile::tempdir().unwrap(), vec![b'x'; 1 << 20]);
+    fn it_is_bounded_on_disk_and_in_memory_and_reserves_space_for_changes_and_other_tenants() {
+        let (root, line) = (tempfile::tempdir().unwrap(), vec![b'x'; 1 << 19]);
         for (folder, limit) in [("audit", MAX_BYTES), ("missing/audit", MAX_MEMORY)] {
             let mut spool = Spool::open(root.path().join(folder));
-            for is_change in [false, true] {
-                assert_eq!(
-                    (0..100).filter(|_| spool.append(&line, is_change)).count(),
-                    limit / 2 / line.len()
-                );
+            for (tenant, is_change, eighths) in
+                [("a", false, 3), ("a", true, 1), ("b", false, 1), ("b", true, 1)]
+            {
+                let accepted = (0..100).filter(|_| spool.append(&line, tenant, is_change)).count();
+                assert_eq!(accepted * line.len(), limit / 8 * eighths);
             }
+            let others = (0..100).filter(|tenant| spool.append(&line, &tenant.to_string(), true)).count();
+            assert!((1..=limit / 4 / line.len()).contains(&others));
             for _ in 0..spool.seal() {
                 let (path, content) = spool.oldest().unwrap();
                 assert!(content == line);
                 spool.remove(&path);
             }
-            assert_eq!((spool.bytes, spool.memory), (0, 0));
+            assert_eq!((spool.bytes, spool.memory, spool.shares.len()), (0, 0, 0));
         }
     }
 }

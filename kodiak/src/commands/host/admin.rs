@@ -15,7 +15,7 @@ use super::folder;
 use crate::control_plane::binding;
 use crate::output::{complain, say};
 use crate::settings::Settings;
-use crate::{data, operator};
+use crate::{audit, data, operator};
 
 const TOKEN: &str = "Examples:
   kodiak host token hv1
@@ -62,9 +62,11 @@ async fn open(settings: &Settings) -> Result<Database> {
     binding::open_for_command(settings).await
 }
 
-fn with_hosts<T>(place: Place, work: impl AsyncFnOnce(Hosts) -> kodiak_service::Result<T>) -> Result<T> {
-    let settings = place.settings()?;
-    operator::runtime()?.block_on(async { Ok(work(Hosts::new(open(&settings).await?)).await?) })
+fn with_hosts<T>(
+    settings: &Settings,
+    work: impl AsyncFnOnce(Hosts) -> kodiak_service::Result<T>,
+) -> Result<T> {
+    operator::runtime()?.block_on(async { Ok(work(Hosts::new(open(settings).await?)).await?) })
 }
 
 /// See [`super::HostCommand::Token`].
@@ -86,7 +88,9 @@ pub struct Token {
 pub fn token(arguments: Token) -> Result<()> {
     let Token { name, place, minutes, json } = arguments;
     let life = Duration::from_secs(minutes * 60);
-    let token = with_hosts(place, async |hosts| hosts.token(&name, life).await)?;
+    let settings = place.settings()?;
+    let token = with_hosts(&settings, async |hosts| hosts.token(&name, life).await);
+    let token = audit::report(&settings, "CreateHostToken", &name, token)?;
     if json {
         say!("{:#}", json!({ "token": token.text(), "expires": token.expires_at }));
         return Ok(());
@@ -112,7 +116,7 @@ pub struct List {
 }
 
 pub fn list(arguments: List) -> Result<()> {
-    let hosts = with_hosts(arguments.place, async |hosts| hosts.list().await)?;
+    let hosts = with_hosts(&arguments.place.settings()?, async |hosts| hosts.list().await)?;
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&hosts)?);
     } else if hosts.is_empty() {
@@ -152,7 +156,9 @@ pub struct Remove {
 
 pub fn remove(arguments: Remove) -> Result<()> {
     let Remove { name, place, force } = arguments;
-    match with_hosts(place, async |hosts| hosts.remove(&name, force).await)? {
+    let settings = place.settings()?;
+    let removed = with_hosts(&settings, async |hosts| hosts.remove(&name, force).await);
+    match audit::report(&settings, "RemoveHost", &format!("{name} force={force}"), removed)? {
         0 => say!("Removed host {name}. Stop its agent there with `kodiak down`."),
         servers => say!(
             "Revoked host {name}. It still has {servers} servers: evacuate or delete them, and then run \
@@ -185,7 +191,8 @@ pub fn drain(arguments: Drain) -> Result<()> {
     let Drain { name, place, parallel, cold, json } = arguments;
     let (settings, options) = (place.settings()?, DrainOptions { at_once: parallel.into(), cold });
     let report = operator::runtime()?.block_on(async {
-        let database = open(&settings).await?;
+        // A drain can be interrupted, so its start is recorded too.
+        let database = audit::report(&settings, "BeginDrainHost", &name, open(&settings).await)?;
         let queue =
             Queue::open(settings.queue.clone(), database.clone()).await.context("cannot open the queue")?;
         // This wakes the conductors, and keeps the count of queued jobs correct.
@@ -193,7 +200,9 @@ pub fn drain(arguments: Drain) -> Result<()> {
         tokio::spawn(queue.clone().background(stop));
         let mut progress = |event: DrainEvent| complain(format_args!("{event}"));
         anyhow::Ok(drain_host(&database, &queue, &name, &options, &mut progress).await?)
-    })?;
+    });
+    let left = report.as_ref().map(|it| format!(" remaining={}", it.remaining.len())).unwrap_or_default();
+    let report = audit::report(&settings, "DrainHost", &format!("{name}{left}"), report)?;
     let (moved, remaining) = (report.moved.len(), report.remaining.len());
     if json {
         say!("{}", serde_json::to_string_pretty(&report)?);
