@@ -63,6 +63,7 @@ MALFORMED = [
     policy(),
     policy({}),
     policy(allow([])),
+    policy(allow("s3:*", "*" + "?" * 128)),
     policy(allow("GetObject")),
     policy(allow() | {"Resource": "photos"}),
     policy(allow() | {"Effect": "allow"}),

@@ -218,3 +218,43 @@ def test_explain_names_the_statement_and_refuses_bad_questions(owner):
     ]:
         done = owner.key_command("explain", *arguments)
         assert done.returncode == 1 and message in done.stderr, done
+
+
+def test_policies_that_name_users_admit_no_iam_caller_of_another_account(owner):
+    bucket, other = owner.bucket("a"), Caller(owner.url, "two:bob")
+    user = other.user(allow(), name="ada")
+    session = other.assume(other.role(trust(other.arn), allow()), RoleSessionName="ada")
+
+    def readers(*statements):
+        everyone, objects = {"Principal": "*"}, {"Resource": f"arn:aws:s3:::{bucket}/*"}
+        owner.s3.put_bucket_policy(Bucket=bucket, Policy=policy(*(everyone | it | objects for it in statements)))
+        target = {"Bucket": f"AUTH_one__{bucket}", "Key": "a"}
+        return [it for it in (user, session) if outcome(it.s3.get_object, **target) == "ok"]
+
+    for pattern in ({"aws:userid": "*:ada"}, {"aws:PrincipalArn": "arn:aws:iam::*:user/ada"}):
+        assert readers(allow(StringLike=pattern)) == readers(allow(), deny(StringNotLike=pattern)) == []
+    assert readers(allow(ArnLike={"aws:PrincipalArn": f"arn:aws:iam::{other.number}:user/*"})) == [user]
+    assert readers(allow() | {"Principal": {"AWS": "two"}}) == []
+    assert readers(allow(), deny() | {"Principal": {"AWS": "two"}}) == []
+    assert readers(allow(), deny() | {"Principal": {"AWS": "arn:aws:iam::two:user/ada"}}) == [session]
+
+
+def test_a_deny_holds_for_both_names_of_a_shared_bucket(owner, limited_to):
+    bucket = Caller(owner.url, "two:bob").bucket("a", "b", ACL="public-read")
+    for name in (bucket, f"AUTH_two__{bucket}"):
+        s3 = limited_to(allow(), deny("s3:*", f"{name}/b")).s3
+        assert [outcome(s3.get_object, Bucket=f"AUTH_two__{bucket}", Key=key) for key in "ab"] == ["ok", DENIED]
+
+
+def test_an_expiry_needs_the_permission_to_delete(owner, limited_to):
+    bucket = owner.bucket()
+    for action, expected in (("s3:PutObject", DENIED), ("s3:*Object", "ok")):
+        s3 = limited_to(allow(action)).client("s3")
+        s3.meta.events.register("before-sign", lambda request, **_: request.headers.add_header("X-Delete-After", "99"))
+        assert outcome(s3.put_object, Bucket=bucket, Key="a") == expected
+
+
+def test_conditions_see_the_location_of_a_new_bucket(limited_to):
+    caller = limited_to(allow("s3:CreateBucket", StringEquals={"s3:LocationConstraint": "eu-west-1"}))
+    for region, expected in (("eu-west-1", "ok"), ("us-west-2", DENIED)):
+        assert outcome(caller.bucket, CreateBucketConfiguration={"LocationConstraint": region}) == expected

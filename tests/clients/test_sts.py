@@ -240,3 +240,13 @@ def test_keys_and_sessions_survive_a_restart_until_they_expire(owner, tmp_path):
         assert outcome(moved(brief).assume) == "ExpiredToken"
     finally:
         down(tmp_path / "data")
+
+
+def test_trust_follows_a_user_and_not_its_name(owner):
+    user = owner.user(name="deploy")
+    role = owner.role(trust(user.arn))
+    owner.iam.update_user(UserName="deploy", NewUserName="release")
+    assert [outcome(it.assume, role=role) for it in (user, owner.user(name="deploy"))] == ["ok", DENIED]
+    owner.iam.delete_access_key(UserName="release", AccessKeyId=user.access)
+    owner.iam.delete_user(UserName="release")
+    assert outcome(owner.user(name="release").assume, role=role) == DENIED

@@ -120,6 +120,21 @@ def test_iam_users_stop_with_their_project(keystone, node, ada):
     until(lambda: s3_status(node, key) == 403)
 
 
+def test_the_key_of_a_trust_creates_no_iam_user(keystone, node, ada):
+    node.start(url=keystone.url, user="kodiak")
+    user = keystone.user("trustor", f"projects/{ada.project}", "member")
+    token = keystone.token("trustor", {"project": {"id": ada.project}})
+    trust = {"trustor_user_id": user, "trustee_user_id": user, "project_id": ada.project, "impersonation": True,
+             "roles": [{"name": "member"}]}
+    trust = good(call("POST", f"{keystone.url}/OS-TRUST/trusts", token, {"trust": trust})).json()["trust"]
+    token = keystone.token("trustor", {"OS-TRUST:trust": {"id": trust["id"]}})
+    key = good(call("POST", f"{keystone.url}/users/{user}/credentials/OS-EC2", token, {"tenant_id": ada.project}))
+    iam = s3(node, key.json()["credential"], "iam")
+    with pytest.raises(ClientError, match="key of a trust"):
+        iam.create_user(UserName="app")
+    assert iam.list_users()["Users"] == []
+
+
 def test_only_the_admin_project_and_the_system_administer_the_cloud(keystone, node, ada):
     keystone.user("lead", f"projects/{ada.project}", "admin")
     lead = keystone.token("lead", {"project": {"id": ada.project}})

@@ -143,7 +143,11 @@ impl S3Front {
 
     async fn holder_in_question(&self, asker: &Call, question: &Question) -> Result<Holder, S3Error> {
         let caller = question.caller.as_str();
-        let unknown = || invalid(format!("your account has no user, role or working access key {caller:?}"));
+        let unknown = || {
+            invalid(format!(
+                "your account has no user, role or working access key {caller:?}. Name a user outside IAM by an access key"
+            ))
+        };
         let holder = match (caller, question.session_token.as_deref()) {
             ("anonymous", None) => return Ok(Holder::default()),
             (name, None) if name.contains('/') => self.named_holder(&asker.principal.account, name).await?,

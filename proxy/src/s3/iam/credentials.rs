@@ -51,7 +51,7 @@ impl Default for SessionCache {
 }
 
 fn revoked(what: &str) -> S3Error {
-    let message = format!("The session has ended because its {what} was removed or changed.");
+    let message = format!("The session's {what} was removed, disabled or changed.");
     S3Error::new(http::StatusCode::FORBIDDEN, "InvalidAccessKeyId", message)
 }
 
@@ -82,7 +82,7 @@ impl S3Front {
     pub(in crate::s3) async fn named_holder(&self, account: &str, name: &str) -> Result<Option<Holder>> {
         let account = self.iam_account(account_number(account)).await?;
         let find = |kind: Kind| match name.split_once('/')? {
-            (noun, name) if noun == kind.noun() => account.records.named(kind, name),
+            (noun, name) if noun == kind.noun() => account.records.named(kind, name.rsplit('/').next()?),
             _ => account.records.with_arn(kind, name),
         };
         let Some(record) = find(Kind::User).or_else(|| find(Kind::Role)) else { return Ok(None) };

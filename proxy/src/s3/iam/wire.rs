@@ -10,7 +10,7 @@ use kodiak_listener::audit;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::Result;
+use super::{Result, account_of_key};
 use crate::policy::{Malformed, Policy, PolicyKind};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::query;
@@ -179,8 +179,12 @@ impl Params {
     }
 
     pub(super) fn audit(&self, service: Service, action: &str) {
-        let mut present = AUDITED.into_iter().filter_map(|name| Some((name, self.0.get(name)?.0.as_str())));
+        let present = AUDITED.into_iter().filter_map(|name| Some((name, self.0.get(name)?.0.as_str())));
+        // A client can send a secret in place of an access key by mistake.
+        let mut present =
+            present.filter(|(name, value)| *name != "AccessKeyId" || account_of_key(value).is_some());
         audit::describe(service.name(), action, present.next().map_or("", |(_, value)| value));
+
         present.for_each(|(name, value)| audit::detail(name, value));
     }
 
