@@ -43,9 +43,9 @@ def cloud(request, tmp_path_factory):
     with node.stdin:
         json.dump([{"client_id": "kodiak", "redirect_uris": [f"{cloud.url}/login/sso/work"], **client}], node.stdin)
     assert "ready\n" in node.stdout
-    cloud.lab = cloud.admin.post("identity", "/projects", project={"name": "lab"})["project"]["id"]
     environment = {"PATH": f"{CLIENTS}:/usr/bin:/bin", "HOME": str(folder)}
     subprocess.run(["bash", "-ec", f". data/openrc\n{example('sh', issuer)}"], cwd=folder, env=environment, check=True)
+    cloud.lab = cloud.admin.get("identity", "/projects?name=lab")["projects"][0]["id"]
     return cloud
 
 

@@ -263,3 +263,9 @@ def test_a_cluster_keeps_entries_through_an_outage_and_a_kill(new_node):
     assert [it["resource"].split()[0] for it in trail if it["action"] == "JoinNode"] == ["p1", "n3", "n2"]
     one(trail, action="CreateJoinToken", user="operator@p1")
     one(trail, action="Login", node="p1")
+
+
+def test_an_unknown_result_and_a_reached_limit_are_reported(node):
+    for value, status in (("bogus", 400), ("Denied", 200)):
+        assert search(node, node.admin_token(), f"result={value}").status_code == status
+    assert "Stopped at the limit of 1." in node.cli("audit", "--limit", 1).stderr

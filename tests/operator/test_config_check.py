@@ -28,7 +28,7 @@ MISTAKES = {
     "policy rule": (r"\Z", '\n[image.policy]\nget_image = "role:a and"\n', "get_image"),
     "dashboard": (r"part_size = \d+", "part_size = 1", "dashboard.part_size"),
     "issuer over HTTP": (r"\Z", '\n[proxy.issuer.a]\nurl = "http://localhost:1@host.invalid"\n', "https://"),
-    "issuer's keys": (r"\Z", ISSUER + 'jwks_file = "openrc"\n', "JSON Web Key Set"),
+    "issuer's keys": (r"\Z", ISSUER + 'jwks_file = "openrc"\n', "JSON Web Key Set: expected value at line 1"),
     "issuer's authority": (r"\Z", ISSUER + 'ca_file = "absent.pem"\n', "absent.pem"),
     "issuer's accounts": (r"\Z", ISSUER + 'accounts = ["lab"]\n', "AUTH_lab"),
     "repeated issuer": (r"\Z", ISSUER + ISSUER.replace(".a]", ".b]"), "another section"),

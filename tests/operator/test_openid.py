@@ -6,11 +6,12 @@ import tempfile
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
+import boto3
 import pytest
 import requests
-from nodes import Api, Node
+from nodes import Api, Node, wait_until
 from openid_provider import DISCOVERY, Key, Provider
-from probes import iam_client
+from probes import iam_client, list_status
 
 SMALL = ("--replicas", 1, "--part-power", 4)
 SECRET = "hunter2 &="
@@ -97,10 +98,15 @@ def assert_refused(response, message):
     assert "kodiak_session" not in response.headers.get("Set-Cookie", "")
 
 
-def test_a_bad_id_token_logs_nobody_in(browser):
+def audited(node, field, *terms):
+    return [json.loads(line)[field] for line in node.cli("audit", "--json", *terms).stdout.splitlines()]
+
+
+def test_a_bad_id_token_logs_nobody_in(browser, node):
     unbound = [(claims, "invalid response") for claims in ({"nonce": "x"}, {"nonce": None}, {"azp": "x"})]
     for claims, message in [*BAD_TOKENS, *unbound, ({"aud": "x"}, "audience"), ({"key": Key()}, "signature")]:
         assert_refused(browser.finish(browser.begin(), **claims), message)
+        assert claims.get("alg") or audited(node, "result", "service=dashboard")[0] == "denied", claims
     assert browser.finish(browser.begin(), aud=["kodiak", "x"], azp="kodiak").status_code == 303
 
 
@@ -204,3 +210,64 @@ def test_a_joined_node_without_a_database_verifies_web_tokens(new_node, provider
     copy.write_text(json.dumps(new.jwks))
     assert assume(second, role, new.token(iss=pods)).ok
     assert_refused(assume(second, role, old.token(iss=pods)), "signature")
+    assert audited(second, "result", "service=sts")[0] == "denied"
+    new.jwks["keys"][1]["n"] += "=="
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+        copy.write_text("\ufeff" + json.dumps(new.jwks), encoding)
+        assert assume(second, role, new.token(iss=pods)).ok
+
+
+def test_a_federated_users_keys_are_audited_and_end_with_the_access(new_node, provider):
+    node = new_node().up()
+    node.stop()
+    keystone = start_with_sso(node, provider).keystone(node.admin_token())
+    project = keystone.create("/projects", project={"name": "lab"})["id"]
+    group = keystone.create("/groups", group={"name": "devs"})["id"]
+    [role] = keystone("GET", "/roles?name=member").json()["roles"]
+    keystone("PUT", f"/projects/{project}/groups/{group}/roles/{role['id']}")
+    rule = {"remote": [{"type": "OIDC-sub"}, {"type": "OIDC-groups"}]}
+    rule["local"] = [{"user": {"id": "{0}", "name": "a@x.org"}, "group_ids": "{1}"}]
+    keystone("PATCH", "/OS-FEDERATION/mappings/all", json={"mapping": {"rules": [rule]}})
+    work, browser = "/OS-FEDERATION/identity_providers/work", Browser(node, provider)
+
+    def log_in(method, given, **scope):
+        body = {"auth": {"identity": {"methods": [method], method: given}, **scope}}
+        return Api(keystone.url).send("POST", "/auth/tokens", json=body)
+
+    bearer = {"Authorization": f"Bearer {provider.key.token(iss=provider.url, groups=[group])}"}
+    token = Api(keystone.url, bearer)("POST", f"{work}/protocols/oidc/auth").headers["X-Subject-Token"]
+    scoped = log_in("token", {"id": token}, scope={"project": {"id": project}})
+    own = Api(f"{keystone.url}/users/{scoped.json()['token']['user']['id']}")
+    own.headers["X-Auth-Token"] = scoped.headers["X-Subject-Token"]
+    key = own("POST", "/credentials/OS-EC2", json={"tenant_id": project}).json()["credential"]
+    app = own.create("/application_credentials", application_credential={"name": "laptop"})
+    assert_refused(browser.finish(browser.begin(), sub="new", groups=[group]), "rename or delete that user")
+
+    def client(service, *secrets):
+        s3 = node.endpoints()["s3"]
+        return boto3.Session(*secrets).client(service, s3["region"], endpoint_url=s3["url"])
+
+    s3, iam, sts = (client(service, key["access"], key["secret"]) for service in ("s3", "iam", "sts"))
+    issued = sts.get_session_token()["Credentials"]
+    session = client("s3", issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"])
+    s3.create_bucket(Bucket="mine")
+    iam.create_user(UserName="app", Path="/team/")
+    issued = iam.create_access_key(UserName="app")["AccessKey"]
+    client("sts", issued["AccessKeyId"], issued["SecretAccessKey"]).get_session_token()
+    for term in ("user=a@x.org", "project=lab", f"project={project}"):
+        assert {"CreateBucket", "CreateAccessKey", "GetSessionToken"} <= set(audited(node, "action", term))
+    assert audited(node, "action", "user=app") == ["GetSessionToken"]
+
+    def expect(status):
+        wait_until(f"the keys get {status}", lambda: list_status(s3) == list_status(session) == status)
+
+    for enabled in (False, True):
+        keystone("PATCH", work, json={"identity_provider": {"enabled": enabled}})
+        expect(200 if enabled else 403)
+        assert log_in("application_credential", {"id": app["id"], "secret": app["secret"]}).ok == enabled
+    assert_refused(browser.finish(browser.begin(), groups=[]), "no mapping rule")
+    expect(403)
+    browser.finish(browser.begin(), groups=[group])
+    expect(200)
+    keystone("DELETE", work)
+    expect(403)

@@ -118,10 +118,10 @@ impl SsoProvider {
         let token = body["id_token"].as_str().unwrap_or_default();
         let claims: Value = insecure_decode_claims(token).map_err(|_| self.invalid("no ID token"))?;
         if claims["nonce"] != attempt.nonce() {
-            return Err(self.invalid("the ID token's nonce is not this login's"));
+            return Err(self.denied("the ID token's nonce is not this login's"));
         }
         if claims.get("azp").is_some_and(|party| *party != self.client_id) {
-            return Err(self.invalid("the ID token was issued to another client"));
+            return Err(self.denied("the ID token was issued to another client"));
         }
         Ok(Secret::new(token))
     }
@@ -160,6 +160,10 @@ impl SsoProvider {
 
     fn invalid(&self, cause: &str) -> Error {
         self.failure(cause, t("{} sent an invalid response. Ask an administrator.").with(self.label()))
+    }
+
+    fn denied(&self, cause: &str) -> Error {
+        Error { status: StatusCode::FORBIDDEN, ..self.invalid(cause) }
     }
 
     /// Only the log gets the cause, which can name internal hosts.

@@ -204,7 +204,7 @@ impl Published {
             key.common.public_key_use != Some(PublicKeyUse::Encryption)
                 && matches!(key.algorithm, RSA(_) | EllipticCurve(_) | OctetKeyPair(_))
         };
-        let keys = self.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
+        let keys = self.keys.into_iter().filter_map(|key| serde_json::from_value(unpadded(key)).ok());
         JwkSet { keys: keys.filter(signs).collect() }
     }
 }
@@ -212,12 +212,45 @@ impl Published {
 fn read_keys(file: &Path) -> Result<JwkSet, String> {
     let (shown, mut text) = (file.display(), Vec::new());
     let read =
-        std::fs::File::open(file).and_then(|file| file.take(MAX_RESPONSE as u64).read_to_end(&mut text));
+        std::fs::File::open(file).and_then(|file| file.take(MAX_RESPONSE as u64 + 1).read_to_end(&mut text));
     read.map_err(|error| format!("cannot read {shown}: {error}"))?;
-    let keys = serde_json::from_slice(&text).ok().map(Published::signing_keys);
-    keys.filter(|set| !set.keys.is_empty()).ok_or_else(|| {
-        format!("{shown} must be a JSON Web Key Set of up to 1 MiB, with a public signing key")
-    })
+    parse_keys(&text).map_err(|cause| format!("{shown} is not a usable JSON Web Key Set: {cause}"))
+}
+
+fn parse_keys(bytes: &[u8]) -> Result<JwkSet, String> {
+    if bytes.len() > MAX_RESPONSE {
+        return Err("it is larger than 1 MiB".into());
+    }
+    // PowerShell redirects output as UTF-16.
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks::<2>().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units).into_bytes()
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
+        _ => bytes.to_vec(),
+    };
+    let set = serde_json::from_slice::<Published>(&text).map_err(|error| error.to_string())?.signing_keys();
+    let mut cause = "it has no complete RSA, EC or OKP signing key".to_owned();
+    for key in &set.keys {
+        match DecodingKey::from_jwk(key) {
+            Ok(_) => return Ok(set),
+            Err(error) => cause = format!("cannot decode a key: {error}"),
+        }
+    }
+    Err(cause)
+}
+
+/// Removes the base64 padding that some tools add to a key's parameters.
+fn unpadded(mut key: Value) -> Value {
+    for name in ["n", "e", "x", "y"] {
+        if let Some(Value::String(text)) = key.get_mut(name) {
+            *text = text.trim_end_matches('=').to_owned();
+        }
+    }
+    key
 }
 
 fn named(keys: &JwkSet, id: Option<&str>) -> Option<Jwk> {

@@ -42,11 +42,17 @@ impl Identity {
         // Only the holder of a valid token learns which part of the set-up refuses it.
         let (issuer, said) = self.openid.check(provider, given).await?;
         let (provider, mapping) = self.registration(provider, protocol, &issuer).await?;
-        let mapped = rules::apply(&parse(&mapping.rules)?, &said)?.ok_or_else(|| {
+        let Some(mapped) = rules::apply(&parse(&mapping.rules)?, &said)? else {
             let attributes: Vec<&String> = said.keys().collect();
             tracing::info!(mapping = mapping.id, ?attributes, "no mapping rule matches a federated login");
-            Error::NotAdmitted("No mapping rule matches this user.".into())
-        })?;
+            // Without a matching rule, only `sub` is trusted: a name or an address could be another user's.
+            if let Some([subject]) = said.get(&rules::attribute("OIDC-sub")).map(Vec::as_slice) {
+                let mut db = self.change().await?;
+                join(&mut db, &federated_user_id(&provider.id, protocol, subject), &[], None).await?;
+                db.commit().await?;
+            }
+            return Err(Error::NotAdmitted("No mapping rule matches this user.".into()));
+        };
         let user = match mapped.user.kind.as_deref() {
             Some("local") => self.local(&mapped).await?,
             _ => self.take_in(&provider, protocol, &mapped).await?,
@@ -97,14 +103,20 @@ impl Identity {
         let mut said = Attributes::from_iter([("name".to_owned(), name.as_str().into())]);
         said.extend(given.email.iter().map(|email| ("email".to_owned(), email.as_str().into())));
         let mut db = self.change().await?;
+        let explain = |error: Error| match error {
+            Error::Conflict(_) => Error::Conflict(format!(
+                "The name {name} belongs to another user. Ask an administrator to rename or delete that user."
+            )),
+            error => error,
+        };
         match User::get(&mut db, &id).await? {
             Some(user) if user.name == *name && user.extra.get("email") == said.get("email") => {}
-            Some(_) => drop(update::<User>(&id, said, &mut db).await?),
+            Some(_) => drop(update::<User>(&id, said, &mut db).await.map_err(explain)?),
             None => {
                 said.insert("id".into(), id.as_str().into());
                 said.insert("domain_id".into(), provider.domain_id.as_str().into());
                 let user: User = serde_json::from_value(said.into()).map_err(Error::internal)?;
-                insert(user, &mut db).await?;
+                insert(user, &mut db).await.map_err(explain)?;
                 logins::begin(&mut db, &id).await?;
                 let sql = "INSERT INTO federated_users (user_id, idp_id) VALUES ($1, $2)";
                 execute(&mut db, sql, values![id, provider.id]).await?;

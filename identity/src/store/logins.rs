@@ -10,7 +10,7 @@ use kodiak_service::{Result, values};
 pub struct LoginRow {
     /// The user.
     pub user_id: String,
-    /// Whether they, and their domain, are enabled.
+    /// Whether they, and their domain, are enabled. A federated user without a password also needs an enabled provider.
     pub enabled: bool,
     /// What a token is scoped to if the log-in does not say.
     pub default_project_id: Option<String>,
@@ -30,9 +30,12 @@ pub struct LoginRow {
 
 /// By the user's id.
 pub async fn login(db: &mut Connection, user: &str) -> Result<Option<LoginRow>> {
-    let sql = "SELECT users.id AS user_id, users.enabled * domains.enabled AS enabled, default_project_id,
+    let sql = "SELECT users.id AS user_id, default_project_id, users.enabled * domains.enabled *
+        CASE WHEN idp_id IS NULL OR password_hash IS NOT NULL THEN 1 ELSE COALESCE(idp.enabled, 0) END AS enabled,
         password_hash, password_expires_at, changed_at, active_at, users.options AS options, generation
         FROM users JOIN projects AS domains ON domains.id = users.domain_id
+        LEFT JOIN federated_users ON federated_users.user_id = users.id
+        LEFT JOIN identity_providers AS idp ON idp.id = idp_id
         JOIN logins ON logins.user_id = users.id WHERE users.id = $1";
     let Some(row) = row(db, sql, values![user]).await? else { return Ok(None) };
     Ok(Some(LoginRow {

@@ -56,7 +56,7 @@ pub fn run(Audit { terms, limit, all, json, target }: Audit) -> Result<()> {
         let Some(marker) = page.marker else { return Ok(()) };
         (left, position) = (left.saturating_sub(page.entries.len()), format!("marker={marker}"));
     }
-    complain(format_args!("Stopped after {limit} entries. --all prints the older ones too."));
+    complain(format_args!("Stopped at the limit of {limit}. --all prints older entries too."));
     Ok(())
 }
 

@@ -75,8 +75,12 @@ impl Users {
             roles: asker.roles.iter().map(|role| role.name.clone()).collect(),
         };
         let administrates = *is_admin_project && asker.roles.iter().any(|role| role.name == "admin");
+        let user = format!("{}:{}", project.id, asker.user.id);
+        if !is_unique {
+            kodiak_proxy::audit::remember_names(&user, &project.name, &asker.user.name);
+        }
         Ok(Principal {
-            user: format!("{}:{}", project.id, asker.user.id),
+            user,
             account: self
                 .admin_account
                 .clone()

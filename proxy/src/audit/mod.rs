@@ -6,6 +6,7 @@
 
 pub(crate) mod archive;
 mod limit;
+mod names;
 pub(crate) mod query;
 mod spool;
 
@@ -24,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use crate::store::{Store, StoreError};
 use archive::Id;
 use limit::{Class, Limits};
+pub use names::remember_names;
 use spool::Spool;
 
 /// The query parameter that searches the trail, on the S3 path `/`. Its value holds the search terms.
@@ -171,9 +173,11 @@ impl Trail {
         entry.id = Id::new(micros, rand::random()).to_string();
         entry.time = time.format(format).unwrap_or_default();
         entry.node.clone_from(&self.node);
+        let code = entry.details.get("error").map(String::as_str);
         entry.result = match entry.status {
             0..=399 => "success",
             401 | 403 => "denied",
+            400 if matches!(code, Some("InvalidIdentityToken" | "ExpiredTokenException")) => "denied",
             CLIENT_CLOSED | 500 | 502..=504 => "unknown",
             _ => "failure",
         }
@@ -231,8 +235,8 @@ pub(crate) fn set_caller(principal: &Principal, name: &str) {
         (entry.account, entry.user) = (principal.account.clone(), name.into());
         if let Some(member) = principal.member.as_ref().filter(|_| name == principal.user) {
             entry.user = name.split_once(':').map_or(name, |(_, id)| id).into();
-            if let Some(names) = &member.names {
-                (entry.project, entry.user_name) = names.clone();
+            if let Some(names) = member.names.clone().or_else(|| names::find(name)) {
+                (entry.project, entry.user_name) = names;
             }
         }
     });

@@ -12,6 +12,7 @@ const MAX_BYTES: usize = 2048;
 const MAX_TERMS: usize = 20;
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;
+const RESULTS: [&str; 4] = ["success", "denied", "failure", "unknown"];
 
 pub(crate) struct Query {
     pub(super) range: Range<Id>,
@@ -23,16 +24,19 @@ pub(crate) struct Query {
 }
 
 /// A name that appears twice matches either value.
-fn fields(entry: &Entry) -> [(&'static str, &str); 12] {
+fn fields(entry: &Entry) -> [(&'static str, &str); 14] {
+    let iam_user = entry.user.rsplit_once('/').filter(|_| entry.user.starts_with("arn:aws:iam:"));
     [
         ("service", &entry.service),
         ("action", &entry.action),
         ("resource", &entry.resource),
         ("user", &entry.user),
         ("user", &entry.user_name),
+        ("user", iam_user.map_or("", |(_, name)| name)),
         ("account", &entry.account),
         ("account", &entry.owner),
         ("project", &entry.project),
+        ("project", entry.account.strip_prefix("AUTH_").unwrap_or("")),
         ("address", &entry.address),
         ("result", &entry.result),
         ("request_id", &entry.request_id),
@@ -71,6 +75,9 @@ impl Query {
                     let limit = number.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
                     query.limit = limit
                         .ok_or_else(|| format!("The limit must be 1 to {MAX_LIMIT}, not {number:?}."))?;
+                }
+                Some(("result", value)) if !RESULTS.iter().any(|it| it.eq_ignore_ascii_case(value)) => {
+                    return Err(format!("The result must be one of {}, not {value:?}.", RESULTS.join(", ")));
                 }
                 Some((name, value)) if names.contains(&name) && !value.is_empty() => {
                     query.fields.push((name.into(), value.into()))
