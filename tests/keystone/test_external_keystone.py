@@ -127,9 +127,10 @@ def test_the_key_of_a_trust_creates_no_iam_user(keystone, node, ada):
     trust = {"trustor_user_id": user, "trustee_user_id": user, "project_id": ada.project, "impersonation": True,
              "roles": [{"name": "member"}]}
     trust = good(call("POST", f"{keystone.url}/OS-TRUST/trusts", token, {"trust": trust})).json()["trust"]
-    token = keystone.token("trustor", {"OS-TRUST:trust": {"id": trust["id"]}})
-    key = good(call("POST", f"{keystone.url}/users/{user}/credentials/OS-EC2", token, {"tenant_id": ada.project}))
-    iam = s3(node, key.json()["credential"], "iam")
+    # Only earlier versions of Keystone let a trustee create such a key.
+    key = {"access": "delegated", "secret": "secret", "trust_id": trust["id"]}
+    keystone.create("credential", type="ec2", user_id=user, project_id=ada.project, blob=json.dumps(key))
+    iam = s3(node, key, "iam")
     with pytest.raises(ClientError, match="key of a trust"):
         iam.create_user(UserName="app")
     assert iam.list_users()["Users"] == []
