@@ -54,7 +54,9 @@ impl Key {
     }
 }
 
-async fn send(front: &dyn Front, request: Request<Vec<u8>>) -> (StatusCode, String) {
+async fn send(front: &dyn Front, mut request: Request<Vec<u8>>) -> (StatusCode, String) {
+    let length = request.body().len();
+    request.headers_mut().insert("content-length", length.into());
     let context = RequestContext { id: "id".into(), peer: "127.0.0.1:1".parse().unwrap() };
     let (head, body) = front.handle(request.map(RequestBody::full), context).await.into_parts();
     let body = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
