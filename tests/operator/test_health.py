@@ -141,10 +141,15 @@ def test_idle_devices_compare_nothing_until_one_has_missed_a_write(new_node):
         wait_until("three passes have ended", lambda: metric(first, "kodiak_job_passes_total", '"heal"') >= passes)
         return calls == [metric(node, "kodiak_peer_calls_total", "digests") for node in nodes]
 
+    account = swift(first)
+    # A search stores the node's pending audit entries, which the device would otherwise miss.
+    for node in nodes:
+        node.cli("audit")
+    wait_until("every device has them", lambda: "out of sync" not in first.cli("cluster", "dispersion").stdout)
     # A device that cannot raise its timestamp ceiling refuses writes.
     fault(behind, full=f"{behind.folder}/d1/ceiling")
     wait_until("the devices are idle", is_idle)
-    swift(first)("PUT", "/filled/missed")
+    account("PUT", "/filled/missed")
     assert "out of sync" in first.cli("cluster", "dispersion").stdout
     fault(behind, full=None)
     wait_until("it is repaired", lambda: "out of sync" not in first.cli("cluster", "dispersion").stdout)
