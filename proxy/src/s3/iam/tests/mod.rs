@@ -133,6 +133,25 @@ async fn credentials_wait_until_every_node_is_upgraded() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_full_account_refuses_policies_but_revokes_keys() {
+    let cloud = Cloud::new().await;
+    cloud.as_owner("CreateUser", &[("UserName", "app")]).await;
+    let key = Key::from_xml(&cloud.as_owner("CreateAccessKey", &[("UserName", "app")]).await).unwrap();
+    // Each tab is stored as two bytes, so 17 of these fit into 4 MiB.
+    let document =
+        r#"{"Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}"#.to_owned() + &"\t".repeat(120_000);
+    for count in 1..=18 {
+        let parameters = [("PolicyName", &*format!("p{count}")), ("PolicyDocument", &document)];
+        let (status, body) = cloud.call(&Key::owner(), "CreatePolicy", &parameters).await;
+        assert_eq!((status.is_success(), body.contains("LimitExceeded")), (count < 18, count == 18));
+    }
+    cloud
+        .as_owner("UpdateAccessKey", &[("UserName", "app"), ("AccessKeyId", &key.id), ("Status", "Inactive")])
+        .await;
+    assert_eq!(cloud.call(&key, "GetCallerIdentity", &[]).await.0, StatusCode::FORBIDDEN);
+}
+
 #[test]
 fn stored_records_keep_their_arns_and_secrets() {
     let stored = r#"{"account":"AUTH_t","account_aliases":[],"entities":{"AIDA1":{"kind":"User","id":"AIDA1","name":"app",
