@@ -54,12 +54,28 @@ impl Node {
         if !device.held.is_missing(&DIRECTORIES, key.place()) {
             return true;
         }
-        let Some(on_demand) = self.on_demand.read().clone() else { return false };
-        let missing = DIRECTORIES.into_iter().filter(|tree| device.held.is_missing(&[*tree], key.place()));
-        let backfills =
-            missing.map(|tree| on_demand.clone().backfill(index, tree, key.place(), quorum as usize));
-        Box::pin(futures_util::future::join_all(backfills)).await;
-        !device.held.is_missing(&DIRECTORIES, key.place())
+        // A missing account partition must not cost a container its vote, or the reverse.
+        let stored = Box::pin(device.blocking(move |device| device.shared.directories.read(&key))).await;
+        let trees = match stored {
+            Ok(Some(info)) => vec![Tree::of_directory(&info.directory.name)],
+            _ => DIRECTORIES.to_vec(),
+        };
+        let is_missing = |tree: &Tree| device.held.is_missing(&[*tree], key.place());
+        // Without a record, the device may be a complete replica whose vote is needed. Account partitions are small.
+        let may_be_complete =
+            trees.iter().any(|tree| !is_missing(tree) && device.held.is_replica(*tree, key.place()));
+        let max_replicas = |tree| match tree {
+            _ if !may_be_complete => quorum as usize,
+            Tree::Accounts => usize::MAX,
+            _ => Quorum::Majority as usize,
+        };
+        let on_demand = self.on_demand.read().clone();
+        if let Some(on_demand) = on_demand {
+            let backfill = |tree| on_demand.clone().backfill(index, tree, key.place(), max_replicas(tree));
+            let backfills: Vec<_> = trees.iter().copied().filter(is_missing).map(backfill).collect();
+            Box::pin(futures_util::future::join_all(backfills)).await;
+        }
+        !trees.iter().any(is_missing)
     }
 
     /// Updates or deletes an account or container after backfilling its partition.

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from nodes import FREE_PORT, TIMEOUT, kodiak
+from nodes import FREE_PORT, TIMEOUT, kodiak, wait_until
 from stores import SEED, SIZES, assert_stored, fill, refusal, swift
 
 CONVERT = ("cluster", "convert", "--cluster-listen", FREE_PORT)
@@ -333,4 +333,20 @@ def test_one_replica_is_served_while_it_moves_to_a_new_device(filled, root):
     node.stop()
     node.config.write_text(original)
     node.up().cli("cluster", "watch")
+    assert_stored(node, objects)
+
+
+def test_requests_succeed_while_a_second_replica_is_backfilled(filled):
+    node, objects = filled
+    node.cli(*CONVERT)
+    # At one byte a second, the backfill does not get past its first object.
+    node.config.write_text(re.sub(r"(?<=\[storage.repair\]\n)rate = .*", "rate = 1", node.config.read_text()))
+    api = swift(node.up())
+    node.cli("cluster", "set-replicas", 2)
+    wait_until("the rings have grown", lambda: all(ring["replicas"] == 2 for ring in node.status()["rings"]))
+    for path in list(objects):
+        assert api.send("PUT", path, data=b"new", headers={"If-None-Match": "*"}).status_code == 412
+        api("PUT", path, data=objects[path])
+    for number in range(12):
+        objects |= fill(node, f"new{number}", count=4)
     assert_stored(node, objects)
