@@ -66,8 +66,9 @@ impl ReplicaCount {
             let index = map.policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
             let index = index.ok_or_else(|| ChangeError::NoPolicy { name: name.clone() })?;
             let error = "the policy is erasure-coded, so it has no replica count".to_owned();
-            // With the count that matches the code, only accounts and containers are meant.
-            let is_valid = is_replicated(&index) || self.replicas == metadata_replicas(map);
+            // With the count that matches the code, only accounts and containers are meant. No other policy may change.
+            let raises_first = is_replicated(&0) && map.policies[0].replicas < self.replicas;
+            let is_valid = is_replicated(&index) || self.replicas == metadata_replicas(map) && !raises_first;
             is_valid.then_some(index).ok_or_else(|| ChangeError::Ring { ring: name.clone(), error })
         };
         let named: Vec<usize> = self.policies.iter().map(find).collect::<Result<_, _>>()?;

@@ -85,8 +85,10 @@ fn selected(placement: &Placement, count: &ReplicaCount) -> Result<BTreeSet<usiz
         if policy.protection == Protection::Replicated {
             ensure!(has <= replicas, "policy {name} has {has} replicas, and cannot be reduced to {replicas}");
         } else {
+            let raises_first =
+                policies[0].protection == Protection::Replicated && policies[0].ring.replicas() < replicas;
             ensure!(
-                policy.equivalent_replicas() == replicas,
+                policy.equivalent_replicas() == replicas && !raises_first,
                 "policy {name} is erasure-coded, so it has no replica count"
             );
         }
