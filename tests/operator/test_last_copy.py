@@ -109,3 +109,21 @@ def test_a_cluster_keeps_a_needed_disk_and_node(new_node):
     fourth.up().cli("cluster", "watch")
     third.kill()
     assert_stored(fourth, objects)
+
+
+@pytest.mark.long
+def test_a_node_that_fails_before_its_replacement_starts_keeps_its_only_copies(new_node):
+    first = new_node().init("--part-power", 6, "--replicas", 1).up()
+    second, _ = (new_node(name).join(first).up() for name in ("n2", "n3"))
+    first.cli("cluster", "watch")
+    objects = fill(first)
+    fourth = new_node("n4").join(first)
+    first.cli("node", "replace", "n2", "n4")
+    second.kill()
+    fourth.up()
+    wait_until("n4 waits for n2", lambda: "n2 is unreachable" in fourth.log_text())
+    second.up()
+    wait_until("n2 is draining", lambda: first.status()["members"][1]["state"] == "draining")
+    first.cli("cluster", "watch")
+    first.cli("node", "remove", "n2")
+    assert_stored(first, objects)

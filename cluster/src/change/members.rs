@@ -12,6 +12,9 @@ use crate::{ClusterMap, MAX_MEMBERS, Member, MemberDevice, MemberState, Removed,
 const REMEMBERED: usize = 256;
 /// Tokens that may be good at once.
 const MAX_TOKENS: usize = 1000;
+/// Ends the name of a member to replace that was working when the operator asked. Nothing has checked it for last
+/// copies, so it is drained even if it has failed since. Older releases find no such member and leave it alone.
+const DRAIN_ONLY: &str = "/drain";
 
 pub(super) fn add_token(map: &mut ClusterMap, hash: TokenHash, expires: u64) -> Result<(), ChangeError> {
     if map.tokens.len() >= MAX_TOKENS {
@@ -100,8 +103,8 @@ pub(super) fn present(
     }
     if let Some(replaced) = &replaces {
         member.state = MemberState::Active;
-        if let Some(old) = replaced.as_ref().filter(|old| map.member(old).is_some()) {
-            give_way(map, old, moment)?;
+        if let Some(old) = replaced {
+            finish_replacement(map, old, moment)?;
         }
     }
     if fresh > 0 || replaces.is_some() {
@@ -124,9 +127,8 @@ fn present_stateless(
     member.address = address;
     let before = std::mem::replace(&mut member.state, MemberState::stateless());
     if let MemberState::Joining { replaces: Some(old) } = before
-        && map.member(&old).is_some()
+        && finish_replacement(map, &old, moment)?
     {
-        give_way(map, &old, moment)?;
         settle_rings(map, moment)?;
     }
     Ok(true)
@@ -152,12 +154,22 @@ fn begin_draining(map: &mut ClusterMap, name: &str) -> Result<(), ChangeError> {
 
 /// A member that is replaced is given up if it is gone. One that answers is drained: it may have what nobody else has.
 fn give_way(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Result<(), ChangeError> {
-    let is_of_use = |device: &MemberDevice| !moment.standings.has_failed(name, &device.name);
-    if moment.standings.has_answered(name) && find_mut(map, name)?.devices.iter().any(is_of_use) {
-        begin_draining(map, name)
-    } else {
-        forget(map, name)
+    if works(find_mut(map, name)?, moment) { begin_draining(map, name) } else { forget(map, name) }
+}
+
+fn works(member: &Member, Moment { standings, .. }: Moment<'_>) -> bool {
+    standings.has_answered(&member.name)
+        && member.devices.iter().any(|device| !standings.has_failed(&member.name, &device.name))
+}
+
+/// Returns whether the member that a starting node replaces was still there.
+fn finish_replacement(map: &mut ClusterMap, replaces: &str, moment: Moment<'_>) -> Result<bool, ChangeError> {
+    match replaces.strip_suffix(DRAIN_ONLY) {
+        Some(old) if map.member(old).is_some() => begin_draining(map, old)?,
+        None if map.member(replaces).is_some() => give_way(map, replaces, moment)?,
+        _ => return Ok(false),
     }
+    Ok(true)
 }
 
 pub(super) fn remove(
@@ -200,10 +212,10 @@ pub(super) fn replace(
     if old == new {
         return Err(ChangeError::Itself);
     }
-    find_mut(map, old)?;
+    let suffix = if works(find_mut(map, old)?, moment) { DRAIN_ONLY } else { "" };
     let member = find_mut(map, new)?;
     if !member.has_started() {
-        member.state = MemberState::Joining { replaces: Some(old.to_owned()) };
+        member.state = MemberState::Joining { replaces: Some(format!("{old}{suffix}")) };
         return Ok(());
     }
     give_way(map, old, moment)?;

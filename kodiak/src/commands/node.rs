@@ -23,7 +23,7 @@ const REMOVE: &str = "Examples:
   kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
 n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
-If n2 is down at that time, it is removed and its replicas are abandoned. If n2 is up, it is drained:
+If n2 is down both now and then, it is removed and its replicas are abandoned. Otherwise it is drained:
 run `kodiak node remove n2` afterwards.";
 
 /// See `kodiak node --help`.
@@ -120,7 +120,7 @@ pub fn run(command: NodeCommand) -> Result<()> {
             say!("{name} has no devices, so `kodiak node remove {name}` can run now.");
         }
         Some(Member { name: old, .. }) => {
-            say!("Now start {name}. {old} will then be drained if it is up, or removed if it is down.")
+            say!("Now start {name}. {old} will then be drained, or removed if it is down both now and then.")
         }
         None => {}
     }
