@@ -71,6 +71,15 @@ impl Action {
         Some(*action).filter(|action| !action.is_on_role())
     }
 
+    /// The S3 actions that an `Action` value names.
+    pub(crate) fn matching(value: &str) -> impl Iterator<Item = Action> {
+        let named = Actions::named(value);
+        NAMES
+            .iter()
+            .map(|(_, action)| *action)
+            .filter(move |action| named.contains(*action) && !action.is_on_role())
+    }
+
     pub(crate) fn is_on_object(self) -> bool {
         ON_OBJECT.contains(self)
     }

@@ -3,6 +3,7 @@
 mod canonical;
 pub(super) mod chunked;
 pub(super) mod client;
+pub(super) mod outgoing;
 mod presigned;
 pub(super) mod sigv2;
 pub(super) mod sigv4;
@@ -166,14 +167,17 @@ impl S3Front {
     }
 
     pub(super) async fn long_term_key(&self, access_key: &str) -> Result<(Secret, Holder), S3Error> {
-        if let Some(number) = super::iam::account_of_key(access_key)
+        if let Some(number) = self.likely_account(access_key)
             && let Some(found) = Box::pin(self.user_key(number, access_key)).await?
         {
             return Ok(found);
         }
         let (Credential { secret, principal }, scope) = match self.limited_key(access_key).await? {
             Some((credential, scope)) => (credential, Some(scope)),
-            None => (self.credential(access_key).await?, None),
+            None => match self.credential(access_key).await {
+                Ok(credential) => (credential, None),
+                Err(error) => return Box::pin(self.imported_key(access_key, error)).await,
+            },
         };
         Ok((secret, Holder { principal, scope, identity: None }))
     }

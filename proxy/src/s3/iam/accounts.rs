@@ -75,13 +75,28 @@ pub(super) fn damaged(why: impl std::fmt::Display) -> S3Error {
     StoreError::Corrupt(format!("IAM records: {why}")).into()
 }
 
+/// `before` is the stored size of the previous revision.
+pub(super) fn encode(records: &Records, before: usize) -> Result<Vec<u8>> {
+    let stored = serde_json::to_vec(records).map_err(damaged)?;
+    // A full account must still be able to deactivate a key, which adds a few bytes.
+    if stored.len() > (before + 32).clamp(MAX_BYTES, MAX_BYTES + (64 << 10)) {
+        return Err(limit_exceeded("MiB of IAM records for an account", MAX_BYTES >> 20));
+    }
+    Ok(stored)
+}
+
 impl Account {
     pub(super) fn decode(revision: Timestamp, stored: &[u8], secrets: &Keys) -> Result<Account> {
         let records: Records = serde_json::from_slice(stored).map_err(damaged)?;
         let mut keys = HashMap::new();
         for user in records.all(Kind::User) {
-            for (access_key, _) in user.keys.iter().filter(|(_, key)| key.active) {
-                keys.insert(access_key.clone(), (user.id.clone(), secrets.secret_of(access_key, &user.id)));
+            for (access_key, key) in user.keys.iter().filter(|(_, key)| key.active) {
+                let secret = match &key.imported {
+                    Some(imported) => secrets.imported.decrypt_secret(access_key, &imported.secret),
+                    None => Some(secrets.secret_of(access_key, &user.id)),
+                };
+                // With another cluster key, the owner must still be able to delete the access key.
+                keys.extend(secret.map(|secret| (access_key.clone(), (user.id.clone(), secret))));
             }
         }
         Ok(Account { records, revision: Some(revision), bytes: stored.len(), keys, ..Account::default() })
@@ -143,7 +158,7 @@ impl Account {
         })
     }
 
-    fn compiled(&self, document: &str) -> Result<Arc<Policy>> {
+    pub(super) fn compiled(&self, document: &str) -> Result<Arc<Policy>> {
         if let Some(known) = self.policies.read().get(document) {
             return Ok(known.clone());
         }
@@ -220,7 +235,7 @@ impl S3Front {
         result
     }
 
-    async fn swap_records<T>(
+    pub(super) async fn swap_records<T>(
         &self,
         number: u64,
         change: impl Fn(&Records) -> Result<(Records, T)>,
@@ -245,11 +260,7 @@ impl S3Front {
             let ((mut records, result), id) = (change(&current.records)?, rand::random());
             records.changes.insert(0, id);
             records.changes.truncate(KEPT_CHANGES);
-            let stored = serde_json::to_vec(&records).map_err(damaged)?;
-            // A full account must still be able to deactivate a key, which adds a few bytes.
-            if stored.len() > (current.bytes + 32).clamp(MAX_BYTES, MAX_BYTES + (64 << 10)) {
-                return Err(limit_exceeded("MiB of IAM records for an account", MAX_BYTES >> 20));
-            }
+            let stored = encode(&records, current.bytes)?;
             match self.store.write_iam(number, current.revision, stored.into()).await {
                 Ok(true) => return Ok(result),
                 Ok(false) => {}

@@ -11,8 +11,8 @@ use super::Result;
 use super::accounts::Account;
 use super::records::Kind;
 use super::token::{self, Claims, Origin, PackedLimit};
-use super::wire::{bad_request, compile};
-use crate::policy::{Identity, Limit, NamedPolicy, PolicyKind, SessionFacts, account_number};
+use super::wire::{bad_request, compile, date};
+use crate::policy::{Identity, Limit, NamedPolicy, PolicyKind, SessionFacts, Tags, account_number};
 use crate::s3::S3Front;
 use crate::s3::auth::Holder;
 use crate::s3::error::S3Error;
@@ -75,7 +75,23 @@ impl S3Front {
     ) -> Result<Option<(Secret, Holder)>> {
         let account = self.iam_account(number).await?;
         let Some((user, secret)) = account.keys.get(access_key) else { return Ok(None) };
-        Ok(self.entity_holder(&account, user).await?.map(|holder| (secret.clone(), holder)))
+        let Some(mut holder) = self.entity_holder(&account, user).await? else { return Ok(None) };
+        let imported =
+            account.records.get(user).and_then(|user| user.keys.get(access_key)?.imported.as_ref());
+        if let Some(expiry) =
+            imported.and_then(|key| key.expires).filter(|expiry| *expiry <= self.store.now())
+        {
+            let message = format!("The access key expired at {}. Create a new one.", date(expiry));
+            return Err(S3Error::new(http::StatusCode::FORBIDDEN, "InvalidAccessKeyId", message));
+        }
+        if let Some(document) = imported.and_then(|key| key.policy.as_deref()) {
+            let policy =
+                NamedPolicy { name: "the access key's policy".into(), policy: account.compiled(document)? };
+            let limits = Arc::new([Limit { policies: vec![policy], tags: Tags::new() }]);
+            let entity = holder.identity.and_then(|identity| identity.entity.clone());
+            holder.identity = Some(Arc::new(Identity { entity, session: None, limits }));
+        }
+        Ok(Some((secret.clone(), holder)))
     }
 
     /// The holder that `user/NAME`, `role/NAME` or an ARN names in an account.
@@ -150,6 +166,10 @@ impl S3Front {
                 let policy = account.records.get(id).ok_or_else(|| revoked("managed policy"))?;
                 Arc::make_mut(&mut limits)[index].policies.push(account.managed(policy)?);
             }
+        }
+        // The policy of an imported key also binds its sessions.
+        if let Some(of_key) = holder.identity.as_ref().filter(|identity| !identity.limits.is_empty()) {
+            limits = of_key.limits.iter().chain(limits.iter()).cloned().collect();
         }
         // An administrator's `"Resource": "*"` must not open every account.
         if !limits.is_empty() {

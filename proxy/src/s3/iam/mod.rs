@@ -7,6 +7,7 @@ mod accounts;
 mod api;
 mod credentials;
 pub(super) mod fuzzing;
+mod import;
 mod records;
 mod session_request;
 mod sts;
@@ -22,7 +23,8 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use kodiak_auth::Secret;
 
-pub(super) use records::account_of_key;
+pub use import::ROUTE as IMPORT_USERS_ROUTE;
+use records::account_of_key;
 pub use web::{Issuers, WebTokenError};
 
 use super::S3Front;
@@ -45,6 +47,8 @@ type Result<T = ()> = std::result::Result<T, S3Error>;
 pub(super) struct State {
     keys: OnceLock<Keys>,
     accounts: accounts::Cache,
+    /// The last copy of the index of imported keys, if there are any.
+    key_index: arc_swap::ArcSwapOption<accounts::Account>,
     sessions: credentials::SessionCache,
     issuers: OnceLock<Arc<dyn Issuers>>,
 }
@@ -52,6 +56,7 @@ pub(super) struct State {
 struct Keys {
     secrets: RootKey,
     tokens: token::TokenKey,
+    imported: token::TokenKey,
 }
 
 impl Keys {
@@ -60,6 +65,7 @@ impl Keys {
         Keys {
             secrets: RootKey::derive("kodiak secrets of IAM and STS keys v1", cluster_secret),
             tokens: token::TokenKey::derive("kodiak STS session tokens v1", cluster_secret),
+            imported: token::TokenKey::derive("kodiak secrets of imported keys v1", cluster_secret),
         }
     }
 

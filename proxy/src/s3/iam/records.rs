@@ -1,10 +1,11 @@
-//! The stored form of an account's users, groups, roles, policies and providers: one JSON document without secrets.
+//! The stored form of an account's users, groups, roles, policies and providers: one JSON document without clear secrets.
 //!
 //! Unknown fields are an error, so that this release never ignores a restriction that a later one has stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use kodiak_auth::Principal;
 use serde::{Deserialize, Serialize};
 
 use crate::policy::account_number;
@@ -25,6 +26,9 @@ pub(super) struct Records {
     pub(super) changes: Vec<u64>,
     /// By unique ID. Records refer to each other by ID, so a re-created name inherits nothing.
     pub(super) entities: BTreeMap<String, Record>,
+    /// Only in the store-wide index: the account number of each imported access key.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) imported_keys: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +78,20 @@ pub(super) struct Record {
 pub(super) struct AccessKey {
     pub(super) created: u64,
     pub(super) active: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) imported: Option<ImportedKey>,
+}
+
+/// A key from another store, whose secret cannot be derived.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ImportedKey {
+    /// Encrypted.
+    pub(super) secret: String,
+    /// It narrows the user's permissions, like a session policy.
+    pub(super) policy: Option<String>,
+    /// Seconds since 1970.
+    pub(super) expires: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -182,6 +200,19 @@ impl Records {
         self.entities
             .values()
             .filter(move |record| record.attached.contains(id) || record.groups.contains(id))
+    }
+
+    pub(super) fn user_of_key(&self, access_key: &str) -> Option<&Record> {
+        self.entities.values().find(|user| user.keys.contains_key(access_key))
+    }
+
+    /// Remembers the project of an owner who changes the records.
+    pub(super) fn note_aliases(&mut self, owner: &Principal) {
+        if let Some(member) = &owner.member {
+            let id = owner.user.split(':').next().map(str::to_owned);
+            let name = member.names.as_ref().map(|(project, _)| project).or(self.account_aliases.get(1));
+            self.account_aliases = id.into_iter().chain(name.cloned()).collect();
+        }
     }
 
     /// Names ignore case.

@@ -84,24 +84,43 @@ impl TokenKey {
         Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
     }
 
+    /// Equal secrets of one access key give equal results, so that a repeated import changes nothing.
+    pub(super) fn encrypt_secret(&self, access_key: &str, secret: &Secret) -> Option<String> {
+        let parts = Zeroizing::new(["salt of a stored secret", access_key, secret.expose()].join("\0"));
+        let digest = blake3::keyed_hash(&self.0, parts.as_bytes());
+        self.seal(&digest.as_bytes()[..SALT], access_key, secret.expose().into())
+    }
+
+    pub(super) fn decrypt_secret(&self, access_key: &str, stored: &str) -> Option<Secret> {
+        String::from_utf8(self.open(access_key, stored)?).ok().map(Secret::new)
+    }
+
+    fn seal(&self, salt: &[u8], access_key: &str, mut bytes: Vec<u8>) -> Option<String> {
+        let (cipher, nonce) = self.cipher(salt)?;
+        cipher.seal_in_place_append_tag(nonce, Aad::from(access_key), &mut bytes).ok()?;
+        Some(URL_SAFE_NO_PAD.encode([salt, &bytes].concat()))
+    }
+
+    fn open(&self, access_key: &str, text: &str) -> Option<Vec<u8>> {
+        let mut bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(text).ok()?);
+        let (salt, encrypted) = bytes.split_at_mut_checked(SALT)?;
+        let (cipher, nonce) = self.cipher(salt)?;
+        Some(cipher.open_in_place(nonce, Aad::from(access_key), encrypted).ok()?.to_vec())
+    }
+
     /// `None` if the claims are too large.
     pub(super) fn encrypt(&self, access_key: &str, claims: &Claims) -> Option<String> {
         let json = serde_json::to_vec(claims).ok().filter(|json| json.len() <= MAX_CLAIMS)?;
         let (salt, mut packed) = (rand::random::<[u8; SALT]>(), Vec::new());
         DeflateEncoder::new(&json[..], Compression::default()).read_to_end(&mut packed).ok()?;
-        let (cipher, nonce) = self.cipher(&salt)?;
-        cipher.seal_in_place_append_tag(nonce, Aad::from(access_key), &mut packed).ok()?;
-        let token = PREFIX.to_owned() + &URL_SAFE_NO_PAD.encode([&salt[..], &packed].concat());
+        let token = PREFIX.to_owned() + &self.seal(&salt, access_key, packed)?;
         Some(token).filter(|token| token.len() <= MAX_TOKEN)
     }
 
     /// The claims and their length. `None` unless this cluster issued the token for this access key.
     pub(super) fn decrypt(&self, access_key: &str, token: &str) -> Option<(Claims, usize)> {
-        let mut bytes =
-            URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX).filter(|_| token.len() <= MAX_TOKEN)?).ok()?;
-        let (salt, encrypted) = bytes.split_at_mut_checked(SALT)?;
-        let (cipher, nonce) = self.cipher(salt)?;
-        let packed = cipher.open_in_place(nonce, Aad::from(access_key), encrypted).ok()?;
+        let packed =
+            self.open(access_key, token.strip_prefix(PREFIX).filter(|_| token.len() <= MAX_TOKEN)?)?;
         let mut json = Vec::new();
         DeflateDecoder::new(&*packed).take(MAX_CLAIMS as u64).read_to_end(&mut json).ok()?;
         Some((serde_json::from_slice(&json).ok()?, json.len()))

@@ -206,7 +206,7 @@ impl S3Front {
 }
 
 /// Whether an access key has the form of a limited key.
-fn is_limited(access_key: &str) -> bool {
+pub(super) fn is_limited(access_key: &str) -> bool {
     access_key.len() == ID_LENGTH
         && access_key
             .strip_prefix(ID_PREFIX)

@@ -136,7 +136,7 @@ impl S3Front {
     }
 
     /// The access key that signed the request.
-    async fn parent_key(&self, call: &Call) -> Result<String, S3Error> {
+    pub(in crate::s3) async fn parent_key(&self, call: &Call) -> Result<String, S3Error> {
         let unsigned =
             || S3Error::invalid_request("Sign this request in an AWS4-HMAC-SHA256 Authorization header.");
         let credential = call.header("authorization").and_then(|value| value.split_once("Credential="));

@@ -128,6 +128,17 @@ fn check_limit(count: usize, max: usize, what: &str) -> Result {
     if count > max { Err(limit_exceeded(what, max)) } else { Ok(()) }
 }
 
+pub(super) fn check_count(records: &Records, kind: Kind) -> Result {
+    let (max, what) = match kind {
+        User => (5000, "users"),
+        Group => (300, "groups"),
+        Role => (1000, "roles"),
+        Policy => (1500, "managed policies"),
+        Provider => (100, "providers"),
+    };
+    check_limit(records.all(kind).filter(|record| !record.is_built_in()).count(), max, what)
+}
+
 impl S3Front {
     pub(super) async fn run_iam(
         &self,
@@ -164,12 +175,7 @@ impl S3Front {
         self.change_account(account, |records| {
             let (records, xml) = self.apply(operation, account, records, params)?;
             let mut records = records.into_owned();
-            if let Some(member) = &principal.member {
-                let id = principal.user.split(':').next().map(str::to_owned);
-                let name =
-                    member.names.as_ref().map(|(project, _)| project).or(records.account_aliases.get(1));
-                records.account_aliases = id.into_iter().chain(name.cloned()).collect();
-            }
+            records.note_aliases(principal);
             Ok((records, xml))
         })
         .await

@@ -91,15 +91,8 @@ impl<'a> Request<'a> {
 
     pub(super) fn insert(&mut self, record: Record) -> Result {
         self.check_unused(&record.name)?;
-        let (max, what) = match record.kind {
-            Kind::User => (5000, "users"),
-            Kind::Group => (300, "groups"),
-            Kind::Role => (1000, "roles"),
-            Kind::Policy => (1500, "managed policies"),
-            Kind::Provider => (100, "providers"),
-        };
         self.records.to_mut().entities.insert(record.id.clone(), record);
-        check_limit(self.records.all(self.kind).filter(|record| !record.is_built_in()).count(), max, what)
+        super::check_count(&self.records, self.kind)
     }
 
     pub(super) fn path(&self, parameter: &str) -> Result<Option<&'a str>> {

@@ -19,10 +19,13 @@ fn write_key(xml: &mut Xml, user: &str, (id, key): (&String, &AccessKey)) {
 }
 
 pub(super) fn create_key(request: &mut Request<'_>, xml: &mut Xml) -> Result {
-    let (id, key) =
-        (new_access_key(&request.records.account), AccessKey { created: request.now, active: true });
+    let (id, key) = (
+        new_access_key(&request.records.account),
+        AccessKey { created: request.now, active: true, imported: None },
+    );
     let (secrets, user) = (request.keys, request.subject_mut()?);
-    check_limit(user.keys.len() + 1, MAX_KEYS, "access keys for a user")?;
+    let generated = user.keys.values().filter(|key| key.imported.is_none()).count();
+    check_limit(generated + 1, MAX_KEYS, "access keys for a user")?;
     xml.within("AccessKey", |xml| {
         write_key(xml, &user.name, (&id, &key));
         xml.element("SecretAccessKey", secrets.secret_of(&id, &user.id).expose());
@@ -38,16 +41,19 @@ pub(super) fn list_keys(request: &mut Request<'_>, xml: &mut Xml) -> Result {
 }
 
 pub(super) fn update_key(request: &mut Request<'_>, _: &mut Xml) -> Result {
-    let id = request.params.required_text("AccessKeyId", 16..=128)?;
+    let id = request.params.required_text("AccessKeyId", 1..=128)?;
     let status = required("Status", request.params.choice("Status", &["Active", "Inactive"])?)?;
     request.subject_mut()?.keys.get_mut(id).ok_or_else(|| no_such("access key", id))?.active =
         status == "Active";
+    audit::detail("AccessKeyId", id);
     Ok(())
 }
 
 pub(super) fn delete_key(request: &mut Request<'_>, _: &mut Xml) -> Result {
-    let id = request.params.required_text("AccessKeyId", 16..=128)?;
-    request.subject_mut()?.keys.remove(id).map(drop).ok_or_else(|| no_such("access key", id))
+    let id = request.params.required_text("AccessKeyId", 1..=128)?;
+    request.subject_mut()?.keys.remove(id).ok_or_else(|| no_such("access key", id))?;
+    audit::detail("AccessKeyId", id);
+    Ok(())
 }
 
 pub(super) fn get_group(request: &mut Request<'_>, xml: &mut Xml) -> Result {
