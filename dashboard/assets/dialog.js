@@ -4,10 +4,11 @@ import { selectAll, selection, startJob } from "./batch.js";
 import { command } from "./command.js";
 import { Failure, find, on, request, showError, toast } from "./dom.js";
 import { refresh, visit } from "./navigate.js";
+import { rewind } from "./rewind.js";
 import { uploadTo } from "./upload.js";
 
 /** @typedef {import("./batch.js").Job} Job */
-/** @typedef {{message: string, redirect: string | null, dialog: string | null, upload: string | null, job: Job | null}} Done */
+/** @typedef {{message: string, redirect: string | null, dialog: string | null, upload: string | null, job: Job | null, rewind: string | null}} Done */
 
 /** What was selected when each form opened. @type {WeakMap<HTMLFormElement, string[]>} */
 const selections = new WeakMap();
@@ -145,11 +146,12 @@ async function submit(form) {
   }
   if (done.upload && file) uploadTo(done.upload, file);
   if (done.job) startJob(done.message, done.job, selections.get(form) ?? []);
+  if (done.rewind) void rewind(done.message, done.rewind);
   if (done.dialog) {
     dialog().innerHTML = done.dialog;
     if (!dialog().open) dialog().showModal();
     find("[autofocus]", dialog()).focus();
-  } else if (!done.upload && !done.job) {
+  } else if (!done.upload && !done.job && !done.rewind) {
     toast(done.message);
   }
   selectAll(false);

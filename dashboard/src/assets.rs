@@ -34,6 +34,7 @@ const ASSETS: &[Asset] = assets![
     "command.js",
     "upload.js",
     "progress.js",
+    "rewind.js",
     "batch.js",
     "search.js"
 ];

@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, archive, audit, batch, health, images, launch, login, multipart, objects, overview, search,
-    servers, topology, transfer,
+    access, archive, audit, batch, health, images, launch, login, multipart, objects, overview, rewind,
+    search, servers, topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
@@ -150,6 +150,7 @@ fn project_routes() -> Router<Arc<App>> {
         .route("/buckets/{id}/object", page(handler!(objects::show)))
         .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
         .route("/buckets/{id}/batch", post(batch::step))
+        .route("/buckets/{id}/rewind-step", post(rewind::step))
         .route("/buckets/{id}/zip", get(archive::download).post(archive::prepare).delete(archive::cancel))
         .route("/buckets/{id}/zip-progress", get(archive::progress))
         .route("/buckets/{id}/uploads", post(multipart::start))

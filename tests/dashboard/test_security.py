@@ -11,6 +11,7 @@ WRITES = [
     ("POST", "/logout"),
     ("POST", "/renew"),
     ("POST", "/buckets/files/batch"),
+    ("POST", "/buckets/files/rewind-step"),
     ("POST", "/buckets/files/zip"),
     ("DELETE", "/buckets/files/zip?ticket=x"),
     ("POST", "/p/x/forms/buckets/create"),

@@ -16,6 +16,7 @@ use super::object_listing::Item;
 use super::object_protection::{legal_hold, retention};
 use super::object_restore::restore;
 use super::objects::{Object, folder_href};
+use super::rewind::rewind;
 use crate::api::{Id, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
@@ -43,6 +44,7 @@ pub static OBJECTS: Kind = Kind {
         action!(delete_items, t("Delete")),
         action!(delete_versions, t("Delete")),
         action!(undelete, t("Restore deleted objects")),
+        action!(rewind, t("Rewind")),
         action!(rename, t("Rename")),
         action!(copy_to, t("Copy")),
         action!(move_to, t("Move")),

@@ -50,6 +50,8 @@ pub struct Done {
     pub upload: Option<String>,
     /// Work on many objects, which the script drives.
     pub job: Option<crate::pages::batch::Job>,
+    /// Where the script requests the steps of a point-in-time restore.
+    pub rewind: Option<String>,
 }
 
 /// A dialog with values that are shown once, such as a secret.

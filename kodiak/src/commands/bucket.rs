@@ -1,5 +1,7 @@
 //! `kodiak bucket`: enough to give an application a bucket without installing an S3 client.
 
+mod rewind;
+
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use hyper::Method;
@@ -28,6 +30,8 @@ pub enum BucketCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Return a versioned bucket or prefix to how it was at a point in time. Without --apply, it is a dry run.
+    Rewind(rewind::Rewind),
 }
 
 /// A response to ListBuckets.
@@ -55,6 +59,7 @@ struct Bucket {
 /// Runs the command.
 pub fn run(command: BucketCommand) -> Result<()> {
     match command {
+        BucketCommand::Rewind(arguments) => rewind::run(arguments)?,
         BucketCommand::Create { name, target } => {
             // With a slash, the request would overwrite an object.
             ensure!(

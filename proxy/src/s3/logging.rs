@@ -137,6 +137,7 @@ pub(super) fn operation_name(call: &Call, operation: Operation) -> String {
         GetBucketEncryption | PutBucketEncryption | DeleteBucketEncryption => "ENCRYPTION",
         GetBucketNotificationConfiguration | PutBucketNotificationConfiguration => "NOTIFICATION",
         GetBucketLogging | PutBucketLogging => "LOGGING_STATUS",
+        GetBucketReplication | PutBucketReplication | DeleteBucketReplication => "REPLICATION",
         FixedConfiguration => {
             let mut names = call.parameters().map(|(name, _)| name);
             names.find(|name| super::bucket::configuration::is_fixed(name)).unwrap_or("BUCKET")
@@ -207,6 +208,13 @@ impl S3Front {
     #[inline]
     pub(super) fn log_access(&self, call: &Call, key: &str, operation: impl FnOnce() -> String) {
         logging::attach(self.log_record(call, key, None, operation));
+    }
+
+    /// Logs one of the many copies of a rewind.
+    pub(super) fn log_copy(&self, call: &Call) {
+        if let Some(record) = self.log_record(call, call.key(), None, || "REST.COPY.OBJECT".into()) {
+            record.finish(StatusCode::OK, "");
+        }
     }
 
     /// Logs one key of a batch delete.

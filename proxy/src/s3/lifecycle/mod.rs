@@ -39,6 +39,16 @@ const LAST_DATE: u64 = 253_402_300_799;
 const RULE_ID: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 impl S3Front {
+    /// Whether a rule can delete noncurrent versions under `prefix`.
+    pub(super) fn expires_versions(&self, bucket: &Directory, prefix: &str) -> Result<bool, S3Error> {
+        let overlaps = |other: &str| other.starts_with(prefix) || prefix.starts_with(other);
+        let lifecycle = self.store.setting::<Lifecycle>(bucket)?;
+        let mut rules = lifecycle.iter().flat_map(|lifecycle| &lifecycle.rules);
+        Ok(rules.any(|rule| {
+            rule.enabled && rule.noncurrent.is_some() && rule.filter.prefix.as_deref().is_none_or(overlaps)
+        }))
+    }
+
     pub(super) async fn get_lifecycle(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
         let Some(lifecycle) = self.store.setting::<Lifecycle>(&bucket)? else {

@@ -1,0 +1,42 @@
+"""Returning a folder to an earlier time."""
+
+from datetime import UTC, datetime
+
+from cloud import MARKUP
+from playwright.sync_api import expect
+from test_file_manager import VERSIONED, failures
+from test_objects import keys, read
+
+
+def test_a_folder_is_rewound_after_a_dry_run(ui, s3, user):
+    s3.put_bucket_versioning(**VERSIONED)
+    old = [f"w d/{MARKUP}", "w d/busy"]
+    for key in old:
+        s3.put_object(Bucket="files", Key=key, Body=b"old")
+    to = datetime.now(UTC).isoformat()
+    ui.goto("/buckets/files?prefix=w%20d/")
+    for key in [*old, "w d/note", "outside"]:
+        s3.put_object(Bucket="files", Key=key, Body=b"ransom")
+    card, apply = ui.page.locator(".upload"), ui.page.get_by_role("button", name="Apply these changes")
+    ui.choose("Rewind")
+    ui.refused({"Time": "yesterday"}, "Enter a time in the past")
+    ui.submit({"Time": to}, check="rewind")
+    expect(apply).to_be_enabled()
+    expect(card.locator("summary")).to_have_text(["To restore: 2", "To delete: 1", "Cannot be rewound: 0"])
+    card.get_by_text("To restore").click()
+    expect(card.get_by_text(old[0])).to_be_visible()
+    ui.check("rewind-plan")
+    card.get_by_role("button", name="Cancel").click()
+
+    ui.choose("Rewind")
+    ui.submit({"Time": to})
+    expect(apply).to_be_enabled()
+    assert read(s3, old[0]) == b"ransom"
+    s3.put_object(Bucket="files", Key="w d/busy", Body=b"since the dry run")
+    apply.click()
+    expect(failures(ui)).to_contain_text(["changed after the rewind began"])
+    assert read(s3, "w d/busy") == b"since the dry run"
+    card.get_by_role("button", name="Retry").click()
+    apply.click()
+    ui.finish()
+    assert {key: read(s3, key) for key in keys(user)} == dict.fromkeys(old, b"old") | {"outside": b"ransom"}
