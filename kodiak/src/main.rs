@@ -36,6 +36,7 @@ mod s3_client;
 mod serve;
 mod settings;
 mod systemd;
+mod transfers;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::sync::LazyLock;
@@ -110,9 +111,15 @@ enum Command {
     Lan(commands::lan::LanCommand),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
-    /// Create and list buckets.
+    /// Create, list and rewind buckets.
     #[command(subcommand)]
     Bucket(commands::bucket::BucketCommand),
+    /// Move buckets here from MinIO or another S3 store, or into another storage policy.
+    #[command(subcommand)]
+    Import(commands::import::ImportCommand),
+    /// Watch and verify bucket replication to another site, and fail over.
+    #[command(subcommand)]
+    Replication(commands::replication::ReplicationCommand),
     /// Create, list and revoke S3 keys that are limited to a bucket or prefix, or explain the access of any key.
     #[command(subcommand)]
     Key(commands::key::KeyCommand),
@@ -186,6 +193,8 @@ fn main() -> std::process::ExitCode {
         Command::Lan(lan) => commands::lan::run(lan),
         Command::Run(run) => commands::run::run(run),
         Command::Bucket(bucket) => commands::bucket::run(bucket),
+        Command::Import(import) => commands::import::run(import),
+        Command::Replication(replication) => commands::replication::run(replication),
         Command::Key(key) => commands::key::run(key),
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),

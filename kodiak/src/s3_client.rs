@@ -24,9 +24,16 @@ pub struct Target {
     /// `AWS_DEFAULT_REGION` and `AWS_CA_BUNDLE`.
     #[arg(long, value_name = "URL")]
     endpoint: Option<Uri>,
+    #[arg(skip = TIMEOUT)]
+    timeout: Duration,
 }
 
 impl Target {
+    /// The server of a data directory.
+    pub fn local(folder: &Path, timeout: Duration) -> Target {
+        Target { data: Some(folder.to_owned()), endpoint: None, timeout }
+    }
+
     fn folder(&self) -> PathBuf {
         self.data.clone().unwrap_or_else(data::default_folder)
     }
@@ -65,6 +72,15 @@ impl Target {
         &self,
         sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
     ) -> Result<Vec<u8>> {
+        self.send_within(self.timeout, sign)
+    }
+
+    /// Like [`Target::send`], for a request that can take longer.
+    pub fn send_within(
+        &self,
+        timeout: Duration,
+        sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
+    ) -> Result<Vec<u8>> {
         let client = self.client()?;
         let request = sign(&client).context("cannot build the request")?;
         operator::runtime()?.block_on(async {
@@ -75,7 +91,7 @@ impl Target {
                 None => https::command_client(&Settings::load(&self.folder().join(data::CONFIG))?)?,
             };
             let mut request = reqwest::Request::try_from(request)?;
-            *request.timeout_mut() = Some(TIMEOUT);
+            *request.timeout_mut() = Some(timeout);
             let sent = http.execute(request).await;
             let response = sent.with_context(|| format!("cannot reach {}", client.endpoint))?;
             let status = response.status();

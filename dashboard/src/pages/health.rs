@@ -30,6 +30,8 @@ const LABELS: &[(&str, Text)] = &[
     ("Space", t("Space")),
     ("Repair", t("Repair")),
     ("Objects", t("Objects")),
+    ("Backlog", t("Backlog")),
+    ("Import", t("Import")),
 ];
 
 #[derive(Template)]

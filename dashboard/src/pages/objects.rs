@@ -118,7 +118,7 @@ fn row(cx: &Context, bucket: &Id, prefix: &str, entry: Entry) -> Row {
     let single = |action| vec![object.button(action, "")];
     let badge = |label, tone| Cell::Badge(Badge::new(label, tone));
     let (kind, menu) = if item.is_folder() && cx.param("tab") == "versions" {
-        (t("Folder").into(), batch(&["undelete", "delete_versions"]))
+        (t("Folder").into(), batch(&["undelete", "rewind", "delete_versions"]))
     } else if item.is_folder() {
         (t("Folder").into(), batch(&["rename", "copy_to", "move_to", "delete_items"]))
     } else if object.version.is_empty() {
@@ -158,8 +158,10 @@ fn table(cx: &Context, bucket: &Id, prefix: &str, mut entries: Vec<Entry>) -> Ta
 
 /// The heading, menu and tabs that a bucket's objects, versions and settings share.
 async fn frame(cx: &Context, id: &Id, prefix: &str) -> Result<(Page, Bucket)> {
-    let (bucket, exposure) = tokio::join!(Bucket::get(cx, id), Exposure::of(cx, id));
+    let (bucket, exposure, transfers) =
+        tokio::join!(Bucket::get(cx, id), Exposure::of(cx, id), super::bucket_transfers::blocks(cx, id));
     let (bucket, mut page) = (bucket?, page_in(id, prefix));
+    page.blocks = transfers;
     page.status = Some(if exposure.is_public(&bucket) {
         Badge::new(t("Public"), Tone::Warning)
     } else {
@@ -170,7 +172,7 @@ async fn frame(cx: &Context, id: &Id, prefix: &str) -> Result<(Page, Bucket)> {
         page.menu = BUCKETS.actions.iter().map(|it| button(it.slug)).collect();
     }
     if bucket.has_versions() {
-        page.menu.splice(..0, batch_buttons(cx, &["undelete"], Some(&Item::new(prefix, true))));
+        page.menu.splice(..0, batch_buttons(cx, &["undelete", "rewind"], Some(&Item::new(prefix, true))));
     }
     let tabs = [
         ("", t("Objects"), true),
@@ -191,7 +193,7 @@ pub async fn browse(cx: Context) -> Result<Page> {
     let (id, prefix, with_versions) = (buckets::id(&cx)?, cx.param("prefix"), cx.param("tab") == "versions");
     if cx.param("tab") == "settings" {
         let (mut page, bucket) = frame(&cx, &id, "").await?;
-        page.blocks = bucket_settings::sections(&cx, &bucket).await;
+        page.blocks.extend(bucket_settings::sections(&cx, &bucket).await);
         return Ok(page);
     }
     let searched = format!("{prefix}{}", cx.param("q"));

@@ -3,6 +3,7 @@
 mod disks;
 mod margin;
 mod summary;
+mod transfers;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ use crate::recovery::kit::reminder;
 use crate::settings::Settings;
 use crate::{data, serve};
 use summary::{Health, Summary};
+use transfers::Transfers;
 
 const MAX_USED_PERCENT: u64 = 90;
 const EXAMPLES: &str = "Examples:
@@ -67,7 +69,8 @@ pub fn run(arguments: Status) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (placement, nodes) = gather(&folder, &settings)?;
     let (shortfall, reminder) = (Shortfall::advice(&folder, &settings)?, reminder(&folder));
-    let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used);
+    let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used)
+        .with_transfers(|| Transfers::gather(&folder, &settings));
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
     } else {
@@ -87,7 +90,8 @@ pub fn assess(folder: &Path, settings: &Settings) -> Result<Assessment> {
         None => gather(folder, settings)?,
     };
     let shortfall = Shortfall::advice(folder, settings)?;
-    let summary = Summary::of(&placement, &nodes, shortfall, reminder(folder), MAX_USED_PERCENT);
+    let summary = Summary::of(&placement, &nodes, shortfall, reminder(folder), MAX_USED_PERCENT)
+        .with_transfers(|| Transfers::gather(folder, settings));
     let mut assessment = Assessment::from(summary);
     assessment.disks = nodes.iter().flat_map(disks::of).collect();
     Ok(assessment)

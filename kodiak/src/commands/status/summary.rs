@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::Node;
 use super::margin::{Margin, Margins, margins};
+use super::transfers::Transfers;
 use crate::layout::{PolicyLayout, count};
 use crate::object_plane::standalone::has_single_copies;
 use crate::report::Losses;
@@ -70,6 +71,8 @@ pub struct Summary {
     space: Space,
     repair: Repair,
     objects: Losses,
+    /// Missing while the store is unavailable.
+    transfers: Option<Transfers>,
     needs_recovery_kit: bool,
     /// What to do next, the most urgent first.
     advice: Vec<String>,
@@ -110,6 +113,7 @@ impl Summary {
             space: Space::default(),
             repair: Repair::default(),
             objects,
+            transfers: None,
             needs_recovery_kit: reminder.is_some(),
             advice: Vec::from_iter(objects.alarm()),
         };
@@ -149,6 +153,18 @@ impl Summary {
         }
         summary.advice.extend(reminder);
         summary
+    }
+
+    pub fn with_transfers(mut self, gather: impl FnOnce() -> Transfers) -> Summary {
+        self.transfers = (self.nodes.up > 0 && self.unavailable_partitions == 0).then(gather);
+        if let Some(Transfers { advice, .. }) = self.transfers.as_mut().filter(|it| !it.advice.is_empty()) {
+            let mut at = self.advice.len();
+            if let Health::Healthy | Health::Unprotected = self.health {
+                (self.health, at) = (Health::Degraded, 0);
+            }
+            self.advice.splice(at..at, advice.drain(..));
+        }
+        self
     }
 
     fn add(&mut self, Node { name: node, devices, status }: &Node, max_used: u64) {
@@ -254,6 +270,7 @@ impl Summary {
                 ),
             ]);
         }
+        lines.extend(self.transfers.iter().flat_map(Transfers::lines));
         lines
     }
 }

@@ -1,0 +1,169 @@
+//! The state of one bucket's import or replication, and its text.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use serde::{Deserialize, Serialize};
+
+use crate::layout::count;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    Import,
+    Replication,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    Copying,
+    Copied,
+    Verifying,
+    Finished,
+    Replicating,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Totals {
+    pub versions: u64,
+    pub bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Problem {
+    key: String,
+    reason: String,
+}
+
+/// One walk through a bucket's listing.
+#[derive(Serialize, Deserialize)]
+pub struct Pass {
+    pub number: u64,
+    pub done: bool,
+    #[serde(flatten)]
+    pub seen: Totals,
+    pub problem_count: u64,
+    problems: Vec<Problem>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Report {
+    pub kind: Kind,
+    pub account: String,
+    pub bucket: String,
+    pub remote: Option<String>,
+    pub remote_bucket: String,
+    pub state: State,
+    /// Why it makes no progress.
+    pub error: Option<String>,
+    warning: Option<String>,
+    pub total: Option<Totals>,
+    pub pass: Option<Pass>,
+    pub verification: Option<Pass>,
+    pub backlog: u64,
+    pub oldest_seconds: u64,
+    failed: u64,
+    failures: Vec<Problem>,
+}
+
+/// Escapes control characters, which a name or a remote's message could use to drive the terminal.
+pub fn printable(text: &str) -> String {
+    text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.into() }).collect()
+}
+
+pub fn age(seconds: u64) -> impl fmt::Display {
+    humantime::format_duration(Duration::from_secs(seconds))
+}
+
+impl Report {
+    pub fn is_caught_up(&self) -> bool {
+        self.backlog == 0 && self.pass.as_ref().is_none_or(|pass| pass.done)
+    }
+
+    /// The pass whose problems stay until the operator acts. Replication retries those of its own passes.
+    pub fn checked_pass(&self) -> Option<&Pass> {
+        match self.state {
+            State::Finished => None,
+            State::Replicating => self.verification.as_ref(),
+            _ => self.pass.as_ref(),
+        }
+    }
+
+    pub fn has_problems(&self) -> bool {
+        let differs = self.checked_pass().is_some_and(|pass| pass.problem_count > 0);
+        self.state != State::Finished && (self.error.is_some() || self.failed > 0 || differs)
+    }
+
+    fn headline(&self) -> String {
+        let Report { bucket, account, remote_bucket, .. } = self;
+        let remote = self.remote.as_ref().map(|remote| format!("{remote}/")).unwrap_or_default();
+        let seen = self.pass.as_ref().map(|pass| pass.seen).unwrap_or_default();
+        let total = self.total.map(|total| format!(" of {total}")).unwrap_or_default();
+        let state = match self.state {
+            State::Copying => format!("copying, {seen}{total}"),
+            State::Verifying => format!("verifying, {seen}{total}"),
+            State::Copied => format!("copied, {seen}"),
+            State::Finished => "finished".to_owned(),
+            State::Replicating if self.is_caught_up() => "caught up".to_owned(),
+            State::Replicating => {
+                let pass = self.pass.as_ref().filter(|pass| !pass.done);
+                let pass = pass.map(|_| format!("; comparing all keys, {seen} so far")).unwrap_or_default();
+                format!("backlog {}, oldest {}{pass}", self.backlog, age(self.oldest_seconds))
+            }
+        };
+        let direction = if self.kind == Kind::Import { "from" } else { "to" };
+        printable(&format!("{bucket} ({account}) {direction} {remote}{remote_bucket}: {state}"))
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Kind::Import { "import" } else { "replication" })
+    }
+}
+
+impl std::iter::Sum for Totals {
+    fn sum<I: Iterator<Item = Totals>>(parts: I) -> Totals {
+        parts.fold(Totals::default(), |all, part| Totals {
+            versions: all.versions.saturating_add(part.versions),
+            bytes: all.bytes.saturating_add(part.bytes),
+        })
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", count(self.versions as usize, "version"), ByteSize(self.bytes))
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.key, printable(&self.reason))
+    }
+}
+
+fn list(f: &mut fmt::Formatter<'_>, problems: &[Problem], total: u64) -> fmt::Result {
+    problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))?;
+    match total.saturating_sub(problems.len() as u64) {
+        0 => Ok(()),
+        more => write!(f, "\n  {more} more: see the server's log."),
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.headline())?;
+        for (label, text) in [("Error", &self.error), ("Warning", &self.warning)] {
+            text.iter().try_for_each(|text| write!(f, "\n  {label}: {}", printable(text)))?;
+        }
+        list(f, &self.failures, self.failed)?;
+        if let Some(Pass { done, seen, problem_count, .. }) = &self.verification {
+            let which = if *done { "Last" } else { "Running" };
+            write!(f, "\n  {which} verification: {seen}, {}", count(*problem_count as usize, "difference"))?;
+        }
+        self.checked_pass().map_or(Ok(()), |pass| list(f, &pass.problems, pass.problem_count))
+    }
+}
