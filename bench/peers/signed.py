@@ -60,7 +60,11 @@ class S3Endpoint:
         headers["authorization"] = (f"AWS4-HMAC-SHA256 Credential={self.access_key}/{scope}, "
                                     f"SignedHeaders={names}, Signature={signature.hex()}")
         request = urllib.request.Request(self.url + target, body or None, headers, method=method)
-        tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=self.ca_file))
+        # Loading the certificate authorities takes longer than a request.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if self.url.startswith("https:"):
+            context = ssl.create_default_context(cafile=self.ca_file)
+        tls = urllib.request.HTTPSHandler(context=context)
         try:
             with urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(request, timeout=30) as reply:
                 return Response(reply.headers, reply.read())

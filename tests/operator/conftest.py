@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from nodes import Node, psql
+from sites import Site
 
 
 def pytest_configure(config):
@@ -35,6 +36,18 @@ def new_node(root):
         node.kill()
         # pytest shows this output only for failed tests.
         print(f"--- log of {node.name}\n{node.log_tail()}")
+
+
+@pytest.fixture
+def far(new_node):
+    """An object store at another site."""
+    return Site.standalone(new_node("far")).start()
+
+
+@pytest.fixture
+def near(new_node, far):
+    """An object store that has `far` as a remote."""
+    return Site.standalone(new_node("near")).connect(far)
 
 
 @pytest.fixture

@@ -1,0 +1,272 @@
+"""Bucket replication from one Kodiak to another."""
+
+import json
+import re
+import shutil
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from nodes import Api, wait_until
+from relay import Relay
+from sites import ACCOUNT, CUSTOMER_KEY, OWNER, STRANGER, UNTIL, B, Site, fill, rules, status_of
+from stores import metric, summary, swift
+
+MANUAL = Path(__file__).parents[2] / "docs/replication.md"
+DISABLED = {"Status": "Disabled"}
+
+
+@pytest.fixture
+def buckets(near, far):
+    for site in near, far:
+        site.create(versioned=True)
+
+
+def state(site, key):
+    return site.s3.head_object(**B, Key=key).get("ReplicationStatus")
+
+
+def assert_caught_up(source, target):
+    source.catch_up()
+    assert target.versions() == source.versions()
+    assert target.contents() == source.contents()
+
+
+def test_the_target_gets_ids_times_metadata_and_locks_from_both_apis(near, far):
+    for site in near, far:
+        site.create(locked=True)
+    near.connect(far, far.user("source", "s3:ReplicateObject", "s3:ReplicateDelete"))
+    near.put("existing")
+    near.s3.delete_object(**B, Key="existing")
+    example = re.search(r"--replication-configuration '(.*?)'", MANUAL.read_text(), re.S)[1]
+    example = json.loads(example.replace("photos", "data").replace("offsite", "far"))
+    near.s3.put_bucket_replication(**B, ReplicationConfiguration=example)
+    fill(near)
+    api = swift(near.node)
+    api("PUT", "/data/swift", data=b"swift")
+    api("DELETE", "/data/a0")
+    assert_caught_up(near, far)
+    assert (state(near, "swift"), state(far, "swift")) == ("COMPLETED", "REPLICA")
+    assert far.get("parts", PartNumber=2) == b"tail"
+
+    api("POST", "/data/swift", headers={"X-Object-Meta-Edited": "yes"})
+    oldest, tags = near.versions()["history"][-1][0], {"TagSet": [{"Key": "a", "Value": "b"}]}
+    near.s3.put_object_tagging(**B, Key="history", VersionId=oldest, Tagging=tags)
+    longer = {"Mode": "COMPLIANCE", "RetainUntilDate": UNTIL + timedelta(days=1)}
+    near.s3.put_object_retention(**B, Key="retained", Retention=longer)
+    near.s3.put_object_legal_hold(**B, Key="empty", LegalHold={"Status": "ON"})
+    assert_caught_up(near, far)
+
+    api("PUT", "/data_segments")
+    api("PUT", "/data_segments/1", data=b"segment")
+    api("PUT", "/data/large?multipart-manifest=put", json=[{"path": "/data_segments/1"}] * 2)
+    near.catch_up()
+    assert swift(far.node)("GET", "/data/large").content == b"segment" * 2
+    assert "0 differences" in near.run("replication verify data")
+
+
+def test_rules_choose_what_is_sent(near, far, buckets):
+    near.put("logs/existing")
+    only_new = {"DeleteMarkerReplication": DISABLED, "ExistingObjectReplication": DISABLED}
+    tagged = {"And": {"Prefix": "tag/", "Tags": [{"Key": "copy", "Value": "yes"}]}}
+    changes = [only_new | {"Filter": {"Prefix": "logs/"}}, only_new | {"Filter": tagged}, DISABLED]
+    near.replicate(*changes)
+    assert near.s3.get_bucket_replication(**B)["ReplicationConfiguration"] == rules(*changes)
+    for key, value in ("logs/new", "no"), ("tag/yes", "yes"), ("tag/no", "no"), ("other", "yes"):
+        near.put(key, Tagging=f"copy={value}")
+    near.s3.delete_object(**B, Key="logs/new")
+    near.catch_up()
+    assert far.names() == ["logs/new", "tag/yes"]
+    assert [state(near, key) for key in ("logs/existing", "tag/no", "tag/yes")] == [None, None, "COMPLETED"]
+    near.run("replication verify data")
+    assert status_of(near.s3.put_bucket_versioning, **B, VersioningConfiguration={"Status": "Suspended"}) in (400, 409)
+    assert swift(near.node).send("POST", "/data", headers={"X-Versions-Enabled": "false"}).status_code in (400, 409)
+    near.s3.delete_bucket_replication(**B)
+    assert status_of(near.s3.get_bucket_replication, **B) == 404
+    assert json.loads(near.run("replication status --json")) == []
+
+
+def test_a_version_that_arrives_after_a_newer_one_keeps_its_content_and_place(near, far, buckets):
+    near.put("key", b"small")
+    near.put("key", bytes(300_000))
+    near.replicate({"ExistingObjectReplication": DISABLED})
+    near.put("key", b"new")
+    near.catch_up()
+    near.replicate()
+    assert_caught_up(near, far)
+
+
+def test_a_silent_target_blocks_nothing_and_the_backlog_shows(near, far, buckets):
+    with Relay(*far.reservation.getsockname()) as relay:
+        near.connect(far, endpoint=f"http://127.0.0.1:{relay.port}").replicate()
+        near.catch_up()
+        relay.silence()
+        for number in range(5):
+            near.put(str(number))
+        assert state(near, "4") == "PENDING"
+        wait_until("the age is exported", lambda: metric(near.node, "kodiak_replication_oldest_seconds", ACCOUNT))
+        wait_until("all are counted", lambda: metric(near.node, "kodiak_replication_backlog", 'bucket="data"') >= 5)
+        transfers = summary(near.node)["transfers"]
+        assert transfers["backlog"] >= 5 and transfers["oldest_seconds"] >= 1
+        assert "changes to replicate from 1 bucket" in near.node.cli("status", check=False).stdout
+        relay.resume()
+        assert_caught_up(near, far)
+        wait_until("the age is reset", lambda: not metric(near.node, "kodiak_replication_oldest_seconds"))
+
+
+def test_the_backlog_is_bounded_and_the_target_still_catches_up(near, far, buckets):
+    near.put("before")
+    near.connect(far, max_backlog=10).replicate({"ExistingObjectReplication": DISABLED})
+    near.catch_up()
+    far.kill()
+    for number in range(40):
+        near.put(str(number % 30))
+    near.s3.delete_object(**B, Key="7")
+    wait_until("the queue is dropped", lambda: (it := near.report())["backlog"] <= 10 and it["error"])
+    assert state(near, "0") == "PENDING"
+    assert summary(near.node)["health"] == "degraded"
+    far.start()
+    near.catch_up()
+    assert far.versions() == {key: versions for key, versions in near.versions().items() if key != "before"}
+
+
+def test_a_key_that_fails_is_named_and_holds_up_no_other(near, far, buckets):
+    near.replicate()
+    version = near.put("a-secret", **CUSTOMER_KEY)
+    near.put("plain")
+    wait_until("one key has failed", lambda: near.report()["failed"] == 1 and far.names() == ["plain"])
+    assert near.s3.head_object(**B, Key="a-secret", **CUSTOMER_KEY)["ReplicationStatus"] == "FAILED"
+    assert '"a-secret"' in near.fails("replication status")
+    near.s3.delete_object(**B, Key="a-secret", VersionId=version)
+    assert_caught_up(near, far)
+
+
+def test_a_compromised_or_empty_source_erases_nothing(near, far, buckets, new_node):
+    near.replicate()
+    versions = [near.put("key", body) for body in (b"1", b"2")]
+    near.put("kept")
+    near.catch_up()
+    # The remote's key owns the target's account here, which is more than it needs.
+    thief, version = far.client(OWNER), {"Key": "key", "VersionId": versions[0]}
+    expiry = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+    for call, options in [
+        (thief.delete_object, version),
+        (thief.delete_object, {"Key": "kept"}),
+        (thief.put_object, {"Key": "kept"}),
+        (thief.put_object_tagging, version | {"Tagging": {"TagSet": []}}),
+        (thief.put_bucket_versioning, {"VersioningConfiguration": {"Status": "Suspended"}}),
+        (thief.put_bucket_lifecycle_configuration, {"LifecycleConfiguration": {"Rules": [expiry]}}),
+        (thief.delete_bucket, {}),
+    ]:
+        assert status_of(call, **B, **options) in (400, 403, 409), call
+    assert "Deleted" not in thief.delete_objects(**B, Delete={"Objects": [version]})
+    api = swift(far.node)
+    assert not api.send("DELETE", f"/data/key?version-id={versions[0]}").ok
+    assert not api.send("POST", "/data/kept", headers={"X-Delete-After": "1"}).ok
+    assert not api.send("POST", "/data", headers={"X-Versions-Enabled": "false"}).ok
+
+    near.s3.delete_object(**B, Key="key", VersionId=versions[1])
+    near.catch_up()
+    assert far.get("key") == b"1"
+    near.s3.delete_object(**B, Key="key", VersionId=versions[0])
+    near.catch_up()
+    near.kill()
+    empty = Site.standalone(new_node("empty")).connect(far)
+    empty.create(versioned=True)
+    empty.replicate()
+    empty.run("replication verify data --repair")
+    assert [far.get("key", VersionId=it) for it in versions] == [b"1", b"2"]
+    assert far.get("kept") == b"old"
+
+
+@pytest.mark.long
+def test_a_restored_source_erases_nothing(near, far, buckets, root):
+    near.replicate()
+    near.put("key", b"1")
+    near.node.stop()
+    shutil.copytree(near.node.folder, root / "backup")
+    later = near.start().put("key", b"2")
+    near.catch_up()
+    near.node.stop()
+    shutil.rmtree(near.node.folder)
+    (root / "backup").rename(near.node.folder)
+    assert near.start().get("key") == b"1"
+    assert '"key"' in near.fails("replication verify data --repair")
+    assert far.get("key") == b"2"
+    near.put("key", b"3")
+    near.run("replication verify data")
+    assert (far.get("key", VersionId=later), far.get("key")) == (b"2", b"3")
+
+
+def test_verify_names_and_repairs_what_the_target_lost(near, far, buckets):
+    near.replicate()
+    version, _ = near.put("lost"), near.put("intact")
+    near.catch_up()
+    far.run("replication promote data")
+    far.s3.delete_object(**B, Key="lost", VersionId=version)
+    far.run("replication demote data")
+    output = near.fails("replication verify data")
+    assert '"lost"' in output and "intact" not in output
+    assert far.names() == ["intact"]
+    near.run("replication verify data --repair")
+    assert_caught_up(near, far)
+
+
+def test_failover_and_the_way_back(near, far, buckets):
+    far.connect(near)
+    near.replicate()
+    near.put("key", b"1")
+    near.put("deleted")
+    near.catch_up()
+    far.run("replication promote data")
+    near.put("unsent")
+    far.put("key", b"2")
+    far.s3.delete_object(**B, Key="deleted")
+    wait_until("the source is refused", lambda: (it := near.report())["error"] or it["failed"])
+    assert far.names() == ["key"]
+
+    near.run("replication demote data")
+    assert status_of(near.put, "key") in (400, 403, 409)
+    far.replicate()
+    far.catch_up()
+    far.run("replication demote data")
+    far.catch_up()
+    far.run("replication verify data")
+    far.s3.delete_bucket_replication(**B)
+    near.run("replication promote data")
+    assert (near.get("key"), near.names()) == (b"2", ["key", "unsent"])
+    near.put("key", b"3")
+    assert_caught_up(near, far)
+
+
+def test_unfit_targets_and_callers_without_permission_are_refused(near, far, buckets):
+    far.create("plain")
+    far.create("used", versioned=True)
+    far.put("key", Bucket="used")
+    for name in "missing", "plain", "used":
+        assert status_of(near.replicate, {"Destination": {"Bucket": f"arn:aws:s3:::{name}"}}) == 400, name
+    for role in "arn:aws:iam:::role/unknown", far.url:
+        assert status_of(near.s3.put_bucket_replication, **B, ReplicationConfiguration=rules() | {"Role": role}) == 400
+    stranger = near.client(STRANGER)
+    stranger.create_bucket(Bucket="theirs")
+    stranger.put_bucket_versioning(Bucket="theirs", VersioningConfiguration={"Status": "Enabled"})
+    with pytest.raises(stranger.exceptions.ClientError, match="accounts"):
+        stranger.put_bucket_replication(Bucket="theirs", ReplicationConfiguration=rules())
+
+    near.replicate()
+    reader = near.user("reader", "s3:GetReplicationConfiguration", resource="*")
+    writer = near.user("writer", "s3:*Object", "s3:ListBucket", resource="*")
+    for method, query in [("GET", "kodiak-transfer"), *((it, "replication") for it in ("GET", "PUT", "DELETE"))]:
+        path = f"/{ACCOUNT}__data?{query}"
+        statuses = [near.send(method, path, keys=keys).status_code for keys in (reader, writer, STRANGER)]
+        assert statuses == [200 if method == "GET" else 403, 403, 403], (method, query)
+        assert Api(near.url).send(method, path).status_code == 403
+
+    near.connect(far, far.user("writer", "s3:PutObject", "s3:Get*", "s3:List*", resource="*"))
+    assert status_of(near.replicate) == 400
+    near.connect(far, far.user("no-markers", "s3:ReplicateObject"))
+    near.put("key")
+    near.catch_up()
+    near.s3.delete_object(**B, Key="key")
+    wait_until("the marker is refused", lambda: (it := near.report())["error"] or it["failed"])
+    assert far.get("key") == b"old"
