@@ -1,0 +1,111 @@
+"""The cases in which a real MinIO, as a remote, differs from S3."""
+
+import random
+from datetime import timedelta
+
+import pytest
+from nodes import wait_until
+from sites import UNTIL, B, Minio, status_of
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def far(root):
+    minio = Minio(root / "minio").start()
+    yield minio
+    minio.kill()
+
+
+def start_slowly(near, far):
+    """At this rate the copy does not get past the first keys."""
+    for number in range(3):
+        far.put(f"!{number}", bytes(300_000))
+    near.run("import start far/data --rate 1 --detach")
+
+
+def finish(near):
+    near.run("import start far/data --rate 1GiB")
+    near.run("import finish data")
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_listings_match_a_model_for_any_prefix_and_marker(near, far, versioned):
+    chance = random.Random(1)
+
+    def name(parts):
+        return "".join(chance.choices(["a", "b", "/", "/", ".", "-", " ", "+", "é", "[", "\x01"], k=parts))
+
+    far.create(versioned=versioned)
+    drawn = {name(chance.randint(1, 5)).lstrip("/") for _ in range(250)} - {""}
+    visible = [key for key in sorted(drawn) if not any(other.startswith(key + "/") for other in drawn)]
+    keys = sorted([key for key in visible if status_of(far.put, key, b"") == 200] + ["!0", "!1", "!2"])
+    start_slowly(near, far)
+    for _ in range(200):
+        prefix, delimiter = name(chance.randint(0, 2)), chance.choice(["", "/"])
+        query = {"Prefix": prefix, "Delimiter": delimiter, "MaxKeys": chance.choice([1, 3, 20])}
+        after = chance.choice(["", prefix]) + name(chance.randint(0, 3))
+        rests = [key.removeprefix(prefix) for key in keys if key.startswith(prefix)]
+        names = {prefix + "".join(rest.partition(delimiter or "\0")[:2]) for rest in rests}
+        listed = [it for it in near.names(**query, StartAfter=after) if it > after]
+        assert listed == sorted(it for it in names if it > after), (query, after)
+    finish(near)
+    assert near.names() == keys
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_impossible_names_are_missing_and_unlisted_keys_are_readable(near, far, versioned):
+    far.create(versioned=versioned)
+    for key in "a", "a/hidden", "dir/":
+        far.put(key, b"")
+    assert far.names() == ["a", "dir/"]
+    start_slowly(near, far)
+    for key in "/a", "dir__XLDIR__", "x/../a", "x//y", "x/.", "x" * 300:
+        assert status_of(near.get, key) == 404, key
+        near.put(key, IfNoneMatch="*")
+    assert near.get("a/hidden") == b""
+    finish(near)
+    far.kill()
+    assert near.get("a/hidden") == b""
+
+
+def test_a_target_follows_tags_and_locks_and_no_alias_replaces_an_object(near, far):
+    for store in near, far:
+        store.create(locked=True)
+    near.replicate()
+    near.put_parts("a", Tagging="a=b", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=UNTIL)
+    near.s3.put_object_legal_hold(**B, Key="a", LegalHold={"Status": "ON"})
+    near.catch_up()
+    stricter = {"Mode": "COMPLIANCE", "RetainUntilDate": UNTIL + timedelta(days=1)}
+    near.s3.put_object_retention(**B, Key="a", Retention=stricter, BypassGovernanceRetention=True)
+    near.s3.put_object_legal_hold(**B, Key="a", LegalHold={"Status": "OFF"})
+    near.s3.delete_object_tagging(**B, Key="a")
+    near.catch_up()
+    near.put("/a")
+    wait_until("the alias fails", lambda: [it["key"] for it in near.report()["failures"]] == ["/a"])
+    ignored = {"LastModified": None, "Metadata": None}
+    assert [it | ignored for it in far.contents()["a"]] == [near.describe("a") | ignored]
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_a_listing_that_minio_ends_early_is_complete(near, far, versioned):
+    far.create(versioned=versioned)
+    keys = [f"{folder}/{number:02}" for folder in ("logs-old", "logs") for number in range(30)]
+    for key in keys:
+        far.put(key)
+    assert far.names(StartAfter="logs/00", MaxKeys=3) == []
+    start_slowly(near, far)
+    assert near.names(StartAfter="logs/00", MaxKeys=3) == keys[31:]
+    versions = near.s3.list_object_versions(**B, KeyMarker="logs/00", MaxKeys=3)["Versions"]
+    assert [it["Key"] for it in versions] == keys[31:34]
+
+
+def test_listings_keep_the_sources_milliseconds(near, far):
+    def times(store):
+        return {it["Key"]: it["LastModified"] for it in store.s3.list_objects_v2(**B)["Contents"]}
+
+    far.create()
+    start_slowly(near, far)
+    assert times(near) == times(far)
+    finish(near)
+    assert times(near) == times(far)
