@@ -4,7 +4,7 @@ SHELL := /bin/sh
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
 	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
 	standalone image release advisories container arm64 bench-container bench-erasure bench-cores request-cost \
-	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects keystone rolling-upgrade \
+	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects bench-disks keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
@@ -264,6 +264,10 @@ bench-services: build ## Identity beside Keystone; images and volumes beside Gla
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/identity/timing "$$CARGO_TARGET_DIR/release"
 	@$(ENV) bench/volume/run "$$CARGO_TARGET_DIR/release"
+
+bench-disks: build ## Measure a volume on three nodes beside Ceph RBD (ARGS="--before OTHER-KODIAK")
+	@scripts/packages postgresql fio
+	@$(ENV) scripts/postgres "$$(scripts/clients)/bin/python" bench/volume/replicated.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
 
 bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,000 resources
 	@scripts/packages postgresql

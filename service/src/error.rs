@@ -109,11 +109,22 @@ pub(crate) fn mentions_outage(text: &str) -> bool {
     messages.iter().any(|message| text.contains(message))
 }
 
+const STORE_UNAVAILABLE: &str = "The object store is unavailable";
+
 impl Error {
     /// Whether the database was unreachable or too slow. A write that failed this way may have been committed.
     pub fn is_database_unavailable(&self) -> bool {
         let messages = [DATABASE_UNAVAILABLE, DATABASE_TIMED_OUT, TRANSACTION_FAILED];
         matches!(self, Error::Unavailable(message) if messages.contains(&message.as_str()))
+    }
+
+    /// The cloud's object store has no quorum or is overloaded. Block devices wait until that has passed.
+    pub fn store_unavailable(reason: impl std::fmt::Display) -> Error {
+        Error::Unavailable(format!("{STORE_UNAVAILABLE}: {reason}."))
+    }
+
+    pub(crate) fn is_store_unavailable(&self) -> bool {
+        matches!(self, Error::Unavailable(message) if message.starts_with(STORE_UNAVAILABLE))
     }
 
     /// What a disk said.

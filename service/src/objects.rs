@@ -17,6 +17,16 @@ pub trait Objects: Send + Sync + 'static {
     /// The bytes of a range, which may reach beyond the end; [`crate::Error::NotFound`] if there is no such object.
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes>;
 
+    /// Like [`Objects::get`], for a caller that verifies the bytes. Any replica may serve it, even after a deletion.
+    async fn get_immutable(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        self.get(name, range).await
+    }
+
+    /// Whether each object is linearizable, and every node understands the journals and parents of volumes. False if unknown.
+    async fn supports_journals(&self) -> bool {
+        false
+    }
+
     /// Deletes an object, if it is there.
     async fn delete(&self, name: &str) -> Result<()>;
 

@@ -156,11 +156,11 @@ class Datacenter(Cloud):
 class RoleNode(Cloud):
     """A cluster member with one compute role. It has an address of its own in the control node's network."""
 
-    def __init__(self, first, number, role):
+    def __init__(self, first, number, role, node_roles="api"):
         self.role, self.data, address = role, first.folder / f"c{number}", f"{NETWORK}.{number}"
         sh("ip", "address", "add", f"{address}/24", "dev", "datacenter")
         [token] = re.findall(r"kodiak1-[\w-]{20,}", first.kodiak("cluster", "token"))[:1]
-        flags = ["--node", self.data.name, "--roles", "api", "--proxy-url", f"http://{CONTROL}:8080"]
+        flags = ["--node", self.data.name, "--roles", node_roles, "--proxy-url", f"http://{CONTROL}:8080"]
         self.kodiak("cluster", "join", *flags, *listeners(address), "--token", token)
         self.kodiak("enable", "network", "compute")
         configure(self.data / "kodiak.toml", "compute", roles=[role])

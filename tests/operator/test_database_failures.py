@@ -129,7 +129,7 @@ def test_requests_fail_in_time_and_the_node_stops_while_the_database_is_silent(n
 
 
 @pytest.mark.parametrize("fail", [Relay.silence, Relay.refuse])
-def test_an_attached_volume_waits_for_the_database(new_node, relay, fail):
+def test_a_volume_flushes_without_the_database_and_uncached_reads_wait(new_node, relay, fail):
     node = start(new_node(), relay.url)
     cinder = node.cinder(node.admin_token())
     volume = wait_until_available(cinder, "volume", cinder.create("/volumes", volume={"size": 1})["id"])
@@ -142,9 +142,10 @@ def test_an_attached_volume_waits_for_the_database(new_node, relay, fail):
 
     qemu_io("write -P 1 0 1M", "flush")
     fail(relay)
+    qemu_io("write -f -P 2 4k 4k")
     with ThreadPoolExecutor() as threads:
         # The read is far from the write, so it needs chunk locations that are not cached.
-        clients = [threads.submit(qemu_io, "write -f -P 2 4k 4k"), threads.submit(qemu_io, "read -P 0 900M 4k")]
+        clients = [threads.submit(qemu_io, "read -P 0 900M 4k")]
         # This outlasts every timeout.
         assert not wait(clients, timeout=2 * BOUND).done
         relay.resume()

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, TryStream};
 use http::{Method, StatusCode};
 use kodiak_auth::Secret;
@@ -42,12 +43,14 @@ pub const KEY: &str = "cinder_encryption_key_id";
 /// … and the one that says what becomes of the key.
 pub const KEY_POLICY: &str = "cinder_encryption_key_deletion_policy";
 
+type FindManifest = Box<dyn Fn(String) -> BoxFuture<'static, Result<Option<String>>> + Send + Sync>;
+
 /// A Glance.
-pub struct Glance(Peer);
+pub struct Glance(Peer, Option<FindManifest>);
 
 impl From<Peer> for Glance {
     fn from(peer: Peer) -> Glance {
-        Glance(peer)
+        Glance(peer, None)
     }
 }
 
@@ -112,7 +115,22 @@ struct Listed {
 impl Glance {
     /// That at a URL without `/v2`, which knows our token.
     pub fn new(url: &str, own: Secret) -> Result<Glance> {
-        Peer::at("image", url, own).map(Glance)
+        Peer::at("image", url, own).map(Glance::from)
+    }
+
+    /// Lets volumes share the data of images. `find` returns the chunk manifest of an active image, if it has one.
+    pub fn find_manifests_with(
+        &mut self,
+        find: impl Fn(String) -> BoxFuture<'static, Result<Option<String>>> + Send + Sync + 'static,
+    ) {
+        self.1 = Some(Box::new(find));
+    }
+
+    pub(crate) async fn manifest(&self, image: &str) -> Result<Option<String>> {
+        match &self.1 {
+            Some(find) => find(image.to_owned()).await,
+            None => Ok(None),
+        }
     }
 
     fn request(&self, method: Method, id: &str, rest: &str) -> PeerRequest<'_> {

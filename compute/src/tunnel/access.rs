@@ -38,13 +38,19 @@ impl Access {
     }
 
     /// A volume of a server that the host may run now, for a guest of that placement. It includes a volume that is being
-    /// detached, because the guest writes to it until it has let go.
-    pub async fn volume(&self, id: &ServerId, volume: &VolumeId, epoch: i64) -> Result<VolumeConnection> {
+    /// detached, because the guest writes to it until it has let go. Returns the id of its attachment too.
+    pub async fn volume(
+        &self,
+        id: &ServerId,
+        volume: &VolumeId,
+        epoch: i64,
+    ) -> Result<(VolumeConnection, Option<String>)> {
         let server = self.server(id).await?;
         let server = server.filter(|server| server.epoch_on(&self.host).is_some_and(|first| epoch >= first));
         let mut mappings = server.iter().flat_map(|server| &server.details.volumes);
         let mapping = mappings.find(|mapping| mapping.volume.as_ref() == Some(volume));
-        mapping.and_then(|mapping| mapping.connection.clone()).ok_or_else(|| {
+        let attachment = mapping.and_then(|mapping| mapping.attachment.as_ref()).map(ToString::to_string);
+        mapping.and_then(|mapping| Some((mapping.connection.clone()?, attachment))).ok_or_else(|| {
             self.refuse(format_args!(
                 "open volume {volume} for server {id} at epoch {epoch}: the server has moved or the volume is detached"
             ))

@@ -1,6 +1,7 @@
 //! The gateway's side of every tunnel: authorizes it, connects its far end, and closes it when the permission ends.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const RECHECK: Duration = if cfg!(test) { Duration::from_millis(200) } else { Du
 /// Serves a linuxbridge host, given by its authenticated name, until the stream ends.
 pub type NetworkFeed = Arc<dyn Fn(String, ByteStream) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
+type FindExport = Box<dyn Fn(String) -> BoxFuture<'static, Result<Option<PathBuf>>> + Send + Sync>;
+
 /// What a process needs, beside the database, to serve tunnels.
 pub struct GatewayState {
     host: Host,
@@ -34,6 +37,7 @@ pub struct GatewayState {
     pub(super) address: OnceLock<String>,
     pub(super) callbacks: Callbacks,
     writers: Writers,
+    find_export: OnceLock<FindExport>,
 }
 
 impl GatewayState {
@@ -44,6 +48,7 @@ impl GatewayState {
             address: OnceLock::new(),
             callbacks: Callbacks::default(),
             writers: Writers::default(),
+            find_export: OnceLock::new(),
         }
     }
 
@@ -92,6 +97,15 @@ impl Tunnels for Compute {
 }
 
 impl Compute {
+    /// Lets guests follow a volume that moves to this node. `find` returns an attachment's socket, if this node serves it.
+    /// Only the first call counts.
+    pub fn find_exports_with(
+        &self,
+        find: impl Fn(String) -> BoxFuture<'static, Result<Option<PathBuf>>> + Send + Sync + 'static,
+    ) {
+        self.tunnels.find_export.get_or_init(|| Box::new(find));
+    }
+
     /// Opens a tunnel for an authenticated host.
     pub(super) async fn open_tunnel(&self, host: &str, tunnel: Tunnel) -> Result<ByteStream> {
         let access = Access { db: self.db.clone(), host: host.to_owned() };
@@ -137,7 +151,13 @@ impl Compute {
         epoch: i64,
         host_protects_writes: bool,
     ) -> Result<ByteStream> {
-        let connection = access.volume(&writer.server, &writer.volume, epoch).await?;
+        let (mut connection, attachment) = access.volume(&writer.server, &writer.volume, epoch).await?;
+        if let Some((find, attachment)) = self.tunnels.find_export.get().zip(attachment) {
+            // Whatever has failed here, the host must go on to the other gateways.
+            let failed =
+                |error| Error::Unavailable(format!("Cannot export volume {}: {error}", writer.volume));
+            connection.socket = find(attachment).await.map_err(failed)?.unwrap_or(connection.socket);
+        }
         let checked = writer.clone();
         let refused = until_refused(move || {
             let (access, Writer { server, volume, .. }) = (access.clone(), checked.clone());

@@ -9,7 +9,7 @@ use hyper::body::Bytes;
 use kodiak_proxy::store::{NewObject, Precondition, Store, StoreError};
 use kodiak_service::objects::Objects;
 use kodiak_service::{Error, Result};
-use kodiak_storage_api::{Entry, ListQuery, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{Entry, ListQuery, Mode, ObjectPath, PolicyIndex};
 use tokio::sync::OnceCell;
 
 /// No user's: clients reach no account that begins with a dot.
@@ -68,35 +68,15 @@ impl Inside {
         }
     }
 
-    fn path(&self, name: &str) -> ObjectPath {
-        ObjectPath::new(ACCOUNT, self.container, name)
-    }
-}
-
-/// What can be tried again is said to be so.
-pub fn failed(error: StoreError) -> Error {
-    match error {
-        StoreError::Full => Error::Full("in the object store"),
-        StoreError::Overloaded | StoreError::Unavailable(_) => {
-            tracing::warn!(%error, "object store request from a control plane service failed");
-            Error::Unavailable(format!("The object store is unavailable: {error}."))
-        }
-        error => Error::internal(error),
-    }
-}
-
-#[async_trait]
-impl Objects for Inside {
-    async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        self.put_if(name, bytes, Precondition::None).await
-    }
-
-    async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+    async fn read(&self, name: &str, range: Range<u64>, nearest: bool) -> Result<Bytes> {
         let (store, path, policy) = (self.store.clone(), self.path(name), self.policy().await?);
         // In a task, because callers that read ahead stop polling while their client is slow.
         let mut read = tokio::task::JoinSet::new();
         read.spawn(async move {
-            let object = store.open(&path, policy).await?;
+            let object = match nearest {
+                true => store.open_nearest(&path, policy).await.ok_or(StoreError::NoObject)?,
+                false => store.open(&path, policy).await?,
+            };
             let end = range.end.min(object.record().size);
             object.read(range.start.min(end)..end).try_collect::<Vec<Bytes>>().await
         });
@@ -109,6 +89,45 @@ impl Objects for Inside {
             Ok([only]) => only,
             Err(pieces) => pieces.concat().into(),
         })
+    }
+
+    fn path(&self, name: &str) -> ObjectPath {
+        ObjectPath::new(ACCOUNT, self.container, name)
+    }
+}
+
+/// What can be tried again is said to be so.
+pub fn failed(error: StoreError) -> Error {
+    match error {
+        StoreError::Full => Error::Full("in the object store"),
+        StoreError::Overloaded | StoreError::OldMap | StoreError::Unavailable(_) => {
+            tracing::warn!(%error, "object store request from a control plane service failed");
+            Error::store_unavailable(error)
+        }
+        error => Error::internal(error),
+    }
+}
+
+#[async_trait]
+impl Objects for Inside {
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
+        self.put_if(name, bytes, Precondition::None).await
+    }
+
+    async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        self.read(name, range, false).await
+    }
+
+    async fn get_immutable(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        match self.read(name, range.clone(), true).await {
+            Err(_) => self.get(name, range).await,
+            read => read,
+        }
+    }
+
+    async fn supports_journals(&self) -> bool {
+        let is_strict = |policy| self.store.current_map().mode(policy) == Ok(Mode::Strict);
+        self.policy().await.is_ok_and(is_strict) && self.store.members_are_upgraded().await
     }
 
     async fn delete(&self, name: &str) -> Result<()> {

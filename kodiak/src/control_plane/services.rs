@@ -134,6 +134,7 @@ impl Environment<'_> {
             host: kodiak_host::Host::with_role(settings.host.clone(), compute::host_role(settings)),
             identity: identity.as_ref().map(|serving| serving.identity.clone()),
             images: None,
+            volumes: None,
             networks: None,
             compute: None,
             endpoints,

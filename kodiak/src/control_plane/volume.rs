@@ -120,18 +120,25 @@ fn section(settings: &Settings) -> Result<&kodiak_volume::Settings> {
     settings.volume.as_ref().context("the configuration has no section [volume]")
 }
 
-async fn open(role: Role, wiring: &Wiring<'_>) -> Result<Volumes> {
+async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
     let own = section(wiring.settings)?.clone();
     let Control { database, queue, chunks, log, store, .. } = wiring.control;
     let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
     let admin = wiring.admin_project.clone().zip(admin_account(wiring.settings));
     let containers = Arc::new(Accounts { store: store.clone(), admin });
-    let images = wiring.peer(&image::SERVICE)?.map(Glance::from);
+    let mut images = wiring.peer(&image::SERVICE)?.map(Glance::from);
+    if let (Some(client), Some(service)) = (&mut images, wiring.images.clone()) {
+        client.find_manifests_with(move |image| {
+            let service = service.clone();
+            Box::pin(async move { service.manifest(&image).await })
+        });
+    }
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
     let deployment = Deployment::new(role, wiring.settings.database.url.is_some());
     let volumes = kodiak_volume::open_as(deployment, own, dependencies).await?;
     if let Some(compute) = wiring.peer(&compute::SERVICE)? {
         volumes.send_events_to(compute);
     }
+    wiring.volumes = Some(volumes.clone());
     Ok(volumes)
 }

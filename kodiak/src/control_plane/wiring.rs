@@ -70,6 +70,8 @@ pub struct Wiring<'a> {
     pub host: kodiak_host::Host,
     /// The image service, once it has started.
     pub images: Option<kodiak_image::Images>,
+    /// The volume service, once it has started.
+    pub volumes: Option<kodiak_volume::Volumes>,
     /// The network service, once it has started.
     pub networks: Option<kodiak_network::Networks>,
     /// The compute service, once it has started.

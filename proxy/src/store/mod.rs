@@ -28,6 +28,7 @@ mod listing;
 mod locks;
 mod md5;
 mod names;
+mod nearest;
 mod object_lock;
 mod open;
 mod pair;

@@ -10,6 +10,10 @@ use bytes::Bytes;
 pub(super) const MOST: u64 = 64 << 20;
 /// What may come before there is a flush in the background.
 const MUCH: u64 = MOST / 2;
+/// The same for scattered writes. Each costs a whole chunk, unless a later one shares it.
+const MUCH_SCATTERED: u64 = MOST / 8 * 7;
+/// Writes are scattered if they average less than this for each chunk.
+const DENSE: u64 = 64 << 10;
 /// Bytes that each takes beside its own, …
 const AROUND: usize = 512;
 /// … and what a small one weighs, since it may have a whole chunk stored anew.
@@ -31,6 +35,11 @@ impl Change {
             Change::Write(at, bytes) => *at..at.saturating_add(bytes.len() as u64),
             Change::Zero(range) => range.clone(),
         }
+    }
+
+    /// The number of bytes that it carries.
+    pub fn payload(&self) -> usize {
+        if let Change::Write(_, bytes) = self { bytes.len() } else { 0 }
     }
 
     /// What there is of it on a device of this size.
@@ -137,7 +146,8 @@ impl Patch {
     /// All bytes of a chunk of this length, if they do not depend on what it lies over.
     pub fn whole(&self, length: usize) -> Option<Bytes> {
         match self.pieces.get(&0) {
-            Some(piece) if piece.len() == length => Some(piece.clone()),
+            // A copy, because a cached slice would keep its whole write in memory.
+            Some(piece) if piece.len() == length => Some(Bytes::copy_from_slice(piece)),
             _ => self.hides(&(0..length)).then(|| self.over(vec![0; length])),
         }
     }
@@ -182,7 +192,13 @@ impl Changes {
 
     /// Whether it is time for a flush.
     pub fn are_many(&self) -> bool {
-        self.weights.changed > MUCH || self.are_too_many()
+        let is_dense = self.weights.changed >= self.changed.len() as u64 * DENSE;
+        self.weights.changed > if is_dense { MUCH } else { MUCH_SCATTERED } || self.are_too_many()
+    }
+
+    /// Whether the store has everything.
+    pub fn is_empty(&self) -> bool {
+        self.changed.is_empty() && self.leaving.is_empty()
     }
 
     /// Whether nothing may be added before more has come into the store.

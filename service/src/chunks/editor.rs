@@ -9,12 +9,13 @@
 //!
 //! Everything that was answered before it was asked for:
 //!
-//! - in the store, with its replicas: objects first, then the rows that name them;
+//! - in the [`Journal`], if there is a log and the store supports journals;
+//! - or folded into chunks: objects first, then the rows that name them;
 //! - or in the log, synced, if that is as good: the store has nothing on other machines ([`Objects::is_here`]), and the rows
 //!   are a file on the disk that has the log. A disk that dies takes rows and log then, and without the rows nobody would find
 //!   what the store has. This is decided anew at each flush: a cloud that has grown brings everything to the store at the next one.
 //!
-//! [`Editor::settle`] and [`Editor::copy`] always go to the store.
+//! [`Editor::settle`] and [`Editor::copy`] always fold.
 //!
 //! # What is lost
 //!
@@ -43,10 +44,11 @@ use uuid::Uuid;
 
 use super::changes::{Change, Changes, Patch};
 use super::flush::Stage;
+use super::journal::{Journal, Position};
 use super::left::Left;
 use super::log::Log;
 use super::store::Chunk;
-use super::{Chunks, OWN, Written, reader, store};
+use super::{Chunks, OWN, Random, Written, reader, store};
 use crate::error::{Error, Result};
 use crate::nbd::Device;
 
@@ -54,6 +56,8 @@ use crate::nbd::Device;
 const OLD: Duration = Duration::from_secs(60);
 /// After a flush in the background that has failed.
 const PAUSE: Duration = Duration::from_secs(5);
+/// How long the flush of a bulk transfer waits for a fold before it uses the journal.
+const BULK_WAIT: Duration = Duration::from_secs(1);
 /// Positions whose chunks are looked up at once, …
 const PAGE: u64 = 256;
 /// … and how often that is remembered.
@@ -103,6 +107,12 @@ pub(super) struct Disk {
     is_unlogged: AtomicBool,
     /// Logs of those before, until the next flush to the store.
     pub inherited: Mutex<Vec<Left>>,
+    pub journal: Journal,
+    pub parent: Option<Random>,
+    /// Whether a background fold is wanted, however little has changed.
+    is_urgent: AtomicBool,
+    /// Lets the requests that miss the same page share one query.
+    looking_up: Turn<()>,
 }
 
 impl Editor {
@@ -118,8 +128,15 @@ impl Editor {
         Ok(Editor { disk, flushes })
     }
 
-    /// As it is now, under an id of its own. No bytes are moved; what is written meanwhile is not part of it.
+    /// As it is now, under an id of its own. What is written meanwhile is not part of it. Only a parent's bytes are moved.
     pub async fn copy(&self) -> Result<Written> {
+        let copy = self.snapshot().await?;
+        self.disk.flatten(&copy.id).await?;
+        Ok(copy)
+    }
+
+    /// Like [`Editor::copy`], but it shares the [parent](Chunks::derive), so only an editor can read it.
+    pub async fn snapshot(&self) -> Result<Written> {
         // Held until the end: nothing else changes what is copied.
         let mut stage = self.disk.stage.lock().await;
         self.disk.bring(&mut stage).await?;
@@ -135,10 +152,14 @@ impl Editor {
 
 /// Brings everything into the store that is much or old, so that hardly anybody has to wait for it.
 async fn flush_in_time(disk: Arc<Disk>) {
-    loop {
+    while disk.journal.check().is_ok() {
         let is_old = timeout(OLD, disk.much.notified()).await.is_err();
-        if !is_old && !disk.changes.lock().are_many() {
+        let is_urgent = disk.is_urgent.swap(false, Ordering::Relaxed);
+        if !is_old && !is_urgent && !disk.changes.lock().are_many() {
             continue;
+        }
+        if is_old && disk.changes.lock().is_empty() {
+            disk.journal.retire();
         }
         if let Err(error) = disk.settle().await {
             tracing::warn!(%error, "failed to flush volume writes to the object store; will retry");
@@ -159,6 +180,7 @@ impl Disk {
         };
         let name = Uuid::new_v4().simple().to_string();
         let mut disk = Disk::new(chunks.clone(), (id, name), sizes)?;
+        disk.parent = chunks.parent_of(id).await?;
         let (says, stays) = disk.inherit(&left, last.as_deref().unwrap_or_default()).await?;
         let data = (id.to_owned(), last, says);
         let opened = chunks.0.db.group(data, |(id, last, says), db| {
@@ -182,11 +204,20 @@ impl Disk {
     /// logs can stay until a flush. They are on stable storage then, as if they were our own.
     async fn inherit(&mut self, left: &[Left], last: &str) -> Result<(String, bool)> {
         let (mut says, mut all_stay, mut inherited) = (Vec::new(), true, Vec::new());
+        // The journal belongs to the oldest of the editors. After a power failure it is ahead of that one's log.
+        let position = match Position::find(last)? {
+            Some(found) => {
+                found.replay(&self.chunks, |change| self.add(&change.within(self.size)).map(drop)).await?
+            }
+            None => None,
+        };
         for (editor, stored) in store::editors(last).into_iter().rev() {
+            let replayed =
+                position.as_ref().filter(|it| it.editor == editor).and_then(|it| it.end).unwrap_or(0);
             let before = inherited.len();
             for file in left.iter().filter(|file| file.is_of((editor, stored))) {
                 let Some((changes, stays)) = file.read((editor, stored)).await? else { continue };
-                let mut changes = changes.peekable();
+                let mut changes = changes.skip(replayed.saturating_sub(file.number) as usize).peekable();
                 if changes.peek().is_none() {
                     continue;
                 }
@@ -207,11 +238,15 @@ impl Disk {
         *self.inherited.get_mut() = inherited;
         says.push(store::stored_of(&self.name, 0));
         says.reverse();
-        Ok((says.join(" "), all_stay))
+        Ok((Position::append(position.as_ref(), says.join(" "))?, all_stay))
     }
 
     fn new(chunks: Chunks, (id, name): (&str, String), (size, chunk_size): (i64, i64)) -> Result<Disk> {
         Ok(Disk {
+            journal: Journal::new(chunks.clone()),
+            parent: None,
+            is_urgent: AtomicBool::new(false),
+            looking_up: Turn::new(()),
             chunks,
             id: id.to_owned(),
             name,
@@ -253,14 +288,10 @@ impl Disk {
     /// What a change makes of chunks.
     fn patches(&self, change: &Change) -> Result<Vec<(u64, Patch)>> {
         let (mut patches, parts) = (Vec::new(), self.parts(change.range())?);
-        let (is_one, mut done) = (parts.len() == 1, 0);
+        let mut done = 0;
         for (position, within) in parts {
             let patch = match change {
-                Change::Write(_, bytes) if is_one => Patch::piece(within.start, bytes.clone()),
-                // A copy: one that stays in memory for long would have all of them stay.
-                Change::Write(_, bytes) => {
-                    Patch::piece(within.start, Bytes::copy_from_slice(&bytes[done..done + within.len()]))
-                }
+                Change::Write(_, bytes) => Patch::piece(within.start, bytes.slice(done..done + within.len())),
                 Change::Zero(_) if within.len() == self.length(position)? => Patch::zeros(),
                 Change::Zero(_) => Patch::piece(within.start, vec![0; within.len()].into()),
             };
@@ -279,11 +310,16 @@ impl Disk {
             self.much.notify_one();
         }
         // Still locked: the log has changes in the order in which they were made.
+        self.journal.note(change);
         Ok(self.log.get().map(|log| (log, log.note(change.clone()))))
     }
 
     /// Makes a change. With a log it outlives this process when this returns.
     async fn change(&self, change: Change) -> Result<()> {
+        self.journal.check()?;
+        if change.range().is_empty() {
+            return Ok(());
+        }
         self.make_room().await?;
         let Some((log, number)) = self.add(&change)? else {
             self.is_unlogged.store(true, Ordering::Relaxed);
@@ -320,10 +356,37 @@ impl Disk {
         self.is_beside && self.chunks.objects(OWN).is_ok_and(|objects| objects.is_here())
     }
 
+    pub fn wants_journal(&self) -> bool {
+        self.log.get().is_some() && !self.may_stay_in_log()
+    }
+
+    fn fold_soon(&self) {
+        self.is_urgent.store(true, Ordering::Relaxed);
+        self.much.notify_one();
+    }
+
     async fn flush(&self) -> Result<()> {
+        if let Some(end) = self.journal.end() {
+            if self.journal.is_bulk(end) {
+                self.fold_soon();
+                let _late = timeout(BULK_WAIT, self.bulk_is_folded(end)).await;
+            }
+            return if self.journal.flush(end).await? { Ok(()) } else { self.settle().await };
+        }
         match self.log.get() {
             Some(log) if self.may_stay_in_log() && log.sync().await => Ok(()),
             _ => self.settle().await,
+        }
+    }
+
+    /// Also returns if folds fail.
+    async fn bulk_is_folded(&self, end: u64) {
+        loop {
+            let less = self.less.notified();
+            if !self.journal.is_bulk(end) || self.fails.load(Ordering::Relaxed) {
+                return;
+            }
+            less.await;
         }
     }
 
@@ -348,7 +411,7 @@ impl Disk {
             let Some(chunk) = self.stored(position, flushes).await? else { continue };
             let under = match chunk {
                 Some(chunk) => self.fetch(&chunk, &within).await?,
-                None => vec![0; within.len()].into(),
+                None => self.inherited_bytes(position, &within).await?,
             };
             let changes = self.changes.lock();
             if changes.flushes() == flushes
@@ -376,7 +439,11 @@ impl Disk {
         let places = match self.places.get(&page) {
             Some(places) => places,
             None => {
-                let places = self.look_up(page).await?;
+                let _turn = self.looking_up.lock().await;
+                let places = match self.places.get(&page) {
+                    Some(places) => places,
+                    None => self.look_up(page).await?,
+                };
                 let changes = self.changes.lock();
                 if changes.flushes() != flushes {
                     return Ok(None);
@@ -421,6 +488,7 @@ impl Device for Editor {
     }
 
     async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+        self.disk.journal.check_for_read().await?;
         let pieces: Vec<_> = self
             .disk
             .parts(range)?
@@ -447,7 +515,14 @@ impl Device for Editor {
     }
 
     async fn settle(&self) -> Result<()> {
-        self.disk.settle().await
+        self.disk.journal.retire();
+        self.disk.settle().await?;
+        // A second fold releases the retired ring.
+        if self.disk.journal.is_changing() { self.disk.settle().await } else { Ok(()) }
+    }
+
+    async fn is_fenced(&self) -> bool {
+        self.disk.journal.check().is_err()
     }
 
     async fn keep_unflushed(&self) -> Result<bool> {
@@ -456,6 +531,9 @@ impl Device for Editor {
         if self.disk.is_unlogged.load(Ordering::Relaxed) {
             self.settle().await?;
             self.disk.is_unlogged.store(false, Ordering::Relaxed);
+        }
+        if self.disk.wants_journal() && self.disk.chunks.supports_journals().await {
+            self.disk.fold_soon();
         }
         Ok(true)
     }
@@ -466,7 +544,12 @@ impl Device for Editor {
         let first = store::integer(first)?;
         let there = store::next(&mut *disk.chunks.0.db.read().await?, &disk.id, first).await?;
         let there = there.map(|at| u64::try_from(at).map_err(Error::internal)).transpose()?;
-        let next = here.into_iter().chain(there).min();
-        Ok(next.map_or(disk.size, |next| (next * disk.chunk_size).clamp(at, disk.size)))
+        let inherited = match &disk.parent {
+            Some(parent) => parent.next_chunk(at).await?,
+            None => None,
+        };
+        let next =
+            here.into_iter().chain(there).map(|position| position * disk.chunk_size).chain(inherited).min();
+        Ok(next.map_or(disk.size, |next| next.clamp(at, disk.size)))
     }
 }

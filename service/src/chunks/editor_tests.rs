@@ -21,7 +21,7 @@ use crate::values;
 
 pub const SIZE: usize = 5 * CHUNK + 1000;
 
-async fn keep(db: &Database, written: &Written) {
+pub async fn keep(db: &Database, written: &Written) {
     let mut db = db.write().await.unwrap();
     written.keep(&mut db).await.unwrap();
     db.commit().await.unwrap();

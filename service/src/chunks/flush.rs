@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::changes::Patches;
 use super::editor::{Disk, padded};
+use super::journal::Position;
 use super::left::Left;
 use super::log::Log;
 use super::store::{self, Splice};
@@ -25,15 +26,24 @@ pub(super) struct Stage {
 impl Disk {
     /// Brings everything into the store, and takes it out of the log. What is changed meanwhile stays there.
     pub async fn bring(&self, stage: &mut Option<Stage>) -> Result<()> {
-        let (leaving, next) = {
+        self.journal.check()?;
+        if self.wants_journal()
+            && let Err(error) = self.journal.prepare().await
+        {
+            tracing::warn!(%error, "failed to start a volume journal; will retry");
+        }
+        let (leaving, next, position) = {
             let mut changes = self.changes.lock();
-            // Both at once: the files before the next one have what leaves, and nothing else.
-            (changes.leave(), self.log.get().map(Log::turn))
+            // All at once: the files before the next one have what leaves, and nothing else.
+            let next = self.log.get().map(Log::turn);
+            (changes.leave(), next, next.and_then(|next| self.journal.cut(&self.name, next)))
         };
-        if !leaving.is_empty() {
+        if !leaving.is_empty() || self.journal.is_changing() {
             // Of those before there is nothing to say any more.
-            let says = store::stored_of(&self.name, next.unwrap_or(0));
-            self.store(stage, &leaving, says).await?;
+            let says = Position::append(position.as_ref(), store::stored_of(&self.name, next.unwrap_or(0)))?;
+            let rings = position.iter().flat_map(|it| &it.rings).map(|(id, _)| id.clone()).collect();
+            self.store(stage, &leaving, (says, rings)).await?;
+            position.iter().for_each(|position| self.journal.folded(position));
         }
         if let Err(error) = self.forget(next).await {
             tracing::warn!(%error, "failed to delete an obsolete volume write log");
@@ -55,7 +65,12 @@ impl Disk {
 
     /// On stable storage when it returns: the chunks' objects, and then the rows that name them. After an error it is all in
     /// memory still, and the next flush tries again.
-    async fn store(&self, stage: &mut Option<Stage>, leaving: &Patches, says: String) -> Result<()> {
+    async fn store(
+        &self,
+        stage: &mut Option<Stage>,
+        leaving: &Patches,
+        (says, rings): (String, Vec<String>),
+    ) -> Result<()> {
         // One that was not used to its end may name chunks: its lease ends.
         let mut own = match stage.take().filter(|stage| stage.renewed.elapsed() < LEASE / 2) {
             Some(own) => own,
@@ -80,6 +95,7 @@ impl Disk {
             manifest: self.id.clone(),
             editor: self.name.clone(),
             says,
+            rings,
             stage: id.clone(),
             positions: leaving.keys().map(|at| store::integer(*at)).collect::<Result<_>>()?,
             stored: stored.into_iter().flatten().collect(),
@@ -87,6 +103,9 @@ impl Disk {
         if let Err(error) =
             self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await
         {
+            if store::is_lost(&error) {
+                self.journal.fence();
+            }
             // The commit may have succeeded all the same.
             self.forget_places(&self.changes.lock(), leaving.keys().copied());
             return Err(error);
@@ -103,13 +122,16 @@ impl Disk {
     /// Stores a chunk as it is now, unless it is zeros. Its id, and whether its object is its bytes as they are, if others do not
     /// know that yet.
     async fn store_one(&self, stage: &str, position: u64, leaving: &Patches) -> Result<Option<(i64, bool)>> {
-        let Some(patch) = leaving.get(&position).filter(|patch| !patch.is_zeros()) else { return Ok(None) };
+        let hides_parent = self.inherits(position).await?;
+        let Some(patch) = leaving.get(&position).filter(|patch| hides_parent || !patch.is_zeros()) else {
+            return Ok(None);
+        };
         let length = self.length(position)?;
         let bytes = match patch.whole(length) {
             Some(bytes) => bytes,
             None => patch.over(padded(&self.before(position).await?, length)),
         };
-        if codec::is_zero(&bytes) {
+        if !hides_parent && codec::is_zero(&bytes) {
             return Ok(None);
         }
         let place = (stage.to_owned(), store::integer(position)?);
@@ -127,7 +149,9 @@ impl Disk {
                 break chunk;
             }
         };
-        let Some(chunk) = chunk else { return Ok(Bytes::new()) };
+        let Some(chunk) = chunk else {
+            return self.inherited_bytes(position, &(0..self.length(position)?)).await;
+        };
         match self.chunks.0.kept.get(&chunk.id) {
             Some(bytes) => Ok(bytes),
             None => reader::fetch(&self.chunks, &chunk, None).await,

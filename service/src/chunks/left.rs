@@ -22,7 +22,7 @@ pub(super) struct Left {
     manifest: String,
     editor: String,
     /// How many changes were noted before those in it.
-    number: u64,
+    pub number: u64,
     path: PathBuf,
 }
 

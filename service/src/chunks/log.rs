@@ -103,7 +103,7 @@ struct Written {
 }
 
 impl Change {
-    fn add_to(&self, bytes: &mut Vec<u8>) {
+    pub(super) fn add_to(&self, bytes: &mut Vec<u8>) {
         let (range, (kind, data)) = (
             self.range(),
             match self {

@@ -48,12 +48,14 @@ mod editor_tests;
 mod expected;
 mod flush;
 mod inventory;
+mod journal;
 mod key;
 mod left;
 mod log;
 mod marks;
 mod mounted;
 mod names;
+mod parent;
 #[cfg(test)]
 mod power_tests;
 mod random;

@@ -109,6 +109,24 @@ impl Random {
         Ok(pieces)
     }
 
+    /// Whether a range touches a chunk.
+    pub(super) async fn has_data(&self, range: Range<u64>) -> Result<bool> {
+        let size = self.0.reader.chunk_size;
+        for position in range.start / size..range.end.min(self.size()).div_ceil(size) {
+            if find(&self.page(position / PAGE).await?, position).is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The start of the first chunk that ends after `at`.
+    pub(super) async fn next_chunk(&self, at: u64) -> Result<Option<u64>> {
+        let Reader { chunks, id, chunk_size, .. } = &self.0.reader;
+        let next = store::next(&mut *chunks.0.db.read().await?, id, store::integer(at / chunk_size)?).await?;
+        Ok(next.map(|position| position.cast_unsigned() * chunk_size))
+    }
+
     async fn page(&self, page: u64) -> Result<Page> {
         self.0.pages.get_or_insert_async(&page, self.look_up(page)).await
     }

@@ -143,7 +143,8 @@ pub(super) async fn fetch_object(
 ) -> Result<Bytes> {
     let size = u64::try_from(chunk.size).map_err(Error::internal)?;
     let length = size + key.map_or(0, |_| MORE);
-    let object = chunks.objects(&chunk.store)?.get(name, 0..length).await.map_err(missing_is_unavailable)?;
+    let object =
+        chunks.objects(&chunk.store)?.get_immutable(name, 0..length).await.map_err(missing_is_unavailable)?;
     codec::unpack(object, usize::try_from(size).map_err(Error::internal)?, (&chunk.digest, key))
 }
 

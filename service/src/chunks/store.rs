@@ -261,8 +261,14 @@ pub(super) async fn editor(db: &mut Connection, id: &str) -> Result<Option<Strin
     Ok(row.ok_or_else(|| Error::not_found("manifest", id))?.get("editor")?)
 }
 
-fn lost() -> Error {
-    Error::Conflict("The volume was deleted or opened by another writer.".into())
+const LOST: &str = "The volume was deleted or opened by another writer.";
+
+pub(super) fn lost() -> Error {
+    Error::Conflict(LOST.into())
+}
+
+pub(super) fn is_lost(error: &Error) -> bool {
+    matches!(error, Error::Conflict(message) if message == LOST)
 }
 
 /// What a flush changes.
@@ -272,6 +278,8 @@ pub(super) struct Splice {
     pub editor: String,
     /// What is said of them from now on.
     pub says: String,
+    /// The journal rings that `says` names.
+    pub rings: Vec<String>,
     /// The manifest that has the new chunks.
     pub stage: String,
     /// Everything that changes; where the stage has nothing are zeros from now on.
@@ -282,7 +290,7 @@ pub(super) struct Splice {
 
 /// Puts chunks in the places of others, which lose a name. There may be thousands, and others wait for it.
 pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
-    let Splice { manifest, editor, says, stage, positions, stored } = splice;
+    let Splice { manifest, editor, says, rings, stage, positions, stored } = splice;
     let sql = "SELECT editor FROM manifests WHERE id = $1 AND until IS NULL";
     let said: Option<String> = row(db, sql, values![manifest]).await?.ok_or_else(lost)?.get("editor")?;
     if said.is_none_or(|said| editors(&said)[0].0 != editor) {
@@ -302,6 +310,17 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
     }
     execute(db, "UPDATE manifest_chunks SET manifest = $1 WHERE manifest = $2", values![manifest, stage])
         .await?;
+    set_all_stored(db, stored).await?;
+    for ring in rings {
+        let sql = "INSERT INTO journal_rings (id, manifest) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        execute(db, sql, values![ring, manifest]).await?;
+    }
+    execute(db, "UPDATE manifests SET editor = $1 WHERE id = $2", values![says, manifest]).await?;
+    free(db, &old, Timestamp::now()).await
+}
+
+/// [`set_stored`] for many chunks.
+pub(super) async fn set_all_stored(db: &mut Write, stored: &[(i64, bool)]) -> Result<()> {
     for (word, plain) in [(PLAIN, true), (STORED, false)] {
         let some: Vec<i64> = stored.iter().filter(|(_, is)| *is == plain).map(|(id, _)| *id).collect();
         for (list, values) in some_at_a_time(word.bind(), &some) {
@@ -309,8 +328,7 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
             execute(db, AssertSqlSafe(sql), values).await?;
         }
     }
-    execute(db, "UPDATE manifests SET editor = $1 WHERE id = $2", values![says, manifest]).await?;
-    free(db, &old, Timestamp::now()).await
+    Ok(())
 }
 
 /// Marks those chunks as freed that nothing names.
@@ -343,6 +361,8 @@ pub(super) async fn copy_names(
     let next = row(db, sql, values![from, first, COPIED]).await?;
     let next: Option<i64> = next.map(|row| row.get("position")).transpose()?;
     share_names(db, (from, to), first..next.unwrap_or(i64::MAX), until).await?;
+    let sql = "UPDATE manifests SET parent = (SELECT parent FROM manifests WHERE id = $1) WHERE id = $2";
+    execute(db, sql, values![from, to]).await?;
     Ok(next)
 }
 
@@ -363,7 +383,8 @@ pub(super) async fn share_names(
 
 /// Takes some names away of a manifest that was let go, or whose writer is dead; whether there is more to do.
 pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<bool> {
-    let sql = "SELECT id FROM manifests WHERE until < $1 ORDER BY until LIMIT 1";
+    let sql = "SELECT id FROM manifests m WHERE until < $1
+               AND NOT EXISTS (SELECT 1 FROM manifests WHERE parent = m.id) ORDER BY until LIMIT 1";
     let Some(row) = row(db, sql, values![now]).await? else { return Ok(false) };
     let id: String = row.get("id")?;
     // From now on its writer is refused, whatever its clock says, and so is whoever looks for more of its chunks.
@@ -404,7 +425,11 @@ pub(super) async fn is_known(db: &mut Connection, space: &str, name: &str) -> Re
     let (table, id) = match (name.rsplit_once("/inventories/"), id_of(name)) {
         (Some((_, id)), _) => ("manifests", id.bind()),
         (None, Some(id)) => ("chunks", id.bind()),
-        (None, None) => return Ok(true),
+        (None, None) => match name.split_once("/journals/").and_then(|(_, rest)| rest.split_once('/')) {
+            // A lease is empty, and is written before its ring has a row.
+            None | Some((_, "lease")) => return Ok(true),
+            Some((ring, _)) => ("journal_rings", ring.bind()),
+        },
     };
     let sql = format!(
         "SELECT (SELECT COUNT(*) FROM {table} WHERE id = $1) AS found FROM chunk_space WHERE name = $2"

@@ -53,7 +53,7 @@ impl Chunks {
         self.check_database().await?;
         while db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {}
         let before = now.before(Duration::from_secs(settings.free_after));
-        let mut done = Ok(());
+        let mut done = self.sweep_journals().await;
         for (name, objects) in stores {
             done = done.and(self.free((name, &**objects), before).await);
         }

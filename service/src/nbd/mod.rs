@@ -83,6 +83,11 @@ pub trait Device: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether it is known to have lost its data to another writer. Its clients are then disconnected, and get no I/O error.
+    async fn is_fenced(&self) -> bool {
+        false
+    }
+
     /// From here on, where the first byte is that may be another than zero; the size if there is none.
     async fn next_data(&self, at: u64) -> Result<u64> {
         Ok(at)

@@ -20,7 +20,7 @@ const PAGE: u32 = 4096;
 const BUDGET: u32 = (64 << 20) / PAGE;
 /// What the smallest request takes: so many are done at once at most.
 const LEAST: u32 = BUDGET / 64;
-/// The pause before a request is repeated because the database is unavailable.
+/// The pause before a request is repeated because the database or the object store is unavailable.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// What the requests of a connection share.
@@ -173,7 +173,7 @@ impl<W: AsyncWrite + Unpin> Session<W> {
     /// Returns what was read.
     ///
     /// A guest takes an I/O error as final and remounts its file system read-only. So a request is repeated for as long as
-    /// the database is unavailable and the client stays connected. Every command is idempotent.
+    /// the database or the object store is unavailable and the client stays connected. Every command is idempotent.
     async fn perform(&self, request: Request, data: Bytes) -> Result<Vec<Bytes>, Failure> {
         let end = request.offset.checked_add(request.length.into()).filter(|end| *end <= self.device.size());
         let range = request.offset..end.ok_or(Failure::Reply(error::INVALID))?;
@@ -198,7 +198,13 @@ impl<W: AsyncWrite + Unpin> Session<W> {
     async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T, Failure> {
         loop {
             match attempt().await {
-                Err(error) if error.is_database_unavailable() => {}
+                Err(error) if error.is_database_unavailable() || error.is_store_unavailable() => {}
+                Err(error) if self.device.is_fenced().await => {
+                    tracing::warn!(%error, "closing the NBD connection of a volume that is no longer served here");
+                    self.budget.close();
+                    let _already_closed = self.replies.lock().await.shutdown().await;
+                    return Err(Failure::Abandoned);
+                }
                 done => return done.map_err(|error| Failure::Reply(failed(&error))),
             }
             tokio::time::sleep(RETRY).await;

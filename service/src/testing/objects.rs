@@ -23,6 +23,7 @@ pub struct MemoryObjects {
     /// Whether projects' containers are out of reach.
     refuses: AtomicBool,
     is_here: AtomicBool,
+    journals: AtomicBool,
 }
 
 impl MemoryObjects {
@@ -44,6 +45,11 @@ impl MemoryObjects {
     /// Has it pass for a store of this machine only, or no longer.
     pub fn set_here(&self, is_here: bool) {
         self.is_here.store(is_here, Ordering::Relaxed);
+    }
+
+    /// Turns [`Objects::supports_journals`] on.
+    pub fn allow_journals(&self) {
+        self.journals.store(true, Ordering::Relaxed);
     }
 
     fn check(&self) -> Result<()> {
@@ -99,6 +105,10 @@ impl Objects for MemoryObjects {
         let objects = self.objects.lock();
         let names = objects.keys().filter(|name| name.starts_with(prefix) && name.as_str() > after);
         Ok(names.take(limit).cloned().collect())
+    }
+
+    async fn supports_journals(&self) -> bool {
+        self.journals.load(Ordering::Relaxed)
     }
 
     fn is_here(&self) -> bool {

@@ -320,6 +320,12 @@ impl Exports {
         }
     }
 
+    /// Whether this process serves a volume that another writer has opened since.
+    pub async fn is_fenced(&self, volume: &str) -> bool {
+        let device = self.own.lock().await.get(volume).map(Server::device);
+        matches!(device, Some(device) if device.is_fenced().await)
+    }
+
     /// Lets nobody write to a volume for a moment. Who uses it waits.
     pub async fn pause(&self, volume: &str) -> Result<Paused> {
         let turn = self.turn(volume).await;

@@ -127,6 +127,16 @@ pub trait Driver: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Replaces a disk by one that shares the data of a manifest, given by its id or mark. Returns false if it cannot.
+    async fn derive(&self, _disk: &Disk, _parent: &str, _size: u64) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Offers the first `length` bytes of an unused disk to [`Driver::derive`] under a mark. The rest must be zeros.
+    async fn share(&self, _disk: &Disk, _mark: &str, _length: u64) -> Result<()> {
+        Ok(())
+    }
+
     /// Everything that is there, by the names that operators see, and its bytes. Our own are called as [`Disk`]s.
     async fn disks(&self) -> Result<Vec<(String, u64)>> {
         Err(Error::NotImplemented("This backend does not support managing existing disks.".into()))

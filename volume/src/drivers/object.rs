@@ -104,7 +104,7 @@ impl Driver for ObjectDriver {
     }
 
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
-        let copied = self.editor(from).await?.copy().await?;
+        let copied = self.editor(from).await?.snapshot().await?;
         self.replace(to, Some(&Written { size: size.max(copied.size), ..copied })).await
     }
 
@@ -136,6 +136,25 @@ impl Driver for ObjectDriver {
 
     async fn keep_in_store(&self, disk: &Disk) -> Result<Option<Written>> {
         self.editor(disk).await?.copy().await.map(Some)
+    }
+
+    async fn derive(&self, disk: &Disk, parent: &str, size: u64) -> Result<bool> {
+        let mut db = self.db.write().await?;
+        let Some(child) = Chunks::derive(&mut db, parent, (size, CHUNK)).await? else { return Ok(false) };
+        db.commit().await?;
+        self.replace(disk, Some(&child)).await.map(|()| true)
+    }
+
+    async fn share(&self, disk: &Disk, mark: &str, length: u64) -> Result<()> {
+        let Written { id, size } = self.editor(disk).await?.copy().await?;
+        let (parent, mut db) = (Written { id, size: length }, self.db.write().await?);
+        parent.keep(&mut db).await?;
+        chunks::mark(&mut db, &parent.id, mark).await?;
+        // From now on only its children keep it.
+        chunks::release(&mut db, &parent.id).await?;
+        let Some(child) = Chunks::derive(&mut db, &parent.id, (size, CHUNK)).await? else { return Ok(()) };
+        db.commit().await?;
+        self.replace(disk, Some(&child)).await
     }
 
     async fn room(&self) -> Result<Room> {

@@ -229,6 +229,10 @@ impl Device for QemuDevice {
         }
     }
 
+    async fn is_fenced(&self) -> bool {
+        matches!(&self.under, Some(Lent::Served { server, .. }) if server.device().is_fenced().await)
+    }
+
     async fn next_data(&self, at: u64) -> Result<u64> {
         self.ask(|client| client.next_data(at)).await
     }

@@ -122,6 +122,11 @@ impl Server {
         Ok(Server { only, accepting: accepting.abort_handle(), clients })
     }
 
+    /// The device as its clients see it.
+    pub fn device(&self) -> Arc<dyn Device> {
+        self.only.clone()
+    }
+
     /// Whether a client is connected.
     pub fn has_clients(&self) -> bool {
         Arc::weak_count(&self.clients) > 0
@@ -147,8 +152,12 @@ impl Server {
     pub async fn end(self) -> Result<()> {
         let _still = self.pause().await;
         let settled = self.settle().await;
-        self.only.device.write().await.take();
-        settled
+        let device = self.only.device.write().await.take();
+        // The next writer has everything that was flushed.
+        match device {
+            Some(device) if device.is_fenced().await => Ok(()),
+            _ => settled,
+        }
     }
 }
 
@@ -257,6 +266,13 @@ impl Device for Only {
 
     async fn flush(&self) -> Result<()> {
         self.device().await?.flush().await
+    }
+
+    async fn is_fenced(&self) -> bool {
+        match self.device().await {
+            Ok(device) => device.is_fenced().await,
+            Err(_) => true,
+        }
     }
 }
 

@@ -24,6 +24,7 @@ impl Volumes {
                 tokio::time::sleep(INTERVAL).await;
                 if let Err(error) = self.fail_over(&mut down_since, GRACE).await {
                     down_since.clear();
+                    self.silence.observe(&[]);
                     tracing::warn!(%error, "failed to take over the volumes of failed backends");
                 }
             }
@@ -41,6 +42,7 @@ impl Volumes {
         grace: Duration,
     ) -> Result<()> {
         let services = Select::<Service>::new().all(&mut *self.db.read().await?).await?;
+        self.silence.observe(&services);
         let down: Vec<&Service> = services.iter().filter(|service| !service.is_up()).collect();
         down_since.retain(|id, _| down.iter().any(|service| service.id == *id));
         for failed in down {

@@ -18,6 +18,7 @@ mod presence;
 mod quotas;
 mod records;
 mod relocate;
+mod resume;
 mod schedules;
 #[cfg(test)]
 mod shared_tests;
@@ -104,6 +105,7 @@ pub struct Parts {
     runs_backends: watch::Sender<bool>,
     /// Whether this process takes the jobs that send events to the compute service.
     takes_events: watch::Sender<bool>,
+    silence: resume::Silence,
 }
 
 impl Deref for Volumes {
@@ -168,6 +170,7 @@ impl Volumes {
             runs_backends: watch::Sender::new(false),
             takes_events: watch::Sender::new(false),
             compute: Arc::default(),
+            silence: resume::Silence::default(),
             settings,
             db,
             queue,

@@ -1,7 +1,8 @@
 //! Moves volumes between back ends that share their storage. Only rows change: no data is copied.
 //!
 //! One back end at a time opens a volume, because opening it elsewhere cuts off the client that has it. An exported volume
-//! therefore never moves. Every job is enqueued in a write transaction that reads the volume's host, so it cannot miss a move.
+//! therefore moves only as in [`super::resume`].
+//! Every job is enqueued in a write transaction that reads the volume's host, so it cannot miss a move.
 
 use kodiak_service::db::{Connection, Record, Select, Write, execute};
 use kodiak_service::queue::Queue;
@@ -9,7 +10,9 @@ use kodiak_service::{Error, Result, values};
 use serde_json::Value;
 
 use super::{Volumes, get};
-use crate::model::{Attachment, Service, Snapshot, Volume, VolumeStatus, topic, wants_private_socket};
+use crate::model::{
+    AttachStatus, Attachment, Service, Snapshot, Volume, VolumeStatus, topic, wants_private_socket,
+};
 use crate::store::among;
 
 /// What must stay on one back end: a volume or a whole group, with the snapshots.
@@ -58,6 +61,33 @@ impl Unit {
         Ok(among::<Volume>(db, "id", &sources).await?.iter().any(|source| source.exported))
     }
 
+    /// Whether the unit's only clients are those of the server that has `attachment`, one for each exported volume.
+    pub async fn is_used_only_by(&self, db: &mut Connection, attachment: &Attachment) -> Result<bool> {
+        let mut clients: Vec<Attachment> = among(db, "volume_id", &ids(&self.volumes)).await?;
+        clients.retain(|it| it.status != AttachStatus::Reserved);
+        let is_ours = |it: &Attachment| {
+            it.instance_id == attachment.instance_id
+                && it.by_compute
+                && it.has_private_socket()
+                && !it.is_revoked()
+        };
+        let is_free = |volume: &Volume| {
+            clients.iter().filter(|it| it.volume_id == volume.id).count() == usize::from(volume.exported)
+                && volume.target_password.is_none()
+                && !matches!(volume.status, VolumeStatus::Maintenance | VolumeStatus::Retyping)
+        };
+        Ok(clients.iter().any(|it| it.id == attachment.id)
+            && clients.iter().all(is_ours)
+            && self.volumes.iter().all(is_free))
+    }
+
+    /// The volumes whose jobs are about to open one of the unit's.
+    pub async fn unfinished_clones(&self, db: &mut Connection) -> Result<Vec<Volume>> {
+        let mut clones = among::<Volume>(db, "source_volid", &ids(&self.volumes)).await?;
+        clones.retain(|clone| clone.status == VolumeStatus::Creating);
+        Ok(clones)
+    }
+
     /// Whether the unit can leave a back end that is running.
     pub async fn is_idle(&self, db: &mut Connection, queue: &Queue) -> Result<bool> {
         for job in self.jobs() {
@@ -65,9 +95,11 @@ impl Unit {
                 return Ok(false);
             }
         }
-        let clones = among::<Volume>(db, "source_volid", &ids(&self.volumes)).await?;
-        let is_cloned = clones.iter().any(|clone| clone.status == VolumeStatus::Creating);
-        Ok(!is_cloned && !self.is_pinned(db).await?)
+        Ok(self.unfinished_clones(db).await?.is_empty() && !self.is_pinned(db).await?)
+    }
+
+    pub fn is_unexported(&self) -> bool {
+        self.volumes.iter().all(|volume| !volume.exported)
     }
 
     fn jobs(&self) -> Vec<&str> {

@@ -121,6 +121,23 @@ impl Node {
         (attachment, Client::open(socket.into_split(), &volume.id).await.unwrap())
     }
 
+    async fn attach_server(&self, volume: &Volume, server: &str) -> Attachment {
+        let (instance, connector) = (Some(server.into()), Some(json!({ "private_socket": true })));
+        self.volumes
+            .attach(volume, NewAttachment { instance, connector, by_compute: true, mode: None })
+            .await
+            .unwrap()
+    }
+
+    async fn resume(&self, attachment: &Attachment) -> Option<Client> {
+        let socket = self.volumes.resume_attachment(attachment.id.clone()).await.unwrap()?;
+        Some(
+            Client::open(UnixStream::connect(socket).await.unwrap().into_split(), &attachment.volume_id)
+                .await
+                .unwrap(),
+        )
+    }
+
     async fn write(&self, volume: &Volume, text: &'static str) {
         let (attachment, client) = self.attach(volume, "client").await;
         client.write(0, Bytes::from(text)).await.unwrap();
@@ -319,6 +336,59 @@ async fn events_are_left_to_the_process_that_has_a_compute_service() {
         };
         until(takers, |takers| *takers == (true, false)).await;
         tokio::join!(a.end(), b.end());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
+    on_each_cluster(async |cluster| {
+        let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let volume = cluster.available(&a.create().await.id).await;
+        let shared = cluster.available(&a.create().await.id).await;
+        let multiattach = |volume: &mut Volume| {
+            volume.multiattach = true;
+            Ok(())
+        };
+        a.volumes.change(&shared, multiattach).await.unwrap();
+        let (own, first) = (a.attach_server(&volume, "one").await, a.attach_server(&shared, "one").await);
+        a.volumes.complete(&first).await.unwrap();
+        a.attach_server(&shared, "two").await;
+        let stale = a.resume(&own).await.unwrap();
+        a.tasks.shutdown().await;
+        let watch = async || {
+            for _ in 0..=super::resume::SILENT_CHECKS {
+                b.fail_over().await;
+            }
+        };
+        watch().await;
+        assert!(b.resume(&own).await.is_none(), "a node may run an older release");
+        cluster.objects.allow_journals();
+        for text in ["fold", "old!"] {
+            stale.write(0, Bytes::from(text)).await.unwrap();
+            stale.flush().await.unwrap();
+        }
+        a.volumes.greet().await.unwrap();
+        assert!(b.resume(&own).await.is_none(), "the node is up");
+
+        watch().await;
+        assert!(b.resume(&first).await.is_none(), "another server may still use the export");
+        let client = b.resume(&own).await.unwrap();
+        assert_eq!(cluster.host_of(&volume).await, "b@store#store");
+        assert_eq!(client.read(0..4).await.unwrap().concat(), b"old!");
+        client.write(0, Bytes::from("new!")).await.unwrap();
+        client.flush().await.unwrap();
+        assert!(stale.write(0, Bytes::from("late")).await.and(stale.flush().await).is_err());
+        assert!(stale.is_closed(), "a guest must reconnect, and see no I/O error");
+
+        let returned = &a.volumes.backends[0];
+        assert!(a.resume(&own).await.is_none() && !returned.exports.private_socket(&own.id).is_symlink());
+        assert!(returned.export(&volume.id, None).await.is_err());
+        // A job that was paused on the old node opens the disk all the same.
+        returned.driver.open(&crate::drivers::Disk::Volume(volume.id.clone())).await.unwrap();
+        assert!(client.write(8, Bytes::from("more")).await.and(client.flush().await).is_err());
+        assert_eq!(b.resume(&own).await.unwrap().read(0..4).await.unwrap().concat(), b"new!");
+        b.end().await;
     })
     .await;
 }

@@ -1,6 +1,7 @@
 //! What goes on without anybody asking: back ends say that they are there, volumes that are used are served.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -153,7 +154,7 @@ impl Volumes {
     }
 
     /// The volumes of a back end that should be served, and are if it answers.
-    async fn serve_those_of(&self, backend: &Backend) -> Result<Vec<String>> {
+    async fn serve_those_of(&self, backend: &Arc<Backend>) -> Result<Vec<String>> {
         let (mut used, mut answers) = (Vec::new(), true);
         let sql =
             "SELECT id, size, sealed_key, target_password FROM volumes WHERE exported = 1 AND host = $1";
@@ -167,7 +168,7 @@ impl Volumes {
                 continue;
             }
             let served = async {
-                backend.export(volume, key.as_deref()).await?;
+                export(backend.clone(), volume.clone(), key.clone()).await?;
                 backend.lengthen(volume, (size, key.as_deref())).await?;
                 match password {
                     Some(password) => backend.exports.lead(volume, &password).await.map(drop),
@@ -183,6 +184,13 @@ impl Volumes {
         }
         Ok(used)
     }
+}
+
+/// The replay of a long journal continues after the caller's timeout, or it would never end.
+async fn export(backend: Arc<Backend>, volume: String, key: Option<String>) -> Result<()> {
+    let may_replay = backend.driver.shared_location().is_some();
+    let export = async move { backend.export(&volume, key.as_deref()).await.map(drop) };
+    if may_replay { tokio::spawn(export).await.map_err(Error::internal)? } else { export.await }
 }
 
 /// Leaves no process behind that nobody needs. Those with a client go on, and the next start finds them.

@@ -14,7 +14,7 @@ use crate::store;
 
 impl Backend {
     /// Creates the private socket of an attachment, unless the attachment is being deleted.
-    pub(super) async fn add_private_socket(&self, attachment: &str, volume: &str) -> Result<()> {
+    pub async fn add_private_socket(&self, attachment: &str, volume: &str) -> Result<()> {
         let sockets = self.exports.private_sockets().await;
         let row = Attachment::get(&mut *self.db.read().await?, attachment).await?;
         if row.is_none_or(|row| row.is_revoked()) {
@@ -25,7 +25,16 @@ impl Backend {
         sockets.add(attachment, volume).map_err(Error::of_disk)
     }
 
-    /// Fences the attachments that ended without this node: by an operator's reset, or while the node was down.
+    /// Those of the volumes that belong to another node.
+    pub(super) async fn moved_away(&self, volumes: &[&str]) -> Result<Vec<String>> {
+        let mut rows: Vec<Volume> = store::among(&mut *self.db.read().await?, "id", volumes).await?;
+        rows.retain(|row| {
+            row.host.as_ref().is_some_and(|host| host.split('@').next() != self.host.split('@').next())
+        });
+        Ok(rows.into_iter().map(|row| row.id).collect())
+    }
+
+    /// Fences the attachments that ended or moved without this node: by an operator's reset, or while the node was down.
     pub async fn remove_stale_sockets(&self, volume: Option<&str>) -> Result<()> {
         let sockets = self.exports.private_sockets().await;
         let mut links = sockets.list().map_err(Error::internal)?;
@@ -36,7 +45,8 @@ impl Backend {
         }
         let ids: Vec<&str> = links.keys().map(String::as_str).collect();
         let rows: Vec<Attachment> = store::among(&mut *self.db.read().await?, "id", &ids).await?;
-        for row in rows {
+        let moved = self.moved_away(&links.values().map(String::as_str).collect::<Vec<_>>()).await?;
+        for row in rows.iter().filter(|row| !moved.contains(&row.volume_id)) {
             links.remove(&row.id);
         }
         for (attachment, volume) in links {
@@ -44,7 +54,7 @@ impl Backend {
             let stopped = self.exports.hold_stopped(&volume).await?;
             self.exports.private_sockets().await.remove(&attachment).map_err(Error::of_disk)?;
             drop(stopped);
-            tracing::info!(attachment, volume, "fenced a deleted attachment");
+            tracing::info!(attachment, volume, "fenced a deleted or moved attachment");
         }
         Ok(())
     }

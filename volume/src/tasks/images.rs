@@ -50,6 +50,18 @@ pub fn converted(format: &str) -> Result<Option<&'static str>> {
 }
 
 impl Backend {
+    /// What the volumes of an image can share: its manifest or, if it needs a conversion, the mark of the result.
+    async fn parent_for(&self, image: &Picture) -> Result<Option<String>> {
+        if self.driver.shared_location().is_none() || !self.chunks.supports_journals().await {
+            return Ok(None);
+        }
+        let (manifest, format) = (self.images()?.manifest(&image.id).await?, converted(&image.format)?);
+        Ok(manifest.map(|id| match format {
+            Some(format) => format!("{id} converted from {format}"),
+            None => id,
+        }))
+    }
+
     fn images(&self) -> Result<&Glance> {
         self.images.as_deref().ok_or_else(|| Error::NotImplemented("No image service is configured.".into()))
     }
@@ -65,6 +77,12 @@ pub async fn fill(
     if image.encrypted {
         return download(backend, &disk, (whole(size, true), None), &image.id).await;
     }
+    let parent = if key.is_none() { backend.parent_for(image).await? } else { None };
+    if let Some(parent) = &parent
+        && backend.driver.derive(&disk, parent, bytes(size)).await?
+    {
+        return Ok(());
+    }
     let Some(format) = converted(&image.format)? else {
         return download(backend, &disk, (bytes(size), key), &image.id).await;
     };
@@ -73,7 +91,7 @@ pub async fn fill(
     let stream = backend.images()?.read(&image.id).await?;
     File::create_new(&*original).and_then(|file| file.set_len(image.bytes)).map_err(Error::internal)?;
     write_out(stream, (&FileDevice::open(&original).await?, true)).await?;
-    check(&original, (format, bytes(size))).await?;
+    let length = check(&original, (format, bytes(size))).await?;
     backend.driver.delete(&disk).await?;
     backend.create(&disk, (bytes(size), key)).await?;
     let to = backend.lend(&disk, key).await?;
@@ -81,7 +99,15 @@ pub async fn fill(
     convert.args(["convert", "-n", "-O", "raw", "-f", format]);
     convert.args(key.is_none().then_some("--target-is-zero")).arg(&*original).arg(&*to);
     run(&mut convert).await?;
-    backend.driver.open(&disk).await?.flush().await
+    backend.driver.open(&disk).await?.flush().await?;
+    drop(to);
+    // The id may have passed to another image before the download.
+    match parent {
+        Some(mark) if backend.parent_for(image).await?.as_ref() == Some(&mark) => {
+            backend.driver.share(&disk, &mark, length).await
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn download(
@@ -96,8 +122,8 @@ async fn download(
     write_out(stream, (&*backend.open(disk, key).await?, key.is_none())).await
 }
 
-/// Refuses an image that does not fit, and one that names other files, whoever has looked at it before.
-async fn check(image: &Path, (format, most): (&str, u64)) -> Result<()> {
+/// Refuses an image that does not fit, and one that names other files, whoever has looked at it before. Returns its virtual size.
+async fn check(image: &Path, (format, most): (&str, u64)) -> Result<u64> {
     if format == "vmdk" {
         has_its_bytes(image)?;
     }
@@ -108,10 +134,8 @@ async fn check(image: &Path, (format, most): (&str, u64)) -> Result<()> {
     if !said["backing-filename"].is_null() || !data["data-file"].is_null() {
         return Err(Error::invalid("Invalid image: Backing files and external data files are not allowed."));
     }
-    if said["virtual-size"].as_u64().is_none_or(|size| size > most) {
-        return Err(Error::invalid("Invalid image: Its virtual size is larger than the volume."));
-    }
-    Ok(())
+    let size = said["virtual-size"].as_u64().filter(|size| *size <= most);
+    size.ok_or_else(|| Error::invalid("Invalid image: Its virtual size is larger than the volume."))
 }
 
 /// Refuses a VMDK that only says where its bytes are: QEMU would open these files, whosever they are, before it tells of them.

@@ -112,6 +112,10 @@ impl Backend {
 
     /// Copies a disk while nobody writes to it.
     async fn copy(&self, from: &Disk, to: &Disk, size: i64) -> Result<()> {
+        if self.driver.shared_location().is_some() {
+            // Folds the backlog while the clients still run.
+            self.driver.open(from).await?.settle().await?;
+        }
         let _still = match from {
             Disk::Volume(id) => Some(self.exports.pause(id).await?),
             Disk::Snapshot(_) => None,
@@ -125,7 +129,18 @@ impl Backend {
         match (self.driver.path(&disk).await?, self.key(key)?) {
             (Some(path), None) => self.exports.start(volume, &Opened::file(&path)).await,
             (Some(path), Some(key)) => self.exports.start(volume, &luks::file(&path, &key).await?).await,
-            (None, _) => self.exports.serve(volume, self.open(&disk, key)).await,
+            (None, _) => {
+                let open = async {
+                    // Opening it would fence the node that serves it now.
+                    if !self.moved_away(&[volume]).await?.is_empty() {
+                        return Err(Error::Conflict(format!(
+                            "Volume {volume} has moved to another node. Try again."
+                        )));
+                    }
+                    self.open(&disk, key).await
+                };
+                self.exports.serve(volume, open).await
+            }
         }
     }
 

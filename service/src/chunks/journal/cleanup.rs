@@ -1,0 +1,48 @@
+//! Deletes the rings that no manifest needs any more.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use rand::seq::SliceRandom;
+
+use crate::chunks::{Chunks, OWN, store};
+use crate::db::{execute, rows};
+use crate::error::Result;
+use crate::values;
+
+/// Names in one page of the store's listing.
+const PAGE: usize = 1000;
+/// Objects that are deleted at once.
+const AT_ONCE: usize = 8;
+
+impl Chunks {
+    /// A ring gets its row in the transaction that first names it, and is never named again once it was dropped.
+    pub(in crate::chunks) async fn sweep_journals(&self) -> Result<()> {
+        let sql = "SELECT r.id FROM journal_rings r LEFT JOIN manifests m ON m.id = r.manifest
+                   WHERE m.editor IS NULL OR m.editor NOT LIKE '%' || r.id || '%' LIMIT $1";
+        loop {
+            let mut unused = rows(&mut *self.0.db.read().await?, sql, values![store::BATCH]).await?;
+            if unused.is_empty() {
+                return Ok(());
+            }
+            // Every node sweeps, and this spreads them over the rings.
+            unused.shuffle(&mut rand::rng());
+            for row in unused {
+                self.delete_ring(row.get("id")?).await?;
+            }
+        }
+    }
+
+    async fn delete_ring(&self, id: String) -> Result<()> {
+        let (objects, prefix, mut after) = (self.objects(OWN)?, self.ring_prefix(&id), String::new());
+        objects.delete(&self.lease_name(&id)).await?;
+        loop {
+            let names = objects.list(&prefix, &after, PAGE).await?;
+            let Some(last) = names.last() else { break };
+            after.clone_from(last);
+            let deleted = stream::iter(names).map(|name| async move { objects.delete(&name).await });
+            deleted.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        }
+        let mut db = self.0.db.write().await?;
+        execute(&mut db, "DELETE FROM journal_rings WHERE id = $1", values![id]).await?;
+        Ok(db.commit().await?)
+    }
+}
