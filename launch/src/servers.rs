@@ -63,6 +63,8 @@ pub struct Launch {
     pub count: u64,
     /// A cloud-init file or a script.
     pub user_data: Vec<u8>,
+    /// Whether its disks are in the object store, and it restarts elsewhere when its host fails. Default: false.
+    pub highly_available: bool,
 }
 
 impl Launch {
@@ -78,6 +80,7 @@ impl Launch {
             ssh: true,
             count: 1,
             user_data: Vec::new(),
+            highly_available: false,
         }
     }
 }
@@ -197,6 +200,9 @@ impl Cloud {
         }
         if let Some(user) = &launch.source.login_user {
             request["metadata"] = json!({ LOGIN_USER: user });
+        }
+        if launch.highly_available {
+            request["metadata"]["HA_Enabled"] = "True".into();
         }
         let image = match &launch.source.entry {
             Some(entry) => self.import_entry(entry).await?,

@@ -37,6 +37,21 @@ pub struct Volume {
     pub volume_image_metadata: Metadata,
     #[serde(default)]
     pub metadata: Value,
+    /// Only the service and administrators see it.
+    #[serde(rename = "os-vol-host-attr:host")]
+    pub pool: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub struct Pool {
+    capabilities: Value,
+}
+
+impl Pool {
+    /// Whether other nodes can take its volumes over.
+    pub fn is_shared(&self) -> bool {
+        self.capabilities["location_info"].is_string()
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -123,6 +138,20 @@ impl Volumes {
         let request = self.owned(server, Method::GET, &format!("types/{}", segment(kind)));
         let kind = found(unwrap::<Value>(request, "volume_type").await)?;
         Ok(kind.and_then(|kind| kind["name"].as_str().map(Into::into)))
+    }
+
+    /// The types that the server's project may use.
+    pub async fn type_ids(&self, server: &Server) -> Result<Vec<String>> {
+        let kinds: Vec<Value> =
+            unwrap(self.owned(server, Method::GET, "types").query("is_public", "none"), "volume_types")
+                .await?;
+        Ok(kinds.iter().filter_map(|kind| kind["id"].as_str().map(Into::into)).collect())
+    }
+
+    /// The running pools with this `name`, or for this `volume_type`.
+    pub async fn pools(&self, filter: &'static str, value: &str) -> Result<Vec<Pool>> {
+        let request = self.request(Acting::Service, Method::GET, "scheduler-stats/get_pools");
+        unwrap(request.query("detail", "true").query(filter, value), "pools").await
     }
 
     /// Creates the volume of a mapping, once.

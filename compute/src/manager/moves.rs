@@ -18,7 +18,7 @@ use crate::model::migration::{Interrupted, Migration, MigrationKind, MigrationSt
 use crate::model::plan::{self, Step};
 use crate::model::server::{Resize, Server};
 use crate::model::state::{Verb, VmState};
-use crate::model::{ActionId, MigrationId, move_plan};
+use crate::model::{ActionId, MigrationId, move_plan, recovery};
 use crate::{scheduler, store};
 
 /// The longest pause between two attempts to finish an interrupted live migration.
@@ -95,6 +95,9 @@ impl Mover<'_> {
 
     /// The server stays on its host if that can take the new flavor, which saves copying its disks.
     pub async fn resize(mut self, flavor: Flavor) -> Result<Vec<Step>> {
+        if self.server.details.is_highly_available() {
+            recovery::check_no_local_data(&self.server.details, &flavor)?;
+        }
         self.set_other_flavor(flavor.clone());
         let refusal = match scheduler::check_resize(self.db, self.server).await {
             Ok(()) => {

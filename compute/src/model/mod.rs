@@ -13,6 +13,7 @@ pub mod migration;
 pub mod move_plan;
 pub mod plan;
 pub mod project;
+pub mod recovery;
 pub mod requirements;
 pub mod server;
 pub mod state;

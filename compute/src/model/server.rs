@@ -17,6 +17,7 @@ use super::hardware::{self, Features};
 use super::host::{Claim, Resources};
 use super::migration::{Handover, Move};
 use super::project::PublicKey;
+use super::recovery::Recovery;
 use super::state::{State, Status, TaskState, VmState};
 use super::{DeviceId, FlavorId, GIB, GroupId, MIB, Metadata, bytes, gibibytes, instance_data};
 
@@ -121,6 +122,8 @@ pub struct Details {
     pub auto_disk_config: bool,
     pub lock: Option<Lock>,
     pub fault: Option<Fault>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
     /// The number of the newest action.
     pub actions: i64,
 }
@@ -191,6 +194,7 @@ impl Details {
             auto_disk_config: false,
             lock: None,
             fault: None,
+            recovery: None,
             actions: 0,
         }
     }

@@ -16,7 +16,7 @@ use super::flavors;
 use super::images::IMAGES;
 use super::keypairs::{KEYPAIRS, Listed};
 use super::security_groups::SECURITY_GROUPS;
-use crate::api::Service::Neutron;
+use crate::api::Service::{Cinder, Neutron};
 use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -55,6 +55,11 @@ pub async fn form(cx: &Context, image: &Id) -> Result<Form> {
         form.field(Field::name().trimmed()).fields(options.image_fields(image)?).fields(options.key_fields());
     if cx.has(Neutron) {
         form = form.fields(options.network_fields());
+    }
+    if cx.has(Cinder) {
+        form = form.field(Field::check("ha", t("Highly available"), false).hint(t(
+            "Keeps the disk in the object store. If its host fails, the server restarts on another.",
+        )));
     }
     form = form.fields([
         Field::number("count", t("Number of servers"), 1).value(1).advanced(),
@@ -172,6 +177,7 @@ fn read(input: &Input, sources: Vec<Source>) -> Result<Launch> {
     };
     launch.security_groups = input.list("groups").into_iter().map(str::to_owned).collect();
     launch.ssh = input.is_checked("ssh");
+    launch.highly_available = input.is_checked("ha");
     launch.count = input.number("count").map_or(1, i64::unsigned_abs);
     launch.user_data = input.text("user_data").into();
     // Other images, such as snapshots, may have a key or a password of their own.

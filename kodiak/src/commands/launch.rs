@@ -51,6 +51,9 @@ pub struct Launch {
     /// Do not open port 22 or assign a floating IP.
     #[arg(long)]
     no_ssh: bool,
+    /// Make the server highly available: keep its disk in the object store, and restart it elsewhere if its host fails.
+    #[arg(long)]
+    ha: bool,
     /// A cloud-init file or a shell script.
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
@@ -82,6 +85,7 @@ impl Launch {
         (launch.key, launch.user_data) = (key, user_data.unwrap_or_default());
         (launch.flavor, launch.security_groups) = (self.flavor.clone(), self.security_group.clone());
         (launch.ssh, launch.count) = (self.wants_ssh(), self.count);
+        launch.highly_available = self.ha;
         launch.network = match &self.network {
             Some(name) => NetworkChoice::Named(name.clone()),
             None if self.no_network => NetworkChoice::None,

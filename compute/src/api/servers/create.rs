@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::boot::{self, BlockDevice};
 use super::nics::{self, GroupReference, RequestedNetworks};
-use super::{Basics, capacity, view};
+use super::{Basics, availability, capacity, view};
 use crate::agent::ADMIN_PASSWORD;
 use crate::api::call::Call;
 use crate::api::fields::{
@@ -256,6 +256,7 @@ async fn template(
     let disks =
         boot::Request { image: new.image, devices: new.block_device_mapping_v2.unwrap_or_default(), is_many };
     boot::add_disks(compute, call, &mut server, disks).await?;
+    availability::prepare(compute, &mut server).await?;
     let groups = new.security_groups.unwrap_or_default();
     server.details.nics =
         nics::resolve(compute, call, nics::Request { networks: new.networks, groups, is_many }).await?;

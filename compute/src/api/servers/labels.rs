@@ -11,6 +11,7 @@ use kodiak_service::peer::segment;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
 
+use super::availability;
 use crate::Compute;
 use crate::api::call::Call;
 use crate::api::fields::{Tag, tags};
@@ -20,6 +21,7 @@ use crate::manager::create::size;
 use crate::model::Metadata;
 use crate::model::backup::{SCHEDULE, check_schedule};
 use crate::model::guest::ServerId;
+use crate::model::recovery::HA_ENABLED;
 use crate::store::quotas::QUOTAS;
 
 pub fn routes() -> Routes<Compute> {
@@ -72,6 +74,9 @@ async fn store_metadata(
     items: Metadata,
     replace: bool,
 ) -> Result<Metadata> {
+    if items.contains_key(HA_ENABLED) {
+        availability::check_change(compute, &call.server(compute, id).await?, &items).await?;
+    }
     let mut edit = call.edit(compute, id).await?;
     let (old, sets_schedule) = (edit.server.details.metadata.clone(), items.contains_key(SCHEDULE));
     if replace {

@@ -1,6 +1,7 @@
 //! `/servers` and everything below it.
 
 mod actions;
+mod availability;
 mod boot;
 mod capacity;
 mod consoles;

@@ -157,6 +157,9 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
         ));
     }
     admit(&request.server, Verb::Rebuild)?;
+    if let Some(metadata) = &new.metadata {
+        super::availability::check_change(compute, &request.server, &metadata.0).await?;
+    }
     let image = bootable_image(compute, call, &new.image).await?;
     let root = new_root(request, &image).await?;
     let mut edit = request.edit().await?;

@@ -151,11 +151,15 @@ async fn attach(
     Path(id): Path<ServerId>,
     Body(Wrapped { attachment: new }): Body<Wrapped>,
 ) -> Result<Response> {
-    admit(&call.server(&compute, &id).await?, Verb::AttachVolume)?;
+    let server = call.server(&compute, &id).await?;
+    admit(&server, Verb::AttachVolume)?;
     call.accepts(ATTACHMENT_TAGS, "tag", &new.tag)?;
     call.accepts(DELETE_ON_TERMINATION, "delete_on_termination", &new.delete_on_termination)?;
     let volume = compute.clients.volumes()?.get(call.acting(), &new.volume).await?;
     let volume = volume.ok_or_else(|| Error::not_found("volume", &*new.volume))?;
+    if server.details.is_highly_available() {
+        super::availability::check_volume(compute.clients.volumes()?, &volume.id).await?;
+    }
     let mut edit = call.edit(&compute, &id).await?;
     check_shelved(&call, &edit.server)?;
     check_attachable(&call, &edit.server, &volume)?;

@@ -41,6 +41,9 @@ pub(super) fn launch(mut command: String, options: &Options, input: &Input) -> S
         _ => {}
     }
     command += &network_options(options, input);
+    if input.is_checked("ha") {
+        command += " --ha";
+    }
     if input.number("count").is_some_and(|count| count > 1) {
         command += &option("count", &input.digits("count"));
     }

@@ -1,0 +1,111 @@
+//! Keeps every disk of a highly available server in the object store.
+
+use kodiak_service::Result;
+
+use crate::Compute;
+use crate::clients::Acting;
+use crate::clients::volumes::{Pool, Volumes};
+use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
+use crate::model::recovery::{check_no_local_data, refusal, turns_on};
+use crate::model::server::Server;
+use crate::model::{Metadata, gibibytes};
+
+/// If a new server is highly available, makes its root disk a volume and chooses the types of its new volumes.
+pub async fn prepare(compute: &Compute, server: &mut Server) -> Result<()> {
+    if !turns_on(&Metadata::new(), &server.details.metadata)? {
+        return Ok(());
+    }
+    move_root_to_volume(server)?;
+    check_no_local_data(&server.details, &server.details.flavor)?;
+    let (volumes, mut mappings) = (compute.clients.volumes()?, server.details.volumes.clone());
+    for mapping in &mut mappings {
+        match (&mapping.volume, &mut mapping.new) {
+            (Some(id), _) => check_volume(volumes, id).await?,
+            // A volume is created where its snapshot is.
+            (None, Some(NewVolume { snapshot_id: Some(id), backup_id: None, .. })) => {
+                if let Some(snapshot) = volumes.snapshot(Acting::OwnerOf(server), id).await? {
+                    check_volume(volumes, &snapshot.volume_id).await?;
+                }
+            }
+            (None, Some(new)) => choose_type(compute, server, new).await?,
+            (None, None) => {}
+        }
+    }
+    server.details.volumes = mappings;
+    Ok(())
+}
+
+fn move_root_to_volume(server: &mut Server) -> Result<()> {
+    let details = &mut server.details.0;
+    let least = details.image_properties.get("min_disk").and_then(|text| text.parse().ok());
+    let size = gibibytes(details.root_size(&details.flavor)).max(least.unwrap_or(1));
+    let Some(root) = details.root.take() else { return Ok(()) };
+    if root.is_iso() {
+        return Err(refusal("an ISO image installs to a local disk. Map a cdrom volume and a root volume"));
+    }
+    let new = Some(NewVolume { size, image: server.image_id.take(), ..NewVolume::default() });
+    let root = VolumeMapping {
+        device: ROOT_DEVICE.into(),
+        new,
+        delete_on_termination: true,
+        ..VolumeMapping::empty()
+    };
+    details.volumes.insert(0, root);
+    Ok(())
+}
+
+/// Keeps the type that the request or its image names, or the default. Otherwise takes the first that fits.
+async fn choose_type(compute: &Compute, server: &Server, new: &mut NewVolume) -> Result<()> {
+    let (volumes, mut named) = (compute.clients.volumes()?, new.volume_type.clone());
+    if let (None, Some(id)) = (&named, &new.image) {
+        let image = compute.clients.images.get(Acting::Service, id).await?;
+        named = image.and_then(|image| image.properties().remove("cinder_img_volume_type"));
+    }
+    if let Some(kind) = volumes.type_name(server, named.as_deref().unwrap_or("default")).await?
+        && is_in_store(volumes, &kind).await?
+    {
+        return Ok(());
+    }
+    if let Some(kind) = named {
+        return Err(refusal(&format!(
+            "volume type {kind} is not limited to the object store. Choose another"
+        )));
+    }
+    for kind in volumes.type_ids(server).await? {
+        if is_in_store(volumes, &kind).await? {
+            new.volume_type = Some(kind);
+            return Ok(());
+        }
+    }
+    Err(refusal(
+        "no volume type is limited to the object store. An administrator must create one whose \
+         volume_backend_name is a backend with the object driver",
+    ))
+}
+
+async fn is_in_store(volumes: &Volumes, kind: &str) -> Result<bool> {
+    let pools = volumes.pools("volume_type", kind).await?;
+    Ok(!pools.is_empty() && pools.iter().all(Pool::is_shared))
+}
+
+pub async fn check_volume(volumes: &Volumes, id: &str) -> Result<()> {
+    if let Some(pool) = volumes.get(Acting::Service, id).await?.and_then(|volume| volume.pool)
+        && volumes.pools("name", &pool).await?.iter().any(Pool::is_shared)
+    {
+        return Ok(());
+    }
+    Err(refusal(&format!("volume {id} is not on a running backend in the object store. Retype it first")))
+}
+
+/// Checks new metadata of an existing server.
+pub async fn check_change(compute: &Compute, server: &Server, new: &Metadata) -> Result<()> {
+    if turns_on(&server.details.metadata, new)? {
+        check_no_local_data(&server.details, &server.details.flavor)?;
+        for mapping in &server.details.volumes {
+            let id =
+                mapping.volume.as_ref().ok_or_else(|| refusal("it is not built yet. Try again later"))?;
+            check_volume(compute.clients.volumes()?, id).await?;
+        }
+    }
+    Ok(())
+}
