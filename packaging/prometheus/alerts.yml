@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "The OpenStack services of {{ $labels.instance }} have not started. See its log."
 
+      - alert: KodiakServersNotRecovered
+        expr: max(kodiak_compute_servers_awaiting_recovery) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Highly available servers await recovery. Check the hosts and their capacity."
+
       # All nodes report the same queue.
       - alert: KodiakJobsFailed
         expr: max by (job, topic) (kodiak_queue_dead_letters) > 0

@@ -203,6 +203,18 @@ tests:
           - exp_labels: { instance: n1, severity: critical }
             exp_annotations: { summary: "The database of n1 was emptied or replaced. See its log." }
 
+  - name: servers that are not recovered
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_compute_servers_awaiting_recovery{instance="n1"}', values: 2x10 }
+    alert_rule_test:
+      - { alertname: KodiakServersNotRecovered, eval_time: 2m }
+      - alertname: KodiakServersNotRecovered
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "Highly available servers await recovery. Check the hosts and their capacity." }
+
   - name: services that do not start, but not a slow start
     interval: 1m
     input_series:

@@ -6,6 +6,7 @@ pub mod drain;
 mod guests;
 pub mod moves;
 mod reconcile;
+pub mod recovery;
 mod roles;
 pub mod workflow;
 

@@ -113,6 +113,7 @@ impl Compute {
             let worker = Worker::new(queue, conductor::TOPIC, Arc::new(self.conductor()), stop.clone());
             tasks.spawn(worker.does::<Conduct>().at_once(JOBS_AT_ONCE).run());
             tasks.spawn(self.clone().reconcile(stop.clone()));
+            tasks.spawn(self.clone().keep_servers_available(stop.clone()));
             tasks.spawn(self.clone().end_jobs_of_lost_hosts(stop.clone()));
         }
         if self.settings.runs(ProcessRole::Consoleauth) {

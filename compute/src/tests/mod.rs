@@ -10,6 +10,7 @@ mod input;
 mod lists;
 mod move_faults;
 mod moves;
+mod recovery;
 mod requests;
 mod roles;
 mod round_trips;

@@ -1,0 +1,160 @@
+//! Evacuates highly available servers from hosts that are down.
+//!
+//! Every conductor runs this. It needs no lease, because each decision is made again under compute's write lock. A wrong
+//! decision costs a reboot and no data, because an evacuation fences the volumes before it starts the guest.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Connection, Select};
+use kodiak_service::{Result, heartbeat, values};
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use super::Compute;
+use super::moves::{Mover, is_up, system_actor};
+use crate::model::guest::ServerId;
+use crate::model::host::{Role, Service};
+use crate::model::plan;
+use crate::model::recovery::{HA_ENABLED, Recovery};
+use crate::model::server::Server;
+use crate::model::state::{Status, Verb, VmState};
+use crate::store;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+/// Hosts that fail together are all silent before the first one is down.
+const SILENT: Duration = Duration::from_secs(30);
+/// The time that hosts get to reconnect after an outage.
+const GRACE: Duration = Duration::from_secs(30);
+/// The pause before the scheduler is asked again for a server that fits nowhere.
+const RETRY: Duration = Duration::from_secs(15);
+const AT_ONCE: usize = 16;
+
+/// What one conductor remembers between rounds.
+pub struct Controller {
+    pub not_before: Instant,
+    /// When the last round had the database.
+    pub last_round: Instant,
+    /// When each server was last refused.
+    refused: HashMap<ServerId, Instant>,
+}
+
+impl Controller {
+    pub fn new() -> Controller {
+        let now = Instant::now();
+        Controller { not_before: now + 2 * GRACE, last_round: now, refused: HashMap::new() }
+    }
+
+    /// Records a round. No heartbeat is stored while the database is away, so a gap between rounds is an outage too.
+    fn may_act(&mut self, hosts: &[Service]) -> bool {
+        let now = Instant::now();
+        if now - std::mem::replace(&mut self.last_round, now) > heartbeat::INTERVAL || are_most_silent(hosts)
+        {
+            self.not_before = self.not_before.max(now + GRACE);
+        }
+        now >= self.not_before
+    }
+}
+
+/// A silent host does not count if the operator has disabled it or forced it down.
+fn are_most_silent(hosts: &[Service]) -> bool {
+    let (silent, live): (Vec<_>, Vec<_>) =
+        hosts.iter().partition(|host| Timestamp::now().since(host.updated_at) > SILENT);
+    silent.iter().filter(|host| !host.disabled && !host.forced_down).count() > live.len()
+}
+
+/// The highly available servers that are on a host that is down, or whose recovery has failed.
+async fn waiting(db: &mut Connection, hosts: &[Service]) -> Result<Vec<Server>> {
+    let mut servers = marked().equal("status", Status::Error).all(db).await?;
+    let down: Vec<&String> = hosts.iter().filter(|host| !host.is_up()).map(|host| &host.host).collect();
+    servers.retain(|it| {
+        Recovery::failed(it).is_some() && it.host.as_ref().is_some_and(|host| !down.contains(&host))
+    });
+    for names in down.chunks(500) {
+        servers.extend(marked().one_of("host", names).all(db).await?);
+    }
+    servers.retain(|server| server.details.is_highly_available());
+    // Running servers get the free capacity first.
+    servers.sort_by_key(|server| (server.vm_state != VmState::Active, server.created_at));
+    Ok(servers)
+}
+
+fn marked() -> Select<Server> {
+    Select::new().and("deleted = 0 AND details LIKE ?", values![format!("%\"{HA_ENABLED}\"%")])
+}
+
+impl Compute {
+    pub(super) async fn keep_servers_available(self, stop: watch::Receiver<bool>) {
+        let controller = Mutex::new(Controller::new());
+        let round = || async { self.recover_servers(&mut *controller.lock().await).await };
+        heartbeat::every("compute recovery", INTERVAL, stop, round).await;
+    }
+
+    pub(crate) async fn recover_servers(&self, controller: &mut Controller) -> Result<()> {
+        let mut db = self.db.read().await?;
+        let hosts = Select::<Service>::new().equal("role", Role::Compute).all(&mut db).await?;
+        let servers = waiting(&mut db, &hosts).await?;
+        drop(db);
+        metrics::gauge!("kodiak_compute_servers_awaiting_recovery").set(servers.len() as f64);
+        if !controller.may_act(&hosts) {
+            return Ok(());
+        }
+        controller.refused.retain(|_, at| at.elapsed() < RETRY);
+        let mut started = 0;
+        for server in servers.iter().filter(|it| it.task_state.is_none() && Recovery::next(it).is_some()) {
+            if started == AT_ONCE || controller.last_round.elapsed() > INTERVAL {
+                break;
+            }
+            if controller.refused.contains_key(&server.id) {
+                continue;
+            }
+            match self.recover(&server.id).await {
+                Ok(has_started) => started += usize::from(has_started),
+                Err(error) => {
+                    tracing::warn!(server = %server.id, %error, "cannot recover a server; will retry");
+                    controller.refused.insert(server.id.clone(), Instant::now());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has started an action.
+    async fn recover(&self, id: &ServerId) -> Result<bool> {
+        let mut edit = self.edit(id).await?;
+        let (db, server) = (&mut edit.db, &mut edit.server);
+        let (Some(host), Some(next)) = (server.host.clone(), Recovery::next(server)) else {
+            return Ok(false);
+        };
+        if !server.details.is_highly_available() || !store::actions::pending(db, id).await?.is_empty() {
+            return Ok(false);
+        }
+        // The guest of an interrupted live migration may be running on its target.
+        if let Some(moving) = server.live_move().filter(|moving| moving.retries == 0)
+            && is_up(db, &moving.target).await?
+        {
+            return Ok(false);
+        }
+        let actor = &system_actor(server);
+        let (verb, steps) = match is_up(db, &host).await? {
+            true if Recovery::failed(server).is_none() => return Ok(false),
+            // The host has returned after a failed attempt, which may have fenced the guest's volumes.
+            true if next.stays_stopped => (Verb::Stop, plan::stop(server)),
+            true => (Verb::HardReboot, plan::reboot(server, true)),
+            false => {
+                if !matches!(server.vm_state, VmState::Active | VmState::Stopped) {
+                    server.vm_state = VmState::Error;
+                }
+                (
+                    Verb::Evacuate,
+                    Mover { db, server, actor, requested: None }.evacuate(next.stays_stopped).await?,
+                )
+            }
+        };
+        edit.server.details.recovery = Some(next);
+        edit.begin(actor, verb, steps).await?;
+        tracing::warn!(server = %id, host, "recovering a server after its host failed");
+        Ok(true)
+    }
+}
