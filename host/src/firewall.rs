@@ -70,7 +70,7 @@ impl Host {
 
     /// Notes the tunnel addresses of all hosts for the next [`Host::apply_firewall`].
     pub(crate) async fn record_chassis_addresses(&self) -> Result<()> {
-        if !self.serves_southbound() {
+        if !self.serves_southbound() || self.is_standby() {
             return Ok(());
         }
         let listed = self.namespace()?.script("ovn-sbctl", LIST_CHASSIS_ADDRESSES, &[]).await?;
@@ -106,7 +106,8 @@ impl Host {
                     is_lan_an_uplink: self.settings().uplink,
                     has_kernel_tunnels: self.datapath() == Datapath::System,
                 };
-                let rules = ruleset(&self.denied().await?, &links);
+                let mut rules = ruleset(&self.denied().await?, &links);
+                rules.extend(links.lan.as_ref().filter(|_| self.has_ovn_failover()).map(yield_rules));
                 if applied != Some(rules.as_str()) {
                     self.namespace()?.script("nft", CONFIGURE_KERNEL, &[&rules]).await?;
                 }
@@ -223,6 +224,19 @@ fn kernel_tunnel_rules() -> String {
         r#"add rule inet kodiak early iifname "br-tun" udp dport {GENEVE_PORT} accept
         insert rule inet kodiak input udp dport {GENEVE_PORT} drop
         insert rule inet kodiak input iifname "br-tun" accept
+        "#
+    )
+}
+
+/// The namespace answers no ARP request while another node announces the range. The kernel does this, because a node
+/// that was replaced may have lost its database or its Kodiak process.
+fn yield_rules(lan: &Lan) -> String {
+    let own = lan.first;
+    format!(
+        r#"
+        add set arp kodiak taken {{ type iface_index; flags dynamic, timeout; timeout 20s; }}
+        insert rule arp kodiak input iif @taken drop
+        insert rule arp kodiak input iifname "lan" arp saddr ip {own} arp daddr ip {own} update @taken {{ iif }}
         "#
     )
 }

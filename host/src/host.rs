@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::daemons::{self, Daemon, LIBVIRT_SOCKET, NORTHBOUND_SOCKET};
 use crate::error::{Context, Error, Result};
+use crate::failover::Failover;
 use crate::folder::{Folder, MAX_SOCKET_PATH, MOUNT_POINT, SharedSocket};
 use crate::layout::LAYOUT_FILE;
 use crate::namespace::Namespace;
@@ -37,6 +38,7 @@ struct Inner {
     folder: Folder,
     settings: Settings,
     role: Role,
+    failover: Option<Failover>,
     started: watch::Sender<bool>,
     /// The rules in the firewall. `None` until this process has completed the configuration.
     configured: Mutex<Option<String>>,
@@ -50,7 +52,17 @@ impl Host {
 
     /// Starts nothing.
     pub fn with_role(settings: Settings, role: Role) -> Host {
+        Host::build(settings, role, None)
+    }
+
+    /// One of several control nodes that can run the built-in OVN, each as its own `chassis`. It begins as a standby.
+    pub fn with_ovn_failover(settings: Settings, role: Role, chassis: String) -> Host {
+        Host::build(settings, role, Some(Failover { chassis, state: Mutex::default() }))
+    }
+
+    fn build(settings: Settings, role: Role, failover: Option<Failover>) -> Host {
         Host(Arc::new(Inner {
+            failover,
             folder: Folder::new(&settings.folder),
             settings,
             role,
@@ -150,6 +162,9 @@ impl Host {
 
     /// Opens a TCP connection from the host's network, for example to a floating IP.
     pub async fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
+        if self.is_recorded_as_standby()? {
+            return self.connect_over_lan(address).await;
+        }
         let socket = socket::create(&self.namespace()?, Network::Host, process::command("true")).await?;
         socket.connect(address).await.context(format!("connect to {address}"))
     }
@@ -165,6 +180,15 @@ impl Host {
     }
 
     async fn keep_running(&self, mut stop: watch::Receiver<bool>) {
+        // A standby must replicate before any guest needs its daemons.
+        while self.has_ovn_failover()
+            && let Err(error) = self.start().await
+        {
+            tracing::warn!(%error, "failed to start the host's daemons");
+            if tokio::time::timeout(FAILURE_PAUSE, stop.wait_for(|stop| *stop)).await.is_ok() {
+                return;
+            }
+        }
         let mut refreshed = Instant::now();
         loop {
             let refresh = refreshed.elapsed() > REFRESH_INTERVAL;
@@ -199,6 +223,10 @@ impl Host {
 
     pub(crate) fn folder(&self) -> &Folder {
         &self.0.folder
+    }
+
+    pub(crate) fn failover(&self) -> Option<&Failover> {
+        self.0.failover.as_ref()
     }
 
     pub(crate) fn role(&self) -> &Role {
@@ -237,7 +265,10 @@ impl Host {
     }
 
     fn is_complete(&self) -> bool {
-        self.0.configured.lock().is_some() && self.is_wanted() && self.missing_daemons().next().is_none()
+        !self.has_new_stage()
+            && self.0.configured.lock().is_some()
+            && self.is_wanted()
+            && self.missing_daemons().next().is_none()
     }
 
     async fn repair(&self, refresh: bool) -> Result<()> {
@@ -257,6 +288,7 @@ impl Host {
         let rules = self.apply_firewall(applied.as_deref()).await?;
         *self.0.configured.lock() = Some(rules);
         self.configure_lan().await?;
+        self.announce_lan().await?;
         // The system's switch restarts without notice.
         if self.is_system() { self.match_fragments().await } else { Ok(()) }
     }
@@ -273,6 +305,7 @@ impl Host {
         if self.namespace().is_err() {
             self.create_namespace().await?;
         }
+        self.enter_stage()?;
         // The firewall comes first: no device may exist without it.
         let rules = self.apply_firewall(None).await?;
         self.end_outdated_daemons().await?;

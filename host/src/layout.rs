@@ -2,6 +2,7 @@
 
 use crate::daemons::Daemon;
 use crate::error::{Error, Result};
+use crate::failover::Stage;
 use crate::{Backend, CHASSIS, Host, Role, openflow, process, southbound, tunnel};
 
 pub(crate) const LAYOUT_FILE: &str = "live/layout";
@@ -48,15 +49,21 @@ impl Host {
         (self.runs_central_daemons() && self.runs_guests()) || self.serves_southbound()
     }
 
-    pub(crate) fn chassis(&self) -> &str {
-        if self.runs_central_daemons() { CHASSIS } else { self.name() }
+    /// The name of this host's OVN chassis.
+    pub fn chassis(&self) -> &str {
+        match self.failover() {
+            Some(failover) => &failover.chassis,
+            None if self.runs_central_daemons() => CHASSIS,
+            None => self.name(),
+        }
     }
 
     /// Describes what cannot change while guests run.
     pub(crate) fn layout(&self) -> String {
         let daemons = if self.is_system() { "the system's daemons" } else { "private daemons" };
         let ovn = if self.settings().ovn.is_some() { "external " } else { "" };
-        format!("{ovn}{} on {daemons}", self.backend_name())
+        let failover = if self.has_ovn_failover() { " with failover" } else { "" };
+        format!("{ovn}{} on {daemons}{failover}", self.backend_name())
     }
 
     pub(crate) fn wants(&self, daemon: Daemon) -> bool {
@@ -66,7 +73,8 @@ impl Host {
             Daemon::Holder => is_private,
             Daemon::Virtlogd | Daemon::Libvirtd => is_private && self.runs_guests(),
             Daemon::SwitchDatabase | Daemon::Switch => is_private && settings.backend != Backend::Linuxbridge,
-            Daemon::Northbound | Daemon::Southbound | Daemon::Northd => self.runs_central_daemons(),
+            Daemon::Northbound | Daemon::Southbound => self.runs_central_daemons(),
+            Daemon::Northd => self.runs_central_daemons() && self.stage() == Stage::Active,
             Daemon::Controller => {
                 settings.backend == Backend::Ovn
                     && settings.system.as_ref().is_none_or(|it| it.run_controller)
@@ -89,7 +97,7 @@ impl Host {
             self.configure_tunnel().await?;
         }
         match settings.backend {
-            Backend::Ovn if self.serves_southbound() => self.listen_southbound().await,
+            Backend::Ovn if self.serves_southbound() && !self.is_standby() => self.listen_southbound().await,
             Backend::Ovn | Backend::Linuxbridge => Ok(()),
             Backend::Openflow => openflow::configure(self).await,
         }
@@ -110,7 +118,8 @@ impl Host {
 
     /// Ends the daemons that the settings no longer ask for, or ask for with other arguments.
     pub(crate) async fn end_outdated_daemons(&self) -> Result<()> {
-        for daemon in [Daemon::Southbound, Daemon::Controller, Daemon::Tunnel, Daemon::Uplink] {
+        for daemon in [Daemon::Northd, Daemon::Southbound, Daemon::Controller, Daemon::Tunnel, Daemon::Uplink]
+        {
             if !self.wants(daemon) || daemon.is_outdated(self)? {
                 process::terminate(daemon.process(self.folder()).as_slice()).await?;
             }
@@ -123,7 +132,9 @@ impl Host {
         let settings = self.settings();
         match daemon {
             Daemon::Southbound if self.serves_southbound() => {
-                southbound::SERVER_ARGUMENTS.map(String::from).into()
+                let source =
+                    self.is_standby().then(|| format!("--sync-from=unix:/run/{}", southbound::RELAY_SOCKET));
+                southbound::SERVER_ARGUMENTS.map(String::from).into_iter().chain(source).collect()
             }
             Daemon::Tunnel => settings.tunnel_address.map(tunnel::arguments).unwrap_or_default(),
             Daemon::Controller if !self.runs_central_daemons() => {

@@ -16,6 +16,7 @@ mod daemons;
 mod datapath;
 mod error;
 mod external;
+mod failover;
 mod firewall;
 mod folder;
 mod host;

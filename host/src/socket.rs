@@ -29,8 +29,19 @@ pub(crate) enum Network {
 }
 
 /// Creates an IPv4 TCP socket in `network`, and runs `setup` there.
+pub(crate) async fn create(namespace: &Namespace, network: Network, setup: Command) -> Result<TcpSocket> {
+    let socket = open(namespace, network, (AddressFamily::INET, SocketType::STREAM), setup).await?;
+    Ok(TcpSocket::from_std_stream(socket.into()))
+}
+
+/// Creates a socket of any kind.
 #[expect(unsafe_code, reason = "setns must be called between fork and exec")]
-pub(crate) async fn create(namespace: &Namespace, network: Network, mut setup: Command) -> Result<TcpSocket> {
+pub(crate) async fn open(
+    namespace: &Namespace,
+    network: Network,
+    kind: (AddressFamily, SocketType),
+    mut setup: Command,
+) -> Result<OwnedFd> {
     let (user, net) = (namespace.open("user")?, namespace.open("net")?);
     if !namespace.member.is_alive() {
         return Err(Error::NotRunning);
@@ -49,17 +60,16 @@ pub(crate) async fn create(namespace: &Namespace, network: Network, mut setup: C
                 Network::Host => 0,
                 Network::New => libc::unshare(libc::CLONE_NEWNET),
             })?;
-            send_new_socket(&sender)
+            send_new_socket(&sender, kind)
         });
     }
     process::run("socket setup", &mut setup).await?;
-    let socket = receive(&receiver).context("receive a socket from the namespace")?;
-    Ok(TcpSocket::from_std_stream(socket.into()))
+    receive(&receiver).context("receive a socket from the namespace")
 }
 
-fn send_new_socket(channel: &UnixDatagram) -> io::Result<()> {
+fn send_new_socket(channel: &UnixDatagram, (family, kind): (AddressFamily, SocketType)) -> io::Result<()> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+    let socket = rustix::net::socket_with(family, kind, flags, None)?;
     let descriptors = [socket.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);

@@ -34,6 +34,11 @@ const LISTEN: &str = r#"
     set -- "pssl:$1:127.0.0.1" --timeout=60 --db=unix:/run/live/sb.sock
     [ "$(ovn-sbctl "$2" "$3" --bare --columns=target find connection role=ovn-controller)" = "$1" ] ||
         exec ovn-sbctl "$2" "$3" --inactivity-probe=60000 set-connection role=ovn-controller "$1""#;
+/// Turning failover on or off renames the node's chassis to `$2`, and only one chassis can have the address `$1`.
+const REMOVE_FORMER_CHASSIS: &str = r#"
+    sb="ovn-sbctl --timeout=60 --db=unix:/run/live/sb.sock"
+    former=$($sb --bare --columns=chassis_name find encap type=geneve "ip=\"$1\"")
+    [ -z "$former" ] || [ "$former" = "$2" ] || exec $sb --if-exists chassis-del "$former""#;
 const REMOVE_CHASSIS: &str =
     r#"exec ovn-sbctl --timeout=60 --db=unix:/run/live/sb.sock --if-exists chassis-del "$1""#;
 
@@ -41,7 +46,10 @@ impl Host {
     /// Where the agent of a joined host must relay the southbound database. `None` if nothing would connect there.
     pub fn southbound_socket(&self) -> Result<Option<PathBuf>> {
         let settings = self.settings();
-        if !self.is_joined() || settings.backend != Backend::Ovn || settings.ovn.is_some() {
+        if !(self.is_joined() || self.has_ovn_failover())
+            || settings.backend != Backend::Ovn
+            || settings.ovn.is_some()
+        {
             return Ok(None);
         }
         self.folder().create("relay")?;
@@ -76,7 +84,7 @@ impl Host {
     /// Removes a joined host from the built-in OVN, so that the other hosts drop its tunnel packets. The host's
     /// connection must be closed first, or it registers again.
     pub async fn remove_chassis(&self, host: &str) -> Result<()> {
-        if !self.serves_southbound() || !self.may_be_joined(host) {
+        if !self.serves_southbound() || self.is_standby() || !self.may_be_joined(host) {
             return Ok(());
         }
         match self.namespace() {
@@ -95,11 +103,13 @@ impl Host {
     }
 
     fn may_be_joined(&self, host: &str) -> bool {
-        is_plain_name(host) && host != CHASSIS && host != self.name()
+        is_plain_name(host) && host != CHASSIS && host != self.name() && host != self.chassis()
     }
 
     /// Makes the database accept the connections of [`Host::connect_southbound`].
     pub(crate) async fn listen_southbound(&self) -> Result<()> {
+        let address = self.settings().tunnel_address.map(|address| address.to_string()).unwrap_or_default();
+        self.namespace()?.script("ovn-sbctl", REMOVE_FORMER_CHASSIS, &[&address, self.chassis()]).await?;
         self.namespace()?.script("ovn-sbctl", LISTEN, &[&PORT.to_string()]).await.map(drop)
     }
 }

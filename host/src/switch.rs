@@ -91,7 +91,7 @@ impl Host {
         let remote = match &settings.ovn {
             Some(ovn) => ovn.southbound.join(","),
             None if self.is_system() => format!("unix:{}", self.folder().join(RELAY_SOCKET).display()),
-            None if self.is_joined() => format!("unix:/run/{RELAY_SOCKET}"),
+            None if self.is_joined() || self.is_standby() => format!("unix:/run/{RELAY_SOCKET}"),
             None => "unix:/run/live/sb.sock".into(),
         };
         let (mappings, is_gateway) = match &settings.system {
@@ -100,7 +100,9 @@ impl Host {
                     system.bridge_mappings.iter().map(|(network, bridge)| format!("{network}:{bridge}"));
                 (pairs.collect::<Vec<_>>().join(","), system.gateway)
             }
-            None if self.has_provider_bridge() => (format!("{PHYSICAL_NETWORK}:br-ex"), true),
+            None if self.has_provider_bridge() && !self.is_standby() => {
+                (format!("{PHYSICAL_NETWORK}:br-ex"), true)
+            }
             None => (String::new(), false),
         };
         let datapath = self.datapath().name();
@@ -117,7 +119,7 @@ impl Host {
             ("ovn-bridge-mappings", mappings),
             ("ovn-cms-options", if is_gateway { "enable-chassis-as-gw" } else { "" }.into()),
         ];
-        if !self.runs_central_daemons() {
+        if !self.runs_central_daemons() || self.has_ovn_failover() {
             // A Unix socket has no probe by default, but this one may lead to another machine.
             keys.push(("ovn-remote-probe-interval", "30000".into()));
         }

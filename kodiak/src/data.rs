@@ -147,6 +147,7 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
             Some(shape.storage.protection().0).filter(|it| *it != Protection::Replicated),
         ),
         default_policy: None,
+        ovn_failover: false,
         mode: Vec::new(),
         peers: Default::default(),
         folder: None,

@@ -115,6 +115,9 @@ pub struct ClusterSettings {
     pub node: String,
     /// File with the key that places names: 64 hex digits. Lost, nothing is found again.
     pub placement_key: PathBuf,
+    /// Whether this member shares the built-in OVN with others, as the active node or as a standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ovn_failover: bool,
     /// Ring of the accounts; a member has it in its map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account_ring: Option<PathBuf>,
@@ -428,6 +431,7 @@ impl Settings {
         }
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
         website::check(self)?;
+        compute::check_ovn_failover(self)?;
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -19,7 +19,7 @@ use crate::conductor::{self, Conduct, Conductor};
 use crate::hypervisor::{Driver, Hypervisor, HypervisorDependencies};
 use crate::remote::{Gateway, GatewayDependencies, HostSessions, NodeDial};
 use crate::scheduler::{self, Schedule};
-use crate::tunnel::{GatewayState, LocalDial, VolumeSockets};
+use crate::tunnel::{GatewayState, LocalDial, VolumeSockets, serve_network};
 use crate::{ProcessRole, Settings, cert, consoleauth, metadata, store};
 
 /// Jobs of the conductor that run at once. Most of them wait for another service.
@@ -124,6 +124,15 @@ impl Compute {
         }
         if let Some(machine) = &self.machine {
             self.spawn_hypervisor(machine.clone(), &mut tasks, &stop);
+        } else if self.host.has_ovn_failover() {
+            let dial = Arc::new(NodeDial::new(self.db.clone(), self.vault.clone(), &self.settings.host));
+            let (host, mut stop) = (self.host.clone(), stop.clone());
+            tasks.spawn(async move {
+                tokio::select! {
+                    _ = stop.wait_for(|stop| *stop) => {}
+                    never = serve_network(&host, dial) => match never {},
+                }
+            });
         }
         tasks.spawn(self.send_heartbeats(stop));
         Box::pin(async move { drop(tasks.join_all().await) })

@@ -65,7 +65,17 @@ impl GatewayState {
                     .into(),
             ));
         }
+        if !self.host.holds_ovn_lease() {
+            return Err(Error::Unavailable("This node is a standby for the built-in OVN.".into()));
+        }
+        let own = self.host.clone();
+        let lease_ends = async move {
+            while own.holds_ovn_lease() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
         match self.host.connect_southbound(host).await {
+            Ok(stream) if self.host.has_ovn_failover() => Ok(relay_until(Box::new(stream), lease_ends)),
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(Error::Unavailable(format!("Cannot reach OVN's southbound database: {error}"))),
         }

@@ -72,7 +72,7 @@ impl Host {
     }
 
     /// Whether the namespace has its device on the LAN. `None` while there is no namespace.
-    fn is_on_lan(&self) -> Option<bool> {
+    pub(super) fn is_on_lan(&self) -> Option<bool> {
         let devices =
             std::fs::read_to_string(format!("/proc/{}/net/dev", self.private_member()?.pid)).ok()?;
         Some(devices.lines().any(|line| line.trim_start().split(':').next() == Some(DEVICE)))

@@ -4,6 +4,7 @@
 //! range of addresses on it, and routes that range to the provider bridge. Guests never share a link with the LAN, so
 //! they cannot forge its addresses, and the namespace's firewall applies to them.
 
+mod failover;
 mod link;
 
 use std::net::Ipv4Addr;
@@ -167,7 +168,10 @@ impl Host {
     /// Needs the lock, and the firewall's rules for the LAN.
     pub(crate) async fn configure_lan(&self) -> Result<()> {
         let Some(lan) = self.lan()?.filter(|_| self.has_provider_bridge()) else { return Ok(()) };
-        let [inwards, outwards] = lan.commands();
+        let [inwards, mut outwards] = lan.commands();
+        if self.is_recorded_as_standby()? {
+            outwards = "link set dev lan down\n".into();
+        }
         self.namespace()?.script("configuring the LAN", CONFIGURE, &[&inwards, &outwards]).await.map(drop)
     }
 }

@@ -131,7 +131,7 @@ impl Environment<'_> {
             keystone: self.keystone.clone(),
             local_urls,
             admin_project,
-            host: kodiak_host::Host::with_role(settings.host.clone(), compute::host_role(settings)),
+            host: compute::host(settings),
             identity: identity.as_ref().map(|serving| serving.identity.clone()),
             images: None,
             volumes: None,

@@ -120,6 +120,7 @@ async fn connect(service: &Networks, address: IpAddr) -> Result<TcpStream> {
             "This node does not run the servers' network. In a cluster, use the address of the node that runs OVN.".into()
         }
         Ok(Err(kodiak_host::Error::Io { source, .. })) => format!("Port {PORT} of {address}: {}.", source.kind()),
+        Ok(Err(kodiak_host::Error::Settings(problem))) => problem,
         Ok(Err(error)) => return Err(Error::internal(error)),
         Err(_) => format!("Port {PORT} of {address} did not respond."),
     };

@@ -1,10 +1,12 @@
 //! Keeps a cluster from running the built-in OVN on two nodes, whose guests could not reach each other.
+//! With failover, the same lease elects the active node.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kodiak_service::{Error, Result, heartbeat};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 use crate::Networks;
 use crate::store::backend;
@@ -13,6 +15,10 @@ const LEASE: &str = "built-in ovn";
 /// Another node can take over this long after the last renewal.
 const DURATION: Duration = Duration::from_secs(120);
 const RENEWAL: Duration = Duration::from_secs(30);
+const FAILOVER_DURATION: Duration = Duration::from_secs(20);
+const FAILOVER_RENEWAL: Duration = Duration::from_secs(3);
+/// A standby lets an expired lease lie for this many rounds, so that the active node keeps it after a database outage.
+const GRACE_ROUNDS: u32 = 4;
 
 impl Networks {
     /// Fails if both `node` and another running node are configured to run the built-in OVN.
@@ -29,12 +35,52 @@ impl Networks {
             db.commit().await?;
             return Ok(Box::pin(async {}));
         }
+        if self.host.has_ovn_failover() {
+            // A restarted node resumes its part before its daemons are adopted.
+            if backend::holder(&mut *self.db.read().await?, LEASE).await?.is_none_or(|holder| holder == node)
+            {
+                self.lead(&node).await?;
+            }
+            return Ok(Box::pin(self.clone().take_part_in_failover(node, stop)));
+        }
         self.renew_builtin_ovn(&node).await?;
         let service = self.clone();
         Ok(Box::pin(async move {
             heartbeat::every("claim the built-in OVN", RENEWAL, stop, || service.renew_builtin_ovn(&node))
                 .await;
         }))
+    }
+
+    async fn take_part_in_failover(self, node: String, stop: watch::Receiver<bool>) {
+        let expired_rounds = Mutex::new(0);
+        let elect = || async { self.elect(&node, &mut *expired_rounds.lock().await).await };
+        heartbeat::every("elect the built-in OVN", FAILOVER_RENEWAL, stop, elect).await;
+    }
+
+    async fn elect(&self, node: &str, expired_rounds: &mut u32) -> Result<()> {
+        let rounds = std::mem::take(expired_rounds);
+        let mut db = self.db.read().await?;
+        if backend::holder(&mut db, LEASE).await?.is_some_and(|holder| holder != node) {
+            self.host.demote_ovn();
+            *expired_rounds = if backend::is_leased(&mut db, LEASE, node).await? { 0 } else { rounds + 1 };
+            if *expired_rounds <= GRACE_ROUNDS {
+                return Ok(());
+            }
+        }
+        drop(db);
+        // A node whose daemons do not start leaves the lease to the others.
+        let has_started = *self.host.started().borrow();
+        if has_started { self.lead(node).await } else { Ok(()) }
+    }
+
+    async fn lead(&self, node: &str) -> Result<()> {
+        let mut db = self.db.write().await?;
+        let began = Instant::now();
+        if backend::lease(&mut db, LEASE, node, FAILOVER_DURATION).await? {
+            db.commit().await?;
+            self.host.promote_ovn(FAILOVER_DURATION.saturating_sub(began.elapsed()));
+        }
+        Ok(())
     }
 
     async fn renew_builtin_ovn(&self, node: &str) -> Result<()> {
@@ -45,7 +91,8 @@ impl Networks {
         let other = backend::holder(&mut db, LEASE).await?.unwrap_or_default();
         Err(Error::Conflict(format!(
             "The node {other} already runs the built-in OVN. On this node, remove \"compute\" from compute.roles and \
-             unset host.tunnel_address, or use an external OVN. To replace {other}, stop it and wait {} seconds.",
+             unset host.tunnel_address, or set cluster.ovn_failover on both nodes. \
+             To replace {other}, stop it and wait {} seconds.",
             DURATION.as_secs()
         )))
     }

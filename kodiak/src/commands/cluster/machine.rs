@@ -156,6 +156,7 @@ impl NewMachine {
             protection: Vec::new(),
             mode: Vec::new(),
             default_policy: None,
+            ovn_failover: false,
             peers: Default::default(),
             folder: Some(FOLDER.into()),
             listen: Some(self.cluster_listen),

@@ -119,24 +119,26 @@ pub async fn record(db: &Database, chassis: &[Chassis], sequence: i64) -> Result
 /// The chassis that offer to be gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gateways {
-    /// The built-in OVN has its provider network on the control node, whatever other hosts offer.
-    is_built_in: bool,
+    /// The built-in OVN has its provider network on this chassis, whatever other hosts offer.
+    built_in: Option<String>,
     /// The physical networks of each chassis.
     offers: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Gateways {
-    pub fn new(chassis: &[Chassis], is_built_in: bool) -> Gateways {
-        let offering = chassis.iter().filter(|it| it.is_gateway && !(is_built_in && it.name == CHASSIS));
+    pub fn new(chassis: &[Chassis], built_in: Option<&str>) -> Gateways {
+        let offering = chassis.iter().filter(|it| it.is_gateway && built_in != Some(&it.name));
         let offers = offering.map(|it| (it.name.clone(), it.bridge_mappings.keys().cloned().collect()));
-        Gateways { is_built_in, offers: offers.collect() }
+        Gateways { built_in: built_in.map(Into::into), offers: offers.collect() }
     }
 
     /// The chassis for a router's gateway port, the preferred one last. Rendezvous hashing spreads the routers, and
     /// moves only those that a new or removed chassis affects.
     pub fn choose(&self, port: &str, physical_network: Option<&str>) -> Vec<&str> {
-        if self.is_built_in && physical_network.is_none_or(|network| network == PHYSICAL_NETWORK) {
-            return vec![CHASSIS];
+        if let Some(own) = &self.built_in
+            && physical_network.is_none_or(|network| network == PHYSICAL_NETWORK)
+        {
+            return vec![own];
         }
         let reaches = |networks: &BTreeSet<String>| physical_network.is_none_or(|it| networks.contains(it));
         let offers = self.offers.iter().filter(|(_, networks)| reaches(networks));
@@ -162,7 +164,7 @@ mod tests {
     #[test]
     fn a_gateway_must_offer_and_reach_the_network() {
         let all = [chassis("a", true, "public"), chassis("b", false, "public"), chassis("c", true, "other")];
-        let (external, built_in) = (Gateways::new(&all, false), Gateways::new(&all, true));
+        let (external, built_in) = (Gateways::new(&all, None), Gateways::new(&all, Some(CHASSIS)));
         assert_eq!(external.choose("port", Some("public")), ["a"]);
         assert_eq!(external.choose("port", Some("unmapped")), [CHASSIS]);
         assert_eq!(built_in.choose("port", Some("public")), [CHASSIS]);
@@ -172,7 +174,7 @@ mod tests {
     #[test]
     fn removing_a_gateway_moves_only_its_routers() {
         let all: Vec<Chassis> = (0..8).map(|number| chassis(&number.to_string(), true, "public")).collect();
-        let (before, after) = (Gateways::new(&all, false), Gateways::new(&all[1..], false));
+        let (before, after) = (Gateways::new(&all, None), Gateways::new(&all[1..], None));
         let mut used = BTreeSet::new();
         for port in (0..200).map(|number| format!("port {number}")) {
             let (old, new) = (before.choose(&port, Some("public")), after.choose(&port, Some("public")));

@@ -41,13 +41,19 @@ pub async fn connect(service: &Networks) -> Result<Box<dyn Mechanism>> {
     let is_built_in = host.settings().ovn.is_none();
     if is_built_in {
         host.started().wait_for(|started| *started).await.map(drop).map_err(Error::internal)?;
+        while !host.holds_ovn_lease() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
     // Without the chassis, the first comparison would take the gateways from all routers.
-    let gateways = Gateways::new(&chassis::read(&host).await.map_err(Error::internal)?, is_built_in);
+    let chassis = chassis::read(&host).await.map_err(Error::internal)?;
+    let gateways = Gateways::new(&chassis, is_built_in.then(|| host.chassis()));
+    // After a failover, the probes must not count from below what a dead chassis has reported.
+    let floor = chassis.iter().map(|it| it.sequence).max().unwrap_or(0).min(u32::MAX.into());
     let mut client = Client::connect(&host, Schema::Northbound).await.map_err(Error::internal)?;
     client.monitor_ports().await.map_err(Error::internal)?;
     let now = Instant::now();
-    let watch = Watch { next_read: now, next_probe: now, sequence: 0, is_failing: false };
+    let watch = Watch { next_read: now, next_probe: now, sequence: 0, floor, is_failing: false };
     Ok(Box::new(Ovn { host, client, gateways, watch, rows: HashMap::new(), units: HashMap::new() }))
 }
 
@@ -57,6 +63,7 @@ struct Watch {
     next_probe: Instant,
     /// The `nb_cfg` of the last probe, which each live chassis copies.
     sequence: i64,
+    floor: i64,
     is_failing: bool,
 }
 
@@ -74,12 +81,14 @@ struct Ovn {
 impl Ovn {
     /// Asks the chassis for a sign of life, which also shows that the connection works.
     async fn probe(&mut self) -> Result<()> {
+        let floor = self.watch.floor;
         let operations = vec![
+            json!({"op": "update", "table": "NB_Global", "where": [["nb_cfg", "<", floor]], "row": {"nb_cfg": floor}}),
             json!({"op": "mutate", "table": "NB_Global", "where": [], "mutations": [["nb_cfg", "+=", 1]]}),
             json!({"op": "select", "table": "NB_Global", "where": [], "columns": ["nb_cfg"]}),
         ];
         let results = Value::from(self.client.transact(operations).await.map_err(Error::internal)?);
-        self.watch.sequence = results[1]["rows"][0]["nb_cfg"].as_i64().unwrap_or_default();
+        self.watch.sequence = results[2]["rows"][0]["nb_cfg"].as_i64().unwrap_or_default();
         self.watch.next_probe = Instant::now() + PROBE_INTERVAL;
         Ok(())
     }
@@ -213,6 +222,10 @@ impl Mechanism for Ovn {
     }
 
     async fn maintain(&mut self, db: &Database) -> Result<()> {
+        if !self.host.holds_ovn_lease() {
+            return Err(Error::Unavailable("This node has lost the lease of the built-in OVN.".into()));
+        }
+        self.host.mark_northbound_current();
         let is_built_in = self.host.settings().ovn.is_none();
         // A single machine supervises its only chassis itself.
         if Instant::now() >= self.watch.next_probe && (!is_built_in || self.host.serves_southbound()) {
@@ -222,7 +235,7 @@ impl Mechanism for Ovn {
             return Ok(());
         }
         let Some(chassis) = self.observe(db).await else { return Ok(()) };
-        let gateways = Gateways::new(&chassis, is_built_in);
+        let gateways = Gateways::new(&chassis, is_built_in.then(|| self.host.chassis()));
         if gateways != self.gateways {
             self.gateways = gateways;
             let units = units::load(&mut *db.read().await?, None).await?;

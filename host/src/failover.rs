@@ -1,0 +1,119 @@
+//! Standbys for the built-in OVN.
+//!
+//! The network service's lease decides which control node is active. A standby follows it like a joined host, and
+//! replicates its southbound database. Tunnel keys and port bindings therefore keep their meaning after a failover.
+//! The northbound database is rebuilt from SQL instead.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::Host;
+use crate::error::Result;
+
+/// Not empty on a standby. Commands in other processes read it.
+const STANDBY_FILE: &str = "live/ovn-standby";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Stage {
+    #[default]
+    Standby,
+    /// ovn-northd must not run yet, or it would apply an outdated northbound database.
+    Promoted,
+    Active,
+}
+
+#[derive(Debug)]
+pub(crate) struct Failover {
+    pub chassis: String,
+    pub state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    wanted: Stage,
+    /// What the daemons are configured for. It changes only under the folder's lock.
+    applied: Stage,
+    lease_ends: Option<Instant>,
+    /// Announcements on the LAN since the lease was gained.
+    announcements: u64,
+}
+
+impl Host {
+    /// Whether the host was created by [`Host::with_ovn_failover`].
+    pub fn has_ovn_failover(&self) -> bool {
+        self.failover().is_some()
+    }
+
+    fn failover_state<T>(&self, access: impl FnOnce(&mut State) -> T) -> Option<T> {
+        self.failover().map(|failover| access(&mut failover.state.lock()))
+    }
+
+    /// Makes this node the active one. When the lease runs out, it still routes but serves no other hosts.
+    pub fn promote_ovn(&self, lease: Duration) {
+        let had_lease = self.holds_ovn_lease();
+        self.failover_state(|state| {
+            state.lease_ends = Some(Instant::now() + lease);
+            if !had_lease {
+                state.announcements = 0;
+            }
+            if state.wanted == Stage::Standby {
+                tracing::info!("this node now runs the built-in OVN");
+                state.wanted = Stage::Promoted;
+            }
+        });
+    }
+
+    /// Makes this node a standby.
+    pub fn demote_ovn(&self) {
+        self.failover_state(|state| (state.wanted, state.lease_ends) = (Stage::Standby, None));
+    }
+
+    /// Lets ovn-northd start on a promoted node.
+    pub fn mark_northbound_current(&self) {
+        self.failover_state(|state| {
+            if state.wanted == Stage::Promoted {
+                state.wanted = Stage::Active;
+            }
+        });
+    }
+
+    /// Whether no other node can be the active one. Always true without failover.
+    pub fn holds_ovn_lease(&self) -> bool {
+        self.failover_state(|state| state.lease_ends.is_some_and(|end| Instant::now() < end)).unwrap_or(true)
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        self.failover_state(|state| state.applied).unwrap_or(Stage::Active)
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.stage() == Stage::Standby
+    }
+
+    pub(crate) fn is_recorded_as_standby(&self) -> Result<bool> {
+        Ok(self.folder().read(STANDBY_FILE)?.is_some_and(|text| !text.is_empty()))
+    }
+
+    pub(crate) fn has_new_stage(&self) -> bool {
+        self.failover_state(|state| state.applied != state.wanted).unwrap_or(false)
+    }
+
+    /// Needs the lock.
+    pub(crate) fn enter_stage(&self) -> Result<()> {
+        match self.failover_state(|state| state.applied = state.wanted) {
+            Some(()) => self.folder().replace(STANDBY_FILE, if self.is_standby() { "yes" } else { "" }),
+            None => Ok(()),
+        }
+    }
+
+    /// The number of the announcement that is due on the LAN, if this node may send one.
+    pub(crate) fn next_announcement(&self) -> Option<u64> {
+        let may_announce = self.holds_ovn_lease() && !self.is_standby();
+        let count = |state: &mut State| {
+            state.announcements += 1;
+            state.announcements
+        };
+        may_announce.then(|| self.failover_state(count)).flatten()
+    }
+}
