@@ -166,7 +166,7 @@ cloud: dev ## Run all tests with real guests: isolation, restarts, random kills 
 	@tests/cloud/run --debian tests/cloud
 
 hosts: dev ## Test migration, evacuation and random kills on three hosts in network namespaces (needs root)
-	@scripts/packages $(CLOUD_PACKAGES)
+	@scripts/packages $(CLOUD_PACKAGES) patroni etcd-server python3-etcd iputils-arping
 	@tests/hosts/run
 
 xen: dev ## Test the Xen driver in an emulated Xen host (needs root)

@@ -1,0 +1,136 @@
+"""The three machines of docs/high-availability.md. Each runs etcd, Patroni, PostgreSQL, Kodiak and guests."""
+
+import json
+import re
+import shutil
+import subprocess
+import textwrap
+import tomllib
+from pathlib import Path
+from string import Template
+
+import requests
+from datacenter import NETWORK, Datacenter, Host, configure, listeners, sh
+from harness import KODIAK, kill, until
+
+CHECKOUT = Path(__file__).parents[2]
+ADDRESSES = {f"IP{number}": f"{NETWORK}.{10 + number}" for number in (1, 2, 3)}
+DATABASE = f"postgres://postgres:secret@{','.join(f'{it}:5432' for it in ADDRESSES.values())}/postgres"
+
+
+class Machine(Host):
+    """Its processes have a PID namespace, so that they all end at once."""
+
+    def __init__(self, number, folder):
+        super().__init__(number, folder)
+        self.system, self.children = folder / f"{self.name}-system", []
+        (self.system / "postgresql").mkdir(parents=True)
+        shutil.chown(self.system / "postgresql", "postgres")
+        for file in (CHECKOUT / "packaging/ha").iterdir():
+            text = Template(file.read_text()).substitute(ADDRESSES, NAME=self.name, IP=self.address, PASSWORD="secret")
+            (self.system / file.name).with_suffix(".conf").write_text(text.replace("/var/lib", str(self.system)))
+
+    def power_on(self):
+        unshare = ["nsenter", f"--net=/run/netns/{self.name}", "unshare", "--pid", "--fork", "--mount-proc"]
+        parent = subprocess.Popen([*unshare, "sh", "-c", "echo; sleep infinity; :"], stdout=subprocess.PIPE)
+        with parent.stdout:
+            parent.stdout.readline()
+        self.children, self.init = [parent], int(sh("pgrep", "--parent", parent.pid))
+        self.enter = ["nsenter", f"--target={self.init}", "--net", "--pid", "--mount"]
+        # A hypervisor would otherwise open the other machines' volume sockets directly.
+        for other in {self.data.with_name(f"h{number}") for number in (1, 2, 3)} - {self.data}:
+            other.mkdir(mode=0o700, exist_ok=True)
+            sh(*self.enter, "mount", "-t", "tmpfs", "hidden", other)
+        self.set_link("up")
+        self.spawn("etcd", "sh", "-ac", '. "$0"; exec etcd', self.system / "etcd.conf")
+        self.spawn("patroni", "runuser", "-u", "postgres", "patroni", self.system / "patroni.conf")
+
+    def power_off(self):
+        self.set_link("down")
+        if self.children:
+            kill(self.init)
+        while self.children:
+            self.children.pop().wait()
+
+    def spawn(self, name, *command):
+        with (self.system / f"{name}.log").open("a") as log:
+            self.children.append(subprocess.Popen([*self.enter, *command], stdout=log, stderr=log))
+
+    def kodiak(self, *arguments):
+        return sh(*self.enter, KODIAK, *arguments, "--data", self.data)
+
+    def up(self):
+        super().up()
+        self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
+
+    def follow_the_manual(self):
+        self.kodiak("enable", "network", "compute")
+        [keys] = re.findall(r"(?s)```toml\n(.*?)```", (CHECKOUT / "docs/high-availability.md").read_text())
+        for section, text in re.findall(r"\[([\w.]+)\]\n(.*)", textwrap.dedent(keys)):
+            configure(self.data / "kodiak.toml", section, **tomllib.loads(text.replace("192.168.1.11", self.address)))
+        configure(self.data / "kodiak.toml", "compute.hypervisor", driver="qemu")
+        super().up()
+        self.kodiak("lan", "enable", "eth0", f"{NETWORK}.200-{NETWORK}.209")
+        self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
+
+    def domains(self):
+        uri = f"qemu+unix:///session?socket={self.data}/host/live/libvirt/libvirt-sock"
+        return set(sh(*self.enter, "virsh", "-q", "-c", uri, "list", "--uuid").split())
+
+    def runs_ovn(self):
+        return not (self.data / "host/live/ovn-standby").read_text()
+
+    def block_database(self):
+        """For Kodiak, which runs as root. Patroni and replication continue."""
+        rule = "type filter hook output priority 0; meta skuid 0 tcp dport 5432 drop;"
+        sh(*self.enter, "nft", f"table ip outage {{ chain output {{ {rule} }}; }}")
+
+    def unblock_database(self):
+        sh(*self.enter, "nft", "delete table ip outage")
+
+    def database_is(self, role):
+        """`role` is one of Patroni's health checks, such as `primary`."""
+        try:
+            return requests.get(f"http://{self.address}:8008/{role}", timeout=5).ok
+        except requests.RequestException:
+            return False
+
+    def close(self):
+        self.power_off()
+        sh("ip", "link", "del", self.name)
+        sh("ip", "netns", "del", self.name)
+
+
+class ThreeMachines(Datacenter):
+    """This process is a client on their LAN."""
+
+    def start(self):
+        self.folder.chmod(0o755)
+        for number in 1, 2, 3:
+            machine = self.hosts[f"h{number}"] = Machine(number, self.folder)
+            machine.power_on()
+        self.wait_for_database()
+        # One machine then has both PostgreSQL's primary and OVN.
+        machines = sorted(self.hosts.values(), key=lambda it: not it.database_is("primary"))
+        first = machines[0]
+        self.data, self.kodiak = first.data, first.kodiak
+        for machine in machines:
+            flags = ["--node", machine.name, "--devices", 1, *listeners(machine.address)]
+            if machine is first:
+                machine.kodiak("cluster", "init", *flags, "--replicas", 3, "--part-power", 4, "--database", DATABASE)
+            else:
+                token = re.findall(r"kodiak1-[\w-]{20,}", first.kodiak("cluster", "token"))[0]
+                machine.kodiak("cluster", "join", *flags, "--token", token)
+            machine.follow_the_manual()
+        first.kodiak("cluster", "watch")
+        self.endpoints = json.loads((first.data / "endpoints.json").read_text())
+
+    def wait_for_database(self):
+        roles = "primary", "synchronous", "asynchronous"
+        until(lambda: all(any(it.database_is(role) for it in self.hosts.values()) for role in roles), "PostgreSQL")
+
+    def logs(self):
+        return [*super().logs(), *self.folder.glob("*-system/*.log")]
+
+    def down(self):
+        """The machines have been powered off."""

@@ -1,0 +1,137 @@
+"""Guests write numbered, synced records while each of three machines can be killed, cut off and returned."""
+
+import subprocess
+import time
+
+import pytest
+from datacenter import until
+from harness import KODIAK, Guest
+from machines import ThreeMachines
+
+CLOUD = ThreeMachines
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+#: Continues the numbering. /var/run is in memory, and has the numbers of the records that have been synced.
+WRITER = f"""touch /records; n=$(wc -l </records); echo $n >/var/run/synced; boot=$({BOOT_ID})
+(while echo $n $boot >>/records && sync; do n=$((n + 1)); echo $n >>/var/run/synced; sleep 1; done) >/dev/null 2>&1 &"""
+
+
+class Writer(Guest):
+    def ssh_command(self):
+        """Connects over the LAN."""
+        ssh, *rest = (word for word in super().ssh_command() if "ProxyCommand" not in str(word))
+        return [ssh, "-oConnectTimeout=8", "-oServerAliveInterval=5", *rest]
+
+    def begin(self):
+        self.ready().ssh(WRITER)
+        self.boot = self.ssh(BOOT_ID)
+        return self
+
+    def records(self):
+        """Waits for new records, and returns all that have been synced."""
+        before = int(self.ready().ssh("tail -n 1 /var/run/synced"))
+        until(lambda: int(self.ssh("tail -n 1 /var/run/synced")) > before + 2, "more records")
+        lines = self.ssh(f"echo 3 >/proc/sys/vm/drop_caches; head -n {before + 2} /records").splitlines()
+        assert [int(line.split()[0]) for line in lines] == list(range(before + 2))
+        boots = [line.split()[1] for line in lines]
+        assert boots == sorted(boots, key=boots.index) and boots[-1] == self.boot, "an earlier copy has written"
+        assert "I/O error" not in self.ssh("dmesg")
+        return lines
+
+
+def active(cloud):
+    [machine] = (it for it in cloud.hosts.values() if it.runs_ovn())
+    return machine
+
+
+def places(cloud, guest):
+    return [machine for machine in cloud.hosts.values() if guest.id in machine.domains()]
+
+
+@pytest.fixture(scope="module")
+def guest(cloud):
+    booted = cloud.boot_on(active(cloud), cloud.tenant("owner"), "writer", metadata={"HA_Enabled": "True"})
+    return Writer(**vars(booted)).begin()
+
+
+def move(cloud, guest, machine):
+    if places(cloud, guest) != [machine]:
+        cloud.act(guest.id, "os-migrateLive", {"host": machine.name, "block_migration": "auto"})
+        guest.tenant.wait(guest.id)
+    assert places(cloud, guest) == [machine]
+
+
+def assert_recovers(guest, fault):
+    synced, began = guest.records(), time.monotonic()
+    fault()
+    until(lambda: guest.run(BOOT_ID).stdout.strip() not in ("", guest.boot), "the guest to boot elsewhere")
+    seconds = time.monotonic() - began
+    print(f"ssh on the same floating IP after {seconds:.0f} s")
+    assert guest.begin().records()[: len(synced)] == synced
+    assert guest.fixed_ip in guest.ssh("ip address")
+    return seconds
+
+
+def assert_rejoins(cloud, machine, guest):
+    synced = guest.records()
+    cloud.wait_for_database()
+    until(lambda: sum(it.runs_ovn() for it in cloud.hosts.values()) == 1, "one active OVN")
+    until(lambda: len(places(cloud, guest)) == 1, "one copy of the guest")
+    machine.kodiak("cluster", "watch")
+    assert guest.records()[: len(synced)] == synced
+
+
+def test_the_machine_with_the_guest_the_routers_and_the_primary_loses_power(cloud, guest):
+    machine = active(cloud)
+    seconds = assert_recovers(guest, machine.power_off)
+    machine.power_on()
+    machine.up()
+    assert_rejoins(cloud, machine, guest)
+    assert seconds < 120
+
+
+def test_a_guest_that_was_cut_off_writes_nothing_when_it_returns(cloud, guest):
+    [machine] = (it for it in cloud.hosts.values() if it.database_is("primary"))
+    move(cloud, guest, machine)
+    seconds = assert_recovers(guest, lambda: machine.set_link("down"))
+    assert len(places(cloud, guest)) == 2
+    machine.set_link("up")
+    assert_rejoins(cloud, machine, guest)
+    assert not machine.database_is("primary")
+    assert seconds < 120
+
+
+def test_an_outage_of_the_database_moves_nothing(cloud, guest):
+    before = places(cloud, guest), active(cloud)
+
+    def watch(seconds):
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            guest.records()
+            assert (places(cloud, guest), active(cloud)) == before
+
+    for machine in cloud.hosts.values():
+        machine.block_database()
+    watch(75)
+    for machine in cloud.hosts.values():
+        machine.unblock_database()
+    watch(45)
+
+
+def test_the_routers_leave_a_machine_whose_daemons_outlive_kodiak(cloud, guest):
+    machine = active(cloud)
+    other = next(it for it in cloud.hosts.values() if it is not machine)
+    if places(cloud, guest) == [machine]:
+        move(cloud, guest, other)
+
+    def responders():
+        command = ["arping", "-b", "-c", "2", "-I", "datacenter", guest.floating_ip]
+        return {word for word in subprocess.run(command, capture_output=True, text=True).stdout.split() if "[" in word}
+
+    synced, [former] = guest.records(), responders()
+    machine.kodiak("down", "--keep-guests")
+    until(lambda: (found := responders()) and former not in found, "only a standby to answer ARP")
+    assert guest.records()[: len(synced)] == synced
+    machine.kodiak("up", "-d")
+    assert_rejoins(cloud, machine, guest)
+    banner = [*machine.enter, KODIAK, "connect", "--data", machine.data, guest.floating_ip, "22"]
+    assert subprocess.run(banner, input=b"", capture_output=True).stdout.startswith(b"SSH-")
