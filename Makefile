@@ -2,7 +2,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard bench-s3 bench-growth bench-idle applications \
+	dashboard-smoke dashboard bench-dashboard bench-s3 bench-transfers bench-growth bench-idle applications \
 	standalone image release advisories container arm64 bench-container bench-erasure bench-cores request-cost \
 	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects bench-disks keystone rolling-upgrade \
 	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
@@ -33,7 +33,7 @@ SMOKE := s3_model s3_options s3_operations boto3 bad_s3 minio swiftclient cross_
 SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock bucket_logging lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
-SMOKE += iam sts identity_policies
+SMOKE += iam sts identity_policies import_users rewind
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 ENV := . scripts/env.sh;
@@ -276,6 +276,9 @@ bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,0
 
 bench-s3: build ## Measure the cost of policies, sessions, logging and encryption (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-transfers: build ## Measure import beside rclone, and bucket replication (ARGS="--before OTHER-KODIAK")
+	@$(ENV) bench/peers/transfers.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-container: image ## Measure the image's size, its start, and its memory in 256 MiB (needs root)
 	@scripts/build --bin kodiak-bench

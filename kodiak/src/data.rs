@@ -248,6 +248,7 @@ pub fn settings(
             encryption: Default::default(),
             webhooks: Default::default(),
             issuers: Default::default(),
+            remotes: Default::default(),
             lifecycle: Default::default(),
             token_life: 86_400,
             listing_rows: LISTING_ROWS,

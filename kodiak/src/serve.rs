@@ -42,9 +42,9 @@ use crate::object_plane::member::Serving;
 pub use crate::object_plane::open::{CLOCK, offline, offline_backfilled};
 use crate::object_plane::open::{ObjectPlane, with_object_plane};
 pub use crate::object_plane::placement::{key, key_bytes, placement};
-use crate::object_plane::proxy::Proxy;
+use crate::object_plane::proxy::{Proxy, transfer_front};
 use crate::object_plane::readiness::Probe;
-use crate::object_plane::{bucket_names, jobs, webhooks};
+use crate::object_plane::{bucket_names, jobs, remote_stores, webhooks};
 use crate::recovery::mirror::Mirror;
 use crate::settings::Settings;
 use crate::{https, local, memory, metrics, process};
@@ -124,6 +124,7 @@ impl Process<'_> {
             .proxy
             .map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone()));
         let (proxy, hooks) = (proxy.transpose()?, webhooks::build(&settings.proxy.webhooks)?);
+        let remotes = remote_stores::build(&settings.proxy.remotes)?;
         configure(&store, settings);
 
         let (stop, stopped) = watch::channel(false);
@@ -150,10 +151,15 @@ impl Process<'_> {
         }
         bucket_names::start(&server.store, settings.proxy.s3.bucket_names, server.member.is_some()).await?;
         server.store.run_notifications(hooks, &settings.proxy.s3.region, &stopped);
-        if let Some(listener) = listeners.metrics {
-            tokio::spawn(metrics::serve(listener, server.sources.clone()));
-        }
+        transfer_front(proxy.as_ref(), settings, &server.store).run_transfers(remotes, &stopped);
+        serve_metrics(listeners.metrics, &server.sources);
         server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
+    }
+}
+
+fn serve_metrics(listener: Option<kodiak_listener::Listener>, sources: &Arc<Sources>) {
+    if let Some(listener) = listener {
+        tokio::spawn(metrics::serve(listener, sources.clone()));
     }
 }
 

@@ -27,6 +27,7 @@ use crate::control_plane::compute;
 use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
 use crate::object_plane::issuers::IssuerSettings;
+use crate::object_plane::remote_stores::RemoteSettings;
 use crate::object_plane::users::RoleSettings;
 use crate::object_plane::webhooks::WebhookSettings;
 use crate::roles::{self, Role, Roles};
@@ -197,6 +198,9 @@ pub struct ProxySettings {
     /// The OpenID Connect issuers whose tokens STS accepts, by name.
     #[serde(default, rename = "issuer", skip_serializing_if = "BTreeMap::is_empty")]
     pub issuers: BTreeMap<String, IssuerSettings>,
+    /// The stores for imports and replication, by name.
+    #[serde(default, rename = "remote", skip_serializing_if = "BTreeMap::is_empty")]
+    pub remotes: BTreeMap<String, RemoteSettings>,
     /// The job that applies lifecycle rules.
     #[serde(default, skip_serializing_if = "LifecycleSettings::is_default")]
     pub lifecycle: LifecycleSettings,
@@ -284,6 +288,7 @@ impl Settings {
         let trusted = settings.proxy.keystone.iter_mut().filter_map(|keystone| keystone.ca_file.as_mut());
         let trusted =
             trusted.chain(settings.proxy.webhooks.values_mut().filter_map(|it| it.ca_file.as_mut()));
+        let trusted = trusted.chain(settings.proxy.remotes.values_mut().filter_map(|it| it.ca_file.as_mut()));
         let issuers = settings.proxy.issuers.values_mut();
         let trusted = trusted.chain(issuers.flat_map(|it| it.ca_file.iter_mut().chain(&mut it.jwks_file)));
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
@@ -430,6 +435,7 @@ impl Settings {
             self.host.check(&compute::host_role(self)).map_err(anyhow::Error::msg)?;
         }
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
+        self.proxy.remotes.iter().try_for_each(|(name, remote)| remote.check(name))?;
         website::check(self)?;
         compute::check_ovn_failover(self)?;
         let rows = self.proxy.listing_rows;

@@ -110,6 +110,12 @@ groups:
         annotations:
           summary: "The backlog of webhook {{ $labels.webhook }} is not shrinking. Check its receiver."
 
+      - alert: KodiakReplicationBehind
+        expr: max by (job, account, bucket) (kodiak_replication_oldest_seconds) > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "The replica of {{ $labels.bucket }} is over 15 minutes behind. Run: kodiak replication status"
+
   - name: kodiak-control-plane
     rules:
       - alert: KodiakDatabaseDown

@@ -261,3 +261,18 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n1, severity: warning }
             exp_annotations: { summary: "The clock of n1 is wrong or unconfirmed. Run: kodiak status" }
+
+  - name: a replica that falls behind while its job moves to another node, but not a busy one
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_replication_oldest_seconds{job="kodiak",instance="n1",account="a",bucket="b"}', values: 0+60x9 0x20 }
+      - { series: 'kodiak_replication_oldest_seconds{job="kodiak",instance="n2",account="a",bucket="b"}', values: 0x9 600+60x10 0x9 }
+      - { series: 'kodiak_replication_oldest_seconds{job="kodiak",instance="n1",account="a",bucket="c"}', values: 5x30 }
+    alert_rule_test:
+      - { alertname: KodiakReplicationBehind, eval_time: 14m }
+      - alertname: KodiakReplicationBehind
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { job: kodiak, account: a, bucket: b, severity: warning }
+            exp_annotations: { summary: "The replica of b is over 15 minutes behind. Run: kodiak replication status" }
+      - { alertname: KodiakReplicationBehind, eval_time: 25m }

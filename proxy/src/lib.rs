@@ -4,6 +4,9 @@
 //! it, `swift` or `s3` authenticates it and translates it, [`store::Store`] places, replicates and
 //! merges, and a [`kodiak_storage_api::StorageNode`] stores.
 
+// Proving that the handlers' nested futures are `Send` exceeds the default.
+#![recursion_limit = "256"]
+
 mod access;
 pub mod audit;
 #[doc(hidden)]

@@ -99,12 +99,13 @@ OPERATIONS = {
 FIXED = {
     "accelerate", "analytics", "cors", "intelligent-tiering", "inventory", "lifecycle",
     "metrics", "notification", "object-lock", "policy", "policyStatus",
-    "replication", "requestPayment", "website",
+    "requestPayment", "website",
 }
 
 # Operations whose members are covered by the tests of their feature.
 TESTED_ELSEWHERE = {
     "GetBucketPolicyStatus", "GetBucketLogging", "PutBucketLogging",
+    "GetBucketReplication", "PutBucketReplication", "DeleteBucketReplication",
     *(f"{verb}Bucket{setting}" for verb in ("Get", "Put", "Delete") for setting in ("Policy", "Cors", "Website")),
     "DeleteBucketLifecycle", "GetBucketLifecycle", "GetBucketLifecycleConfiguration", "PutBucketLifecycle",
     "PutBucketLifecycleConfiguration", "GetObjectLegalHold", "GetObjectLockConfiguration", "GetObjectRetention",

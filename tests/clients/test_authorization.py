@@ -31,6 +31,7 @@ SETTINGS = {  # Subresource: the operations' suffix, and the actions that read, 
     "object-lock": ("ObjectLockConfiguration", "GetBucketObjectLockConfiguration", "PutBucketObjectLockConfiguration",
                     None),
     "encryption": ("BucketEncryption", "GetEncryptionConfiguration", *["PutEncryptionConfiguration"] * 2),
+    "replication": ("BucketReplication", "GetReplicationConfiguration", *["PutReplicationConfiguration"] * 2),
     "logging": ("BucketLogging", "GetBucketLogging", "PutBucketLogging", None),
     "notification": ("BucketNotificationConfiguration", "GetBucketNotification", "PutBucketNotification", None),
 }
@@ -42,7 +43,7 @@ OPERATIONS = [
 ] + [
     ("DeleteBucketLifecycle", "DELETE", "?lifecycle", "PutLifecycleConfiguration"),
     ("FixedConfiguration", "GET", "?accelerate", "GetAccelerateConfiguration"),
-    ("FixedConfiguration", "DELETE", "?replication", "PutReplicationConfiguration"),
+    ("GetBucketReplication", "GET", "?kodiak-transfer", "GetReplicationConfiguration"),
     ("HeadBucket", "HEAD", "", "ListBucket"),
     ("DeleteBucket", "DELETE", "", "DeleteBucket"),
     ("ListObjects", "GET", "", "ListBucket"),

@@ -220,3 +220,14 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
     assert [bucket["Name"] for bucket in near.s3.list_buckets()["Buckets"]] == ["used"]
     login = {"AWS_ACCESS_KEY_ID": near.keys[0], "AWS_SECRET_ACCESS_KEY": near.keys[1]}
     assert "No bucket" in kodiak("import", "status", "--endpoint", near.url, **login).stdout
+
+
+def test_a_key_deleted_at_the_source_is_named_after_any_number_of_copies(near, far):
+    far.create()
+    far.put("gone")
+    near.run("import start far/data")
+    far.s3.delete_object(**B, Key="gone")
+    near.run("import start far/data")
+    assert '"gone"' in near.fails("import finish data")
+    near.s3.delete_object(**B, Key="gone")
+    near.run("import finish data")

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import time
 from datetime import timedelta
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 from nodes import Api, wait_until
 from relay import Relay
 from sites import ACCOUNT, CUSTOMER_KEY, OWNER, STRANGER, UNTIL, B, Site, fill, rules, status_of
-from stores import metric, summary, swift
+from stores import configure, metric, summary, swift
 
 MANUAL = Path(__file__).parents[2] / "docs/replication.md"
 DISABLED = {"Status": "Disabled"}
@@ -270,3 +271,66 @@ def test_unfit_targets_and_callers_without_permission_are_refused(near, far, buc
     near.s3.delete_object(**B, Key="key")
     wait_until("the marker is refused", lambda: (it := near.report())["error"] or it["failed"])
     assert far.get("key") == b"old"
+
+
+def test_the_way_back_keeps_an_edit_that_was_never_sent(near, far):
+    for site in near, far.connect(near):
+        site.create(locked=True)
+    near.replicate()
+    near.put("key")
+    near.catch_up()
+    far.run("replication promote data")
+    near.s3.put_object_legal_hold(**B, Key="key", LegalHold={"Status": "ON"})
+    near.run("replication demote data")
+    far.replicate()
+    far.catch_up()
+    assert near.describe("key")["ObjectLockLegalHoldStatus"] == "ON"
+
+
+def test_swifts_edits_of_old_objects_and_removals_without_a_marker_arrive(near, far):
+    near.create()
+    near.put("old")
+    near.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Enabled"})
+    far.create(versioned=True)
+    near.replicate()
+    version = near.put("unlinked")
+    near.catch_up()
+    api = swift(near.node)
+    api("POST", "/data/old", headers={"X-Object-Meta-Edited": "yes"})
+    api("DELETE", "/data/unlinked?version-id=null")
+    near.catch_up()
+    assert far.names() == ["old"] and far.get("unlinked", VersionId=version) == b"old"
+    assert far.contents(prefix="old") == near.contents(prefix="old")
+    near.run("replication verify data")
+
+
+def test_imported_objects_are_replicated_and_no_other_bucket_shares_the_target(near, far, buckets):
+    near.replicate()
+    near.catch_up()
+    near.create("other", versioned=True)
+    assert status_of(near.s3.put_bucket_replication, Bucket="other", ReplicationConfiguration=rules()) in (400, 409)
+    near.put("key", Bucket="other")
+    near.run("import start --local other --to data")
+    assert state(near, "key") == "PENDING"
+    near.run("import finish data")
+    assert_caught_up(near, far)
+
+
+@pytest.mark.long
+def test_a_replicas_lifecycle_counts_from_the_successors_arrival(near, far, buckets):
+    configure(far.node, "proxy.lifecycle", day=1)
+    far.start()
+    near.put("key", b"1")
+    near.put("key", b"2")
+    expiry = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 8}}
+    far.create("clock", versioned=True)
+    for bucket in "data", "clock":
+        far.s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [expiry]})
+    for _ in range(2):
+        far.put("key", Bucket="clock")
+    wait_until("a version of that age has expired", lambda: len(far.versions("clock")["key"]) == 1)
+    sent = time.time()
+    near.replicate()
+    near.catch_up()
+    wait_until("the replica has expired", lambda: len(far.versions()["key"]) == 1)
+    assert time.time() >= sent + 8

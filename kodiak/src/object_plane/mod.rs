@@ -14,6 +14,7 @@ pub(crate) mod placement;
 pub(crate) mod proxy;
 pub(crate) mod readiness;
 pub(crate) mod remote;
+pub(crate) mod remote_stores;
 pub(crate) mod ring_files;
 pub(crate) mod shared;
 pub(crate) mod standalone;

@@ -25,7 +25,8 @@ use crate::settings::Settings;
 /// A proxy that is ready to accept connections.
 pub struct Proxy {
     listener: Listener,
-    fronts: Fronts,
+    swift: Arc<SwiftFront>,
+    s3: Arc<S3Front>,
     server: ServerSettings,
 }
 
@@ -58,13 +59,22 @@ impl Proxy {
         if !proxy.s3.check_region {
             s3.accept_any_region();
         }
-        Ok(Proxy { listener, fronts: Fronts { swift, s3 }, server: proxy.server.clone() })
+        Ok(Proxy { listener, swift, s3, server: proxy.server.clone() })
     }
 
     /// Serves until `stopped` changes, then drains the connections.
     pub async fn serve(self, stopped: watch::Receiver<bool>) {
-        server::serve_on(self.listener, self.fronts, self.server, stopped).await;
+        server::serve_on(self.listener, Fronts { swift: self.swift, s3: self.s3 }, self.server, stopped)
+            .await;
     }
+}
+
+/// The front that imports read this store's buckets through. A node without the proxy role gets one without users.
+pub fn transfer_front(proxy: Option<&Proxy>, settings: &Settings, store: &Arc<Store>) -> Arc<S3Front> {
+    proxy.map(|proxy| proxy.s3.clone()).unwrap_or_else(|| {
+        let users = FixedUsers::new(&[], TokenLife(Duration::ZERO), &ClusterSecret::new(rand::random()));
+        S3Front::new(store.clone(), Arc::new(users), settings.proxy.s3.front())
+    })
 }
 
 #[async_trait]

@@ -94,13 +94,16 @@ impl Template {
 
     /// The keys that name a file, each with the name that the file gets in a new member's data folder.
     fn named_files(&mut self) -> Vec<(String, &mut PathBuf)> {
-        let ProxySettings { encryption, keystone, webhooks, issuers, .. } = &mut self.proxy;
+        let ProxySettings { encryption, keystone, webhooks, issuers, remotes, .. } = &mut self.proxy;
         let mut files = vec![
             ("root.key".to_owned(), encryption.root_key.as_mut()),
             ("keystone-ca.pem".to_owned(), keystone.as_mut().and_then(|keystone| keystone.ca_file.as_mut())),
         ];
         for (number, webhook) in webhooks.values_mut().enumerate() {
             files.push((format!("webhook-{number}-ca.pem"), webhook.ca_file.as_mut()));
+        }
+        for (number, remote) in remotes.values_mut().enumerate() {
+            files.push((format!("remote-{number}-ca.pem"), remote.ca_file.as_mut()));
         }
         for (number, issuer) in issuers.values_mut().enumerate() {
             files.push((format!("issuer-{number}-ca.pem"), issuer.ca_file.as_mut()));

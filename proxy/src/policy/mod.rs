@@ -5,6 +5,7 @@
 
 mod action;
 mod condition;
+mod exclusions;
 mod identity;
 mod json;
 mod key;

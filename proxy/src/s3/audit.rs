@@ -49,7 +49,7 @@ fn describe_change(call: &Call, operation: Operation) {
     options.into_iter().for_each(|(name, value)| audit::detail(name, value.unwrap_or("")));
 }
 
-fn describe(call: &Call, action: &str, resource: &str) {
+pub(super) fn describe(call: &Call, action: &str, resource: &str) {
     audit::describe("s3", action, resource);
     set_caller(&call.principal, call.caller_name());
     if call.is_restricted() && call.caller_name() == call.principal.user {

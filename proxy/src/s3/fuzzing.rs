@@ -73,6 +73,10 @@ pub fn xml_body(body: &[u8]) {
     let _ = super::logging::parse(body);
     let _ = xml::parse::<CreateBucketConfiguration>(body);
     // What is accepted must be readable after it is stored.
+    if let Ok(rules) = super::transfer::document::parse(body) {
+        let again = super::transfer::document::parse(rules.document.as_bytes());
+        assert_eq!(again.map(|again| again.target), Ok(rules.target));
+    }
     if let Ok(cors) = Cors::parse(body) {
         assert!(Cors::decode(&cors.encode()).is_ok());
     }

@@ -32,10 +32,13 @@ mod paging;
 mod policy;
 mod query;
 mod quota;
+mod remote;
 mod response;
+mod rewind;
 mod storage_class;
 mod tagging;
 mod tags;
+mod transfer;
 mod website;
 mod xml;
 
@@ -62,9 +65,11 @@ use operation::Operation;
 
 pub use access::explain::ROUTE as EXPLAIN_ROUTE;
 pub use auth::client::AdminClient;
-pub use iam::{Issuers, WebTokenError};
+pub use iam::{IMPORT_USERS_ROUTE, Issuers, WebTokenError};
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
 pub use minio::HealthCheck;
+pub use remote::{Remote, Transport};
+pub use rewind::ROUTE as REWIND_ROUTE;
 pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -98,6 +103,7 @@ pub struct S3Front {
     website_hosts: OnceLock<BTreeMap<String, String>>,
     health: OnceLock<Arc<dyn HealthCheck>>,
     any_region: AtomicBool,
+    remotes: OnceLock<Arc<remote::Registry>>,
 }
 
 impl S3Front {
@@ -118,6 +124,7 @@ impl S3Front {
             website_hosts: OnceLock::new(),
             health: OnceLock::new(),
             any_region: AtomicBool::new(false),
+            remotes: OnceLock::new(),
         })
     }
 
@@ -157,32 +164,31 @@ impl S3Front {
             return Box::pin(self.answer_iam(parts, query, body, id)).await;
         }
         minio::refuse_event_stream(&query)?;
-        let sender = self.authenticate(&mut parts, &query).await?;
+        let sender = match self.authenticate(&mut parts, &query).await {
+            Ok(sender) => sender,
+            Err(error) => Box::pin(self.authenticate_again(&mut parts, &query, error)).await?,
+        };
         let mut call = Call::new(parts, query, &self.settings, sender)?;
         if call.is_read() {
             crate::stages::next().await;
         }
         let is_admin = call.bucket.is_none()
-            && [KEYRING_ROUTE, keys::ROUTE, EXPLAIN_ROUTE, crate::audit::ROUTE]
-                .iter()
-                .any(|route| call.has(route));
-        // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
-        if is_admin && call.signature.is_some_and(|signature| !signature.v4) {
-            return Err(S3Error::denied("This route requires signature version 4."));
-        }
-        if is_admin && call.has(crate::audit::ROUTE) {
-            return Box::pin(self.search_audit(&call)).await;
-        }
-        if is_admin && call.has(KEYRING_ROUTE) {
-            audit::key_route(&call);
-            return Box::pin(self.manage_keyring(&call, body)).await;
-        }
-        if is_admin && call.has(EXPLAIN_ROUTE) {
-            return Box::pin(self.explain(&call, body)).await;
-        }
+            && [
+                REWIND_ROUTE,
+                IMPORT_USERS_ROUTE,
+                KEYRING_ROUTE,
+                keys::ROUTE,
+                EXPLAIN_ROUTE,
+                crate::audit::ROUTE,
+                transfer::ROUTE,
+            ]
+            .iter()
+            .any(|route| call.has(route));
         if is_admin {
-            audit::key_route(&call);
-            return Box::pin(self.manage_keys(&call, body)).await;
+            return Box::pin(self.answer_admin(&call, body)).await;
+        }
+        if call.key.is_none() && call.has(remote::REPLICA_ROUTE) {
+            return Box::pin(self.serve_replica(&mut call, body)).await;
         }
         let operation = match Operation::parse(&call) {
             Err(_) if call.is_anonymous() => return Err(S3Error::access_denied()),
@@ -208,6 +214,36 @@ impl S3Front {
         }
     }
 
+    /// Kodiak's own routes.
+    async fn answer_admin(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
+        if call.signature.is_some_and(|signature| !signature.v4) {
+            return Err(S3Error::denied("This route requires signature version 4."));
+        }
+        if call.has(crate::audit::ROUTE) {
+            return Box::pin(self.search_audit(call)).await;
+        }
+        if call.has(KEYRING_ROUTE) {
+            audit::key_route(call);
+            return Box::pin(self.manage_keyring(call, body)).await;
+        }
+        if call.has(REWIND_ROUTE) {
+            return Box::pin(self.rewind(call, body)).await;
+        }
+        if call.has(IMPORT_USERS_ROUTE) {
+            return Box::pin(self.import_users(call, body)).await;
+        }
+        if call.has(transfer::ROUTE) {
+            return Box::pin(self.manage_transfers(call, body)).await;
+        }
+        if call.has(EXPLAIN_ROUTE) {
+            return Box::pin(self.explain(call, body)).await;
+        }
+        audit::key_route(call);
+        Box::pin(self.manage_keys(call, body)).await
+    }
+
+    #[expect(clippy::too_many_lines, reason = "one line for each operation")]
     async fn dispatch(&self, operation: Operation, call: &Call, body: &mut RequestBody) -> Answer {
         match operation {
             Operation::ListBuckets => self.list_buckets(call).await,
@@ -252,6 +288,9 @@ impl S3Front {
             Operation::PutBucketNotificationConfiguration => self.put_notification(call, body).await,
             Operation::GetBucketLogging => self.get_logging(call).await,
             Operation::PutBucketLogging => self.put_logging(call, body).await,
+            Operation::GetBucketReplication => Box::pin(self.get_replication(call)).await,
+            Operation::PutBucketReplication => Box::pin(self.put_replication(call, body)).await,
+            Operation::DeleteBucketReplication => Box::pin(self.delete_replication(call)).await,
             Operation::FixedConfiguration => self.fixed_configuration(call).await,
             Operation::ListObjects => self.list_v1(call).await,
             Operation::ListObjectsV2 => self.list_v2(call).await,

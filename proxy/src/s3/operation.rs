@@ -56,6 +56,10 @@ pub(super) enum Operation {
     PutBucketNotificationConfiguration,
     GetBucketLogging,
     PutBucketLogging,
+    /// Also the status of the bucket's import and replication.
+    GetBucketReplication,
+    PutBucketReplication,
+    DeleteBucketReplication,
     /// Any operation on bucket configuration that always has its default value.
     FixedConfiguration,
     ListObjects,
@@ -89,7 +93,7 @@ struct Subresources {
 }
 
 /// The subresources of a bucket's typed settings.
-const SETTINGS: [&str; 11] = [
+const SETTINGS: [&str; 13] = [
     "policy",
     "policyStatus",
     "ownershipControls",
@@ -101,6 +105,8 @@ const SETTINGS: [&str; 11] = [
     "encryption",
     "notification",
     "logging",
+    "replication",
+    super::transfer::ROUTE,
 ];
 
 const BUCKET: Subresources = Subresources {
@@ -198,6 +204,9 @@ impl Operation {
             (&Method::PUT, Some("notification")) => Operation::PutBucketNotificationConfiguration,
             (&Method::GET, Some("logging")) => Operation::GetBucketLogging,
             (&Method::PUT, Some("logging")) => Operation::PutBucketLogging,
+            (&Method::GET, Some("replication" | super::transfer::ROUTE)) => Operation::GetBucketReplication,
+            (&Method::PUT, Some("replication")) => Operation::PutBucketReplication,
+            (&Method::DELETE, Some("replication")) => Operation::DeleteBucketReplication,
             (_, Some("acl" | "tagging" | "versioning")) => return Err(S3Error::method_not_allowed()),
             (_, Some(name)) if SETTINGS.contains(&name) => return Err(S3Error::method_not_allowed()),
             (_, Some(name)) if configuration::is_fixed(name) => Operation::FixedConfiguration,

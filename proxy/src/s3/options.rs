@@ -71,8 +71,8 @@ impl Kind {
             // Offers to accept an MD5 after the body. The response does not announce one.
             "te" => Kind::Harmless,
             // Response headers, which s3cmd and others send back when they copy an object's metadata.
-            "bucket-region" | "delete-marker" | "expiration" | "id-2" | "mp-parts-count" | "request-id"
-            | "tagging-count" | "version-id" => Kind::Harmless,
+            "bucket-region" | "delete-marker" | "expiration" | "id-2" | "mp-parts-count"
+            | "replication-status" | "request-id" | "tagging-count" | "version-id" => Kind::Harmless,
             "acl"
             | "checksum-algorithm"
             | "checksum-mode"

@@ -46,11 +46,16 @@ pub(super) fn encoded(text: &str, url: bool) -> std::borrow::Cow<'_, str> {
 /// ISO 8601 with milliseconds.
 pub(super) fn iso_millis(at: Timestamp) -> String {
     // Rounded up to seconds, as Last-Modified is: clients compare the two.
-    let seconds = at.micros().div_ceil(1_000_000);
+    exact_millis(at.micros().div_ceil(1_000_000) * 1000)
+}
+
+/// ISO 8601 for milliseconds since 1970.
+pub(super) fn exact_millis(millis: u64) -> String {
+    let (seconds, millis) = (millis / 1000, millis % 1000);
     let Ok(at) = OffsetDateTime::from_unix_timestamp(seconds as i64) else { return String::new() };
     let (hour, minute, second) = at.to_hms();
     let (year, month, day) = at.to_calendar_date();
-    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.000Z", u8::from(month))
+    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", u8::from(month))
 }
 
 /// 204.

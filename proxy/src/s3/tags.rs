@@ -54,7 +54,7 @@ fn is_allowed(c: char) -> bool {
 }
 
 /// The stored form of tags, or why they cannot be.
-fn stored(tags: &[(String, String)], max: usize) -> Result<String, S3Error> {
+pub(super) fn stored(tags: &[(String, String)], max: usize) -> Result<String, S3Error> {
     let invalid = |message| Err(S3Error::new(StatusCode::BAD_REQUEST, "InvalidTag", message));
     if tags.len() > max {
         let message = format!("There cannot be more than {max} tags.");

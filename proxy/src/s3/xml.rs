@@ -157,7 +157,7 @@ fn declared_encoding(bytes: &[u8]) -> Option<&'static Encoding> {
 
 /// Checks the document's structure and returns its root element without attributes, which serde would
 /// take for unknown fields. A document type is refused, because its entities can expand without limit.
-fn root_element(text: &str, expected: Option<&str>) -> Option<String> {
+pub(super) fn root_element(text: &str, expected: Option<&str>) -> Option<String> {
     let mut reader = Reader::from_str(text);
     let (mut element, mut depth) = (String::with_capacity(text.len()), 0_usize);
     // The reader skips a second byte-order mark without counting it.

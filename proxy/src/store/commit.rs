@@ -95,6 +95,7 @@ impl Store {
         policy: PolicyIndex,
         mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
     ) -> Result<Option<ObjectRecord>, StoreError> {
+        self.import_key(path).await?;
         let _lock = self.locks.lock(self.map().object(path, policy)?.hash).await;
         let register = Register::of(self, path, policy)?;
         let mut versioned = false;
@@ -135,6 +136,9 @@ impl Store {
     ) -> Result<ObjectRecord, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
+            if store.import_key(&path).await? {
+                store.claim_key(&path).await?;
+            }
             let has_versions =
                 !path.account().starts_with('\0') && store.is_plain(Mode::Replace, &path).await == Ok(false);
             let lock = store.locks.lock(store.map().object(&path, policy)?.hash).await;
@@ -271,7 +275,7 @@ pub(super) fn rewritten(
 }
 
 /// When an object got its bytes, which a change of its metadata leaves as they are.
-pub(super) fn written_at(record: &ObjectRecord) -> Timestamp {
+pub(crate) fn written_at(record: &ObjectRecord) -> Timestamp {
     let noted = record.header(WRITTEN).and_then(|text| {
         let mut bytes = Timestamp::ZERO.to_bytes();
         hex::decode_to_slice(text, &mut bytes).ok()?;
@@ -283,6 +287,7 @@ pub(super) fn written_at(record: &ObjectRecord) -> Timestamp {
 pub(super) fn new_record(mut object: NewObject, etag: String, size: u64, layout: Layout) -> ObjectRecord {
     // Of what it is a copy of.
     object.headers.retain(|(name, _)| name != WRITTEN);
+    super::transfer::forget_origin(&mut object);
     ObjectRecord {
         timestamp: Timestamp::ZERO,
         size,

@@ -13,9 +13,14 @@ impl Store {
     /// The policies of the shard maps, bucket names and event queues, and of the containers in the account `services`.
     pub async fn internal_policies(&self, services: &str) -> Result<BTreeSet<PolicyIndex>, StoreError> {
         let mut policies = BTreeSet::from([PolicyIndex(0)]);
-        for account in
-            [services, names::ACCOUNT, super::iam::ACCOUNT, events::ACCOUNT, crate::audit::archive::ACCOUNT]
-        {
+        for account in [
+            services,
+            names::ACCOUNT,
+            super::iam::ACCOUNT,
+            events::ACCOUNT,
+            super::transfer::ACCOUNT,
+            crate::audit::archive::ACCOUNT,
+        ] {
             let page = match self
                 .list_containers(account, ListQuery { limit: MAX_CONTAINERS, ..ListQuery::default() })
                 .await

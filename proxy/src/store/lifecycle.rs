@@ -94,7 +94,7 @@ impl Store {
     }
 
     /// A bucket is scanned by the first live node that holds its record. Two scans at once only duplicate work.
-    fn scans(&self, bucket: &str) -> bool {
+    pub(super) fn scans(&self, bucket: &str) -> bool {
         let map = self.map();
         let replicas = map.container_replicas(map.container(bucket));
         let live =

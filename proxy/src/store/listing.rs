@@ -69,6 +69,19 @@ impl Store {
         container: &str,
         query: ListQuery,
     ) -> Result<Page, StoreError> {
+        match self.list_with_source((account, container), &query).await? {
+            Some(page) => Ok(page),
+            None => self.list_own_objects(account, container, query).await,
+        }
+    }
+
+    /// [`Store::list_objects`] without an import's source.
+    pub(super) async fn list_own_objects(
+        &self,
+        account: &str,
+        container: &str,
+        query: ListQuery,
+    ) -> Result<Page, StoreError> {
         let page = self.list_stored(account, container, query.clone()).await?;
         self.resolve_page((account, container), query, page).await
     }

@@ -41,6 +41,7 @@ mod register;
 mod rows;
 mod settings;
 mod shards;
+pub(crate) mod transfer;
 mod upgrade;
 mod upload;
 mod versions;
@@ -58,6 +59,7 @@ use tokio::time::timeout;
 
 pub use accounts::{PARTS, UPLOADS};
 pub use affinity::{ReadAffinity, WriteAffinity};
+pub(crate) use commit::written_at;
 pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
 pub(crate) use events::{
@@ -201,6 +203,7 @@ pub struct Store {
     shards: Shards,
     living: Living,
     events: events::Events,
+    transfers: transfer::Transfers,
     pub(crate) bucket_logs: crate::logging::Buffer,
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
@@ -311,6 +314,7 @@ impl Store {
             shards: Shards::new(),
             living: Living::default(),
             events: events::Events::default(),
+            transfers: Default::default(),
             bucket_logs: Default::default(),
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),

@@ -18,6 +18,7 @@ use super::commit::written_at;
 use super::download::{self, DownloadMemory, Piece, Pieces};
 use super::encryption::DataKey;
 use super::register::Register;
+use super::transfer::{is_stub, may_be_imported};
 use super::versions::{KeyState, WhichVersion, is_versioned_head};
 use super::{ByteStream, Store, StoreError};
 use crate::http::Payload;
@@ -83,7 +84,10 @@ impl Drop for Reading {
 impl Store {
     /// The newest version's record, without its bytes; expired ones are [`StoreError::NoObject`].
     pub async fn head(&self, path: &ObjectPath, policy: PolicyIndex) -> Result<ObjectRecord, StoreError> {
-        let stored = Register::read_newest(self, path, policy, false).await?;
+        let mut stored = Register::read_newest(self, path, policy, false).await?;
+        if may_be_imported(stored.as_ref()) && self.import_key(path).await? {
+            stored = Box::pin(Register::read_newest(self, path, policy, false)).await?;
+        }
         if is_versioned_head(stored.as_ref()) {
             let key = KeyState::decode(path, policy, stored)?;
             return Ok(Box::pin(self.find(key, WhichVersion::Current, false)).await?.record);
@@ -98,7 +102,10 @@ impl Store {
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
         crate::stages::next().await;
-        let stored = Register::read_newest(self, path, policy, true).await?;
+        let mut stored = Register::read_newest(self, path, policy, true).await?;
+        if may_be_imported(stored.as_ref()) && self.import_key(path).await? {
+            stored = Box::pin(Register::read_newest(self, path, policy, true)).await?;
+        }
         crate::stages::next().await;
         if is_versioned_head(stored.as_ref()) {
             let key = KeyState::decode(path, policy, stored)?;
@@ -130,6 +137,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<Option<Timestamp>, StoreError> {
+        self.import_key(path).await?;
         Ok(self.newest(path, policy, false).await?.map(|stored| stored.version.timestamp()))
     }
 
@@ -243,6 +251,9 @@ impl OpenObject {
                 let missing = || StoreError::Corrupt("inline object data is missing".into());
                 let bytes = self.inline(range).ok_or_else(missing);
                 return stream::iter([bytes]).boxed();
+            }
+            Layout::Extents(_) if is_stub(&self.record) => {
+                return self.store.read_stub(&self.path, &self.record, range);
             }
             Layout::Extents(extents) => extents,
         };

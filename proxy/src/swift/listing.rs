@@ -129,7 +129,7 @@ impl Serialize for Object<'_> {
         fields.serialize_entry("hash", &row.etag)?;
         fields.serialize_entry("bytes", &bytes.unwrap_or_else(|| row.size()))?;
         fields.serialize_entry("content_type", &row.content_type)?;
-        fields.serialize_entry("last_modified", &iso_date(row.timestamp))?;
+        fields.serialize_entry("last_modified", &iso_date(crate::store::transfer::original_time(row)))?;
         for (name, field) in &row.extra {
             match name.as_str() {
                 hidden if HIDDEN.contains(&hidden) || hidden.starts_with('-') => {}

@@ -8,7 +8,7 @@ use kodiak_service::keystone::Keystone;
 use kodiak_service::vault::Vault;
 
 use super::Findings;
-use crate::object_plane::{issuers, webhooks};
+use crate::object_plane::{issuers, remote_stores, webhooks};
 use crate::roles::Role;
 use crate::settings::Settings;
 
@@ -94,6 +94,7 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     findings.record(proxy.encryption.check().context("proxy.encryption.root_key"));
     findings.record(webhooks::build(&proxy.webhooks));
     findings.record(issuers::build(&proxy.issuers));
+    findings.record(remote_stores::build(&proxy.remotes));
     if let Some(keystone) = &proxy.keystone {
         findings.record(Keystone::new(keystone.clone()).map_err(explain).context("[proxy.keystone]"));
     }

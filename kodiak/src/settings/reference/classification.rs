@@ -29,6 +29,7 @@ const COUNTS: &[&str] = &[
     "proxy.lifecycle.rate",
     "proxy.listing_rows",
     "proxy.reaper.rate",
+    "proxy.remote.*.max_backlog",
     "proxy.webhook.*.max_backlog",
     "queue.limit",
     "storage.repair.garbage_rate",

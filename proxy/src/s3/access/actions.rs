@@ -5,7 +5,7 @@ use crate::s3::call::Call;
 use crate::s3::operation::Operation;
 
 /// The actions that read and change each subresource of [`Operation::FixedConfiguration`].
-const FIXED: [(&str, Action, Action); 7] = [
+const FIXED: [(&str, Action, Action); 6] = [
     ("accelerate", Action::GetAccelerateConfiguration, Action::PutAccelerateConfiguration),
     ("analytics", Action::GetAnalyticsConfiguration, Action::PutAnalyticsConfiguration),
     (
@@ -15,7 +15,6 @@ const FIXED: [(&str, Action, Action); 7] = [
     ),
     ("inventory", Action::GetInventoryConfiguration, Action::PutInventoryConfiguration),
     ("metrics", Action::GetMetricsConfiguration, Action::PutMetricsConfiguration),
-    ("replication", Action::GetReplicationConfiguration, Action::PutReplicationConfiguration),
     ("requestPayment", Action::GetBucketRequestPayment, Action::PutBucketRequestPayment),
 ];
 
@@ -60,6 +59,8 @@ pub(super) fn of(operation: Operation, call: &Call) -> Action {
         PutBucketNotificationConfiguration => Action::PutBucketNotification,
         GetBucketLogging => Action::GetBucketLogging,
         PutBucketLogging => Action::PutBucketLogging,
+        GetBucketReplication => Action::GetReplicationConfiguration,
+        PutBucketReplication | DeleteBucketReplication => Action::PutReplicationConfiguration,
         FixedConfiguration => {
             let (_, read, change) = FIXED.into_iter().find(|(name, ..)| call.has(name)).unwrap_or(FIXED[0]);
             if call.is_read() { read } else { change }

@@ -9,6 +9,7 @@ mod actor;
 pub(super) mod explain;
 mod facts;
 pub(super) mod grants;
+mod prefix;
 mod resolve;
 pub(super) mod settings;
 #[cfg(test)]
@@ -133,7 +134,7 @@ impl S3Front {
                 if access::manages_policy(action) && outsider {
                     return Err(S3Error::method_not_allowed());
                 }
-                Ok(())
+                super::transfer::guard_replica(call, operation)
             }
         }
     }

@@ -62,7 +62,7 @@ impl S3Front {
         self.store.bucket_names() == BucketNames::Global
     }
 
-    fn require_bucket(&self, call: &Call) -> Result<(), S3Error> {
+    pub(in crate::s3) fn require_bucket(&self, call: &Call) -> Result<(), S3Error> {
         match call.record {
             Some(_) => Ok(()),
             None if call.scope.is_some() => Err(S3Error::access_denied()),

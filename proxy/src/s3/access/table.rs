@@ -14,8 +14,8 @@ use crate::s3::{S3Settings, query};
 const HEADER: &str = "| Operation | Request | Action | With `versionId` |\n| --- | --- | --- | --- |\n";
 /// Tried in this order. `tests/clients/test_s3_model.py` fails if an operation is missing from the result.
 const QUERIES: &str = "acl attributes cors delete encryption legal-hold lifecycle list-type=2 location notification \
-                       logging object-lock ownershipControls policy policyStatus publicAccessBlock retention tagging \
-                       uploadId=ID uploads versioning versions website";
+                       logging object-lock ownershipControls policy policyStatus publicAccessBlock replication \
+                       retention tagging uploadId=ID uploads versioning versions website";
 
 fn call(method: &str, target: &str, is_copy: bool) -> Call {
     let request = Request::builder().method(method).uri(target);

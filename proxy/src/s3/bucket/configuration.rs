@@ -6,11 +6,8 @@ use http::{Method, StatusCode};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
-use crate::s3::response::gone;
 use crate::s3::xml::Xml;
 
-/// Subresources that a bucket does not have: what a GET of them answers.
-const ABSENT: [(&str, &str); 1] = [("replication", "ReplicationConfigurationNotFoundError")];
 /// Subresources of which a bucket may have many, by `id`: what a listing of them is called.
 const NAMED: [(&str, &str); 4] = [
     ("analytics", "ListBucketAnalyticsConfigurationsResult"),
@@ -24,7 +21,7 @@ const OFF: [(&str, &str); 2] =
 
 /// Whether [`S3Front::fixed_configuration`] serves this subresource.
 pub(in crate::s3) fn is_fixed(subresource: &str) -> bool {
-    ABSENT.iter().chain(&NAMED).chain(&OFF).any(|(name, _)| *name == subresource)
+    NAMED.iter().chain(&OFF).any(|(name, _)| *name == subresource)
 }
 
 impl S3Front {
@@ -32,13 +29,7 @@ impl S3Front {
     pub(in crate::s3) async fn fixed_configuration(&self, call: &Call) -> Answer {
         let find =
             |table: &[(&'static str, &'static str)]| table.iter().copied().find(|(name, _)| call.has(name));
-        let answer = if let Some((name, code)) = find(&ABSENT) {
-            match call.method {
-                Method::GET => Err(absent(call, name, code)),
-                Method::DELETE => gone(),
-                _ => Err(S3Error::not_implemented()),
-            }
-        } else if let Some((_, root)) = find(&NAMED) {
+        let answer = if let Some((_, root)) = find(&NAMED) {
             match (call.method == Method::GET, call.has("id")) {
                 (true, true) => {
                     let message = "The bucket has no such configuration.";
@@ -54,11 +45,6 @@ impl S3Front {
         };
         self.bucket_record(call).await.and(answer)
     }
-}
-
-fn absent(call: &Call, name: &str, code: &'static str) -> S3Error {
-    let message = format!("The bucket has no {name} configuration.");
-    S3Error::new(StatusCode::NOT_FOUND, code, message).with("BucketName", call.bucket())
 }
 
 fn none_of(root: &str) -> Answer {

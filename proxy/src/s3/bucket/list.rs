@@ -9,8 +9,9 @@ use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::object::metadata::row_modified;
 use crate::s3::paging::{decode_token, encode_token, max, url_encoded};
-use crate::s3::response::{encoded, iso_millis, owner, user};
+use crate::s3::response::{encoded, exact_millis, iso_millis, owner, user};
 use crate::s3::xml::Xml;
+use crate::store::transfer::EXACT_TIME;
 
 /// What a listing asks for.
 pub(super) struct Listing<'a> {
@@ -78,7 +79,7 @@ impl<'a> Listing<'a> {
 
     pub(super) fn fields(&self, xml: &mut Xml, row: &Row, with_owner: bool) {
         xml.element("Key", &self.text(&row.name));
-        xml.element("LastModified", &iso_millis(row_modified(row)));
+        xml.element("LastModified", &last_modified(row));
         let etag = row.extra("slo_etag").map_or(row.etag.as_str(), |etag| etag.trim_matches('"'));
         xml.open("ETag");
         xml.text("\"");
@@ -105,8 +106,16 @@ impl<'a> Listing<'a> {
     /// What is shown of a delete marker.
     pub(super) fn marker_fields(&self, xml: &mut Xml, row: &Row) {
         xml.element("Key", &self.text(&row.name));
-        xml.element("LastModified", &iso_millis(row.timestamp));
+        xml.element("LastModified", &last_modified(row));
         owner(xml, "Owner", self.call);
+    }
+}
+
+fn last_modified(row: &Row) -> String {
+    if row.extra(EXACT_TIME).is_some() {
+        exact_millis(row_modified(row).micros() / 1000)
+    } else {
+        iso_millis(row_modified(row))
     }
 }
 

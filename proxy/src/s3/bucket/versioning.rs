@@ -59,7 +59,9 @@ impl S3Front {
             Some(Status::Disabled) | None => return Err(S3Error::malformed_xml()),
         };
         if enabled == "False" && refuse_suspension(&bucket).is_err() {
-            return Err(invalid_bucket_state("Versioning cannot be suspended on a bucket with object lock."));
+            return Err(invalid_bucket_state(
+                "Versioning cannot be suspended on a bucket with object lock or replication.",
+            ));
         }
         if Location::of(&bucket).is_some() {
             return Err(S3Error::invalid_request(

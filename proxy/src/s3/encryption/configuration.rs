@@ -70,7 +70,7 @@ impl Blocked {
     }
 }
 
-pub(super) fn parse(text: &[u8]) -> Result<BucketEncryption, S3Error> {
+pub(in crate::s3) fn parse(text: &[u8]) -> Result<BucketEncryption, S3Error> {
     let Configuration { rule } = xml::parse_root(text, ROOT)?;
     let mut setting = BucketEncryption {
         default: rule.apply_server_side_encryption_by_default.map(ByDefault::scheme).transpose()?,

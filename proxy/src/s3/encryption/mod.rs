@@ -2,7 +2,7 @@
 //!
 //! The store does the encrypting. See [`crate::store::encryption`].
 
-mod configuration;
+pub(super) mod configuration;
 mod keyring;
 mod request;
 

@@ -111,6 +111,9 @@ impl Worker {
             return self.retire(&entry).await.map(|()| false);
         };
         let now = self.store.confirmed_now();
+        if crate::store::transfer::is_importing(&bucket) {
+            return self.store.reschedule(&entry, now + RETRY.min(self.day.0), None).await.map(|()| false);
+        }
         let saved = entry.position.as_deref().and_then(|saved| serde_json::from_str(saved).ok());
         let mut progress =
             saved.unwrap_or(Progress { begun: now, failed: false, position: Position::default() });

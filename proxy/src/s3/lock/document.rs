@@ -118,17 +118,17 @@ pub(super) fn parse_hold_status(text: &str) -> Option<bool> {
     [true, false].into_iter().find(|held| hold_status(*held) == text)
 }
 
-pub(super) fn hold_status(held: bool) -> &'static str {
+pub(in crate::s3) fn hold_status(held: bool) -> &'static str {
     if held { "ON" } else { "OFF" }
 }
 
 /// Parses ISO 8601 with a time zone to milliseconds since 1970. Earlier dates become 0.
-pub(super) fn parse_date(text: &str) -> Option<u64> {
+pub(in crate::s3) fn parse_date(text: &str) -> Option<u64> {
     let nanos = OffsetDateTime::parse(text.trim(), &Rfc3339).ok()?.unix_timestamp_nanos();
     u64::try_from(nanos.max(0) / 1_000_000).ok()
 }
 
-pub(super) fn format_date(millis: u64) -> String {
+pub(in crate::s3) fn format_date(millis: u64) -> String {
     let at = OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_millis(millis.min(LAST_DATE));
     let (hour, minute, second, milli) = at.to_hms_milli();
     format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", at.date())

@@ -10,9 +10,9 @@ use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::store::{Bypass, LockConfiguration, LockMode, NewObject, ObjectLock, Retention};
 
-const MODE: &str = "x-amz-object-lock-mode";
-const UNTIL: &str = "x-amz-object-lock-retain-until-date";
-const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
+pub(in crate::s3) const MODE: &str = "x-amz-object-lock-mode";
+pub(in crate::s3) const UNTIL: &str = "x-amz-object-lock-retain-until-date";
+pub(in crate::s3) const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 const BUCKET_ENABLED: &str = "x-amz-bucket-object-lock-enabled";
 const BYPASS: &str = "x-amz-bypass-governance-retention";
 

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use kodiak_storage_api::Directory;
 
-pub(super) use document::{parse_configuration, parse_legal_hold, parse_retention};
+pub(super) use document::{
+    format_date, hold_status, parse_configuration, parse_date, parse_legal_hold, parse_retention,
+};
+pub(super) use headers::{LEGAL_HOLD, MODE, UNTIL};
 
 use super::S3Front;
 use super::call::Call;
@@ -62,7 +65,7 @@ impl S3Front {
         let retention = self.requested_lock(call).await?.retention.ok_or_else(|| no_lock("retention"))?;
         let mut xml = Xml::root("Retention");
         xml.element("Mode", retention.mode.name());
-        xml.element("RetainUntilDate", &document::format_date(retention.until));
+        xml.element("RetainUntilDate", &format_date(retention.until));
         xml.answer("Retention")
     }
 
@@ -77,7 +80,7 @@ impl S3Front {
     pub(super) async fn get_legal_hold(&self, call: &Call) -> Answer {
         let held = self.requested_lock(call).await?.legal_hold.ok_or_else(|| no_lock("legal hold"))?;
         let mut xml = Xml::root("LegalHold");
-        xml.element("Status", document::hold_status(held));
+        xml.element("Status", hold_status(held));
         xml.answer("LegalHold")
     }
 

@@ -1,7 +1,7 @@
 //! GetObjectAttributes.
 
 use http::Response;
-use kodiak_storage_api::{Layout, ObjectRecord};
+use kodiak_storage_api::ObjectRecord;
 
 use super::metadata::{CHECKSUM_TYPE, PART_CHECKSUMS, checksum, modified};
 use super::versions::{Opened, with_version};
@@ -10,7 +10,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::xml::Xml;
-use crate::store::encryption::part_size;
+use crate::store::transfer::part_sizes;
 
 const ROOT: &str = "GetObjectAttributesResponse";
 
@@ -57,8 +57,8 @@ fn checksum_element(xml: &mut Xml, record: &ObjectRecord) {
 }
 
 fn parts(xml: &mut Xml, call: &Call, record: &ObjectRecord) -> Result<(), S3Error> {
-    let Layout::Extents(extents) = &record.layout else { return Ok(()) };
-    if !record.etag.contains('-') {
+    let sizes = part_sizes(record);
+    if sizes.is_empty() {
         return Ok(());
     }
     let number = |name: &str, default: usize| match call.header(name).map(str::parse::<usize>) {
@@ -68,19 +68,19 @@ fn parts(xml: &mut Xml, call: &Call, record: &ObjectRecord) -> Result<(), S3Erro
     };
     let marker = number("x-amz-part-number-marker", 0)?;
     let max = number("x-amz-max-parts", 1000)?.min(1000);
-    let shown = extents.iter().enumerate().skip(marker).take(max);
-    let last = marker.saturating_add(max).min(extents.len());
+    let shown = sizes.iter().enumerate().skip(marker).take(max);
+    let last = marker.saturating_add(max).min(sizes.len());
     xml.open("ObjectParts");
-    xml.value("PartsCount", extents.len());
+    xml.value("PartsCount", sizes.len());
     xml.value("PartNumberMarker", marker);
     xml.value("NextPartNumberMarker", last);
     xml.value("MaxParts", max);
-    xml.value("IsTruncated", last < extents.len());
+    xml.value("IsTruncated", last < sizes.len());
     let mut checksums = record.header(PART_CHECKSUMS).into_iter().flat_map(|all| all.split(',')).skip(marker);
-    for (index, extent) in shown {
+    for (index, size) in shown {
         xml.open("Part");
         xml.value("PartNumber", index + 1);
-        xml.value("Size", part_size(record)(extent));
+        xml.value("Size", size);
         if let Some(((algorithm, _), value)) = checksum(record).zip(checksums.next()) {
             xml.element(algorithm.element(), value);
         }

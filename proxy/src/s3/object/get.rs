@@ -2,7 +2,7 @@
 
 use http::response::Builder;
 use http::{Response, StatusCode};
-use kodiak_storage_api::{Layout, ObjectRecord};
+use kodiak_storage_api::ObjectRecord;
 
 use super::metadata::{CHECKSUM_TYPE, PART_CHECKSUMS, checksum, checksum_headers, modified, record_headers};
 use super::versions::{self, Opened, Requested};
@@ -14,7 +14,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
-use crate::store::encryption::part_size;
+use crate::store::transfer::{has_replication, part_sizes};
 use crate::store::{LARGE_ETAG_SUFFIX, OpenObject, StoreError};
 
 /// The number of headers in a typical response.
@@ -99,7 +99,12 @@ impl S3Front {
         // The lock and expiry of a symlink's target say nothing about the symlink.
         if object.path().object() == call.key() && object.path().container() == call.bucket() {
             self.add_lock(record, response.headers_mut());
-            self.add_expiration(call, &*self.bucket_record(call).await?, record, response.headers_mut());
+            let bucket = call.record.as_deref().ok_or_else(|| call.missing_bucket())?;
+            self.add_expiration(call, bucket, record, response.headers_mut());
+            if has_replication(bucket) {
+                Box::pin(self.add_replication_status((bucket, call.key()), record, response.headers_mut()))
+                    .await;
+            }
         }
         self.withhold(call, response.headers_mut());
         for (parameter, name) in RESPONSES {
@@ -174,16 +179,11 @@ fn ranges(
         let message = "The requested partnumber is not satisfiable";
         S3Error::new(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", message)
     };
-    match &record.layout {
-        // A multipart object's extents are its parts.
-        Layout::Extents(extents) if record.etag.contains('-') => {
-            let size = part_size(record);
-            let start: u64 = extents.iter().take(part - 1).map(size).sum();
-            let extent = extents.get(part - 1).ok_or_else(missing)?;
-            Ok((
-                Ranges::Parts(vec![start..start + size(extent)]),
-                Some(Part { index: part - 1, of: extents.len() }),
-            ))
+    let sizes = part_sizes(record);
+    match sizes.get(part - 1) {
+        Some(size) => {
+            let start: u64 = sizes[..part - 1].iter().sum();
+            Ok((Ranges::Parts(vec![start..start + size]), Some(Part { index: part - 1, of: sizes.len() })))
         }
         _ if part == 1 => Ok((Ranges::Whole, None)),
         _ => Err(missing()),

@@ -154,7 +154,7 @@ impl S3Front {
             (Ok(object), Some(requested)) if is_delete_marker(object.record()) => {
                 return Err(S3Error::method_not_allowed()
                     .with_header("allow", "DELETE")
-                    .with_header("last-modified", http_date(object.record().timestamp))
+                    .with_header("last-modified", http_date(super::metadata::modified(object.record())))
                     .with_header(DELETE_MARKER, "true")
                     .with_header(VERSION_ID, requested.to_string()));
             }

@@ -18,6 +18,7 @@ use kodiak_storage_api::{
 use tokio::time::timeout;
 
 use super::fence::INTENT;
+use super::transfer::is_importing;
 use super::{PARTS, Precondition, Store, StoreError, UPLOADS, quorum};
 
 const PAGE: usize = 1000;
@@ -62,6 +63,15 @@ impl Store {
 
     /// Deletes an empty container and its incomplete multipart uploads, and releases its name.
     pub(crate) async fn delete_bucket(self: &Arc<Self>, account: &str, name: &str) -> Result<(), StoreError> {
+        if self
+            .find_bucket(account, name)
+            .await
+            .is_ok_and(|bucket| bucket.is_some_and(|bucket| is_importing(&bucket)))
+        {
+            return Err(StoreError::Refused(
+                "The bucket cannot be deleted until its import is finished.".into(),
+            ));
+        }
         let (store, account, name) = (self.clone(), account.to_owned(), name.to_owned());
         self.finish_even_if_dropped(async move {
             store.delete_and_release(&account, &name).await?;

@@ -98,6 +98,11 @@ pub(crate) fn refuse_suspension(bucket: &Directory) -> Result<(), StoreError> {
     if has_object_lock(bucket) {
         return Err(protected("versioning cannot be suspended."));
     }
+    if crate::store::transfer::needs_versions(bucket) {
+        return Err(StoreError::Refused(
+            "Versioning cannot be suspended on a replica or a replicated bucket.".into(),
+        ));
+    }
     Ok(())
 }
 

@@ -87,9 +87,14 @@ pub(crate) struct ObjectLock {
 
 impl ObjectLock {
     pub(crate) fn of(record: &ObjectRecord) -> ObjectLock {
+        ObjectLock::in_headers(&record.headers)
+    }
+
+    pub(crate) fn in_headers(headers: &[(String, String)]) -> ObjectLock {
+        let header = |name| headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
         ObjectLock {
-            retention: record.header(RETENTION).map(Retention::decode),
-            legal_hold: record.header(LEGAL_HOLD).map(|status| status != "OFF"),
+            retention: header(RETENTION).map(Retention::decode),
+            legal_hold: header(LEGAL_HOLD).map(|status| status != "OFF"),
         }
     }
 
@@ -123,8 +128,8 @@ fn protected(reason: &str) -> StoreError {
 }
 
 impl StoreError {
-    /// Whether object lock forbids the operation. Both APIs report that as 403.
+    /// Whether object lock or a replica's role forbids the operation. Both APIs report that as 403.
     pub(crate) fn is_locked(&self) -> bool {
-        matches!(self, StoreError::Refused(message) if message.starts_with(PROTECTED))
+        matches!(self, StoreError::Refused(message) if message.starts_with(PROTECTED) || message == super::transfer::READ_ONLY)
     }
 }

@@ -12,6 +12,7 @@ use tokio::sync::MutexGuard;
 use super::NULL;
 use super::journal::{KeyState, Step};
 use crate::store::register::Register;
+use crate::store::transfer::{is_importing, refuse_on_replica};
 use crate::store::{NewObject, Store, StoreError};
 
 /// Conflicts with other nodes before a request gives up, which takes about four seconds.
@@ -62,7 +63,7 @@ impl Plan {
         let (head, inline) = match &self.head {
             Some(head) => (head.clone(), self.inline.clone()),
             None if key.object().is_some() => (key.head.clone(), key.inline.clone()),
-            None => (key.head.clone(), Vec::new()),
+            None => (key.head.clone(), self.inline.clone()),
         };
         let (path, steps) = (key.path.clone(), self.steps.clone());
         KeyState { path, policy: key.policy, stamp: None, head, pending: true, steps, inline }
@@ -75,12 +76,38 @@ pub(super) struct Attempts<'a> {
     path: &'a ObjectPath,
     policy: PolicyIndex,
     has_journal: bool,
+    /// False for the changes that imports and replication make themselves.
+    is_recorded: bool,
     conflicts: u32,
     _turn: MutexGuard<'a, ()>,
 }
 
 impl Store {
+    /// For a client's change.
     pub(super) async fn attempts<'a>(
+        &'a self,
+        path: &'a ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<Attempts<'a>, StoreError> {
+        if let Some(bucket) = self.find_bucket(path.account(), path.container()).await? {
+            refuse_on_replica(&bucket)?;
+            if is_importing(&bucket) {
+                self.import_key(path).await?;
+            }
+        }
+        self.expiry_attempts(path, policy).await
+    }
+
+    /// For an expiry, which also applies in a replica.
+    pub(super) async fn expiry_attempts<'a>(
+        &'a self,
+        path: &'a ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<Attempts<'a>, StoreError> {
+        Ok(Attempts { is_recorded: true, ..self.transfer_attempts(path, policy).await? })
+    }
+
+    pub(super) async fn transfer_attempts<'a>(
         &'a self,
         path: &'a ObjectPath,
         policy: PolicyIndex,
@@ -88,7 +115,7 @@ impl Store {
         let has_journal = self.has_journal().await?;
         let hash = self.map().object(path, policy)?.hash;
         let _turn = self.version_locks.lock(hash).await;
-        Ok(Attempts { store: self, path, policy, has_journal, conflicts: 0, _turn })
+        Ok(Attempts { store: self, path, policy, has_journal, is_recorded: false, conflicts: 0, _turn })
     }
 }
 
@@ -173,10 +200,11 @@ impl Attempts<'_> {
         self.commit(key, Ok((plan, ()))).await.map(|_| true)
     }
 
-    async fn swap(&self, key: &KeyState, plan: Plan) -> Result<bool, StoreError> {
+    async fn swap(&self, key: &KeyState, mut plan: Plan) -> Result<bool, StoreError> {
         if !self.has_journal {
             return Box::pin(self.store.change_without_journal(key, plan, self.conflicts)).await;
         }
+        let is_unqueued = self.is_recorded && !self.store.record_change(key, &mut plan).await?;
         let mut next = plan.after(key);
         if next.time() == Timestamp::ZERO {
             // The tombstone had been reclaimed.
@@ -187,7 +215,11 @@ impl Attempts<'_> {
         if next.stamp.is_none() {
             return Ok(false);
         }
-        match self.store.fold(&next).await {
+        let mut folded = self.store.fold(&next).await;
+        if is_unqueued {
+            folded = self.store.record_late_change(key, &plan).await.and(folded);
+        }
+        match folded {
             // The journal record is durable and readers honour it. It is folded when there is free space again.
             Err(StoreError::Full) if next.is_listed(key) => Ok(true),
             Err(StoreError::Full) => Err(StoreError::Full),

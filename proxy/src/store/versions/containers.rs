@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, Mode, PolicyIndex};
 
 use super::{ACCOUNT, Versioning, versions_container};
+use crate::store::transfer::is_importing;
 use crate::store::{Store, StoreError};
 
 /// Hidden containers that are read at once.
@@ -22,6 +23,13 @@ impl Store {
         if self.map().mode(policy)? == Mode::Available {
             let why = "versioning requires a `strict` storage policy; this container's is `available`";
             return Err(StoreError::Refused(why.into()));
+        }
+        let bucket = self.find_bucket(account, container).await?;
+        if bucket.is_some_and(|bucket| is_importing(&bucket) && Versioning::of(&bucket) == Versioning::Never)
+        {
+            return Err(StoreError::Refused(
+                "Versioning cannot be enabled until the bucket's import is finished.".into(),
+            ));
         }
         self.create_account(account, vec![(ACCOUNT.into(), "True".into())]).await?;
         self.create_hidden(account, &versions_container(container), policy).await.map(drop)

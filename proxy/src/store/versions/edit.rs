@@ -85,7 +85,10 @@ impl Store {
             {
                 return Ok(Edited { record, version: None });
             }
-            store.edit_versioned(&path, policy, (which, false), edit).await
+            // Replication needs an id that the edit does not change.
+            let bucket = store.find_bucket(path.account(), path.container()).await?;
+            let needs_id = bucket.is_some_and(|bucket| crate::store::transfer::needs_versions(&bucket));
+            store.edit_versioned(&path, policy, (which, needs_id), edit).await
         })
         .await
     }

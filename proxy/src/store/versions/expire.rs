@@ -10,6 +10,7 @@ use super::change::Plan;
 use super::edit::keep_modified;
 use super::journal::KeyState;
 use super::{Deletion, Mode, is_delete_marker, version_path};
+use crate::store::transfer::{ORIGIN, REPLICA, has_replication};
 use crate::store::{Bypass, Precondition, Store, StoreError};
 
 /// The most noncurrent versions that a rule can retain.
@@ -77,7 +78,7 @@ impl Store {
         }
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let mut attempts = store.attempts(&path, policy).await?;
+            let mut attempts = store.expiry_attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
                 let mut current = key.head.live().cloned().ok_or(StoreError::NoObject)?;
@@ -108,7 +109,7 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let mut attempts = store.attempts(&path, policy).await?;
+            let mut attempts = store.expiry_attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
                 let record = store.version_record(&key, id).await?;
@@ -142,7 +143,7 @@ impl Store {
     ) -> Result<Deletion, StoreError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
-            let mut attempts = store.attempts(&path, policy).await?;
+            let mut attempts = store.expiry_attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
                 require(key.head.live().is_none())?;
@@ -160,16 +161,22 @@ impl Store {
         .await
     }
 
-    /// Up to `limit` versions of a key that are newer than a time, oldest first.
+    /// When up to `limit` versions of a key that are newer than a time were written, oldest id first. A replica counts
+    /// from its arrival, or a source could expire a version at once with a backdated successor.
     async fn versions_after(
         &self,
         key: &KeyState,
         after: Timestamp,
         limit: usize,
-    ) -> Result<Vec<VersionId>, StoreError> {
+    ) -> Result<Vec<Timestamp>, StoreError> {
         let marker = Some(version_path(&key.path, VersionId(after)).object().to_owned());
         let query = ListQuery { marker, limit, reverse: true, ..ListQuery::default() };
-        Ok(self.version_rows(key, query).await?.into_iter().map(|(id, _)| id).collect())
+        Ok(self
+            .version_rows(key, query)
+            .await?
+            .into_iter()
+            .map(|(id, row)| if row.extra(ORIGIN) == Some(REPLICA) { row.timestamp.max(id.0) } else { id.0 })
+            .collect())
     }
 
     /// Fails if the version is the current one. `None` if nothing says since when it is noncurrent.
@@ -192,9 +199,11 @@ impl Store {
             Some(at) => self.versions_after(key, at, 1).await?.first().copied(),
             None => newer.first().copied(),
         };
+        let bucket = self.container_record(key.path.account(), key.path.container()).await?;
+        let changed = if has_replication(&bucket) { key.origin().max(key.time()) } else { key.time() };
         // Without a successor, the last write of the key has displaced it. That tombstone may have been reclaimed.
-        let displaced = || noted(record, NONCURRENT_SINCE, id).or(key.stamp.map(|_| key.time()));
-        let since = successor.map(|id| id.0).or_else(displaced).map(|at| at.max(restored.unwrap_or(id.0)));
+        let displaced = || noted(record, NONCURRENT_SINCE, id).or(key.stamp.map(|_| changed));
+        let since = successor.or_else(displaced).map(|at| at.max(restored.unwrap_or(id.0)));
         let newer = (newer.len() + usize::from(key.object().is_some())).saturating_sub(1);
         Ok(since.map(|since| Noncurrent { since, newer }))
     }

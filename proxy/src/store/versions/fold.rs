@@ -5,11 +5,14 @@
 
 use std::time::Duration;
 
-use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version};
+use kodiak_storage_api::{
+    ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version, VersionId,
+};
 
 use super::journal::{KeyState, Step};
 use super::version_path;
 use crate::store::register::{Draft, Register};
+use crate::store::transfer::{ORIGIN, field};
 use crate::store::{Store, StoreError};
 
 const ATTEMPTS: u32 = 16;
@@ -25,6 +28,20 @@ impl Store {
         data: bool,
     ) -> Result<KeyState, StoreError> {
         KeyState::decode(path, policy, Register::read_newest(self, path, policy, data).await?)
+    }
+
+    /// As [`Store::read_key`], for a client, who also sees what an import has not copied yet.
+    pub(super) async fn client_key(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        data: bool,
+    ) -> Result<KeyState, StoreError> {
+        let key = self.read_key(path, policy, data).await?;
+        if key.head.live().is_none() && self.import_key(path).await? {
+            return self.read_key(path, policy, data).await;
+        }
+        Ok(key)
     }
 
     /// As [`Store::read_key`], for a reader that also cleans up after a crashed coordinator.
@@ -108,7 +125,11 @@ impl Store {
             Step::Erase(_) => {
                 register.write(Version::Deleted(Timestamp::ZERO), Vec::new(), None).await.map(drop)
             }
-            Step::Add(id, record) if register.offer_at(added(key, record), id.0).await? => Ok(()),
+            Step::Add(id, record)
+                if register.offer_at(added(key, record), first_ballot(key, *id, record)).await? =>
+            {
+                Ok(())
+            }
             Step::Add(..) | Step::Edit(..) => Box::pin(self.rewrite(key, step)).await,
         }
     }
@@ -152,6 +173,11 @@ fn confirm_applied(key: &KeyState, step: &Step, version: Option<StoredVersion>) 
         Some(version) if matches!(step, Step::Add(..)) || version.stamp.ballot > committed => Ok(()),
         _ => Err(StoreError::Unavailable("an earlier write has replaced the change".into())),
     }
+}
+
+/// Another store's id is no ballot here, and an imported version is added twice if it was a stub first.
+fn first_ballot(key: &KeyState, id: VersionId, record: &ObjectRecord) -> Timestamp {
+    if field(&record.listing, ORIGIN).is_some() { key.origin() } else { id.0 }
 }
 
 pub(super) fn added(key: &KeyState, record: &ObjectRecord) -> Draft {

@@ -127,6 +127,10 @@ impl KeyState {
             Some(record) => (record.size, std::mem::replace(&mut record.layout, Layout::Inline)),
             None => (0, Layout::Inline),
         };
+        if layout == Layout::Inline && self.inline.iter().map(|piece| piece.len() as u64).sum::<u64>() < size
+        {
+            return Err(StoreError::Corrupt(format!("a change of {} lacks its inline data", self.path)));
+        }
         let json = serde_json::to_string(&journal).map_err(|error| StoreError::Refused(error.to_string()))?;
         let record = ObjectRecord {
             timestamp: self.time(),

@@ -87,6 +87,21 @@ impl Store {
     /// A page of a container's versions.
     pub async fn list_versions(
         &self,
+        names: (&str, &str),
+        versioning: Versioning,
+        query: &VersionQuery,
+    ) -> Result<VersionPage, StoreError> {
+        if query.limit > 0
+            && let Some(page) = self.list_versions_with_source(names, query).await?
+        {
+            return Ok(page);
+        }
+        self.list_own_versions(names, versioning, query).await
+    }
+
+    /// [`Store::list_versions`] without an import's source.
+    pub(in crate::store) async fn list_own_versions(
+        &self,
         (account, container): (&str, &str),
         versioning: Versioning,
         query: &VersionQuery,

@@ -16,12 +16,14 @@ mod expire;
 #[cfg(test)]
 mod expire_tests;
 mod fold;
+mod incoming;
 mod journal;
 mod legacy;
 mod list;
 mod list_pending;
 mod mixed;
 mod null;
+mod outgoing;
 mod read;
 mod remove;
 mod write;
@@ -67,7 +69,9 @@ impl Versioning {
         match container.header(ENABLED) {
             None => Versioning::Never,
             Some("True") => Versioning::Enabled,
-            Some(_) if has_object_lock(container) => Versioning::Enabled,
+            Some(_) if has_object_lock(container) || super::transfer::needs_versions(container) => {
+                Versioning::Enabled
+            }
             Some(_) => Versioning::Suspended,
         }
     }

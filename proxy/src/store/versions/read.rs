@@ -37,7 +37,7 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<OpenObject, StoreError> {
-        let key = self.read_key(path, policy, true).await?;
+        let key = self.client_key(path, policy, true).await?;
         self.open_found(key, WhichVersion::Id(id)).await
     }
 
@@ -58,7 +58,7 @@ impl Store {
         policy: PolicyIndex,
         which: WhichVersion,
     ) -> Result<ObjectRecord, StoreError> {
-        let key = self.read_key(path, policy, false).await?;
+        let key = self.client_key(path, policy, false).await?;
         Ok(self.find(key, which, false).await?.record)
     }
 
@@ -83,7 +83,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
-        let key = self.read_key(path, policy, true).await?;
+        let key = self.client_key(path, policy, true).await?;
         self.open_found(key, WhichVersion::Null).await
     }
 
@@ -93,7 +93,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<OpenObject, StoreError> {
-        let key = self.read_key(path, policy, true).await?;
+        let key = self.client_key(path, policy, true).await?;
         key.object().ok_or(StoreError::NoObject)?;
         self.open_found(key, WhichVersion::Current).await
     }

@@ -115,7 +115,7 @@ impl Store {
         policy: PolicyIndex,
         condition: &Precondition,
     ) -> Result<ObjectRecord, StoreError> {
-        let mut attempts = self.attempts(path, policy).await?;
+        let mut attempts = self.expiry_attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
             let removed = condition.removable(key.head.live(), self.expiry_now())?.clone();

@@ -52,6 +52,9 @@ impl Store {
         what: Remove,
     ) -> Result<Deletion, WriteError> {
         let container = self.container_record(path.account(), path.container()).await?;
+        if matches!(what.action(), EventAction::Delete(_)) {
+            crate::store::transfer::refuse_on_replica(&container)?;
+        }
         let adds_null =
             actor.api().mode(&container) == Mode::ReplaceNull && matches!(what, Remove::Current(_));
         let event = self.announce(&container, path, what.action(), || actor.origin()).await?;

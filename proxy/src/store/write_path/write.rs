@@ -9,6 +9,7 @@ use crate::access::Object;
 use crate::policy::Action;
 use crate::store::encryption::DataKey;
 use crate::store::quota::Growth;
+use crate::store::transfer::{is_importing, needs_versions, refuse_on_replica};
 use crate::store::{
     Announced, DELETE_MARKER, EventAction, Location, Mode, NewObject, Precondition, Staged, Store,
     StoreError, Upload, Versioning, Written, refuse_marker_type,
@@ -54,6 +55,7 @@ impl Write<'_> {
     /// Checks the quotas before the content is read. The commit checks them if the content is larger.
     pub(crate) async fn admit(&mut self, bytes: u64) -> Result<(), WriteError> {
         if self.admitted < Some(bytes) {
+            refuse_on_replica(self.container)?;
             let growth = Growth { bytes, is_part: false, by_admin: self.actor.is_admin() };
             if !self.store.fits_quotas(self.container, growth).await? {
                 return Err(WriteError::over_quota(self.container));
@@ -109,6 +111,9 @@ impl Write<'_> {
         self.admit(size).await?;
         let container = self.current_container().await?;
         self.check_metadata(&container, Some(&object.content_type), object.expires_at)?;
+        if *condition != Precondition::None && is_importing(&container) {
+            self.store.import_key(&self.path).await?;
+        }
         let event = self.announce(&container, action).await?;
         if Location::of(&container).is_some() {
             // Boxed, to keep the future of a plain write small.
@@ -137,8 +142,10 @@ impl Write<'_> {
     ) -> Result<ObjectRecord, WriteError> {
         let container = self.current_container().await?;
         self.check_metadata(&container, content_type.as_deref(), expires_at)?;
-        if expires_at.is_some() && Versioning::of(&container) == Versioning::Enabled {
-            // Expiry would destroy an object from before versioning. It only hides a version.
+        if expires_at.is_some() && Versioning::of(&container) == Versioning::Enabled
+            || needs_versions(&container)
+        {
+            // Expiry would destroy an object from before versioning. It only hides a version. Replication needs a stable id.
             self.store.give_id(&self.path, container.policy).await?;
         }
         let update = move |record: &mut ObjectRecord| {
@@ -177,6 +184,7 @@ impl Write<'_> {
 
     async fn current_container(&self) -> Result<Arc<Directory>, StoreError> {
         let container = self.store.container_record(self.path.account(), self.path.container()).await?;
+        refuse_on_replica(&container)?;
         // A container with another storage policy has taken the name, and could not read the content.
         if container.policy == self.container.policy { Ok(container) } else { Err(StoreError::NoContainer) }
     }

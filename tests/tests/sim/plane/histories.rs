@@ -11,7 +11,7 @@ use http::Request;
 use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
 use kodiak_proxy::http::{Front, RequestBody, RequestContext};
-use kodiak_proxy::s3::{S3Front, S3Settings, run_lifecycle};
+use kodiak_proxy::s3::{Remote, S3Front, S3Settings, run_lifecycle};
 use kodiak_proxy::store::{EncryptionSettings, LifecycleSettings, Weakness};
 use kodiak_proxy::swift::{SwiftFront, SwiftSettings};
 use kodiak_storage_api::jobs::Jobs;
@@ -39,15 +39,17 @@ struct Fronts {
     _stop: watch::Sender<bool>,
 }
 
-struct Cluster {
+pub(super) struct Cluster {
     world: Arc<World>,
     users: Arc<FixedUsers>,
     /// By place.
     fronts: Mutex<BTreeMap<usize, Fronts>>,
+    /// Gives the process with this number its remote.
+    pub(super) remote: Option<Box<dyn Fn(usize) -> Remote + Send + Sync>>,
 }
 
 impl Cluster {
-    fn new(world: Arc<World>) -> Cluster {
+    pub(super) fn new(world: Arc<World>) -> Cluster {
         let user = FixedUser {
             account: "test".into(),
             name: "tester".into(),
@@ -56,12 +58,13 @@ impl Cluster {
             admin: true,
             reseller_admin: false,
         };
-        let users = FixedUsers::new(&[user], TokenLife(LIMIT), &ClusterSecret::new(SECRET));
-        Cluster { world, users: Arc::new(users), fronts: Mutex::default() }
+        let admin = FixedUser { name: "admin".into(), reseller_admin: true, ..user.clone() };
+        let users = FixedUsers::new(&[user, admin], TokenLife(LIMIT), &ClusterSecret::new(SECRET));
+        Cluster { world, users: Arc::new(users), fronts: Mutex::default(), remote: None }
     }
 
     /// A process gets its fronts and its lifecycle job with its first request.
-    fn front(&self, place: usize, api: Api) -> Option<Arc<dyn Front>> {
+    pub(super) fn front(&self, place: usize, api: Api) -> Option<Arc<dyn Front>> {
         let (process, store) = self.world.process(place);
         if self.world.dead.lock().contains(&process) {
             return None;
@@ -75,6 +78,9 @@ impl Cluster {
                 run_lifecycle(&store, &Jobs::new(store.shared_clock()), &stopped);
             }
             let s3 = S3Front::new(store.clone(), self.users.clone(), S3Settings::default());
+            if let Some(remote) = &self.remote {
+                s3.run_transfers([("other".into(), remote(process))].into(), &stopped);
+            }
             let swift = SwiftFront::new(store, self.users.clone(), SwiftSettings::default());
             all.insert(place, Fronts { process, s3, swift, _stop: stop });
         }

@@ -9,6 +9,7 @@ mod ending;
 mod histories;
 mod machine;
 pub mod operator;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,0 +1,44 @@
+//! Finds statements that withhold an action from only some of the objects under a prefix.
+
+use super::condition::Condition;
+use super::pattern::Pattern;
+use super::{Fact, Policy, Request, Statement};
+
+impl Request<'_> {
+    /// Takes the key as a prefix, and looks at the caller's own policies too. In doubt the result is true.
+    pub(crate) fn may_exclude_objects(&self, of_bucket: Option<&Policy>) -> bool {
+        let of_entity = self.caller.entity().into_iter().flat_map(|entity| &entity.policies);
+        let limits = self.caller.identity.into_iter().flat_map(|identity| identity.limits.iter());
+        let own = of_entity.chain(limits.flat_map(|limit| &limit.policies));
+        let statements = own.flat_map(|named| &named.policy.statements);
+        statements
+            .chain(of_bucket.into_iter().flat_map(|policy| &policy.statements))
+            .any(|statement| statement.may_exclude_objects(self))
+    }
+}
+
+impl Statement {
+    fn may_exclude_objects(&self, request: &Request<'_>) -> bool {
+        let by_tag =
+            |condition: &Condition| condition.keys().any(|key| key.fact() == Some(Fact::ExistingTags));
+        // A grant that does not hold for an object without tags is not the one that the caller relies on.
+        let may_hold = |condition: &Condition| {
+            !self.allows && by_tag(condition) || condition.holds(request, self.allows)
+        };
+        let overlaps = self.resources.patterns().any(|pattern| overlaps(pattern, request));
+        let excludes_by_key = self.allows == self.other_resources && overlaps;
+        let excludes_by_tag = self.conditions.iter().any(by_tag) && (overlaps || self.other_resources);
+        self.actions.contains(request.action)
+            && (excludes_by_key || excludes_by_tag)
+            && (self.allows || self.principals.include(request, false))
+            && self.conditions.iter().all(may_hold)
+    }
+}
+
+fn overlaps(pattern: &Pattern, request: &Request<'_>) -> bool {
+    let (start, path) =
+        (pattern.literal_start(), format!("{}/{}", request.bucket, request.key.unwrap_or("")));
+    [format!("{}__{path}", request.account), path]
+        .iter()
+        .any(|path| start.starts_with(path) || !pattern.is_fixed() && path.starts_with(start))
+}

@@ -1,0 +1,43 @@
+//! The API of imports and bucket replication. `store::transfer` does the copying, and `s3::remote` is its client.
+
+mod admin;
+pub(super) mod document;
+mod import;
+mod loopback;
+mod replication;
+mod settings;
+mod source;
+mod translate;
+
+use http::{Response, StatusCode};
+use serde::Serialize;
+
+pub(super) use replication::guard_replica;
+
+use super::error::{Answer, S3Error};
+use crate::http::full;
+use crate::store::transfer::TransferError;
+
+/// The query parameter of the administrator's route on `/`, and of a bucket's status.
+pub(super) const ROUTE: &str = "kodiak-transfer";
+
+impl From<TransferError> for S3Error {
+    fn from(error: TransferError) -> S3Error {
+        match error {
+            TransferError::Store(error) => error.into(),
+            TransferError::Unavailable(reason) => {
+                S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", reason)
+            }
+            rejected => S3Error::invalid_request(rejected.to_string()),
+        }
+    }
+}
+
+fn respond(value: impl Serialize) -> Answer {
+    let json = serde_json::to_string(&value).map_err(|_| S3Error::internal())?;
+    let builder = Response::builder()
+        .header("content-type", "application/json")
+        .header("cache-control", "no-store")
+        .header("content-length", json.len());
+    Ok(builder.body(full(json))?)
+}

@@ -1,0 +1,134 @@
+//! The `?replication` subresource, the replication status of objects, and the guard on a replica's settings.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use kodiak_listener::audit;
+use kodiak_storage_api::{Directory, ObjectRecord};
+use serde_json::json;
+
+use super::{ROUTE, document, respond};
+use crate::http::{RequestBody, empty, full};
+use crate::s3::S3Front;
+use crate::s3::call::Call;
+use crate::s3::error::{Answer, S3Error};
+use crate::s3::operation::Operation;
+use crate::s3::remote::error_code;
+use crate::s3::response::gone;
+use crate::store::transfer::{Address, Replication, is_replica};
+use crate::store::{LockConfiguration, Versioning};
+
+/// The source holds a key to its replica. With these operations, a stolen key could destroy versions or stop the copying.
+pub(in crate::s3) fn guard_replica(call: &Call, operation: Operation) -> Result<(), S3Error> {
+    use Operation::*;
+    let is_guarded = matches!(
+        operation,
+        DeleteBucket
+            | PutBucketLifecycleConfiguration
+            | DeleteBucketLifecycle
+            | PutObjectLockConfiguration
+            | PutBucketEncryption
+            | DeleteBucketEncryption
+    );
+    if is_guarded && call.record.as_deref().is_some_and(is_replica) && !super::admin::is_admin(call) {
+        return Err(S3Error::denied(format!(
+            "The bucket is a replica. Only a reseller administrator can call {operation:?} on it."
+        )));
+    }
+    Ok(())
+}
+
+impl S3Front {
+    pub(in crate::s3) async fn get_replication(&self, call: &Call) -> Answer {
+        let bucket = self.bucket_record(call).await?;
+        if call.has(ROUTE) {
+            return self.transfer_status(call, &bucket).await;
+        }
+        let Some(replication) = self.store.setting::<Replication>(&bucket)? else {
+            let message = "The bucket has no replication configuration.";
+            let error = S3Error::new(StatusCode::NOT_FOUND, "ReplicationConfigurationNotFoundError", message);
+            return Err(error.with("BucketName", call.bucket()));
+        };
+        let document = replication.rules.document.clone();
+        let builder = Response::builder().header("content-type", "application/xml");
+        Ok(builder.header("content-length", document.len()).body(full(document))?)
+    }
+
+    async fn transfer_status(&self, call: &Call, bucket: &Directory) -> Answer {
+        // Version 2 does not sign the parameter, so it could be appended to a presigned listing.
+        if call.signature.is_some_and(|signature| !signature.v4) {
+            return Err(S3Error::denied("This route requires signature version 4."));
+        }
+        let reports = self.store.transfer_reports(Some(call.account()), Some(call.bucket())).await?;
+        respond(json!({"reports": reports, "replica": is_replica(bucket)}))
+    }
+
+    pub(in crate::s3) async fn put_replication(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        let bucket = self.bucket_record(call).await?;
+        let mut rules = document::parse(&self.receive_xml(call, body).await?)?;
+        audit::detail("remote", rules.target.remote.as_deref().unwrap_or(""));
+        audit::detail("destination", &rules.target.bucket);
+        if Versioning::of(&bucket) != Versioning::Enabled {
+            // Terraform retries on these words.
+            return Err(S3Error::invalid_request(
+                "Versioning must be 'Enabled' on the bucket before it can replicate.",
+            ));
+        }
+        rules.rules.iter().try_for_each(|rule| self.permit_reading_all(call, &rule.prefix))?;
+        rules.is_kodiak = match self.store.setting::<Replication>(&bucket)? {
+            // Rules can be disabled while the target is down.
+            Some(old) if rules.rules.is_empty() && old.rules.target == rules.target => old.rules.is_kodiak,
+            _ => self.attach_target(call, &bucket, &rules.target).await?,
+        };
+        self.store.set_replication(&bucket, Some(rules)).await?;
+        Ok(Response::builder().header("content-length", 0).body(empty())?)
+    }
+
+    /// Returns whether the target is a Kodiak. Attaching makes that read-only, so every other check comes first.
+    async fn attach_target(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+        target: &Address,
+    ) -> Result<bool, S3Error> {
+        let client = self.remote_client(call.account(), target.remote.as_deref())?;
+        let is_kodiak = client.is_kodiak(&target.bucket).await?;
+        if is_kodiak && client.is_same_bucket(&target.bucket, bucket).await? {
+            return Err(S3Error::invalid_request(
+                "A bucket cannot replicate to itself. Choose another destination.",
+            ));
+        }
+        if self.store.setting::<LockConfiguration>(bucket)?.is_some() {
+            let lock = client
+                .call(Method::GET, &target.bucket, "", &[("object-lock", "")], &[], Bytes::new())
+                .await?;
+            if error_code(&lock) == "ObjectLockConfigurationNotFoundError" {
+                return Err(S3Error::invalid_request(format!(
+                    "The bucket has object lock. Enable it on the destination {} too.",
+                    target.bucket
+                )));
+            }
+        }
+        self.store.open_remote(call.account(), target)?.attach(is_kodiak).await?;
+        Ok(is_kodiak)
+    }
+
+    pub(in crate::s3) async fn delete_replication(&self, call: &Call) -> Answer {
+        let bucket = self.bucket_record(call).await?;
+        self.store.set_replication(&bucket, None).await?;
+        gone()
+    }
+
+    pub(in crate::s3) async fn add_replication_status(
+        &self,
+        (bucket, key): (&Directory, &str),
+        record: &ObjectRecord,
+        headers: &mut HeaderMap,
+    ) {
+        // The object stays readable while the queue is not.
+        if let Some(status) =
+            self.store.replication_status(bucket, key, record).await.unwrap_or(Some("PENDING"))
+        {
+            headers.insert("x-amz-replication-status", HeaderValue::from_static(status));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Imports a bucket while clients already use it.
+//!
+//! A key that a client needs before the copy reaches it gets *stubs*: records with the source's metadata and no content.
+//! Every request then works on local records, and a stub's content is read from the source.
+
+mod adopt;
+mod checksum;
+mod copy;
+mod listing;
+mod run;
+mod stub;
+
+use std::sync::Arc;
+
+use kodiak_storage_api::{Directory, ObjectPath};
+use serde::{Deserialize, Serialize};
+
+pub(in crate::store) use adopt::may_be_imported;
+pub(super) use run::run;
+pub(in crate::store) use stub::is_stub;
+
+use super::job::{Job, State};
+use super::table::JobId;
+use super::{Address, RemoteBucket, Report, encode, names, refuse_on_replica, remote};
+use crate::store::{BucketSetting, Store, StoreError, VersionQuery, Versioning};
+
+/// The setting of a bucket from an import's start to its finish.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Import {
+    pub(crate) source: Address,
+    pub(super) job: JobId,
+    has_versions: bool,
+    /// The start by this store's clock, in microseconds since 1970.
+    started: u64,
+    /// The start by the source's clock, rounded down to a second.
+    source_time: u64,
+}
+
+impl BucketSetting for Import {
+    const HEADER: &'static str = "x-container-sysmeta-import";
+
+    fn decode(stored: &str) -> Result<Import, String> {
+        serde_json::from_str(stored).map_err(|error| error.to_string())
+    }
+}
+
+pub(crate) fn is_importing(bucket: &Directory) -> bool {
+    bucket.header(Import::HEADER).is_some()
+}
+
+pub(crate) struct ImportRequest {
+    pub(crate) source: Address,
+    /// The source's clock, in microseconds since 1970.
+    pub(crate) source_time: u64,
+    /// Bytes a second, or 0 for no limit.
+    pub(crate) rate: u64,
+    pub(crate) ignore_checksum: bool,
+}
+
+#[derive(Clone)]
+pub(in crate::store) struct Importer {
+    store: Arc<Store>,
+    bucket: Arc<Directory>,
+    import: Arc<Import>,
+}
+
+impl Importer {
+    pub(super) fn of(store: &Store, bucket: &Arc<Directory>) -> Result<Option<Importer>, StoreError> {
+        let Some(import) = store.setting::<Import>(bucket)? else { return Ok(None) };
+        Ok(Some(Importer { store: store.shared()?, bucket: bucket.clone(), import }))
+    }
+
+    fn source(&self) -> remote::Result<Arc<dyn RemoteBucket>> {
+        self.store.open_remote(names(&self.bucket).0, &self.import.source)
+    }
+
+    fn path(&self, key: &str) -> ObjectPath {
+        let (account, bucket) = names(&self.bucket);
+        ObjectPath::new(account, bucket, key)
+    }
+}
+
+impl Store {
+    pub(crate) async fn is_empty_bucket(&self, bucket: &Directory) -> Result<bool, StoreError> {
+        let query = VersionQuery { limit: 1, ..VersionQuery::default() };
+        Ok(self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?.entries.is_empty())
+    }
+
+    /// Starts an import. For one that has started, it changes the options and repeats a copy that has ended.
+    pub(crate) async fn start_import(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        request: ImportRequest,
+    ) -> Result<Report, StoreError> {
+        let ImportRequest { source, source_time, rate, ignore_checksum } = request;
+        let (name, now) = (names(bucket).1, self.clock.now().micros());
+        let refused = |why: &str| Err(StoreError::Refused(format!("Cannot import into {name}: {why}.")));
+        let schedule = |state: &mut State| {
+            if state.due_pass().is_none() || ignore_checksum && !state.ignore_checksum {
+                state.restart(now);
+                (state.verification, state.total) = (None, None);
+            }
+            (state.rate, state.ignore_checksum) = (rate, ignore_checksum);
+        };
+        if let Some(import) = self.setting::<Import>(bucket)? {
+            if import.source != source {
+                return refused("it is being imported from another source");
+            }
+            let job = Job::of(self, bucket, &import.job);
+            job.update(schedule).await?;
+            return job.report().await;
+        }
+        refuse_on_replica(bucket)?;
+        if self.is_available(bucket.policy) {
+            return refused("its storage policy is not in strict mode");
+        }
+        if !self.is_empty_bucket(bucket).await? {
+            return refused("it is not empty");
+        }
+        let mut state = State { address: source.clone(), ..State::default() };
+        schedule(&mut state);
+        let job = Job::create(self, bucket, &state).await?;
+        let has_versions = Versioning::of(bucket) != Versioning::Never;
+        let import = Import { source, job: job.id.clone(), has_versions, started: now, source_time };
+        self.put_setting::<Import>(bucket, encode(&import)?).await?;
+        self.transfers.started.notify_one();
+        job.report().await
+    }
+
+    /// Schedules the verification that ends an import. With `force`, ends it now.
+    pub(crate) async fn finish_import(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        force: bool,
+    ) -> Result<Report, StoreError> {
+        let Some(import) = self.setting::<Import>(bucket)? else {
+            return Err(StoreError::Refused(format!(
+                "The bucket {} is not being imported.",
+                names(bucket).1
+            )));
+        };
+        let (job, now) = (Job::of(self, bucket, &import.job), self.clock.now().micros());
+        if force {
+            end(&job, bucket).await?;
+            return job.report().await;
+        }
+        let schedule = |state: &mut State| {
+            if state.due_verification().is_some() {
+                return;
+            }
+            if state.pass.as_ref().is_some_and(|pass| pass.done && pass.problem_count > 0) {
+                state.restart(now);
+            }
+            state.verification = Some(state.next_pass(now));
+        };
+        job.update(schedule).await?;
+        job.report().await
+    }
+}
+
+async fn end(job: &Job, bucket: &Directory) -> Result<(), StoreError> {
+    job.update(|state| state.is_finished = true).await?;
+    job.store.resync_replication(job.names()).await?;
+    job.store.put_setting::<Import>(bucket, String::new()).await
+}

@@ -1,0 +1,159 @@
+//! The background job of an import: count, copy, and on request verify and finish.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryStreamExt};
+use kodiak_storage_api::jobs::Pace;
+use kodiak_storage_api::{Directory, Row};
+use tokio::time::sleep;
+
+use super::copy::Options;
+use super::stub::STUB;
+use super::{Import, Importer, end};
+use crate::store::StoreError;
+use crate::store::transfer::TransferError;
+use crate::store::transfer::incoming::{IMPORT, ORIGIN};
+use crate::store::transfer::job::{Job, POLL, State, Total};
+use crate::store::transfer::pass::{Key, Pass, Slots, local_keys, remote_keys};
+use crate::store::transfer::remote::Result;
+
+const RETRY: Duration = Duration::from_secs(1);
+/// Failures of one key, while the source responds, before the pass goes on without it.
+const ATTEMPTS: u32 = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Copy,
+    /// A source can serve keys that it does not list.
+    CopyStubs,
+    Verify,
+    FindStubs,
+    FindDeleted,
+}
+
+struct Worker {
+    importer: Importer,
+    slots: Arc<Slots>,
+    options: Options,
+    state: State,
+}
+
+/// Runs until it is dropped.
+pub(in crate::store::transfer) async fn run(
+    job: &Job,
+    bucket: &Arc<Directory>,
+    import: &Arc<Import>,
+    slots: Arc<Slots>,
+) {
+    let importer = Importer { store: job.store.clone(), bucket: bucket.clone(), import: import.clone() };
+    loop {
+        if let Err(error) = step(job, &importer, &slots).await {
+            job.set_error(Some(error.to_string())).await;
+            sleep(RETRY).await;
+        }
+    }
+}
+
+async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> {
+    let (state, _) = job.read().await?;
+    let is_verified = state.verification.as_ref().is_some_and(|pass| pass.done && pass.problem_count == 0);
+    if state.is_finished || is_verified {
+        end(job, &importer.bucket).await?;
+    }
+    let (pass, stages) = match (state.due_pass(), state.due_verification()) {
+        (Some(pass), _) if !state.is_finished => (pass, &[Stage::Copy, Stage::CopyStubs][..]),
+        (_, Some(pass)) if !state.is_finished => {
+            (pass, &[Stage::Verify, Stage::FindStubs, Stage::FindDeleted][..])
+        }
+        _ => {
+            sleep(POLL).await;
+            return Ok(());
+        }
+    };
+    let pace = (state.rate > 0).then(|| Arc::new(Pace::new(state.rate)));
+    let options = Options { pace, received: job.received.clone(), ignore_checksum: state.ignore_checksum };
+    let worker =
+        Arc::new(Worker { importer: importer.clone(), slots: slots.clone(), options, state: state.clone() });
+    let count = async {
+        while worker.count(job).await.is_err() {
+            sleep(RETRY).await;
+        }
+        Ok(())
+    };
+    let work = futures_util::future::try_join(count, worker.run(job, pass.clone(), stages));
+    let command =
+        |state: &State| (state.rate, state.ignore_checksum, state.pass.as_ref().map(|pass| pass.number));
+    job.while_unchanged(&state, command, async { work.await.map(drop) }).await
+}
+
+impl Worker {
+    async fn count(&self, job: &Job) -> Result<()> {
+        if self.state.total.is_some() {
+            return Ok(());
+        }
+        let mut keys = remote_keys(self.importer.source()?, self.importer.import.has_versions, None);
+        let mut total = Total::default();
+        while let Some(key) = keys.try_next().await? {
+            total =
+                Total { versions: total.versions + key.count, bytes: total.bytes.saturating_add(key.bytes) };
+        }
+        Ok(job.update(|state| state.total = Some(total)).await.map(drop)?)
+    }
+
+    async fn run(self: &Arc<Self>, job: &Job, mut pass: Pass, stages: &[Stage]) -> Result<()> {
+        let Importer { store, bucket, import } = &self.importer;
+        let copied = self.state.pass.as_ref().filter(|pass| pass.number == 1).map(|pass| pass.versions);
+        while let Some(&stage) = stages.get(usize::from(pass.stage)) {
+            let local =
+                |wanted: fn(&Row) -> bool| local_keys(store, bucket, pass.position.clone(), false, wanted);
+            let keys = match stage {
+                Stage::Copy | Stage::Verify => {
+                    remote_keys(self.importer.source()?, import.has_versions, pass.position.clone())
+                }
+                Stage::CopyStubs | Stage::FindStubs => local(|row| row.extra(STUB).is_some()),
+                Stage::FindDeleted if Some(pass.versions) == copied && pass.problem_count == 0 => break,
+                Stage::FindDeleted => local(|row| row.extra(ORIGIN) == Some(IMPORT)),
+            };
+            job.visit_keys(&mut pass, keys, |key| self.clone().visit(stage, key).boxed()).await?;
+        }
+        job.save(&Pass { done: true, ..pass }).await
+    }
+
+    async fn visit(self: Arc<Self>, stage: Stage, mut key: Key) -> Result<Option<String>> {
+        let copies = matches!(stage, Stage::Copy | Stage::CopyStubs);
+        let _slot = self.slots.take(if copies { key.bytes } else { 0 }).await;
+        let mut attempt = 1;
+        let problem = loop {
+            if attempt > 1 && self.importer.import.has_versions || stage == Stage::CopyStubs {
+                key.versions.clear();
+            }
+            let result = match stage {
+                Stage::Copy | Stage::CopyStubs => Box::pin(self.importer.copy(&key, &self.options)).await,
+                Stage::Verify => Box::pin(self.importer.verify(&key)).await,
+                Stage::FindDeleted => Box::pin(self.importer.verify_kept(&key)).await,
+                Stage::FindStubs => break "its content has not been copied".to_owned(),
+            };
+            match result {
+                Ok(()) => return Ok(None),
+                Err(TransferError::Store(error @ (StoreError::Refused(_) | StoreError::Corrupt(_)))) => {
+                    break error.to_string();
+                }
+                Err(error @ TransferError::Store(_)) if attempt == ATTEMPTS => return Err(error),
+                Err(TransferError::Store(_)) => {}
+                Err(error) => {
+                    self.importer.source()?.probe().await?;
+                    if attempt == ATTEMPTS || !matches!(error, TransferError::Unavailable(_)) {
+                        break error.to_string();
+                    }
+                }
+            }
+            sleep(RETRY * attempt / 2).await;
+            attempt += 1;
+        };
+        // The copy knows why a key is missing.
+        let cause =
+            self.state.pass.iter().flat_map(|pass| &pass.problems).find(|known| known.key == key.name);
+        Ok(Some(cause.map_or(problem, |cause| cause.reason.clone())))
+    }
+}

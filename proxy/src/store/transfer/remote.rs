@@ -1,0 +1,138 @@
+//! What imports and replication need of another store. `s3::remote` implements it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use super::{Description, Offer, Outcome};
+use crate::store::{ByteStream, StoreError};
+
+/// The text is shown to the operator and the bucket's owner, so it holds no secret and no URL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TransferError {
+    /// No response, a timeout, throttling, a server error or a response that cannot be parsed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The same request will fail again until a setting or the object changes.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("the object is encrypted with a customer's key (SSE-C)")]
+    CustomerKey,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, TransferError>;
+
+/// A bucket of a remote or, without one, of the same account in this store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Address {
+    pub(crate) remote: Option<String>,
+    pub(crate) bucket: String,
+}
+
+/// An object, version or delete marker in a remote listing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listed {
+    pub(crate) key: String,
+    /// Set in listings of versions, where it can be `null`.
+    pub(crate) version: Option<String>,
+    pub(crate) is_marker: bool,
+    /// Always true in listings of objects.
+    pub(crate) is_latest: bool,
+    pub(crate) size: u64,
+    /// Without quotes.
+    pub(crate) etag: String,
+    /// Microseconds since 1970.
+    pub(crate) modified: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RemoteQuery {
+    pub(crate) versions: bool,
+    pub(crate) prefix: String,
+    pub(crate) delimiter: Option<String>,
+    /// Only keys and prefixes that sort after this text, which need not be a key or begin with the prefix.
+    pub(crate) after: Option<String>,
+    /// [`RemotePage::next`] of the same query.
+    pub(crate) token: Option<String>,
+    /// From 1 to 1,000.
+    pub(crate) limit: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RemotePage {
+    /// By key. A key's versions and markers are in one sequence, newest first, and can continue on the next page.
+    pub(crate) objects: Vec<Listed>,
+    pub(crate) prefixes: Vec<String>,
+    /// Set if more may follow, even after an empty page.
+    pub(crate) next: Option<String>,
+}
+
+/// Reads a range of an object's content, as often as needed.
+pub(crate) type Content = Arc<dyn Fn(Range<u64>) -> ByteStream + Send + Sync>;
+
+/// A replication target that is ready for writes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Attached {
+    /// Changes when the bucket is created again. Empty if the store does not tell.
+    pub(crate) incarnation: String,
+    /// Whether the remote's key could make a Kodiak target writable.
+    pub(crate) is_admin: bool,
+}
+
+/// Every call and every read of a stream ends in a bounded time without progress. A stream has its full length or
+/// ends with an error.
+///
+/// `None` and empty listings need positive evidence: the bucket exists, and lacks the key or cannot hold such a name.
+#[async_trait]
+pub(crate) trait RemoteBucket: Send + Sync {
+    /// Succeeds if the bucket can be reached with the remote's key.
+    async fn probe(&self) -> Result<()>;
+
+    async fn list(&self, query: &RemoteQuery) -> Result<RemotePage>;
+
+    /// The versions and delete markers of exactly this key, newest first. Stops after `limit`.
+    async fn versions_of(&self, key: &str, limit: usize) -> Result<Vec<Listed>>;
+
+    /// Everything but the content and the sizes of the parts. A delete marker is `None`.
+    async fn describe(&self, key: &str, version: Option<&str>) -> Result<Option<Description>>;
+
+    /// The description and the content. It has the sizes of the parts if the store tells them.
+    async fn fetch(&self, key: &str, version: Option<&str>) -> Result<Option<(Description, ByteStream)>>;
+
+    /// A range that is not empty. Fails if the ETag has changed.
+    async fn read(
+        &self,
+        key: &str,
+        version: Option<&str>,
+        etag: &str,
+        range: Range<u64>,
+    ) -> Result<ByteStream>;
+
+    /// Checks that a replication target keeps versions. An empty bucket of a Kodiak becomes a replica.
+    async fn attach(&self, is_kodiak: bool) -> Result<Attached>;
+
+    /// Calls `Store::receive` of a Kodiak target.
+    async fn offer(&self, offer: &Offer, content: Option<ByteStream>) -> Result<Outcome>;
+
+    /// Writes a new version with plain S3 requests, which the target checks against the content's MD5.
+    async fn put(&self, key: &str, description: &Description, content: Content) -> Result<()>;
+
+    /// Gives a version the tags, retention and legal hold of `wanted`. A retention is never shortened.
+    async fn update(&self, key: &str, version: &str, held: &Description, wanted: &Description) -> Result<()>;
+
+    /// Adds a delete marker.
+    async fn hide(&self, key: &str) -> Result<()>;
+}
+
+/// The remotes in this node's configuration.
+pub(crate) trait Remotes: Send + Sync {
+    /// Does no I/O. Fails if the remote is unknown or `account` may not use it.
+    fn open(&self, account: &str, address: &Address) -> Result<Arc<dyn RemoteBucket>>;
+
+    /// The number of queued changes of one bucket above which a comparison replaces the queue.
+    fn max_backlog(&self, address: &Address) -> u64;
+}

@@ -1,0 +1,207 @@
+//! Sends versions to a store that has only the S3 API. It chooses their ids, so they go one at a time, oldest first.
+
+use std::collections::BTreeMap;
+
+use kodiak_storage_api::{ObjectRecord, VersionId};
+
+use super::sender::{FirstFailure, Sender, Source, Task, differs};
+use crate::large;
+use crate::store::transfer::description::{field, set};
+use crate::store::transfer::remote::Result;
+use crate::store::transfer::{Description, TransferError};
+use crate::store::{LockMode, ObjectLock, is_delete_marker};
+
+/// The user metadata of a copy with its id here. A version that is sent after newer ones also names the newest.
+const LABEL: &str = "x-object-meta-kodiak-version";
+/// The newest versions of a key that are looked at in the target.
+const MAX_VERSIONS: usize = 10_000;
+/// The same at first, which is enough for a new version.
+const FEW_VERSIONS: usize = 8;
+
+/// What the target has of a key.
+#[derive(Default)]
+struct Held {
+    /// The newest copy of each version, with its id at the target.
+    copies: BTreeMap<VersionId, (String, Description)>,
+    /// The newest version that has been sent.
+    newest: Option<VersionId>,
+    /// Versions up to this one were not looked for.
+    floor: Option<VersionId>,
+    is_visible: bool,
+    current: Option<VersionId>,
+}
+
+fn parse_label(copy: &Description) -> Option<(VersionId, VersionId)> {
+    let label = field(&copy.headers, LABEL)?;
+    let (id, newest) = label.split_once(' ').unwrap_or((label, label));
+    id.parse().ok().zip(newest.parse().ok())
+}
+
+/// The metadata that every store returns as it was sent.
+fn user_metadata(description: &Description) -> (&str, Vec<(String, String)>) {
+    let (content_type, mut headers) = description.fixed_metadata();
+    headers.retain(|(name, value)| name != LABEL && name.starts_with("x-object-meta-") && !value.is_empty());
+    (content_type, headers)
+}
+
+impl Sender {
+    pub(super) async fn sync_plain(&self, source: &Source<'_>, task: Task<'_>) -> Result<()> {
+        let oldest = match task {
+            Task::Change(change) => change.versions.iter().copied().chain(source.current).min(),
+            Task::All | Task::Compare => None,
+        };
+        let mut held = self.held(source.name, oldest).await?;
+        let (mut after, mut failure) = (held.floor, FirstFailure::default());
+        loop {
+            let (ids, has_more) = Box::pin(self.job.store.ids_after(&source.state, after)).await?;
+            after = ids.last().copied();
+            // A version that is newer than the head's read has its own queue entry.
+            for id in ids.into_iter().filter(|id| {
+                id.0 <= source.state.current_since()
+                    || Some(*id) <= source.current
+                    || source.current.is_none()
+            }) {
+                let is_due = !matches!(task, Task::Change(change) if Some(id) <= held.newest && !change.versions.contains(&id));
+                if is_due && let Some(record) = self.selected(source, id).await? {
+                    failure
+                        .note(Box::pin(self.sync_version(source, (id, &record), task, &mut held)).await)?;
+                }
+            }
+            if !has_more {
+                break;
+            }
+        }
+        if let Some(id) = source.current
+            && let Some(record) = self.selected(source, id).await?
+            && if source.is_hidden || is_delete_marker(&record) {
+                held.is_visible
+            } else {
+                held.current != Some(id)
+            }
+        {
+            failure.note(match task {
+                Task::Compare => Err(differs(id, "is not the current one")),
+                _ if source.is_hidden => self.target.hide(source.name).await,
+                _ => Box::pin(self.send(source, (id, &record), &mut held)).await,
+            })?;
+        }
+        failure.finish()
+    }
+
+    /// Reads the target's versions, newest first, until it is past those that can be copies of `oldest`.
+    async fn held(&self, key: &str, oldest: Option<VersionId>) -> Result<Held> {
+        let _slot = self.slots.take(0).await;
+        let mut limit = if oldest.is_some() { FEW_VERSIONS } else { MAX_VERSIONS };
+        loop {
+            let versions = self.target.versions_of(key, limit).await?;
+            let mut held =
+                Held { is_visible: versions.first().is_some_and(|top| !top.is_marker), ..Held::default() };
+            for (index, listed) in versions.iter().enumerate() {
+                if listed.is_marker {
+                    continue;
+                }
+                let copy = match self.target.describe(key, listed.version.as_deref()).await {
+                    Err(TransferError::CustomerKey) => None,
+                    copy => copy?,
+                };
+                let Some(((id, newest), copy)) = copy.and_then(|copy| Some((parse_label(&copy)?, copy)))
+                else {
+                    continue;
+                };
+                held.current = held.current.or((index == 0).then_some(id));
+                (held.newest, held.floor) = (held.newest.max(Some(newest)), Some(newest));
+                held.copies.entry(id).or_insert((listed.version.clone().unwrap_or_default(), copy));
+                if Some(newest) < oldest {
+                    return Ok(held);
+                }
+            }
+            if versions.len() < limit {
+                return Ok(Held { floor: None, ..held });
+            }
+            if limit == MAX_VERSIONS {
+                return Ok(held);
+            }
+            limit = MAX_VERSIONS;
+        }
+    }
+
+    async fn sync_version(
+        &self,
+        source: &Source<'_>,
+        (id, record): (VersionId, &ObjectRecord),
+        task: Task<'_>,
+        held: &mut Held,
+    ) -> Result<()> {
+        let compares = matches!(task, Task::Compare);
+        if is_delete_marker(record) {
+            // A marker has no label. One is enough between two versions.
+            let is_due = !compares && Some(id) > held.newest && held.is_visible;
+            return if is_due { self.send(source, (id, record), held).await } else { Ok(()) };
+        }
+        let wanted = self.describe(source, id, record).await?;
+        let difference = match held.copies.get(&id) {
+            None => "is missing",
+            Some((_, copy)) if copy.size != wanted.size || has_other_digest(copy, &wanted) => {
+                "has other content"
+            }
+            // Only Swift's POST changes metadata, and it also changes the record's time.
+            Some((_, copy)) if record.timestamp != id.0 && user_metadata(copy) != user_metadata(&wanted) => {
+                "has other metadata"
+            }
+            Some((_, copy)) if copy.tags() == wanted.tags() && self.has_lock(copy, record) => return Ok(()),
+            Some(_) if compares => "has other tags or locks",
+            Some((version, copy)) => {
+                let _slot = self.slots.take(0).await;
+                return self.target.update(source.name, version, copy, &wanted).await;
+            }
+        };
+        if compares { Err(differs(id, difference)) } else { self.send(source, (id, record), held).await }
+    }
+
+    fn has_lock(&self, copy: &Description, record: &ObjectRecord) -> bool {
+        let held = ObjectLock::in_headers(&copy.headers);
+        let wanted = ObjectLock::of(record);
+        // Some stores keep whole seconds.
+        let until = |lock: ObjectLock| lock.retention.map_or(0, |retention| retention.until / 1000);
+        let is_strict =
+            |lock: ObjectLock| lock.retention.is_some_and(|retention| retention.mode == LockMode::Compliance);
+        let is_retained = until(held) > until(wanted)
+            || until(held) == until(wanted) && is_strict(held) >= is_strict(wanted);
+        (held.legal_hold == Some(true)) == (wanted.legal_hold == Some(true))
+            && (is_retained || until(wanted) <= self.job.store.now())
+    }
+
+    async fn send(
+        &self,
+        source: &Source<'_>,
+        (id, record): (VersionId, &ObjectRecord),
+        held: &mut Held,
+    ) -> Result<()> {
+        if record.header(large::DYNAMIC).is_some() || large::symlink::is_link(record) {
+            return Err(TransferError::Rejected(
+                "only a Kodiak target can store a symlink or a dynamic manifest".into(),
+            ));
+        }
+        let mut description = self.describe(source, id, record).await?;
+        let _slot = self.slots.take(description.size).await;
+        if description.is_marker() {
+            self.target.hide(source.name).await?;
+        } else {
+            let newer = held.newest.filter(|newest| *newest > id);
+            set(
+                &mut description.headers,
+                LABEL,
+                newer.map_or_else(|| id.to_string(), |newest| format!("{id} {newest}")),
+            );
+            self.target.put(source.name, &description, self.content(source, id, record).await?).await?;
+        }
+        (held.newest, held.current, held.is_visible) =
+            (held.newest.max(Some(id)), Some(id), !description.is_marker());
+        Ok(())
+    }
+}
+
+fn has_other_digest(copy: &Description, wanted: &Description) -> bool {
+    let is_md5 = |object: &Description| !object.is_encrypted && object.etag.len() == 32;
+    is_md5(copy) && is_md5(wanted) && copy.etag != wanted.etag
+}

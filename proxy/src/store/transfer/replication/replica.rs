@@ -1,0 +1,239 @@
+//! The receiving side: a read-only bucket to which a source can add versions, but from which it can remove none.
+
+use std::sync::Arc;
+
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Timestamp, VersionId};
+use serde::{Deserialize, Serialize};
+
+use super::feed::{entry_name, parse_entry};
+use super::require_versioning;
+use crate::large;
+use crate::store::object_lock::has_object_lock;
+use crate::store::quota::Growth;
+use crate::store::transfer::description::set;
+use crate::store::transfer::incoming::REPLICA;
+use crate::store::transfer::{Description, Incoming, is_importing, names};
+use crate::store::{
+    Actor, Bypass, ByteStream, LockMode, ObjectLock, Store, StoreError, WriteError, is_delete_marker,
+};
+
+/// [`REPLICA`], or [`PROMOTED`] for a bucket that a source may not make a replica again.
+pub(super) const ROLE: &str = "x-container-sysmeta-replica";
+const PROMOTED: &str = "promoted";
+/// The header of a version with the [`Offer::revision`] of its metadata.
+const REVISION: &str = "x-object-sysmeta-transfer-revision";
+pub(in crate::store) const READ_ONLY: &str = "The bucket is a read-only replica. An administrator can make it writable with `kodiak replication promote`.";
+/// This store's clocks move ahead to a version's id, so a source may lead them only by these microseconds.
+const MAX_AHEAD: u64 = 5_000_000;
+const MAX_KEY: usize = 1024;
+/// Bytes of a version's listing entry.
+const MAX_LISTED: usize = 16 << 10;
+
+/// The state of one version at the source.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) key: String,
+    pub(crate) description: Description,
+    pub(in crate::store) id: VersionId,
+    pub(in crate::store) is_null: bool,
+    /// Set if it is the current version or the marker that hides the key. The latest such time wins.
+    pub(in crate::store) current_since: Option<Timestamp>,
+    /// When its metadata last changed, at any site.
+    pub(in crate::store) revision: Timestamp,
+    /// Whether the key has had neither a current version nor a delete marker since `current_since`. This one is the newest.
+    pub(in crate::store) is_hidden: bool,
+    /// Changes nothing.
+    pub(in crate::store) is_comparison: bool,
+}
+
+/// The target's version after an offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Equal,
+    Missing,
+    OtherContent,
+    OtherMetadata,
+    NotCurrent,
+}
+
+pub(super) fn revision_of(version: &ObjectRecord, id: VersionId) -> Timestamp {
+    version.header(REVISION).and_then(parse_entry).unwrap_or(id.0)
+}
+
+/// Dates an edit that replication carries, so that an older state from another site cannot undo it.
+pub(in crate::store) fn date_edit(old: &ObjectRecord, new: &mut ObjectRecord, now: Timestamp) {
+    if Description::of(old).fingerprint() != Description::of(new).fingerprint() {
+        set(&mut new.headers, REVISION, entry_name(now));
+    }
+}
+
+pub(crate) fn is_replica(bucket: &Directory) -> bool {
+    bucket.header(ROLE) == Some(REPLICA)
+}
+
+pub(in crate::store) fn refuse_on_replica(bucket: &Directory) -> Result<(), StoreError> {
+    if is_replica(bucket) { Err(StoreError::Refused(READ_ONLY.into())) } else { Ok(()) }
+}
+
+fn not_a_replica(bucket: &Directory) -> StoreError {
+    let name = names(bucket).1;
+    StoreError::Refused(match bucket.header(ROLE) {
+        Some(_) => "The target bucket has been promoted and takes no more changes. After a failover, run \
+                    `kodiak replication demote` at the site that clients no longer use."
+            .into(),
+        None => format!(
+            "The target bucket is in use and not a replica. To make it a read-only replica, run \
+             `kodiak replication demote {name}` at its site."
+        ),
+    })
+}
+
+impl Offer {
+    /// Whether it can leave the key without a current version.
+    pub(crate) fn hides(&self) -> bool {
+        self.is_hidden || self.description.is_marker() || self.description.expires_at.is_some()
+    }
+
+    fn check(&self, bucket: &Directory, now: u64) -> Result<(), String> {
+        let Description { etag, content_type, listing, .. } = &self.description;
+        let listed = listing.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        if self.key.is_empty()
+            || self.key.len() > MAX_KEY
+            || self.key.contains('\0')
+            || self.id.0 == Timestamp::ZERO
+        {
+            return Err("The key or the version id is not valid.".into());
+        }
+        if listed + etag.len() + content_type.len() > MAX_LISTED {
+            return Err("The version's metadata is too large.".into());
+        }
+        let times = [Some(self.id.0), self.current_since, Some(self.revision)];
+        if times.into_iter().flatten().any(|time| time.micros() > now + MAX_AHEAD) {
+            return Err("The version is from the future. Synchronize the clocks of the two sites.".into());
+        }
+        let lock = ObjectLock::of(&Incoming::new(&self.description, REPLICA, self.id.0, None).record);
+        if (lock.retention.is_some() || lock.legal_hold == Some(true)) && !has_object_lock(bucket) {
+            return Err("The version is locked. Enable object lock on the target bucket.".into());
+        }
+        Ok(())
+    }
+
+    /// The record that replaces the target's, if it has to change.
+    pub(in crate::store) fn edit(
+        &self,
+        store: &Store,
+        held: &ObjectRecord,
+    ) -> Result<Option<ObjectRecord>, Outcome> {
+        let mut record = held.clone();
+        self.description.write_metadata(&mut record);
+        // On the way back, a static large object returns as the whole object that was sent for it.
+        let is_same = (held.size, &held.etag) == (self.description.size, &self.description.etag)
+            || held.header(large::STATIC).is_some();
+        let references = [large::DYNAMIC, large::symlink::TARGET, large::symlink::ACCOUNT];
+        if !is_same
+            || is_delete_marker(held) != is_delete_marker(&record)
+            || references.iter().any(|name| held.header(name) != record.header(name))
+        {
+            return Err(Outcome::OtherContent);
+        }
+        let (old, mut lock) = (ObjectLock::of(held), ObjectLock::of(&record));
+        if let Some(old) = old.retention {
+            let keeps_mode = |mode| {
+                mode == LockMode::Compliance || mode == old.mode || old.until / 1000 < store.confirmed_now()
+            };
+            lock.retention =
+                lock.retention.filter(|new| new.until >= old.until && keeps_mode(new.mode)).or(Some(old));
+        }
+        lock.write_to(&mut record.headers);
+        let (before, after) = (Description::of(held), Description::of(&record));
+        let (is_equal, revision) = (before.fingerprint() == after.fingerprint(), entry_name(self.revision));
+        if self.is_comparison {
+            return if is_equal { Ok(None) } else { Err(Outcome::OtherMetadata) };
+        }
+        // A newer revision is stored even with equal metadata, because an earlier offer may still be on its way.
+        if self.revision <= revision_of(held, self.id) && (is_equal || held.header(REVISION).is_some()) {
+            return Ok(None);
+        }
+        if before.fixed_metadata() != after.fixed_metadata()
+            && store.require_unlocked(held, Bypass::None).is_err()
+        {
+            return Err(Outcome::OtherMetadata);
+        }
+        set(&mut record.headers, REVISION, revision);
+        Ok(Some(record))
+    }
+}
+
+impl Store {
+    pub(crate) async fn set_replica(&self, bucket: &Directory, replica: bool) -> Result<(), StoreError> {
+        let (account, name) = names(bucket);
+        if !replica && bucket.header(ROLE).is_none() {
+            return Err(StoreError::Refused(format!("The bucket {name} is not a replica.")));
+        }
+        if replica {
+            require_versioning(bucket)?;
+            if is_importing(bucket) {
+                return Err(StoreError::Refused(format!("Finish the import of the bucket {name} first.")));
+            }
+            self.require_current_level("replication").await?;
+        }
+        let role = if replica { REPLICA } else { PROMOTED };
+        self.update_container(account, name, vec![(ROLE.into(), role.into())]).await
+    }
+
+    /// Makes an unused bucket a replica. Returns a text that changes whenever a bucket of this name becomes one.
+    pub(crate) async fn attach_replica(&self, bucket: &Directory) -> Result<String, StoreError> {
+        if bucket.header(ROLE).is_none() && self.is_empty_bucket(bucket).await? {
+            self.set_replica(bucket, true).await?;
+        }
+        let bucket = self.replica_record(bucket).await?;
+        Ok(bucket.headers.get(ROLE).map(|role| entry_name(role.timestamp)).unwrap_or_default())
+    }
+
+    async fn replica_record(&self, bucket: &Directory) -> Result<Arc<Directory>, StoreError> {
+        let (account, name) = names(bucket);
+        let now = self.container_record(account, name).await?;
+        if is_replica(&now) && now.policy == bucket.policy { Ok(now) } else { Err(not_a_replica(&now)) }
+    }
+
+    /// Applies an offer that the handler has authorized.
+    pub(crate) async fn receive(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        bucket: &Directory,
+        offer: Offer,
+        content: Option<ByteStream>,
+    ) -> Result<Outcome, WriteError> {
+        if !offer.is_comparison {
+            self.replica_record(bucket).await?;
+        }
+        offer.check(bucket, self.clock.wall_micros()).map_err(WriteError::Invalid)?;
+        let ((account, name), description) = (names(bucket), &offer.description);
+        let path = ObjectPath::new(account, name, &offer.key);
+        let mut incoming = None;
+        if let Some(content) = content.filter(|_| !offer.is_comparison) {
+            let growth = Growth { bytes: description.size, is_part: false, by_admin: actor.is_admin() };
+            if !description.is_marker() && !self.fits_quotas(bucket, growth).await? {
+                return Err(WriteError::over_quota(bucket));
+            }
+            let staged = match description.is_marker() {
+                true if description.size > 0 => {
+                    return Err(WriteError::Invalid("A delete marker has no content.".into()));
+                }
+                true => None,
+                false => Some(self.stage_incoming((bucket, &path), description, content, false).await?),
+            };
+            let version = incoming.insert(Incoming::new(description, REPLICA, offer.id.0, staged));
+            set(&mut version.record.headers, REVISION, entry_name(offer.revision));
+            if !description.is_marker() {
+                self.lock_new_version(&path, &mut version.record).await?;
+            }
+            // The bucket may have been promoted during the upload.
+            self.replica_record(bucket).await?;
+        }
+        let (store, policy) = (self.clone(), bucket.policy);
+        Ok(self
+            .finish_even_if_dropped(async move { store.apply_offer(&path, policy, &offer, incoming).await })
+            .await?)
+    }
+}

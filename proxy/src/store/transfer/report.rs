@@ -1,0 +1,108 @@
+//! The status of imports and replication, as commands and the dashboard show it.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::job::{Active, Job, State, Total};
+use super::pass::{Pass, Problem};
+use super::replication::Backlog;
+use super::{Import, optional};
+use crate::store::{BucketSetting, Store, StoreError};
+
+const ADMIN_KEY: &str = "The remote's key is an administrator's, so this site could erase the copy. \
+                         Use a key that has only s3:ReplicateObject and s3:ReplicateDelete.";
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    kind: &'static str,
+    account: String,
+    bucket: String,
+    remote: Option<String>,
+    remote_bucket: String,
+    state: &'static str,
+    error: Option<String>,
+    warning: Option<&'static str>,
+    total: Option<Total>,
+    pass: Option<Pass>,
+    verification: Option<Pass>,
+    backlog: u64,
+    oldest_seconds: u64,
+    failed: u64,
+    failures: Vec<Problem>,
+}
+
+impl Store {
+    pub(crate) async fn transfer_reports(
+        self: &Arc<Self>,
+        account: Option<&str>,
+        bucket: Option<&str>,
+    ) -> Result<Vec<Report>, StoreError> {
+        let prefix = [account, bucket].into_iter().map_while(|name| Some(format!("{}/", name?))).collect();
+        let mut reports: Vec<Report> = Vec::new();
+        for job in Job::all(self, prefix).await? {
+            if bucket.is_none_or(|bucket| bucket == job.names().1)
+                && let Some(report) = optional(job.report().await)?
+            {
+                reports.retain(|old| {
+                    (old.kind, &old.account, &old.bucket) != (report.kind, &report.account, &report.bucket)
+                });
+                reports.push(report);
+            }
+        }
+        Ok(reports)
+    }
+}
+
+impl Job {
+    /// Fails with [`StoreError::NoObject`] for a job that has ended, other than a finished import.
+    pub(super) async fn report(&self) -> Result<Report, StoreError> {
+        let active = self.active().await?;
+        if let Some(Active::Replication(_, replication)) = &active {
+            let Backlog { state, changes, oldest_seconds, failed, failures, .. } =
+                self.backlog(replication).await?;
+            let (backlog, warning) = (changes + failed, state.has_admin_key.then_some(ADMIN_KEY));
+            let common = self.common("replication", "replicating", state);
+            return Ok(Report { backlog, warning, oldest_seconds, failed, failures, ..common });
+        }
+        let (mut state, _) = self.read().await?;
+        let stage = match (&active, &state.verification) {
+            (None, _) if state.is_finished && self.was_imported().await? => "finished",
+            (None, _) => return Err(StoreError::NoObject),
+            _ if state.due_pass().is_some() => "copying",
+            (_, Some(verification)) if !verification.done || verification.problem_count == 0 => "verifying",
+            _ => "copied",
+        };
+        if let (Some(pass), Some(total)) = (state.pass.as_mut().filter(|pass| !pass.done), state.total) {
+            pass.bytes = pass.bytes.max(pass.received.min(total.bytes));
+        }
+        if let Some(verification) = state.verification.take().filter(|_| state.due_pass().is_none()) {
+            state.pass = Some(verification);
+        }
+        Ok(self.common("import", stage, state))
+    }
+
+    /// False if the bucket has been deleted since.
+    async fn was_imported(&self) -> Result<bool, StoreError> {
+        let (account, name) = self.names();
+        let bucket = self.store.find_bucket(account, name).await?;
+        Ok(bucket.is_some_and(|bucket| bucket.headers.contains_key(Import::HEADER)))
+    }
+
+    fn common(&self, kind: &'static str, stage: &'static str, state: State) -> Report {
+        let (account, bucket) = self.names();
+        Report {
+            kind,
+            account: account.into(),
+            bucket: bucket.into(),
+            remote: state.address.remote,
+            remote_bucket: state.address.bucket,
+            state: stage,
+            error: state.error.filter(|_| !state.is_finished),
+            total: state.total,
+            pass: state.pass,
+            verification: state.verification,
+            ..Report::default()
+        }
+    }
+}

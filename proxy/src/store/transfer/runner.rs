@@ -1,0 +1,113 @@
+//! Runs the jobs of the buckets that this node is responsible for, and cleans up after those that have ended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::job::{Active, Job, POLL};
+use super::pass::Slots;
+use super::{Remotes, Running, import, replication};
+use crate::store::{Precondition, Store, StoreError};
+
+const DISCOVER: Duration = Duration::from_secs(1);
+/// How long no setting names a job before it is removed. The setting is written after the job.
+const ABANDONED: Duration = Duration::from_secs(600);
+/// Seconds for which a finished import is still reported.
+const REPORTED: u64 = 24 * 3600;
+
+impl Store {
+    /// Call it once, before serving requests.
+    pub(crate) fn run_transfers(self: &Arc<Self>, remotes: Arc<dyn Remotes>, stop: &watch::Receiver<bool>) {
+        if self.transfers.running.set(Running { store: Arc::downgrade(self), remotes }).is_err() {
+            return;
+        }
+        let (store, mut stop) = (self.clone(), stop.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stop.changed() => {}
+                () = discover(&store) => {}
+            }
+        });
+    }
+}
+
+async fn discover(store: &Arc<Store>) {
+    let mut running: BTreeMap<String, JoinSet<()>> = BTreeMap::new();
+    // A remote that hangs holds only its own slots.
+    let slots = Arc::new(parking_lot::Mutex::new(BTreeMap::new()));
+    loop {
+        if let Ok(jobs) = Job::all(store, String::new()).await {
+            let mut before = std::mem::take(&mut running);
+            for job in jobs.into_iter().filter(|job| store.scans(&job.bucket)) {
+                let task =
+                    running.entry(job.name()).or_insert(before.remove(&job.name()).unwrap_or_default());
+                if task.try_join_next().is_some() || task.is_empty() {
+                    let slots = slots.clone();
+                    let slots = move |remote: &Option<String>| {
+                        Arc::clone(slots.lock().entry(remote.clone()).or_default())
+                    };
+                    task.spawn(async move {
+                        if let Err(error) = run(&job, slots).await {
+                            tracing::debug!(bucket = job.bucket, %error, "transfer job failed; will retry");
+                        }
+                    });
+                }
+            }
+        }
+        let _ = tokio::time::timeout(DISCOVER, store.transfers.started.notified()).await;
+    }
+}
+
+fn revision(active: Option<&Active>) -> Option<u64> {
+    active.map(|active| match active {
+        Active::Import(..) => 0,
+        Active::Replication(_, replication) => replication.revision,
+    })
+}
+
+/// Returns when the bucket's setting changes.
+async fn run(job: &Job, slots: impl Fn(&Option<String>) -> Arc<Slots>) -> Result<(), StoreError> {
+    let active = job.active().await?;
+    let begun = revision(active.as_ref());
+    let changed = async {
+        while !job.active().await.is_ok_and(|now| revision(now.as_ref()) != begun) {
+            sleep(POLL).await;
+        }
+    };
+    let work = async {
+        match active {
+            Some(Active::Import(bucket, setting)) => {
+                Box::pin(import::run(job, &bucket, &setting, slots(&setting.source.remote))).await
+            }
+            Some(Active::Replication(bucket, setting)) => {
+                Box::pin(replication::run(job, &bucket, &setting, slots(&setting.rules.target.remote))).await
+            }
+            None => return Box::pin(retire(job)).await,
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = changed => Ok(()),
+        result = work => result,
+    }
+}
+
+async fn retire(job: &Job) -> Result<(), StoreError> {
+    sleep(ABANDONED).await;
+    let (state, changed) = job.read().await?;
+    if job.active().await?.is_some() {
+        return Ok(());
+    }
+    job.id.queue().destroy(&job.store).await?;
+    job.id.keys().destroy(&job.store).await?;
+    if state.is_finished && job.store.now() < changed.seconds() + REPORTED {
+        return Ok(());
+    }
+    job.id.jobs().remove(&job.store, &job.name(), Precondition::None).await
+}
