@@ -111,6 +111,9 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
         if path == "proxy.s3.check_region" {
             key.default = Some(json!(crate::settings::S3Section::default().check_region));
         }
+        if path == "cluster.ovn_failover" {
+            key.default = Some(json!(false));
+        }
         if path == "host.backend" {
             key.default = Some(json!(kodiak_host::Settings::default().backend));
         }
