@@ -43,8 +43,7 @@ impl Chunks {
             return Ok(None);
         }
         // An older release would read zeros for the parent's data, so it must refuse this database from now on.
-        execute(db, "DELETE FROM additive_migrations WHERE service = 'service' AND version = 14", values![])
-            .await?;
+        store::refuse_older_releases(db).await?;
         Ok(Some(Written { id, size }))
     }
 

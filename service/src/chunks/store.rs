@@ -311,12 +311,22 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
     execute(db, "UPDATE manifest_chunks SET manifest = $1 WHERE manifest = $2", values![manifest, stage])
         .await?;
     set_all_stored(db, stored).await?;
+    if !rings.is_empty() {
+        // An older release would ignore the flushed writes in a journal.
+        refuse_older_releases(db).await?;
+    }
     for ring in rings {
         let sql = "INSERT INTO journal_rings (id, manifest) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         execute(db, sql, values![ring, manifest]).await?;
     }
     execute(db, "UPDATE manifests SET editor = $1 WHERE id = $2", values![says, manifest]).await?;
     free(db, &old, Timestamp::now()).await
+}
+
+pub(super) async fn refuse_older_releases(db: &mut Connection) -> Result<()> {
+    execute(db, "DELETE FROM additive_migrations WHERE service = 'service' AND version = 14", values![])
+        .await?;
+    Ok(())
 }
 
 /// [`set_stored`] for many chunks.

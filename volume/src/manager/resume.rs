@@ -67,8 +67,14 @@ impl Volumes {
             return Ok(None);
         };
         // A node that wakes from a pause can open a volume that has moved here meanwhile.
-        if backend.exports.is_fenced(&volume.id).await && !volume.multiattach {
-            backend.exports.stop(&volume.id).await?;
+        if backend.exports.is_fenced(&volume.id).await {
+            let mut db = self.db.read().await?;
+            let is_only_user = !volume.multiattach
+                || Unit::of_volume(&mut db, &volume).await?.is_used_only_by(&mut db, &attachment).await?;
+            drop(db);
+            if is_only_user {
+                backend.exports.stop(&volume.id).await?;
+            }
         }
         backend.add_private_socket(&attachment.id, &volume.id).await?;
         backend.export(&volume.id, volume.sealed_key.as_deref()).await?;

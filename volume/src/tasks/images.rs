@@ -92,22 +92,41 @@ pub async fn fill(
     File::create_new(&*original).and_then(|file| file.set_len(image.bytes)).map_err(Error::internal)?;
     write_out(stream, (&FileDevice::open(&original).await?, true)).await?;
     let length = check(&original, (format, bytes(size))).await?;
-    backend.driver.delete(&disk).await?;
-    backend.create(&disk, (bytes(size), key)).await?;
-    let to = backend.lend(&disk, key).await?;
+    let Some(mark) = parent else {
+        return convert(backend, (&*original, format), &disk, (bytes(size), key)).await;
+    };
+    // Other projects get the result, so it is made on a disk that no client can attach. A node reuses one such disk.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    if backend.driver.derive(&disk, &mark, bytes(size)).await? {
+        return Ok(());
+    }
+    let private = Disk::Snapshot(format!("convert-{}", backend.host));
+    let shared = async {
+        convert(backend, (&*original, format), &private, (bytes(size), None)).await?;
+        // The id may have passed to another image before the download.
+        if backend.parent_for(image).await?.as_ref() == Some(&mark) {
+            backend.driver.share(&private, &mark, length).await?;
+        }
+        backend.driver.copy(&private, &disk, bytes(size)).await
+    };
+    shared.await.and(backend.driver.delete(&private).await)
+}
+
+async fn convert(
+    backend: &Backend,
+    (image, format): (&Path, &str),
+    disk: &Disk,
+    (size, key): (u64, Option<&str>),
+) -> Result<()> {
+    backend.driver.delete(disk).await?;
+    backend.create(disk, (size, key)).await?;
+    let to = backend.lend(disk, key).await?;
     let mut convert = Command::new("qemu-img");
     convert.args(["convert", "-n", "-O", "raw", "-f", format]);
-    convert.args(key.is_none().then_some("--target-is-zero")).arg(&*original).arg(&*to);
+    convert.args(key.is_none().then_some("--target-is-zero")).arg(image).arg(&*to);
     run(&mut convert).await?;
-    backend.driver.open(&disk).await?.flush().await?;
-    drop(to);
-    // The id may have passed to another image before the download.
-    match parent {
-        Some(mark) if backend.parent_for(image).await?.as_ref() == Some(&mark) => {
-            backend.driver.share(&disk, &mark, length).await
-        }
-        _ => Ok(()),
-    }
+    backend.driver.open(disk).await?.flush().await
 }
 
 async fn download(
