@@ -4,7 +4,9 @@ use kodiak_storage_api::VersionId;
 
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
 use super::{Offer, Outcome};
+use crate::large;
 use crate::store::is_null;
+use crate::store::transfer::TransferError;
 use crate::store::transfer::pass::SMALL;
 use crate::store::transfer::remote::Result;
 
@@ -35,6 +37,11 @@ impl Sender {
         let slot = self.slots.take(0).await;
         let Some(record) = self.selected(source, id).await? else { return Ok(()) };
         let mut description = self.describe(source, id, &record).await?;
+        let is_reference = record.header(large::DYNAMIC).is_some() || large::symlink::is_link(&record);
+        if is_reference && self.replication.rules.target.bucket != self.job.names().1 {
+            let why = "a symlink or a dynamic manifest needs a target bucket of the same name";
+            return Err(TransferError::Rejected(why.into()));
+        }
         let is_current = source.current == Some(id);
         if is_current && self.replication.rule(source.name, &record).is_some_and(|rule| rule.delete_markers) {
             description.expires_at = source.state.expiry();
