@@ -234,3 +234,23 @@ def test_bad_requests_change_nothing(owner, s3, bucket):
     for to in ("20260131", "yesterday", "2026-01-31 12:00"):
         assert command(owner, "bucket", "rewind", bucket, "--to", to, "--apply").returncode == 2
     assert rewind(owner, bucket, "1h", "--dry-run") == {"k": "delete"}
+
+
+def test_a_swift_restore_counts_from_its_time(owner, s3, swift, bucket):
+    first = put(s3, bucket, "k", body=b"1")["VersionId"]
+    put(s3, bucket, "k", body=b"2")
+    before = moment()
+    swift.put_object(bucket, "k", b"", query_string=f"version-id={first}")
+    after = moment()
+    put(s3, bucket, "k", body=b"3")
+    for to, body in (after, b"1"), (before, b"2"):
+        assert rewind(owner, bucket, to) == {"k": "restore"}
+        assert contents(s3, bucket) == {"k": body}
+
+
+def test_an_overwritten_version_returns_without_its_swift_expiry(owner, s3, swift, bucket):
+    swift.put_object(bucket, "k", b"expiring", headers={"X-Delete-After": "3600"})
+    to = moment()
+    put(s3, bucket, "k")
+    assert rewind(owner, bucket, to) == {"k": "restore"}
+    assert "x-delete-at" not in swift.head_object(bucket, "k")

@@ -210,7 +210,7 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
 
     limited = json.loads(near.run("key create --bucket used --json"))
     callers = [OWNER, STRANGER, near.user("all", "*", resource="*"), (limited["access_key"], limited["secret_key"])]
-    bodies = dict.fromkeys(["status", "finish", "verify", "promote", "demote"], {"bucket": "used"})
+    bodies = dict.fromkeys(["status", "is-replica", "finish", "verify", "promote", "demote"], {"bucket": "used"})
     bodies |= dict.fromkeys(["plan", "start"], {"remote": "far", "source": "data", "bucket": "data"})
     for action, body in (bodies | {"buckets": {"remote": "far"}}).items():
         path = f"/?kodiak-transfer={action}"
@@ -231,3 +231,24 @@ def test_a_key_deleted_at_the_source_is_named_after_any_number_of_copies(near, f
     assert '"gone"' in near.fails("import finish data")
     near.s3.delete_object(**B, Key="gone")
     near.run("import finish data")
+
+
+def test_a_local_import_keeps_the_current_versions_expiry(near):
+    near.create(versioned=True)
+    near.put("key")
+    api = swift(near.node)
+    api("PUT", "/data/key", data=b"new", headers={"X-Delete-At": "4000000000"})
+    near.run("import start --local data --to moved --rate 10MB/s")
+    near.run("import finish moved")
+    assert api("HEAD", "/moved/key").headers["X-Delete-At"] == "4000000000"
+
+
+def test_an_existing_swift_container_can_be_the_target(near):
+    near.create()
+    near.put("key")
+    api, command = swift(near.node), "import start --local data --to cold_segments"
+    assert "not a valid bucket name" in near.fails(command)
+    api("PUT", "/cold_segments")
+    near.run(command)
+    near.run("import finish cold_segments")
+    assert api("GET", "/cold_segments/key").content == b"old"

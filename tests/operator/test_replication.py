@@ -334,3 +334,25 @@ def test_a_replicas_lifecycle_counts_from_the_successors_arrival(near, far, buck
     near.catch_up()
     wait_until("the replica has expired", lambda: len(far.versions()["key"]) == 1)
     assert time.time() >= sent + 8
+
+
+@pytest.mark.long
+def test_waiting_ends_when_only_failed_keys_are_left(near, far, buckets):
+    near.replicate()
+    near.put("secret", **CUSTOMER_KEY)
+    assert 'Failed: data: "secret"' in near.fails("replication status data --wait")
+
+
+def test_the_status_of_a_replica_says_so(near, far, buckets):
+    near.replicate()
+    assert "read-only replica" in far.run("replication status data")
+    assert "at its source" in far.fails("replication status data --wait")
+
+
+def test_a_locked_bucket_needs_a_locked_target(near, far):
+    near.create(locked=True)
+    far.create(versioned=True)
+    near.connect(far, far.user("source", "s3:ReplicateObject", "s3:ReplicateDelete"))
+    with pytest.raises(near.s3.exceptions.ClientError, match="object lock"):
+        near.replicate()
+    far.put("still-writable")

@@ -1,13 +1,17 @@
 //! `kodiak replication`: the operator's side of bucket replication. Rules are set through the S3 API.
 
-use anyhow::Result;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use crate::output::say;
-use crate::transfers::{Client, Kind, Report};
+use crate::output::{complain, say};
+use crate::transfers::{Client, Kind, Report, printable};
 
+const RETRY_WAIT: Duration = Duration::from_secs(45);
 const REMEDY: &str =
     "Failed keys are retried. `kodiak replication verify BUCKET --repair` sends again what differs";
 
@@ -19,7 +23,7 @@ pub enum ReplicationCommand {
     Status {
         /// Default: all buckets.
         bucket: Option<String>,
-        /// Wait until the target has caught up.
+        /// Wait until the target has caught up. Fails once only failed keys have been left for 45 seconds.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -58,12 +62,24 @@ pub enum ReplicationCommand {
 pub fn run(command: ReplicationCommand) -> Result<()> {
     match command {
         ReplicationCommand::Status { bucket, wait, client } => {
+            if let Some(bucket) = &bucket
+                && client.call::<bool>("is-replica", json!({ "bucket": bucket }))?
+            {
+                client.advise(&format!(
+                    "{bucket} is a read-only replica. Its source shows what has yet to arrive."
+                ));
+                let own: Vec<Report> = client.call("status", json!({ "bucket": bucket }))?;
+                if own.iter().all(|report| report.kind != Kind::Replication) {
+                    ensure!(!wait, "a replica cannot tell when it has caught up. Use --wait at its source");
+                    return client.show(&[], REMEDY);
+                }
+            }
             let mut reports = client.reports(Kind::Replication, bucket.as_deref())?;
             if reports.is_empty() {
                 client.advise("No bucket has replication rules.");
             }
             if wait {
-                client.follow(&mut reports, |report| report.is_caught_up() && report.error.is_none())?;
+                catch_up(&client, &mut reports)?;
             }
             client.show(&reports, REMEDY)
         }
@@ -77,6 +93,25 @@ pub fn run(command: ReplicationCommand) -> Result<()> {
         ReplicationCommand::Promote { bucket, client } => set_replica(&client, &bucket, false),
         ReplicationCommand::Demote { bucket, client } => set_replica(&client, &bucket, true),
     }
+}
+
+/// Waits for the backlog to drain, or for the retries of the last keys to stay unsuccessful.
+fn catch_up(client: &Client, reports: &mut [Report]) -> Result<()> {
+    let is_done = |report: &Report| report.is_caught_up() && report.error.is_none();
+    let (mut shown, mut last_busy) = (BTreeSet::<String>::new(), Instant::now());
+    client.follow_until(reports, |reports| {
+        let mut failures = BTreeSet::<String>::new();
+        for report in reports {
+            let bucket = printable(&report.bucket);
+            failures.extend(report.failures.iter().map(|failure| format!("{bucket}: {failure}")));
+        }
+        failures.difference(&shown).for_each(|failure| complain(format_args!("Failed: {failure}")));
+        shown = failures;
+        if !reports.iter().all(|report| is_done(report) || report.has_only_failures()) {
+            last_busy = Instant::now();
+        }
+        reports.iter().all(is_done) || last_busy.elapsed() >= RETRY_WAIT
+    })
 }
 
 fn set_replica(client: &Client, bucket: &str, is_replica: bool) -> Result<()> {

@@ -73,13 +73,22 @@ impl Screen {
 impl Client {
     /// Refreshes the reports until all are done, and shows the progress on standard error.
     pub fn follow(&self, reports: &mut [Report], is_done: impl Fn(&Report) -> bool) -> Result<()> {
+        self.follow_until(reports, |reports| reports.iter().all(&is_done))
+    }
+
+    /// Like [`Client::follow`], with one condition for all reports.
+    pub fn follow_until(
+        &self,
+        reports: &mut [Report],
+        mut is_done: impl FnMut(&[Report]) -> bool,
+    ) -> Result<()> {
         let request = match &*reports {
             [only] => json!({ "account": only.account, "bucket": only.bucket }),
             _ => json!({}),
         };
         let (begun, mut last_response) = (Instant::now(), Instant::now());
         let mut screen = Screen { bar: None, last_line: begun, obstacle: None };
-        while !reports.iter().all(&is_done) {
+        while !is_done(reports) {
             screen.update(reports);
             std::thread::sleep((begun.elapsed() / 10).clamp(MIN_INTERVAL, MAX_INTERVAL));
             match self.call("status", request.clone()) {

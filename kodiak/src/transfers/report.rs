@@ -65,7 +65,7 @@ pub struct Report {
     pub backlog: u64,
     pub oldest_seconds: u64,
     failed: u64,
-    failures: Vec<Problem>,
+    pub failures: Vec<Problem>,
 }
 
 /// Escapes control characters, which a name or a remote's message could use to drive the terminal.
@@ -80,6 +80,11 @@ pub fn age(seconds: u64) -> impl fmt::Display {
 impl Report {
     pub fn is_caught_up(&self) -> bool {
         self.backlog == 0 && self.pass.as_ref().is_none_or(|pass| pass.done)
+    }
+
+    /// Whether every key that is left to send has already failed.
+    pub fn has_only_failures(&self) -> bool {
+        self.failed > 0 && self.backlog == self.failed && self.pass.as_ref().is_none_or(|pass| pass.done)
     }
 
     /// The pass whose problems stay until the operator acts. Replication retries those of its own passes.

@@ -35,6 +35,8 @@ pub struct OpenObject {
     key: Option<Arc<DataKey>>,
     /// Which version it is, if it has an id.
     pub(super) version: Option<VersionId>,
+    /// The expiry of the current version if it was opened by its id. Its record then has none.
+    pub(crate) link_expiry: Option<u64>,
 }
 
 /// The uploads whose blocks are being read, so that they are not deleted meanwhile.
@@ -128,7 +130,17 @@ impl Store {
             Layout::Extents(extents) => Some(Reading::new(&self.readers, extents)),
         };
         let (store, path) = (self.clone(), path.clone());
-        OpenObject { store, policy, path, record, inline, reading, key: None, version: None }
+        OpenObject {
+            store,
+            policy,
+            path,
+            record,
+            inline,
+            reading,
+            key: None,
+            version: None,
+            link_expiry: None,
+        }
     }
 
     /// When the name was last written or deleted, if it ever was.

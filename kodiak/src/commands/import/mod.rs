@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::output::complain;
 use crate::transfers::{Client, Kind, Report, State};
 
 const REMEDY: &str = "Fix the cause and run `kodiak import start` again. If `finish` lists only keys that you can give up, add --force";
@@ -93,6 +94,11 @@ fn finish(Finish { bucket, force, detach, client, .. }: Finish) -> Result<()> {
     for report in reports.iter_mut().filter(|report| report.state != State::Finished) {
         *report = client
             .call("finish", json!({ "account": report.account, "bucket": report.bucket, "force": force }))?;
+    }
+    if force {
+        complain(format_args!("Warning: objects that were not copied stay missing or unreadable."));
+    } else if reports.iter().any(|report| report.state == State::Copying) {
+        client.advise("The finish is queued. The verification starts when the copy ends.");
     }
     conclude(&client, &mut reports, !detach)?;
     let is_finished = reports.iter().all(|report| report.state == State::Finished);

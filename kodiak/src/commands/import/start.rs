@@ -33,7 +33,7 @@ pub struct Start {
     #[arg(long, value_name = "NAME")]
     storage_policy: Option<String>,
     /// Copy at most this much each second for each bucket, such as 50MiB. Default: no limit.
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     rate: Option<ByteSize>,
     /// Leave out a bucket setting, by its name in the dry run. Can be repeated.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
@@ -65,6 +65,10 @@ pub(super) struct Job<'a> {
 struct Started {
     report: Report,
     warnings: Vec<String>,
+}
+
+fn parse_rate(text: &str) -> Result<ByteSize, String> {
+    text.strip_suffix("/s").unwrap_or(text).parse()
 }
 
 impl Start {

@@ -4,7 +4,9 @@ use http::response::Builder;
 use http::{Response, StatusCode};
 use kodiak_storage_api::ObjectRecord;
 
-use super::metadata::{CHECKSUM_TYPE, PART_CHECKSUMS, checksum, checksum_headers, modified, record_headers};
+use super::metadata::{
+    CHECKSUM_TYPE, PART_CHECKSUMS, checksum, checksum_headers, expiry_header, modified, record_headers,
+};
 use super::versions::{self, Opened, Requested};
 use crate::http::{
     Conditions, Decision, Payload, Ranges, RequestedRanges, empty, etags, parse_http_date, payload,
@@ -72,7 +74,7 @@ impl S3Front {
         if let Some(headers) = builder.headers_mut() {
             headers.reserve(USUAL_HEADERS);
         }
-        let builder = versions::with_version(builder, version.as_deref());
+        let builder = expiry_header(versions::with_version(builder, version.as_deref()), object.link_expiry);
         let mut builder = record_headers(builder, record, etag, &self.class(object.policy()));
         let known_as = [etag, etag.trim_end_matches(LARGE_ETAG_SUFFIX)];
         match Conditions::from_headers(&call.headers, "").decide(&known_as, modified) {

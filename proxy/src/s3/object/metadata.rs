@@ -132,7 +132,12 @@ pub(in crate::s3) fn record_headers(
             builder = builder.header("x-amz-tagging-count", tags::count(value));
         }
     }
-    match record.expires_at {
+    expiry_header(builder, record.expires_at)
+}
+
+/// Shows Swift's `X-Delete-At`.
+pub(super) fn expiry_header(builder: Builder, expiry: Option<u64>) -> Builder {
+    match expiry {
         // The name by which Swift's users know the rule.
         Some(at) => builder.header(
             "x-amz-expiration",

@@ -28,7 +28,7 @@ use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::{S3Front, audit};
 use crate::store::transfer::{Attached, Offer, Outcome, TransferError, is_replica};
-use crate::store::{ByteStream, StoreError};
+use crate::store::{ByteStream, LockConfiguration, StoreError};
 
 pub(in crate::s3) const ROUTE: &str = "kodiak-replica";
 /// Carries the protocol's version in every successful response.
@@ -184,6 +184,10 @@ impl S3Front {
         }
         // The whole bucket becomes read-only, so a permission for a prefix is not enough.
         self.permit_replication(call, Action::ReplicateObject, "*")?;
+        if call.has("locked") && self.store.setting::<LockConfiguration>(&bucket)?.is_none() {
+            let message = "The source has object lock, and this bucket does not.";
+            return Err(S3Error::new(StatusCode::NOT_FOUND, "ObjectLockConfigurationNotFoundError", message));
+        }
         let incarnation = self.store.attach_replica(&bucket).await?;
         to_json(&Attached { incarnation, is_admin: call.principal.reseller_admin && !call.is_restricted() })
     }

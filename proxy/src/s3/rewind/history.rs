@@ -6,16 +6,21 @@ use super::Rewind;
 use crate::s3::error::S3Error;
 use crate::s3::object::metadata::row_modified;
 use crate::store::{
-    StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning, WhichVersion, written_at,
+    LISTED_MODIFIED, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning,
+    WhichVersion, restored_at, written_at,
 };
 
 const PAGE: usize = 1000;
+/// The most versions of one key that are read in search of a Swift restore.
+const MAX_EDITED: usize = 1000;
 
 #[derive(Default)]
 pub(super) struct History {
     pub(super) key: String,
     /// The last version or delete marker up to the target time, and when it was written.
     pub(super) then: Option<(Timestamp, VersionRow)>,
+    /// The newest versions up to the target time whose records were edited, as a Swift restore does.
+    pub(super) edited: Vec<VersionRow>,
     /// False if Swift has removed the object without a delete marker.
     pub(super) has_latest: bool,
     /// The oldest entry is a delete marker, so the version that it hid is gone.
@@ -45,6 +50,10 @@ impl Rewind<'_> {
                 history.has_latest |= version.latest;
                 history.starts_deleted = version.marker;
                 let time = self.written(&version).await?;
+                let is_edited = !version.marker && version.row.extra(LISTED_MODIFIED).is_some();
+                if is_edited && self.includes(time) && history.edited.len() < MAX_EDITED {
+                    history.edited.push(version.clone());
+                }
                 if self.includes(time) && history.then.as_ref().is_none_or(|(best, _)| time > *best) {
                     history.then = Some((time, version));
                 }
@@ -55,6 +64,28 @@ impl Rewind<'_> {
             }
         }
         Ok((complete, true))
+    }
+
+    /// The version that was written or restored last, up to the target time. A record notes only its last restore.
+    pub(super) async fn current_then<'h>(
+        &self,
+        history: &'h History,
+    ) -> Result<Option<&'h VersionRow>, S3Error> {
+        let Some((written, newest)) = &history.then else { return Ok(None) };
+        let (mut since, mut current) = (*written, newest);
+        let path = self.call_for(&history.key).path();
+        let policy = self.front.bucket_record(&self.call).await?.policy;
+        for version in &history.edited {
+            let Some(id) = version.id else { continue };
+            let restored = match self.front.store.head_version(&path, policy, id).await {
+                Err(StoreError::NoObject) => None,
+                record => restored_at(&record?, id),
+            };
+            if let Some(time) = restored.filter(|time| *time > since && self.includes(*time)) {
+                (since, current) = (time, version);
+            }
+        }
+        Ok(Some(current))
     }
 
     /// `LastModified`, which for an imported version is earlier than its ID. A Swift POST advances it, which must not

@@ -24,7 +24,9 @@ impl Rewind<'_> {
 
     /// `None` if the key is already as it was.
     pub(super) async fn rewind_key(&self, history: &History) -> Option<Effect> {
-        if history.then.as_ref().is_some_and(|(_, version)| version.latest) {
+        if history.then.as_ref().is_some_and(|(_, version)| version.latest)
+            && history.edited.iter().all(|version| version.latest)
+        {
             return None;
         }
         Box::pin(self.change(history)).await.unwrap_or_else(|error| match error.code {
@@ -42,12 +44,16 @@ impl Rewind<'_> {
         if changed.is_some_and(|time| self.includes(time)) {
             return Ok(None);
         }
+        let then = self.current_then(history).await?;
+        if then.is_some_and(|version| version.latest) {
+            return Ok(None);
+        }
         let current = match store.head(&path, policy).await {
             Err(StoreError::NoObject) => None,
             record => Some(record?),
         };
-        let source = match &history.then {
-            Some((_, version)) if !version.marker => Some((self.open(version).await?, version)),
+        let source = match then {
+            Some(version) if !version.marker => Some((self.open(version).await?, version)),
             _ => None,
         };
         let condition = match (&source, &current, changed) {

@@ -16,6 +16,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::is_user_account;
+use crate::store::transfer::is_replica;
 
 const MAX_BODY: usize = 64 << 10;
 /// The actions that change something, and their names in the audit trail.
@@ -107,6 +108,12 @@ impl S3Front {
             "plan" => Box::pin(self.plan_import(call, parse(&body)?)).await,
             "start" => Box::pin(self.start_import(call, parse(&body)?)).await,
             "status" => self.report_transfers(call, parse(&body)?).await,
+            "is-replica" => {
+                let request: StatusRequest = parse(&body)?;
+                let name = request.bucket.unwrap_or_default();
+                let bucket = self.managed_bucket(call, request.account.as_deref(), &name).await?;
+                respond(is_replica(&bucket))
+            }
             _ if change.is_some() => self.change_transfer(call, action, parse(&body)?).await,
             _ => Err(S3Error::invalid_argument(format!("{ROUTE} has no action {action:?}."))),
         }

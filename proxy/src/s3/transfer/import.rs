@@ -126,11 +126,11 @@ impl S3Front {
     async fn destination(&self, call: &Call, request: &Request) -> Result<Destination, S3Error> {
         let (named, name) = (request.account.as_deref(), request.bucket.clone());
         settings::check_names(&request.skip_settings)?;
-        for (bucket, is_valid) in
-            [(&request.source, admin::is_segment(&request.source)), (&name, valid_bucket_name(&name))]
-        {
-            if !is_valid {
-                return Err(S3Error::invalid_argument(format!("{bucket:?} is not a valid bucket name.")));
+        let invalid =
+            |bucket: &str| S3Error::invalid_argument(format!("{bucket:?} is not a valid bucket name."));
+        for bucket in [&request.source, &name] {
+            if !admin::is_segment(bucket) {
+                return Err(invalid(bucket));
             }
         }
         let account = match request.remote {
@@ -138,6 +138,10 @@ impl S3Front {
             None => account_of(&*self.managed_bucket(call, named, &request.source).await?).to_owned(),
         };
         let existing = self.store.find_bucket(&account, &name).await?;
+        // Swift can create a container under a name that S3 would refuse.
+        if existing.is_none() && !valid_bucket_name(&name) {
+            return Err(invalid(&name));
+        }
         let policies = self.store.policies();
         let policy = match &request.storage_policy {
             Some(wanted) => {

@@ -12,7 +12,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
-use crate::s3::remote::error_code;
+use crate::s3::remote::{REPLICA_ROUTE, error_code, failure};
 use crate::s3::response::gone;
 use crate::store::transfer::{Address, Replication, is_replica};
 use crate::store::{LockConfiguration, Versioning};
@@ -98,14 +98,20 @@ impl S3Front {
             ));
         }
         if self.store.setting::<LockConfiguration>(bucket)?.is_some() {
-            let lock = client
-                .call(Method::GET, &target.bucket, "", &[("object-lock", "")], &[], Bytes::new())
-                .await?;
+            // A key that may only replicate cannot read the setting, so a Kodiak checks it as it attaches.
+            let (method, query) = match is_kodiak {
+                true => (Method::POST, vec![(REPLICA_ROUTE, "attach"), ("locked", "true")]),
+                false => (Method::GET, vec![("object-lock", "")]),
+            };
+            let lock = client.call(method, &target.bucket, "", &query, &[], Bytes::new()).await?;
             if error_code(&lock) == "ObjectLockConfigurationNotFoundError" {
                 return Err(S3Error::invalid_request(format!(
                     "The bucket has object lock. Enable it on the destination {} too.",
                     target.bucket
                 )));
+            }
+            if is_kodiak && !lock.status().is_success() {
+                return Err(failure("ReplicateObject", &lock).into());
             }
         }
         self.store.open_remote(call.account(), target)?.attach(is_kodiak).await?;

@@ -40,6 +40,11 @@ fn noted(record: &ObjectRecord, header: &str, id: VersionId) -> Option<Timestamp
     Some(Timestamp::from_bytes(bytes)).filter(|at| *at > id.0)
 }
 
+/// When Swift last made this version current again.
+pub(crate) fn restored_at(record: &ObjectRecord, id: VersionId) -> Option<Timestamp> {
+    noted(record, RESTORED, id)
+}
+
 fn note(record: &mut ObjectRecord, header: &str, at: Timestamp) {
     record.headers.retain(|(name, _)| name != header);
     record.headers.push((header.into(), hex::encode(at.to_bytes())));

@@ -31,7 +31,7 @@ mod write;
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Row, VersionId};
 
 pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
-pub(crate) use expire::{MAX_RETAINED, Noncurrent};
+pub(crate) use expire::{MAX_RETAINED, Noncurrent, restored_at};
 pub(super) use journal::{KeyState, is_versioned_head};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};

@@ -111,9 +111,12 @@ impl Store {
         which: WhichVersion,
     ) -> Result<OpenObject, StoreError> {
         let (path, policy) = (key.path.clone(), key.policy);
+        let (linked, expiry) = (key.linked(), key.head.live().and_then(|link| link.expires_at));
         let found = self.find(key, which, true).await?;
         let mut object = self.opened(&path, policy, found.record, found.inline);
         object.version = found.id;
+        object.link_expiry =
+            expiry.filter(|_| which != WhichVersion::Current && linked.is_some() && linked == found.id);
         Ok(object)
     }
 
