@@ -17,6 +17,8 @@ use crate::store::{NewObject, Precondition, Store, StoreError};
 pub(super) const COVERAGE: &str = "x-object-sysmeta-coverage";
 /// The coverage while the target may lack any version.
 pub(super) const NOTHING: &str = "nothing";
+/// The coverage of a finished import.
+pub(super) const EVERYTHING: &str = "everything";
 /// How soon a job notices a command.
 pub(super) const POLL: Duration = Duration::from_millis(500);
 const ATTEMPTS: usize = 32;
@@ -77,6 +79,7 @@ impl State {
     /// The revision of the rules whose existing objects have been copied, or [`NOTHING`].
     fn coverage(&self) -> String {
         match self.due_pass() {
+            _ if self.is_finished => EVERYTHING.into(),
             Some(_) if self.is_resync => NOTHING.into(),
             Some(_) => String::new(),
             None => self.revision.to_string(),

@@ -42,6 +42,7 @@ impl Store {
             let held = optional(self.version_record(&key, id).await)?;
             let record = match &held {
                 Some(held) => incoming.in_place_of(held).filter(|_| is_stub(held)),
+                None if key.stamp.is_some() && importer.is_finished().await? => None,
                 None => (!importer.is_claimed(path.object()).await?).then(|| incoming.record.clone()),
             };
             let Some(record) = record else { return self.fold(&key).await };

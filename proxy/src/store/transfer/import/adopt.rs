@@ -12,6 +12,7 @@ use super::{Import, Importer};
 use crate::store::register::{Draft, Register};
 use crate::store::transfer::description::{ENCRYPTED, EXACT_TIME, field, set};
 use crate::store::transfer::incoming::{IMPORT, ORIGIN};
+use crate::store::transfer::job::{COVERAGE, EVERYTHING};
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::{Description, Incoming, Listed, TransferError, names, optional};
 use crate::store::{DELETE_MARKER, LISTED_MODIFIED, NewObject, Precondition, Staged, StoreError};
@@ -189,6 +190,14 @@ impl Importer {
         Ok(self.store.setting::<Import>(&bucket)?.is_none_or(|import| import.job != self.import.job))
     }
 
+    /// Nodes see the setting's removal at different times, and the first then delete without a claim. The job's record
+    /// changes before that, for all at once.
+    pub(in crate::store) async fn is_finished(&self) -> Stored<bool> {
+        let job = &self.import.job;
+        let record = job.jobs().get(&self.store, &job.record(&self.bucket.name)).await?;
+        Ok(record.is_some_and(|record| record.header(COVERAGE) == Some(EVERYTHING)))
+    }
+
     /// The record in a version's place. Without versioning it can be a client's.
     pub(super) async fn local(&self, wanted: &Wanted) -> Stored<Option<ObjectRecord>> {
         let (path, policy) = (self.path(&wanted.listed.key), self.bucket.policy);
@@ -245,6 +254,7 @@ impl Importer {
             let seen = register.read(false).await?;
             let record = match seen.as_ref().and_then(|seen| seen.version.live()) {
                 Some(held) => incoming.in_place_of(held),
+                None if seen.is_some() && self.is_finished().await? => None,
                 None => (!self.is_claimed(key).await?).then(|| incoming.record.clone()),
             };
             let Some(record) = record else { return Ok(()) };

@@ -42,7 +42,8 @@ impl Importer {
     /// The local listing is read last. It is then complete for every key whose claim was seen.
     pub(in crate::store::transfer) async fn list(&self, query: &ListQuery) -> Result<Page> {
         refuse_reverse(query.reverse)?;
-        let (mut merged, source_has_more) = self.unclaimed(query).await?;
+        let (mut merged, source_has_more) =
+            if self.is_finished().await? { Default::default() } else { self.unclaimed(query).await? };
         let (account, bucket) = names(&self.bucket);
         let own = self.store.list_own_objects(account, bucket, query.clone()).await?;
         merged.append(&mut by_name(own.entries));

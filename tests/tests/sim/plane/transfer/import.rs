@@ -55,6 +55,7 @@ struct Browser<'a> {
     site: &'a Site,
     bucket: &'a str,
     files: BTreeSet<String>,
+    has_faults: bool,
 }
 
 impl Browser<'_> {
@@ -94,6 +95,10 @@ impl Browser<'_> {
         }
         let expected: BTreeSet<_> =
             self.files.iter().map(|name| &name[..name.len() - usize::from(folders)]).collect();
+        // As in any bucket, a replica that has missed a deletion can list an empty folder until it is repaired.
+        if folders && self.has_faults {
+            found.retain(|folder| expected.contains(folder.as_str()));
+        }
         if found.iter().eq(&expected) {
             Ok(())
         } else {
@@ -111,14 +116,16 @@ async fn simulate(seed: u64) -> Result<Report, String> {
     let session = Session::log_in(endpoint.clone(), "test:tester", "testing").await?;
     let (kind, bucket) = choose(&KINDS, seed);
     let round = Round::prepare(&session, &[kind], SIZE, seed).await?;
-    let mut browser = Browser { site: &site, bucket: &bucket, files: (0..FILES).map(file).collect() };
+    let has_faults = !seed.is_multiple_of(4);
+    let mut browser =
+        Browser { site: &site, bucket: &bucket, files: (0..FILES).map(file).collect(), has_faults };
     for name in &browser.files {
         source.call("PUT", &format!("{bucket}/{name}"), name).await?;
     }
     round.run().await;
     // A version gets a new id if its time is after the start by the importing site's clock.
     sleep(Duration::from_secs(3)).await;
-    let (has_faults, starts_in_faults) = (!seed.is_multiple_of(4), site.below(4) == 0);
+    let starts_in_faults = site.below(4) == 0;
     if has_faults && starts_in_faults {
         site.start_faults();
     }

@@ -98,8 +98,6 @@ fn compare(source: &[Version], target: &[Version], is_generic: bool) -> Result<(
         };
         let problem = match originals.iter().find(|original| !is_copied(original)) {
             Some(missing) => format!("the target lacks version {}", missing.id),
-            // Swift has deleted the current version, which promotes no other. Such deletions are not sent.
-            None if originals.iter().all(|it| !it.is_latest) => continue,
             None if current(&originals) != current(&copies) => "the current objects differ".into(),
             None => continue,
         };
