@@ -151,6 +151,15 @@ impl MemoryNode {
         self.share.read().is_missing(trees, place)
     }
 
+    /// The trees that must be complete for a vote on an account or container. A stored record tells which it is.
+    async fn trees_of(&self, key: DirectoryKey) -> Vec<Tree> {
+        if !self.lacks(&DIRECTORIES, key.place()) {
+            return DIRECTORIES.to_vec();
+        }
+        let stored = self.device.lock().await.view.info(&key);
+        stored.map_or(DIRECTORIES.to_vec(), |info| vec![Tree::of_directory(&info.directory.name)])
+    }
+
     fn vote(&self, trees: &[Tree], place: Place) -> Result<(), NodeError> {
         let votes = self.faults.votes_unfilled || !self.lacks(trees, place);
         if votes { Ok(()) } else { Err(Share::no_vote()) }
@@ -313,7 +322,10 @@ impl StorageNode for MemoryNode {
     }
 
     async fn write_object(&self, _: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
-        let filling = write.row.is_some_and(|row| self.lacks(&DIRECTORIES, row.directory.place()));
+        let filling = match write.row {
+            Some(row) => self.lacks(&self.trees_of(row.directory).await, row.directory.place()),
+            None => false,
+        };
         let lacking = self.vote(&[Tree::Objects(write.key.policy)], write.key.place()).is_err();
         let step = |device: &mut Device, faults: Faults| {
             let held = device.view.stamp(&write.key);
@@ -406,9 +418,9 @@ impl StorageNode for MemoryNode {
         let key = write.key;
         let creates = matches!(write.change, DirectoryChange::Create { .. });
         if !creates && !matches!(write.change, DirectoryChange::Merge(_)) {
-            self.vote(&DIRECTORIES, key.place())?;
+            self.vote(&self.trees_of(key).await, key.place())?;
         }
-        let votes = !creates || self.vote(&DIRECTORIES, key.place()).is_ok();
+        let votes = !creates || self.vote(&self.trees_of(key).await, key.place()).is_ok();
         let step = |device: &mut Device, _: Faults| {
             let (directory, created) = device.view.changed(&write)?;
             Ok((Some(Record::Directory(key, directory)), created))
@@ -423,8 +435,9 @@ impl StorageNode for MemoryNode {
         _: DeviceIndex,
         key: DirectoryKey,
     ) -> Result<Option<DirectoryInfo>, NodeError> {
+        let trees = self.trees_of(key).await;
         let device = self.device.lock().await;
-        self.vote(&DIRECTORIES, key.place()).map(|()| device.view.info(&key))
+        self.vote(&trees, key.place()).map(|()| device.view.info(&key))
     }
 
     async fn write_rows(
@@ -434,7 +447,8 @@ impl StorageNode for MemoryNode {
         rows: Vec<Row>,
         durability: RowDurability,
     ) -> Result<(), NodeError> {
-        let filling = self.lacks(&DIRECTORIES, key.place());
+        let trees = if durability.is_copy() { DIRECTORIES.to_vec() } else { self.trees_of(key).await };
+        let filling = self.lacks(&trees, key.place());
         match self.change(|_, _| Ok((Some(Record::Rows(key, rows, durability)), ()))).await {
             Ok(()) if durability.is_copy() => Ok(()),
             written => self.without_vote(written, filling),
@@ -456,8 +470,9 @@ impl StorageNode for MemoryNode {
         key: DirectoryKey,
         query: ListQuery,
     ) -> Result<Page, NodeError> {
+        let trees = self.trees_of(key).await;
         let device = self.device.lock().await;
-        self.vote(&DIRECTORIES, key.place())?;
+        self.vote(&trees, key.place())?;
         device.view.list(&key, &query)
     }
 

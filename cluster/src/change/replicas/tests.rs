@@ -128,7 +128,9 @@ fn only_the_selected_policies_change_and_none_is_reduced() {
     };
     assert_eq!(counts(count(2, &[])), Ok(vec![3, 3, 3, 2, 4, 3]));
     assert_eq!(counts(count(4, &["GOLD"])), Ok(vec![4, 4, 4, 1, 4, 3]));
-    let short = with_erasure_code(single_replica(0));
+    let mut short = with_erasure_code(single_replica(0));
+    assert!(count(3, &["cold"]).apply(&short).is_err(), "it would raise a policy that is not named");
+    short.policies[0].replicas = 3;
     assert_eq!(count(3, &["cold"]).apply(&short).unwrap().unwrap().directory_replicas, 3);
     for (count, complaint) in [
         (count(2, &["four"]), "it has 4 replicas"),
