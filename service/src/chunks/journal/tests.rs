@@ -102,6 +102,8 @@ impl World {
         let (world, _) = World::new(db, 0).await;
         let editor = world.open(0).await;
         editor.flush().await.unwrap();
+        // Waits for the background fold that opening starts, which would otherwise take the test's first write.
+        editor.snapshot().await.unwrap();
         (world, editor)
     }
 
