@@ -51,12 +51,16 @@ pub use api::action_rules;
 pub use conductor::images::ImageManifests;
 pub use hypervisor::{Driver, HypervisorSettings, probe_guest};
 pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
+pub use manager::restore::Relocation;
 pub use manager::{Compute, Dependencies, Node};
 pub use remote::{
     Client as HostClient, GatewaySettings, HostStatus, HostSummary, HostToken, Hosts, join as join_host,
 };
 pub use settings::{ConsoleSettings, HostSettings, ProcessRole, Settings};
 pub use tunnel::{ByteStream, Duplex, NetworkFeed};
+
+/// The service's schema, for a copy of the database.
+pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
 
 /// Migrates the service's tables and registers this host. It starts no daemon.
 pub fn open(settings: Settings, dependencies: Dependencies) -> BoxFuture<'static, Result<Compute>> {

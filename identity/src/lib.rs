@@ -49,6 +49,9 @@ pub use federation::{Issuer, OpenIdSettings, TokenError};
 pub use manager::Identity;
 pub use settings::{Bootstrap, CatalogEntry, PasswordPolicy, PasswordSettings, Settings};
 
+/// The service's schema, for a copy of the database.
+pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
+
 /// Opens identity over the database of the control plane.
 pub fn open(settings: Settings, db: Database) -> BoxFuture<'static, Result<Identity>> {
     Box::pin(Identity::open(settings, db))

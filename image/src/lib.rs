@@ -45,6 +45,9 @@ pub use drivers::regions::Regions;
 pub use manager::{Dependencies, Images};
 pub use settings::{CacheSettings, ImportSettings, Protected, QuotaSettings, Settings};
 
+/// The service's schema, for a copy of the database.
+pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
+
 /// Opens the service over the database of the control plane.
 pub fn open(settings: Settings, dependencies: Dependencies) -> BoxFuture<'static, Result<Images>> {
     Box::pin(Images::open(settings, dependencies))

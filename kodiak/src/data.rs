@@ -262,6 +262,7 @@ pub fn settings(
         database: Default::default(),
         queue: Default::default(),
         chunks: Default::default(),
+        checkpoint: None,
         identity: None,
         dashboard: None,
         sso: Default::default(),

@@ -7,6 +7,7 @@ mod account;
 mod admin;
 mod audit;
 mod bootstrap;
+mod checkpoint;
 mod clock;
 mod cloud_client;
 mod commands;
@@ -93,6 +94,9 @@ enum Command {
     /// Write a recovery kit, or rebuild a node from one and its disks.
     #[command(subcommand)]
     Recovery(commands::recovery::RecoveryCommand),
+    /// Write checkpoints of the whole cloud to another site, and restore one there.
+    #[command(subcommand)]
+    Checkpoint(commands::checkpoint::CheckpointCommand),
     /// Resume expiry after the system clock has jumped.
     #[command(subcommand)]
     Clock(commands::clock::ClockCommand),
@@ -184,6 +188,7 @@ fn main() -> std::process::ExitCode {
         Command::Health(health) => commands::health::run(health),
         Command::Check(check) => commands::check::run(check),
         Command::Recovery(recovery) => commands::recovery::run(recovery),
+        Command::Checkpoint(checkpoint) => commands::checkpoint::run(checkpoint),
         Command::Clock(clock) => commands::clock::run(clock),
         Command::Enable(enable) => commands::enable::run(enable),
         Command::Doctor(doctor) => commands::doctor::run(doctor),

@@ -19,6 +19,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::control_plane::state::State;
 use crate::object_plane::devices::Inventory;
@@ -68,6 +69,8 @@ pub struct Sources {
     pub losses: LossWatch,
     pub inventory: parking_lot::Mutex<Inventory>,
     pub membership: Option<Arc<Membership>>,
+    /// Set once the control plane runs, if this node writes checkpoints.
+    pub checkpoints: std::sync::OnceLock<Arc<Checkpoints>>,
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.

@@ -9,6 +9,7 @@ use rustix::fs::StatVfsMountFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoint::scheduler::CheckpointState;
 use crate::clock::Reading;
 use crate::control_plane::state::State;
 use crate::layout::disks;
@@ -55,6 +56,7 @@ pub struct Report {
     pub has_lost_records: bool,
     /// Repair has not yet restored the fragments that were missed during an outage.
     pub is_catching_up: bool,
+    pub checkpoint: Option<CheckpointState>,
 }
 
 impl Report {
@@ -129,6 +131,7 @@ impl Sources {
             disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
+            checkpoint: self.checkpoints.get().and_then(|it| it.state.lock().clone()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures_util::future::OptionFuture;
 use kodiak_listener::Transport;
 use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::Store;
@@ -106,6 +107,7 @@ impl Process<'_> {
             roles: settings.roles.clone(),
             control_plane: state.subscribe(),
             is_serving: AtomicBool::new(false),
+            checkpoints: Default::default(),
         });
         sources.serve_queries();
         let auditing = Auditing::start(settings, &store, &sources)?;
@@ -128,10 +130,8 @@ impl Process<'_> {
         configure(&store, settings);
 
         let (stop, stopped) = watch::channel(false);
-        let member = match member {
-            Some(member) => Some(member.serve(store.clone(), stopped.clone()).await?),
-            None => None,
-        };
+        let serving = member.map(|member| member.serve(store.clone(), stopped.clone()));
+        let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {
             settings,
             folder,

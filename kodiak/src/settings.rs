@@ -23,6 +23,7 @@ use kodiak_storage_node::{IndexSettings, NodeSettings};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::AuditSettings;
+use crate::checkpoint::CheckpointSettings;
 use crate::control_plane::compute;
 use crate::control_plane::descriptor::{self, SERVICES};
 use crate::https::{ForwardingSettings, TlsSettings};
@@ -76,6 +77,9 @@ pub struct Settings {
     /// How services keep large bytes in the store.
     #[serde(default)]
     pub chunks: ChunkSettings,
+    /// Checkpoints of the whole cloud at another site, which are written if this section is there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<CheckpointSettings>,
     /// Keystone, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<kodiak_identity::Settings>,
@@ -274,8 +278,12 @@ impl Settings {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         let settings = units::parse(&text).with_context(|| format!("cannot parse {}", path.display()));
-        let mut settings: Settings = settings?;
-        let folder = path.parent().unwrap_or(Path::new("."));
+        settings?.resolve(path.parent().unwrap_or(Path::new(".")))
+    }
+
+    /// Makes relative paths start at `folder`, and checks the result.
+    pub fn resolve(self, folder: &Path) -> Result<Settings> {
+        let mut settings = self;
         let cluster = &mut settings.cluster;
         let rings = cluster.account_ring.iter_mut().chain(&mut cluster.container_ring);
         let rings = rings.chain(&mut cluster.object_rings).chain(&mut cluster.folder);
@@ -437,6 +445,7 @@ impl Settings {
         self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
         self.proxy.remotes.iter().try_for_each(|(name, remote)| remote.check(name))?;
         website::check(self)?;
+        self.checkpoint.iter().try_for_each(|own| own.check(self))?;
         compute::check_ovn_failover(self)?;
         let rows = self.proxy.listing_rows;
         ensure!(

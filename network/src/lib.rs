@@ -34,6 +34,9 @@ pub use drivers::netconf::Switch;
 pub use model::IdRange;
 pub use settings::{Driver, PhysicalNetwork, Settings};
 
+/// The service's schema, for a copy of the database.
+pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
+
 /// The shared handles that the service needs.
 pub struct Dependencies {
     /// The control plane's database.

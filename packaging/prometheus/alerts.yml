@@ -118,6 +118,15 @@ groups:
 
   - name: kodiak-control-plane
     rules:
+      - alert: KodiakCheckpointFailing
+        expr: >-
+          max by (job) (kodiak_checkpoint_failing) == 1
+          or time() - max by (job) (kodiak_checkpoint_time_seconds) > 2 * max by (job) (kodiak_checkpoint_interval_seconds)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Checkpoints are failing or overdue. Run: kodiak status"
+
       - alert: KodiakDatabaseDown
         expr: kodiak_database_up == 0
         for: 1m

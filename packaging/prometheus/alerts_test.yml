@@ -276,3 +276,18 @@ tests:
           - exp_labels: { job: kodiak, account: a, bucket: b, severity: warning }
             exp_annotations: { summary: "The replica of b is over 15 minutes behind. Run: kodiak replication status" }
       - { alertname: KodiakReplicationBehind, eval_time: 25m }
+
+  - interval: 1m
+    input_series:
+      - { series: 'kodiak_checkpoint_failing{job="kodiak",instance="n1"}', values: 1x20 0x130 }
+      - { series: 'kodiak_checkpoint_time_seconds{job="kodiak",instance="n1"}', values: 60x150 }
+      - { series: 'kodiak_checkpoint_interval_seconds{job="kodiak",instance="n1"}', values: 3600x150 }
+    alert_rule_test:
+      - { alertname: KodiakCheckpointFailing, eval_time: 10m }
+      - alertname: KodiakCheckpointFailing
+        eval_time: 18m
+        exp_alerts: &checkpoint
+          - exp_labels: { job: kodiak, severity: warning }
+            exp_annotations: { summary: "Checkpoints are failing or overdue. Run: kodiak status" }
+      - { alertname: KodiakCheckpointFailing, eval_time: 130m }
+      - { alertname: KodiakCheckpointFailing, eval_time: 140m, exp_alerts: *checkpoint }

@@ -39,6 +39,10 @@ pub use deployment::{Deployment, Role};
 pub use drivers::take_usual_group;
 pub use manager::{Dependencies, Volumes};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
+pub use tasks::settle_disks;
+
+/// The service's schema, for a copy of the database.
+pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
 
 /// Opens it with what it needs of others.
 pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Volumes>> {

@@ -7,6 +7,7 @@ mod guests;
 pub mod moves;
 mod reconcile;
 pub mod recovery;
+pub mod restore;
 mod roles;
 pub mod workflow;
 

@@ -114,6 +114,7 @@ impl Compute {
             tasks.spawn(worker.does::<Conduct>().at_once(JOBS_AT_ONCE).run());
             tasks.spawn(self.clone().reconcile(stop.clone()));
             tasks.spawn(self.clone().keep_servers_available(stop.clone()));
+            tasks.spawn(self.clone().resume_restored_servers(stop.clone()));
             tasks.spawn(self.clone().end_jobs_of_lost_hosts(stop.clone()));
         }
         if self.settings.runs(ProcessRole::Consoleauth) {

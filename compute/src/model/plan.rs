@@ -285,7 +285,7 @@ pub fn start_stopped(server: &Server) -> Vec<Step> {
     [vec![OnFailure(vec![POWER_OFF])], power_on(server)].concat()
 }
 
-pub(super) fn start_unless(stay_stopped: bool) -> Vec<Step> {
+pub fn start_unless(stay_stopped: bool) -> Vec<Step> {
     if stay_stopped { vec![Conductor(Work::HandOver), Guest(Command::Prepare)] } else { start() }
 }
 

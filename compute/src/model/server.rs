@@ -124,8 +124,19 @@ pub struct Details {
     pub fault: Option<Fault>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    #[serde(default, rename = "resume_after_restore", skip_serializing_if = "Option::is_none")]
+    pub resume: Option<Resume>,
     /// The number of the newest action.
     pub actions: i64,
+}
+
+/// A server that the restore of a checkpoint has shelved, and that is to get a host again.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Resume {
+    pub attempts: u32,
+    pub stays_stopped: bool,
+    /// It applies while this is the number of the server's newest action.
+    pub action: i64,
 }
 
 /// A resize or cold migration that has been neither confirmed nor reverted.
@@ -195,6 +206,7 @@ impl Details {
             lock: None,
             fault: None,
             recovery: None,
+            resume: None,
             actions: 0,
         }
     }

@@ -32,6 +32,7 @@ const LABELS: &[(&str, Text)] = &[
     ("Objects", t("Objects")),
     ("Backlog", t("Backlog")),
     ("Import", t("Import")),
+    ("Off-site", t("Off-site")),
 ];
 
 #[derive(Template)]

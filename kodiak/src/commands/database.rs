@@ -103,7 +103,7 @@ fn migrate(node: &Stopped, url: &Secret, nul: Nul) -> Result<()> {
     say!("Copied and verified {} rows in {} tables.", moved.rows, moved.tables);
     say!("Set database.url in {}.", node.config.display());
     say!("The SQLite database is no longer used. It is kept as {}.", moved.kept.display());
-    say!("Kodiak does not back up PostgreSQL: schedule pg_dump or continuous archiving.");
+    say!("To back up PostgreSQL, set up [checkpoint], pg_dump or continuous archiving.");
     if node.settings.cluster.folder.is_some() {
         say!(
             "Nodes that join from now on receive the URL. Other nodes need the same database.url and identity.key."

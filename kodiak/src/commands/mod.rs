@@ -4,6 +4,7 @@ pub mod addresses;
 pub mod audit;
 pub mod bucket;
 pub mod check;
+pub mod checkpoint;
 pub mod clock;
 pub mod cluster;
 pub mod completions;

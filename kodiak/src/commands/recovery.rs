@@ -38,7 +38,7 @@ Run it as the user who runs Kodiak and owns the disks' files. The old data direc
     },
 }
 
-/// What both commands take.
+/// A kit and a data directory.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The recovery kit.
@@ -52,7 +52,11 @@ pub struct Options {
 }
 
 impl Options {
-    fn folder(&self) -> PathBuf {
+    pub fn load(&self) -> Result<Kit> {
+        Kit::load(&self.file, &self.passphrase(false)?)
+    }
+
+    pub fn folder(&self) -> PathBuf {
         data::resolve(&self.data.clone().unwrap_or_else(data::default_folder))
     }
 
@@ -99,7 +103,7 @@ fn create(options: &Options) -> Result<()> {
     let (folder, file) = (options.folder(), options.file.display());
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     ensure!(
-        !settings.storage.devices.is_empty(),
+        !settings.storage.devices.is_empty() || settings.checkpoint.is_some(),
         "this node has no devices to recover. If it is lost, join a new one"
     );
     ensure!(!options.file.exists(), "{file} already exists: choose another file");
@@ -112,7 +116,7 @@ fn create(options: &Options) -> Result<()> {
     if let Err(error) = kit::record(&settings, &fingerprint) {
         complain(format_args!("Warning: the reminder will stay: {error:#}"));
     }
-    if settings.cluster.folder.is_some() && uses_sqlite(&settings) {
+    if settings.cluster.folder.is_some() && uses_sqlite(&settings) && settings.checkpoint.is_none() {
         complain(format_args!("Warning: {NO_BACKUPS}"));
     }
     say!("Wrote {file}. Keep it and its passphrase away from this machine.");
@@ -135,7 +139,7 @@ fn restore(options: &Options, disks: &[PathBuf]) -> Result<()> {
         folder.display()
     );
     ensure!(!config.exists(), "{} already has a node: choose a new directory with --data", folder.display());
-    let kit = Kit::load(&options.file, &options.passphrase(false)?)?;
+    let kit = options.load()?;
     data::make_folder(&folder)?;
     let _lock = data::lock(&folder)?.context("another process is using the data directory")?;
     for name in restore::rebuild(&folder, &kit, disks)? {
@@ -170,8 +174,8 @@ fn restore_database(folder: &Path, settings: &Settings) -> Result<()> {
         {
             data::make_folder(volumes)?;
             complain(format_args!(
-                "Warning: any volumes of the backend {name} were in the old data directory. They are still listed, but \
-                 have no data. Copy their files to {}, or delete them.",
+                "Warning: any volumes of the backend {name} were in the old data directory. They get the status \
+                 `error`. Copy their files to {} and reset the status, or delete them.",
                 volumes.display()
             ));
         }

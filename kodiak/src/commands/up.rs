@@ -159,6 +159,11 @@ impl Up {
     }
 }
 
+/// What a first start with these options and `--services none` creates.
+pub fn store_only(listen: Option<SocketAddr>, storage: StorageOptions) -> Shape {
+    Up { listen, storage, enabled: Some(vec!["none".into()]), ..Up::default() }.shape()
+}
+
 /// Starts the store, or says that it runs.
 pub fn run(arguments: Up) -> Result<()> {
     start(arguments, &Bootstrap::from_environment()?)
@@ -183,6 +188,7 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
     let Some(lock) = running::lock_unless_serving(&folder)? else {
         return already(&folder, &arguments, bootstrap);
     };
+    crate::checkpoint::restore::check_complete(&folder)?;
     if let Some(notes) = data::create(&folder, &shape)? {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
         let devices = layout::count(shape.storage.device_count(), "device");

@@ -419,6 +419,7 @@ pub async fn restore(
     let head = backups.write(chosen, &restored.database.file).await?;
     let database = identity::open_database(&restored).await?;
     identity::open(&restored, database.clone()).await?.end_all_tokens().await?;
+    stale::correct(&database, settings).await?;
     let id = find_space(&database).await?;
     // Nothing is left in its log.
     database.close().await;
@@ -433,5 +434,6 @@ pub async fn restore(
     Ok(chosen.clone())
 }
 
+mod stale;
 #[cfg(test)]
 mod tests;

@@ -166,7 +166,7 @@ fn retire(settings: &Settings) -> Result<PathBuf> {
 }
 
 /// Durable when it returns.
-fn rename(from: &Path, to: &Path) -> Result<()> {
+pub fn rename(from: &Path, to: &Path) -> Result<()> {
     let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::fs::rename(from, to)
         .and_then(|()| File::open(folder)?.sync_all())

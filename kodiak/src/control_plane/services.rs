@@ -13,6 +13,7 @@ use kodiak_service::log::Log;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::checkpoint::scheduler::Checkpoints;
 use crate::control_plane::control::{self, Control};
 use crate::control_plane::insiders::Insiders;
 use crate::control_plane::listeners::{IDENTITY, Listeners};
@@ -146,8 +147,12 @@ impl Environment<'_> {
         } else {
             start_volume_worker(listeners, &mut wiring).await?;
         }
-        let Wiring { compute, tasks, .. } = wiring;
+        let Wiring { compute, mut tasks, .. } = wiring;
         if has_api {
+            if let Some(checkpoints) = Checkpoints::new(self, control)? {
+                tasks
+                    .spawn(self.sources.checkpoints.get_or_init(|| checkpoints).clone().run(stopped.clone()));
+            }
             control.keep_copies((settings, self.folder), &self.store, stopped);
         }
         Ok(Services { verifier, compute, identity, tasks })

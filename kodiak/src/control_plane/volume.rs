@@ -18,7 +18,7 @@ use crate::operator;
 use crate::settings::Settings;
 
 /// The capacity of a cluster's default back end, in GiB.
-const SHARED_CAPACITY: u64 = 10_240;
+pub const SHARED_CAPACITY: u64 = 10_240;
 
 /// Cinder.
 pub const SERVICE: Descriptor = Descriptor {

@@ -38,6 +38,8 @@ pub enum Request {
     Contents,
     /// The result is the clock's remaining problem.
     ConfirmClock,
+    /// Writes a checkpoint. The result is its head.
+    Checkpoint,
     /// Changes the node and the configuration in this data folder. The result is the number of partitions that must
     /// move before the request is repeated, or 0 when it is done.
     Device(PathBuf, DeviceChange),

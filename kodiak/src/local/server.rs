@@ -73,6 +73,17 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
         }
         Request::Check { deep } => check(stream, sources, deep).await?,
         Request::Contents => json!(contents(devices).await?),
+        Request::Checkpoint => {
+            let Some(checkpoints) = sources.checkpoints.get().cloned() else {
+                bail!(
+                    "this node writes no checkpoints. Start it with [checkpoint], the api role and a working database"
+                )
+            };
+            let head = tokio::spawn(checkpoints.create()).await?;
+            audit::record_command(uid, ("CreateCheckpoint", String::new()), head.as_ref().map(|_| true))
+                .await;
+            json!(head?)
+        }
         Request::ConfirmClock => {
             sources.time.confirm();
             audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;

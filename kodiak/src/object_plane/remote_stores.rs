@@ -17,6 +17,7 @@ use kodiak_auth::Secret;
 use kodiak_proxy::http::ResponseBody;
 use kodiak_proxy::s3::{Remote, S3Settings, Transport};
 use kodiak_proxy::store::StoreError;
+use kodiak_service::elsewhere::{self, StoreSettings};
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -84,6 +85,19 @@ impl RemoteSettings {
         let is_https = self.url(name)?.scheme() == "https";
         ensure!(is_https || self.ca_file.is_none(), "proxy.remote.{name}.ca_file requires an https endpoint");
         Ok(())
+    }
+
+    /// One of the remote's buckets, as an external store.
+    pub fn bucket(&self, bucket: &str) -> StoreSettings {
+        let RemoteSettings { endpoint, access_key, secret_key, region, ca_file, .. } = self.clone();
+        StoreSettings::S3(elsewhere::S3Settings {
+            endpoint,
+            region,
+            bucket: bucket.into(),
+            access_key,
+            secret_key,
+            ca_file,
+        })
     }
 
     fn url(&self, name: &str) -> Result<Url> {

@@ -41,6 +41,7 @@ struct ControlPlane {
     database: Secret,
     queue: QueueSettings,
     chunks: ChunkSettings,
+    checkpoint: Option<crate::checkpoint::CheckpointSettings>,
     image: Option<kodiak_image::Settings>,
     image_catalogue: Option<kodiak_image::CatalogueSettings>,
     volume: Option<kodiak_volume::Settings>,
@@ -56,6 +57,7 @@ impl Template {
             database,
             queue: settings.queue.clone(),
             chunks: settings.chunks.clone(),
+            checkpoint: settings.checkpoint.clone(),
             image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
             image_catalogue: settings.image_catalogue.clone(),
             volume: settings.volume.as_ref().map(volume::cluster_wide),
@@ -168,7 +170,7 @@ impl Template {
         (settings.queue, settings.chunks) = (plane.queue, plane.chunks);
         (settings.image, settings.dashboard) = (plane.image, plane.dashboard);
         settings.image_catalogue = plane.image_catalogue;
-        settings.sso = plane.sso;
+        (settings.sso, settings.checkpoint) = (plane.sso, plane.checkpoint);
         let host = settings.cluster.node.clone();
         settings.volume = plane.volume.map(|shared| kodiak_volume::Settings { host, ..shared });
         for service in SERVICES {

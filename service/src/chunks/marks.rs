@@ -44,7 +44,7 @@ impl Chunks {
     }
 
     /// Whether the store has all its chunks.
-    pub(super) async fn is_whole(&self, id: &str) -> Result<bool> {
+    pub async fn is_whole(&self, id: &str) -> Result<bool> {
         let mut from = 0;
         loop {
             let mut db = self.0.db.read().await?;

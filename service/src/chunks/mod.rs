@@ -46,6 +46,7 @@ mod editor;
 #[cfg(test)]
 mod editor_tests;
 mod expected;
+mod export;
 mod flush;
 mod inventory;
 mod journal;
@@ -56,6 +57,7 @@ mod marks;
 mod mounted;
 mod names;
 mod parent;
+mod pins;
 #[cfg(test)]
 mod power_tests;
 mod random;
@@ -88,8 +90,10 @@ use names::Names;
 
 pub use editor::Editor;
 pub use expected::Expected;
+pub use export::ListedChunk;
 pub use key::Key;
 pub use marks::mark;
+pub use pins::Pins;
 pub use random::Random;
 pub use reader::Reader;
 pub use space::{ensure_space, find_space, has_own_chunks};

@@ -35,7 +35,7 @@ const STORED: i64 = 1;
 const PLAIN: i64 = 2;
 
 impl Chunk {
-    fn read(row: &Row) -> Result<Chunk> {
+    pub fn read(row: &Row) -> Result<Chunk> {
         let plain = row.get::<i64>("stored")? == PLAIN;
         let (id, digest) = (row.get("id")?, row.get("digest")?);
         Ok(Chunk { id, digest, size: row.get("size")?, plain, store: row.get("store")? })
@@ -413,9 +413,11 @@ pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<bool> {
     Ok(true)
 }
 
-/// Some chunks of a store that were freed by a time.
+/// Some chunks of a store that were freed by a time, except for [pinned](super::Pins) ones.
 pub(super) async fn freed(db: &mut Connection, store: &str, before: Timestamp) -> Result<Vec<Chunk>> {
     let sql = "SELECT id, digest, size, stored, store FROM chunks WHERE freed <= $1 AND store = $2
+               AND NOT EXISTS (SELECT 1 FROM manifest_chunks WHERE chunk = chunks.id)
+               AND NOT EXISTS (SELECT 1 FROM manifests WHERE mark = 'checkpoint' AND size = 1 AND until > 0)
                ORDER BY freed LIMIT $3";
     rows(db, sql, values![before, store, BATCH]).await?.iter().map(Chunk::read).collect()
 }

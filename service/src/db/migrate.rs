@@ -28,7 +28,7 @@ impl Migration {
 }
 
 /// These are not created by a migration, which older binaries would refuse.
-const TABLES: [&str; 2] = [
+pub(super) const TABLES: [&str; 2] = [
     "CREATE TABLE IF NOT EXISTS migrations (
     service TEXT NOT NULL, version BIGINT NOT NULL, PRIMARY KEY (service, version))",
     "CREATE TABLE IF NOT EXISTS additive_migrations (

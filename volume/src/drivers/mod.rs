@@ -92,6 +92,11 @@ pub trait Driver: Send + Sync + 'static {
         None
     }
 
+    /// Settles the disks in the object store that this process has open, and returns their keys in `volume_objects`.
+    async fn settle_open(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Makes a disk, unless it is there.
     async fn create(&self, disk: &Disk, size: u64) -> Result<()>;
 

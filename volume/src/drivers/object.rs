@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_service::chunks::{self, Chunks, Editor, Written};
 use kodiak_service::db::{Connection, Database, execute, row};
 use kodiak_service::nbd::Device;
@@ -20,6 +21,7 @@ use super::{Disk, Driver, Room};
 
 /// Bytes of a chunk: it is stored anew when a part of it has changed, and a disk of a GiB has four thousand.
 const CHUNK: u64 = 256 << 10;
+const SETTLED_AT_ONCE: usize = 8;
 
 /// Disks whose bytes are in the object store.
 pub struct ObjectDriver {
@@ -94,6 +96,19 @@ impl Driver for ObjectDriver {
 
     fn shared_location(&self) -> Option<String> {
         Some(format!("object:{}", self.name))
+    }
+
+    async fn settle_open(&self) -> Result<Vec<String>> {
+        let open = self.open.lock().await.clone();
+        let settling = stream::iter(open).map(|(disk, editor)| async move {
+            let Some(editor) = editor.upgrade() else { return Ok(None) };
+            match editor.settle().await {
+                Err(_) if editor.is_fenced().await => Ok(None),
+                settled => settled.map(|()| Some(self.key(&disk))),
+            }
+        });
+        let settled: Vec<_> = settling.buffer_unordered(SETTLED_AT_ONCE).try_collect().await?;
+        Ok(settled.into_iter().flatten().collect())
     }
 
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {

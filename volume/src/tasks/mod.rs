@@ -16,6 +16,7 @@ mod parts;
 mod rekey;
 mod renew_export;
 mod restores;
+mod settle;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,7 @@ pub use moves::MoveVolume;
 pub use rekey::RekeyVolume;
 use renew_export::RenewExport;
 pub use restores::{RestoreBackup, begin_restore, end_uncounted_restores};
+pub use settle::settle_disks;
 pub use snapshots::{DeleteSnapshots, MakeSnapshots, NewSnapshot};
 pub use volumes::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, Origin, RevertVolume};
 
@@ -107,7 +109,10 @@ impl Backend {
         let worker = worker.does::<UploadImage>().does::<Connect>().does::<Disconnect>().does::<MoveVolume>();
         let worker = worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>();
         let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>().does::<Fence>();
-        tokio::join!(worker.does::<RenewExport>().at_once(AT_ONCE).run(), carrier);
+        tokio::join!(
+            worker.does::<RenewExport>().does::<settle::SettleDisks>().at_once(AT_ONCE).run(),
+            carrier
+        );
     }
 
     /// Copies a disk while nobody writes to it.

@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::Node;
 use super::margin::{Margin, Margins, margins};
 use super::transfers::Transfers;
+use crate::checkpoint::scheduler::CheckpointState;
 use crate::layout::{PolicyLayout, count};
 use crate::object_plane::standalone::has_single_copies;
 use crate::report::Losses;
@@ -73,6 +74,7 @@ pub struct Summary {
     objects: Losses,
     /// Missing while the store is unavailable.
     transfers: Option<Transfers>,
+    checkpoint: Option<CheckpointState>,
     needs_recovery_kit: bool,
     /// What to do next, the most urgent first.
     advice: Vec<String>,
@@ -114,6 +116,11 @@ impl Summary {
             repair: Repair::default(),
             objects,
             transfers: None,
+            checkpoint: nodes
+                .iter()
+                .flat_map(|node| &node.status)
+                .filter_map(|it| it.report.checkpoint.clone())
+                .max_by_key(|it| it.ended),
             needs_recovery_kit: reminder.is_some(),
             advice: Vec::from_iter(objects.alarm()),
         };
@@ -125,6 +132,7 @@ impl Summary {
                 .filter_map(|policy| summary.devices.blocks_writes(policy, &summary.nodes)),
         );
         summary.advice.extend(shortfall);
+        summary.advice.extend(summary.checkpoint.as_ref().and_then(CheckpointState::advice));
         summary
             .advice
             .extend(summary.policies.iter().filter(|it| it.missing_devices > 0).map(ToString::to_string));
@@ -271,6 +279,7 @@ impl Summary {
             ]);
         }
         lines.extend(self.transfers.iter().flat_map(Transfers::lines));
+        lines.extend(self.checkpoint.iter().map(|it| ("Off-site", it.line())));
         lines
     }
 }

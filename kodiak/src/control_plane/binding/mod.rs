@@ -86,6 +86,15 @@ pub async fn adopt(settings: &Settings) -> Result<String> {
     Ok(id)
 }
 
+/// Whether the store has recorded a database.
+pub async fn is_recorded(store: Arc<Store>) -> Result<bool> {
+    match StoreRecord::new(store).read().await {
+        Recorded::Id(_) => Ok(true),
+        Recorded::Nothing { .. } => Ok(false),
+        Recorded::Unreadable(cause) => bail!(cause),
+    }
+}
+
 fn waiting(recorded: &Recorded) -> anyhow::Error {
     let cause = match recorded {
         Recorded::Unreadable(cause) => cause,

@@ -21,6 +21,7 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("*.server.request_timeout", Kind::Duration(SECONDS)),
     ("audit.bucket_log_interval", Kind::Duration(SECONDS)),
     ("audit.retention", Kind::Duration(SECONDS)),
+    ("checkpoint.every", Kind::Duration(SECONDS)),
     ("chunks.free_after", Kind::Duration(SECONDS)),
     ("chunks.memory", Kind::Size(BYTES)),
     ("chunks.size", Kind::Size(BYTES)),

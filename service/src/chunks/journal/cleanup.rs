@@ -17,7 +17,8 @@ impl Chunks {
     /// A ring gets its row in the transaction that first names it, and is never named again once it was dropped.
     pub(in crate::chunks) async fn sweep_journals(&self) -> Result<()> {
         let sql = "SELECT r.id FROM journal_rings r LEFT JOIN manifests m ON m.id = r.manifest
-                   WHERE m.editor IS NULL OR m.editor NOT LIKE '%' || r.id || '%' LIMIT $1";
+                   WHERE (m.editor IS NULL OR m.editor NOT LIKE '%' || r.id || '%')
+                   AND NOT EXISTS (SELECT 1 FROM manifests WHERE mark = 'checkpoint' AND size = 1 AND until > 0) LIMIT $1";
         loop {
             let mut unused = rows(&mut *self.0.db.read().await?, sql, values![store::BATCH]).await?;
             if unused.is_empty() {

@@ -49,6 +49,15 @@ impl Position {
         for (ring, _) in &self.rings {
             chunks.objects(OWN)?.delete(&chunks.lease_name(ring)).await?;
         }
+        self.read(chunks, apply).await
+    }
+
+    /// Like [`Position::replay`], without the fence.
+    pub async fn read(
+        self,
+        chunks: &Chunks,
+        apply: impl Fn(Change) -> Result<()>,
+    ) -> Result<Option<Position>> {
         let (mut next, end) = (self.folded, self.end.unwrap_or(u64::MAX));
         for (ring, from) in &self.rings {
             let mut entries =

@@ -9,6 +9,7 @@
 
 mod contents;
 mod rows;
+mod snapshot;
 mod source;
 mod target;
 #[cfg(test)]

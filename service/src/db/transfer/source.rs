@@ -88,7 +88,7 @@ async fn lock(file: &Path) -> sqlx::Result<SqliteConnection> {
     Ok(connection)
 }
 
-async fn read_tables(connection: &mut SqliteConnection) -> Result<Vec<Table>> {
+pub(super) async fn read_tables(connection: &mut SqliteConnection) -> Result<Vec<Table>> {
     let sql = "SELECT type, name, tbl_name, sql FROM sqlite_master
                WHERE sql IS NOT NULL AND substr(name, 1, 7) <> 'sqlite_' ORDER BY type <> 'table', rowid";
     let objects: Vec<(String, String, String, String)> =

@@ -1,0 +1,63 @@
+//! Checkpoints: the control plane's database and the chunks that it names, in a bucket at another site.
+//!
+//! `scheduler` decides when this node writes one, and `write` does it. `remote` has the format, and `index` the argument
+//! why no checkpoint damages another. `restore` reads one into an empty store, where `relocate` adapts the database and
+//! `configure` the settings.
+
+pub mod configure;
+mod index;
+mod relocate;
+pub mod remote;
+pub mod restore;
+pub mod scheduler;
+mod snapshot;
+mod write;
+
+use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::settings::Settings;
+
+/// The section `[checkpoint]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckpointSettings {
+    /// The name of a `[proxy.remote.NAME]`.
+    remote: String,
+    bucket: String,
+    /// Seconds from the start of one checkpoint to the start of the next.
+    #[serde(default = "hourly")]
+    every: u64,
+    #[serde(default = "for_a_day")]
+    keep: usize,
+}
+
+fn hourly() -> u64 {
+    3600
+}
+
+fn for_a_day() -> usize {
+    24
+}
+
+impl CheckpointSettings {
+    pub fn check(&self, all: &Settings) -> Result<()> {
+        let CheckpointSettings { remote, bucket, every, keep } = self;
+        ensure!(
+            all.identity.is_some(),
+            "[checkpoint] requires [identity], whose key encrypts the checkpoints"
+        );
+        ensure!(
+            all.proxy.remotes.contains_key(remote),
+            "checkpoint.remote is {remote:?}: add a section [proxy.remote.{remote}]"
+        );
+        let is_plain = |it: char| it.is_ascii_alphanumeric();
+        ensure!(
+            bucket.starts_with(is_plain) && bucket.chars().all(|it| is_plain(it) || "-._".contains(it)),
+            "checkpoint.bucket is {bucket:?}: use the name of a bucket, without a path"
+        );
+        ensure!(*every > 0, "checkpoint.every must be positive");
+        ensure!((1..=1000).contains(keep), "checkpoint.keep is {keep}: use 1 to 1000");
+        Ok(())
+    }
+}
