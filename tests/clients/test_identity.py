@@ -141,3 +141,24 @@ def test_its_state_comes_back_from_the_store(tmp_path):
     until(lambda: names(session.Session(), users, headers={"X-Auth-Token": old}) == 401, "the old token stays good")
     assert names(keystone, users) == {"admin", "ada"}
     down(data)
+
+
+@pytest.mark.parametrize(("revoked", "query", "valid"), [
+    (0, "", []), (0, "?cascade=true", []), (0, "?cascade=false", [1, 2]), (1, "", [0, 2]),
+])
+def test_revoking_a_logins_first_token_revokes_those_derived_from_it(store, revoked, query, valid):
+    login, scope = store.endpoints["identity"], {"project_name": "admin", "project_domain_id": "default"}
+    url, user = login["auth_url"], {"username": "admin", "password": login["password"], "user_domain_id": "default"}
+    admin, other = (session.Session(v3.Password(url, **user, **scope)) for _ in range(2))
+    tokens = [other.get_token()]
+    for _ in range(2):
+        tokens.append(session.Session(v3.Token(url, tokens[-1], **scope)).get_token())
+
+    def accepted(at):
+        responses = [session.Session().get(at, headers={"X-Auth-Token": it}, raise_exc=False) for it in tokens]
+        return [number for number, response in enumerate(responses) if response.ok]
+
+    swift = admin.get_endpoint(service_type="object-store")
+    assert accepted(swift) == [0, 1, 2]
+    admin.delete(f"{url}/auth/tokens{query}", headers={"X-Subject-Token": tokens[revoked]})
+    assert accepted(swift) == accepted(url + "/users") == valid

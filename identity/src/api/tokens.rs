@@ -11,7 +11,6 @@ use kodiak_service::context::{Scope, Token};
 use kodiak_service::delegation::Delegation;
 use kodiak_service::frame::BaseUrl;
 use kodiak_service::page::Query;
-use kodiak_service::unsupported::Unsupported;
 use kodiak_service::{Context, Error, Result, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,9 +26,6 @@ pub const SUBJECT_TOKEN: HeaderName = HeaderName::from_static("x-subject-token")
 const AUTH_RECEIPT: HeaderName = HeaderName::from_static("openstack-auth-receipt");
 /// With it a service says that it heeds access rules.
 const HEEDS_RULES: HeaderName = HeaderName::from_static("openstack-identity-access-rules");
-
-const UNSUPPORTED_IN_REVOKE: &[Unsupported] =
-    &[Unsupported::new("cascade").unless(&["false", "0"]).hint("Revoke each derived token by itself.")];
 
 pub fn routes() -> Routes<Identity> {
     Routes::new()
@@ -157,8 +153,8 @@ async fn revoke(
     State(identity): State<Identity>,
     (context, query, headers): (Context, Query, HeaderMap),
 ) -> Result<StatusCode> {
-    query.refuse(UNSUPPORTED_IN_REVOKE)?;
+    let cascade = query.boolean("cascade")?.unwrap_or(true);
     let (token, _) = subject(&identity, &context, &headers, Duration::ZERO).await?;
-    identity.revoke(&token).await?;
+    identity.revoke_token(&token, cascade).await?;
     Ok(StatusCode::NO_CONTENT)
 }

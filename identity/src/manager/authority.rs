@@ -60,7 +60,9 @@ impl Identity {
     pub(crate) async fn claims(&self, token: &str, late: Duration) -> Result<Claims> {
         self.hear().await?;
         let claims = self.keys.unseal((Kind::Token, token), &self.db, &self.vault).await?;
-        if claims.expires_at.after(late) <= Timestamp::now() || self.events.is_revoked(&claims.audit_id) {
+        let is_revoked = self.events.is_revoked(&claims.audit_id)
+            || claims.parent.is_some_and(|parent| self.events.is_revoked(&parent.descendants()));
+        if claims.expires_at.after(late) <= Timestamp::now() || is_revoked {
             return Err(Error::Unauthenticated);
         }
         Ok(claims)

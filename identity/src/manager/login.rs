@@ -254,12 +254,20 @@ impl Identity {
         db.commit().await
     }
 
-    /// Ends one token everywhere.
+    /// Revokes a token on all nodes. The first token of a login takes all tokens derived from it along, as in Keystone.
     pub async fn revoke(&self, token: &str) -> Result<()> {
+        self.revoke_token(token, true).await
+    }
+
+    pub(crate) async fn revoke_token(&self, token: &str, cascade: bool) -> Result<()> {
         let claims = self.claims(token, Duration::ZERO).await?;
         let mut db = self.change().await?;
         // Until nobody is shown it any more, not even services that ask for tokens that have ended.
-        db.tell(Event::Token(claims.audit_id, claims.expires_at.after(ALLOW_EXPIRED)));
+        let until = claims.expires_at.after(ALLOW_EXPIRED);
+        db.tell(Event::Token(claims.audit_id, until));
+        if cascade && claims.parent.is_none() {
+            db.tell(Event::Token(claims.audit_id.descendants(), until));
+        }
         db.commit().await
     }
 }

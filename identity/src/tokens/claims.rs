@@ -39,6 +39,11 @@ pub enum Kind {
 pub struct AuditId([u8; 16]);
 
 impl AuditId {
+    /// The ID under which all tokens with this parent are revoked. Older versions store it like any token's.
+    pub(crate) fn descendants(self) -> AuditId {
+        AuditId(self.0.map(|byte| !byte))
+    }
+
     /// A new one.
     pub fn random() -> AuditId {
         let mut id = [0; 16];

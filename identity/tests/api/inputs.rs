@@ -161,7 +161,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("GET role_assignments?include_subtree", "", "include_subtree"),
     ("GET role_assignments?scope.OS-INHERIT:inherited_to=domains", "", "inherited_to"),
     ("GET role_assignments?user.id=<ada>&user.id=<bob>", "", "user.id"),
-    ("DELETE auth/tokens?cascade=true", "", "cascade"),
+    ("DELETE auth/tokens?cascade=maybe", "", "cascade"),
     ("POST domains", r#"{"domain": {"name": "z", "explicit_domain_id": "system"}}"#, "explicit_domain_id"),
     ("POST projects", r#"{"project": {"name": "z", "is_domain": true, "domain_id": "<east>"}}"#, "domain_id"),
     ("POST projects", r#"{"project": {"name": "z", "options": {"frozen": true}}}"#, "frozen"),
