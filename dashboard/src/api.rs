@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use kodiak_listener::audit;
+use kodiak_listener::{Client, audit};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,11 +20,11 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 tokio::task_local! {
-    /// The address that the APIs record for the calls of this task.
-    pub static BROWSER: Option<IpAddr>;
+    /// The client that the APIs record, and policies judge, for the calls of this task. A spawned task must inherit it.
+    pub static BROWSER: Option<Client>;
 }
 
-pub fn browser() -> Option<IpAddr> {
+pub fn browser() -> Option<Client> {
     BROWSER.try_get().ok().flatten()
 }
 
@@ -209,8 +208,11 @@ impl Call {
         for (name, value) in self.headers.into_iter().chain(version) {
             request = request.header(&*name, value);
         }
-        if let Some(signed) = browser().and_then(audit::browser::sign) {
+        if let Some(Client { address, secure }) = browser()
+            && let Some(signed) = audit::browser::sign(address.ip())
+        {
             request = request.header(&audit::browser::HEADER, signed);
+            request = request.header("x-kodiak-browser-scheme", if secure { "https" } else { "http" });
         }
         if let Some(json) = &self.json {
             request = request.json(json);

@@ -183,7 +183,7 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     let timeout =
         if has_timeout { Duration::from_secs(app.settings.server.request_timeout) } else { Duration::MAX };
     let span = crate::error::log::span(&request);
-    let browser = request.extensions().get::<Client>().map(|client| client.address.ip());
+    let browser = request.extensions().get::<Client>().copied();
     let respond = async {
         if is_allowed {
             let late = |_| {

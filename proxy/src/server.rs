@@ -1,5 +1,6 @@
 //! Accepts connections, bounds them, and gives each request to the front it is for.
 
+mod browser;
 mod logged;
 mod meters;
 mod paced;
@@ -175,7 +176,8 @@ impl Shared {
             stages::begin(peer.address().port(), begun);
             stages::next().await;
         }
-        let client = match peer.client(request.headers_mut()) {
+        let sender = peer.client(request.headers_mut());
+        let client = match sender.and_then(|sender| browser::behind(sender, request.headers())) {
             Ok(client) => client,
             Err(error) => return error.response().map(full),
         };

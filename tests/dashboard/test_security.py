@@ -1,6 +1,8 @@
 """Cookies, CSRF, the Content-Security-Policy, and isolation between projects."""
 
+import json
 import re
+import time
 
 import requests
 from cloud import MARKUP
@@ -185,3 +187,49 @@ def test_another_projects_ids_are_refused(cloud, ui):
         response = send(ui, method, path)
         assert response.status_code in (403, 404) and "theirs" not in response.text, (method, path)
     assert owner.find("block-storage", "volumes", name) and owner.find("compute", "servers", name)
+
+
+def test_policies_judge_the_browsers_address_and_scheme(start_cloud, open_browser):
+    cloud = start_cloud({"forwarding": {"trusted_proxies": ["127.0.0.1"]}})
+    user = cloud.member()
+    s3, ui = user.s3(), open_browser(cloud).log_in(user)
+    s3.create_bucket(Bucket="files")
+
+    def deny(**condition):
+        rule = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::files/*"}
+        s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Statement": rule | {"Condition": condition}}))
+
+    def allows(address, scheme="http", **headers):
+        """Whether the dashboard can upload through Swift and through S3. They must agree."""
+        headers |= {"X-Forwarded-For": address, "X-Forwarded-Proto": scheme}
+        headers["Origin"] = cloud.url.replace("http", scheme)
+        uploads = [("PUT", "/buckets/files/data?key=a"), ("POST", "/buckets/files/uploads?key=a")]
+        responses = [send(ui, *upload, **headers) for upload in uploads]
+        assert all(it.ok for it in responses) or all(it.status_code == 403 for it in responses), responses
+        return responses[0].ok
+
+    def claim(age=0):
+        unsigned = f"192.0.2.7 {int(time.time()) - age} {'0' * 64}"
+        return {"X-Kodiak-Browser": unsigned, "X-Kodiak-Browser-Scheme": "https"}
+
+    def direct(headers):
+        return user.call("PUT", "object-store", "/files/a", check=False, headers=headers).status_code
+
+    deny(NotIpAddress={"aws:SourceIp": "127.0.0.0/8"})
+    assert allows("127.0.0.2") and not allows("192.0.2.7")
+    assert (direct(claim()), direct(claim(age=600))) == (201, 400)
+    deny(NotIpAddress={"aws:SourceIp": "192.0.2.7"})
+    assert allows("192.0.2.7") and not allows("192.0.2.8", **claim())
+    assert direct(claim()) == 403
+    deny(Bool={"aws:SecureTransport": "false"})
+    assert allows("192.0.2.7", "https") and not allows("192.0.2.7", **claim())
+    assert direct(claim()) == 403
+
+
+def test_a_container_with_a_buckets_qualified_name_does_not_get_its_requests(ui, user, s3):
+    names = ["files", f"AUTH_{user.project_id}__files"]
+    user.call("PUT", "object-store", f"/{names[1]}")
+    for name in names:
+        assert send(ui, "POST", f"/buckets/{name}/uploads?key={name}").ok
+    for name in names:
+        assert [it["Key"] for it in s3.list_multipart_uploads(Bucket=name).get("Uploads", [])] == [name]

@@ -238,3 +238,23 @@ def test_endpoint_set_by_an_administrator_is_in_a_members_catalog(new_node, new_
     [public] = keystone("GET", f"/endpoints?service_id={service['id']}&interface=public").json()["endpoints"]
     keystone("PATCH", f"/endpoints/{public['id']}", json={"endpoint": {"url": "https://images.example.net"}})
     assert "https://images.example.net" in catalog(node, token)["image"]
+
+
+@pytest.mark.long
+def test_a_proxy_judges_the_browser_behind_another_nodes_dashboard(new_node, new_database):
+    first = new_node().init("--devices", 1, "--part-power", 4, KODIAK_DATABASE=new_database()).up()
+    api = new_node("n2").join(first, "--roles", "api", "--proxy-url", first.endpoints()["s3"]["url"]).up()
+    url = api.endpoints()["dashboard"]
+    s3 = Api(first.endpoints()["s3"]["url"], {"Authorization": f"Bearer {first.admin_token()}"})
+    s3("PUT", "/files")
+    s3("PUT", "/files/a")
+    rule = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/*"}
+    condition = {"Condition": {"IpAddress": {"aws:SourceIp": "127.0.0.2"}}}
+    s3("PUT", "/files?policy", json={"Statement": rule | condition})
+    form = {"user": "admin", "password": first.endpoints()["identity"]["password"], "next": "/buckets/files/data?key=a"}
+    for address, status in [("127.0.0.3", 200), ("127.0.0.2", 403)]:
+        with requests.Session() as browser:
+            browser.trust_env = False
+            browser.get_adapter(url).init_poolmanager(1, 1, source_address=(address, 0))
+            page = browser.post(f"{url}/login", data=form, headers={"Origin": url}, timeout=60)
+        assert (page.url, page.status_code) == (url + form["next"], status)

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Method, StatusCode};
 
-use crate::api::{Call, encode, header};
+use crate::api::{BROWSER, Call, browser, encode, header};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::t;
@@ -35,7 +35,7 @@ struct Abort(Option<(Context, Call)>);
 impl Drop for Abort {
     fn drop(&mut self) {
         if let Some((cx, call)) = self.0.take() {
-            tokio::spawn(async move { cx.send(call).await.is_ok() });
+            tokio::spawn(BROWSER.scope(browser(), async move { cx.send(call).await.is_ok() }));
         }
     }
 }

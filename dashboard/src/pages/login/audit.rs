@@ -20,7 +20,7 @@ pub async fn record(request: Request, next: Next) -> Response {
         }
         response
     });
-    let origin = Origin::new("", api::browser(), &HeaderMap::new());
+    let origin = Origin::new("", api::browser().map(|client| client.address.ip()), &HeaderMap::new());
     audit::record(origin, handler, |response| response.status().as_u16()).await
 }
 

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use http::request::Parts;
+use kodiak_listener::audit::browser;
 
 use super::{Supplied, check_expected_owner};
 use crate::access::account_of;
@@ -30,8 +31,10 @@ impl S3Front {
         }
         (call.record, call.policy) = (None, None);
         let Some(name) = call.bucket.as_deref() else { return Ok(()) };
-        // The signer's own account comes first, so a Swift container of any name stays reachable.
-        let mut record = match call.is_anonymous() || name.contains('/') {
+        // The signer's own account comes first, so a Swift container of any name stays reachable. The dashboard
+        // qualifies every name, including such a container's.
+        let is_qualified = split_qualified(name).is_some() && call.headers.contains_key(&browser::HEADER);
+        let mut record = match is_qualified || call.is_anonymous() || name.contains('/') {
             true => None,
             false => self.store.find_bucket(&call.principal.account, name).await?,
         };
