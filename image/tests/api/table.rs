@@ -16,7 +16,7 @@ This page lists the roles that can call each route under the default policy.
 Every route of an image or namespace that the caller cannot see returns 404, not 403.
 
 An administrator has the `admin` role and a token scoped to the system or to the `admin` project.
-The other columns are roles with a project-scoped token.
+The other columns are roles with a project-scoped token. `member` implies `reader`, so a member has both columns.
 
 `image/tests/api/routes.rs` calls every route as an unauthorized user.
 This page is generated from the routes and `image/src/policy.toml`, and a test fails if it is out of date. To regenerate it:
