@@ -37,10 +37,20 @@ def test_up_refuses_the_folder_of_a_failed_join(new_node):
         assert token[20:40] not in failed.stdout + failed.stderr
         assert "join" in node.cli("up", "--listen", FREE_PORT, check=False).stderr
         assert not node.config.exists()
-    assert f"kodiak node remove {node.name}" in failed.stderr
+    assert [member["name"] for member in first.status()["members"]] == [first.name]
+    assert "used" in join(new_node("other"), token=token).stderr
     # The last attempt was admitted, and can be repeated with other roles.
     assert join(node, "--roles", "proxy", "--listen", "localhost:0", token=token).returncode == 0
     assert node.up().s3().list_buckets()["Buckets"] == []
+
+
+def test_a_removed_node_cannot_use_its_token_again(new_node):
+    first, second = new_node().init(*SMALL).up(), new_node("n2")
+    token = first.join_token()
+    assert join(second, token=token).returncode == 0
+    first.cli("node", "remove", "n2")
+    second.config.unlink()
+    assert "used" in join(second, token=token).stderr
 
 
 def test_a_join_with_a_used_disk_registers_nothing(new_node, root):

@@ -127,3 +127,30 @@ def test_a_node_that_fails_before_its_replacement_starts_keeps_its_only_copies(n
     first.cli("cluster", "watch")
     first.cli("node", "remove", "n2")
     assert_stored(first, objects)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("force", [False, True])
+def test_a_replaced_node_that_returns_and_fails_again_is_checked_again(new_node, force):
+    first, second, third = cluster(new_node)
+    first.cli("cluster", "policy", "add", "coded", "--erasure", "2+1")
+    first.cli("cluster", "watch")
+    fourth = new_node("n4").join(first, "--devices", 1)
+    second.kill()
+    first.cli("node", "replace", "n2", "n4", *["--force"] * force)
+    second.up()
+    third.stop()
+    objects = fill(first, policy="coded", count=16)
+    second.kill()
+    third.up()
+    fourth.up()
+    if force:
+        wait_until("n2 is removed", lambda: len(first.status()["members"]) == 3)
+        return
+    assert len(first.status()["members"]) == 4
+    assert EVIDENCE in fourth.log_text()
+    second.up()
+    wait_until("n2 is draining", lambda: first.status()["members"][1]["state"] == "draining")
+    first.cli("cluster", "watch")
+    first.cli("node", "remove", "n2")
+    assert_stored(fourth, objects)

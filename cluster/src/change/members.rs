@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::protection::keep_fragments;
 use super::rings::{held, keep_replicas, keep_whole, settle_rings};
-use super::{Admission, ChangeError, Moment};
+use super::{Admission, Change, ChangeError, Moment};
 use crate::map::check_name;
 use crate::{ClusterMap, MAX_MEMBERS, Member, MemberDevice, MemberState, Removed, Token, TokenHash};
 
@@ -15,6 +15,32 @@ const MAX_TOKENS: usize = 1000;
 /// Ends the name of a member to replace that was working when the operator asked. Nothing has checked it for last
 /// copies, so it is drained even if it has failed since. Older releases find no such member and leave it alone.
 const DRAIN_ONLY: &str = "/drain";
+/// Ends the name of a member to replace that was down. It may return and take writes, so it is only drained, unless its
+/// successor has checked for last copies again and has repeated the change without this suffix.
+const RECHECK: &str = "/recheck";
+/// Ends the name in the removal of a node that cancels its own join.
+const WITHDRAW: &str = "/withdraw";
+
+// The released variants cannot gain fields, so these changes are expressed through names.
+impl Change {
+    /// Like [`Change::Replace`], for a successor that has not started. See [`Member::unchecked_predecessor`].
+    pub fn replace_after_check(old: &str, new: &str) -> Change {
+        Change::Replace { old: format!("{old}{RECHECK}"), new: new.to_owned() }
+    }
+
+    /// Cancels the join of a node that has not started. Unlike a removed node, it can use its token again.
+    pub fn withdraw(name: &str) -> Change {
+        Change::Remove { name: format!("{name}{WITHDRAW}"), force: false }
+    }
+}
+
+impl Member {
+    /// The node that this one's first start drains, unless a [`Change::Replace`] first permits giving it up.
+    pub fn unchecked_predecessor(&self) -> Option<&str> {
+        let MemberState::Joining { replaces } = &self.state else { return None };
+        replaces.as_ref()?.strip_suffix(RECHECK)
+    }
+}
 
 pub(super) fn add_token(map: &mut ClusterMap, hash: TokenHash, expires: u64) -> Result<(), ChangeError> {
     if map.tokens.len() >= MAX_TOKENS {
@@ -35,7 +61,9 @@ pub(super) fn admit(
     token: &Token,
     now: u64,
 ) -> Result<bool, ChangeError> {
-    match token.used_by {
+    let has_withdrawn =
+        |key| map.members.iter().all(|it| it.key != key) && map.removed.iter().all(|it| it.key != key);
+    match token.used_by.filter(|&key| key != new.key || !has_withdrawn(key)) {
         Some(key) if key == new.key && map.member(&new.name).is_some_and(|m| m.key == key) => {
             return Ok(false);
         }
@@ -164,7 +192,7 @@ fn works(member: &Member, Moment { standings, .. }: Moment<'_>) -> bool {
 
 /// Returns whether the member that a starting node replaces was still there.
 fn finish_replacement(map: &mut ClusterMap, replaces: &str, moment: Moment<'_>) -> Result<bool, ChangeError> {
-    match replaces.strip_suffix(DRAIN_ONLY) {
+    match replaces.strip_suffix(DRAIN_ONLY).or(replaces.strip_suffix(RECHECK)) {
         Some(old) if map.member(old).is_some() => begin_draining(map, old)?,
         None if map.member(replaces).is_some() => give_way(map, replaces, moment)?,
         _ => return Ok(false),
@@ -178,6 +206,12 @@ pub(super) fn remove(
     force: bool,
     moment: Moment<'_>,
 ) -> Result<(), ChangeError> {
+    if let Some(name) = name.strip_suffix(WITHDRAW)
+        && !find_mut(map, name)?.has_started()
+    {
+        map.members.retain(|member| member.name != name);
+        return Ok(());
+    }
     let has_devices = !find_mut(map, name)?.devices.is_empty();
     let partitions = held(map, |node, _| node == name)?;
     if partitions > 0 && !force {
@@ -209,10 +243,11 @@ pub(super) fn replace(
     new: &str,
     moment: Moment<'_>,
 ) -> Result<(), ChangeError> {
+    let (old, if_down) = old.strip_suffix(RECHECK).map_or((old, ""), |old| (old, RECHECK));
     if old == new {
         return Err(ChangeError::Itself);
     }
-    let suffix = if works(find_mut(map, old)?, moment) { DRAIN_ONLY } else { "" };
+    let suffix = if works(find_mut(map, old)?, moment) { DRAIN_ONLY } else { if_down };
     let member = find_mut(map, new)?;
     if !member.has_started() {
         member.state = MemberState::Joining { replaces: Some(format!("{old}{suffix}")) };

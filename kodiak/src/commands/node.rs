@@ -23,7 +23,7 @@ const REMOVE: &str = "Examples:
   kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
 n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
-If n2 is down both now and then, it is removed and its replicas are abandoned. Otherwise it is drained:
+If n2 is down both now and then, and other nodes have its data, it is removed. Otherwise it is drained:
 run `kodiak node remove n2` afterwards.";
 
 /// See `kodiak node --help`.
@@ -80,6 +80,12 @@ pub struct Replace {
 
 /// Runs the command.
 pub fn run(command: NodeCommand) -> Result<()> {
+    let leaving = match &command {
+        NodeCommand::Drain(Named { name, .. }) | NodeCommand::Replace(Replace { old: name, .. }) => {
+            Some(name.clone())
+        }
+        _ => None,
+    };
     let (change, name, data) = match command {
         NodeCommand::Abandon(arguments) => return abandon::run(arguments),
         NodeCommand::Drain(Named { name, data }) => (Change::Drain { name: name.clone() }, name, data),
@@ -87,16 +93,15 @@ pub fn run(command: NodeCommand) -> Result<()> {
             (Change::Remove { name: name.clone(), force }, name, data)
         }
         NodeCommand::Replace(Replace { old, new, force, data }) => {
-            if !force {
-                check_replaceable(&data.clone().unwrap_or_else(data::default_folder), &old)?;
-            }
-            (Change::Replace { old, new: new.clone() }, new, data)
+            let folder = data.clone().unwrap_or_else(data::default_folder);
+            let change = match force {
+                true => Change::Replace { old, new: new.clone() },
+                false => checked_replacement(&folder, &old, &new)?,
+            };
+            (change, new, data)
         }
     };
-    let leaving = match &change {
-        Change::Drain { name } | Change::Replace { old: name, .. } => Some(name.clone()),
-        _ => None,
-    };
+
     let folder = data.unwrap_or_else(data::default_folder);
     let mut operator = Operator::open(&folder)?;
     operator.change(change)?;
@@ -129,17 +134,22 @@ pub fn run(command: NodeCommand) -> Result<()> {
 }
 
 /// The cluster drains a node that works, but drops any other at once.
-fn check_replaceable(folder: &Path, name: &str) -> Result<()> {
+fn checked_replacement(folder: &Path, old: &str, new: &str) -> Result<Change> {
     let mut operator = Operator::open(folder)?;
     operator.refresh()?;
     let is_dropped = operator.map().members.iter().zip(operator.statuses()).any(|(member, status)| {
         let works = status.is_ok_and(|status| status.devices.iter().any(|device| !device.failed));
-        member.name == name && !member.devices.is_empty() && !works
+        member.name == old && !member.devices.is_empty() && !works
     });
-    if !is_dropped {
-        return Ok(());
+    if is_dropped {
+        Departure::of_node(old).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)?;
     }
-    Departure::of_node(name).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)
+    let map = operator.map();
+    let has_devices = map.member(old).is_some_and(|member| !member.devices.is_empty());
+    Ok(match has_devices && map.member(new).is_some_and(|member| !member.has_started()) {
+        true => Change::replace_after_check(old, new),
+        false => Change::Replace { old: old.to_owned(), new: new.to_owned() },
+    })
 }
 
 fn warn_of_shared_replicas(map: &ClusterMap) {

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 
 use crate::clock::Timekeeper;
 use crate::object_plane::assignments;
+use crate::object_plane::last_copy::Departure;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
 use crate::recovery::mirror::Mirror;
@@ -34,6 +35,9 @@ use crate::settings::{ClusterSettings, Settings};
 
 /// Between two looks at this node's certificate.
 const RENEWAL: Duration = Duration::from_secs(5);
+
+/// Between two checks of whether the node that this one replaces can be given up.
+const RECHECK: Duration = Duration::from_secs(10);
 
 /// How long a start waits for the cluster to know it.
 const FIRST_PRESENT: Duration = Duration::from_secs(3);
@@ -331,6 +335,7 @@ impl Serving {
     /// Puts this node's address and devices into the cluster map. Without a quorum this returns after a few seconds,
     /// and [`Serving::keep_up`] retries.
     pub async fn register(&self) {
+        self.check_predecessor().await;
         match tokio::time::timeout(FIRST_PRESENT, self.part.membership.change(&self.part.present)).await {
             Ok(Ok(_)) => {}
             Ok(Err(refusal)) => tracing::warn!(%refusal, "node startup not yet registered with the cluster"),
@@ -338,6 +343,29 @@ impl Serving {
         }
         self.place().await;
         self.record_features().await;
+    }
+
+    /// Lets the registration give up the node that this one replaces, if the other nodes still have all of its data.
+    async fn check_predecessor(&self) {
+        let (map, new) = (self.part.membership.map(), self.part.membership.name());
+        let Some(old) = map.member(new).and_then(|member| member.unchecked_predecessor()) else { return };
+        let departure = Departure::of_node(old);
+        if let Err(reason) = Box::pin(departure.check(&self.store)).await {
+            let consent = format!("run `kodiak node replace {old} {new} --force`");
+            tracing::warn!("{}", departure.refusal(&reason, &consent));
+        } else if let Err(refusal) =
+            self.part.membership.change(&Change::Replace { old: old.into(), new: new.into() }).await
+        {
+            tracing::warn!(%refusal, old, "failed to confirm the replacement of a node");
+        }
+    }
+
+    /// A registration can wait for the predecessor, and the operator can repeat `kodiak node replace` meanwhile.
+    async fn keep_checking_predecessor(&self) -> Refusal {
+        loop {
+            tokio::time::sleep(RECHECK).await;
+            self.check_predecessor().await;
+        }
     }
 
     /// Applies the rings again, after a device was attached.
@@ -364,6 +392,7 @@ impl Serving {
         let keeping = self.part.membership.clone().keep_up(self.part.present.clone());
         tokio::select! {
             refusal = keeping => refusal,
+            never = Box::pin(self.keep_checking_predecessor()) => never,
             () = self.follow() => Refusal::Failed("the cluster map watcher stopped".into()),
             () = self.renew() => Refusal::Failed("the certificate renewal task stopped".into()),
         }

@@ -9,7 +9,7 @@ use hyper::Uri;
 use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::message::{CallError, Welcome};
-use kodiak_cluster::{Home, JoinToken, Request, Response, call, message, tls};
+use kodiak_cluster::{Change, Credentials, Home, JoinToken, NodeKey, Request, Response, call, message, tls};
 
 use super::{FOLDER, MachineArguments};
 use crate::object_plane::shared::Shared;
@@ -163,12 +163,10 @@ fn join(arguments: Join) -> Result<Roles> {
         settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
         new_slots.iter().try_for_each(|slot| anyhow::Ok(disks.set_up(slot).map(drop)?))
     };
-    configure().map_err(|error| {
-anyhow!(
-"{error:#}\n{node} stays registered, so that the same token can finish the join. To cancel it, run \
-             `kodiak node remove {node}` on a member"
-)
-})?;
+    configure().map_err(|error| match withdraw(&token, &welcome, &key, &node) {
+        Ok(()) => error,
+        Err(why) => anyhow!("{error:#}\n{node} stays registered ({why:#}). Repeat the join, or run `kodiak node remove {node}`"),
+    })?;
     let map = home.settle(&welcome)?;
     data::write_settings(&folder, &settings)?;
     drop(lock);
@@ -178,6 +176,15 @@ anyhow!(
         say!("{note}");
     }
     Ok(settings.roles)
+}
+
+/// Takes an admitted node out of the cluster map, where it would hold back changes of the replica count.
+fn withdraw(token: &JoinToken, welcome: &Welcome, key: &NodeKey, node: &str) -> Result<()> {
+    let config = Credentials::new(&welcome.authority, &welcome.certificate, &key.pem())?.client()?;
+    match operator::runtime()?.block_on(call::join(config, token, Request::Change(Change::withdraw(node))))? {
+        Response::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    }
 }
 
 fn needs_control_plane(roles: &Roles) -> bool {
