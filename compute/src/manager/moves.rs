@@ -147,7 +147,8 @@ impl Mover<'_> {
     async fn begin(&mut self, verb: Verb, kind: MigrationKind, flavor: &Flavor) -> Result<Move> {
         let source = self.check_source(verb, kind).await?;
         // An evacuation destroys its target's copy first, and that of an open move may be the only good one.
-        let spared = self.server.second_host().filter(|_| self.requested.is_none()).map(String::from);
+        let spares = self.requested.is_none() && !self.server.details.is_highly_available();
+        let spared = self.server.second_host().filter(|_| spares).map(String::from);
         let wanted = scheduler::Move {
             requested: self.requested.clone(),
             excluded: Vec::from_iter(spared.clone()),

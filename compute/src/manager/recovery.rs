@@ -12,14 +12,15 @@ use kodiak_service::{Result, heartbeat, values};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::Compute;
 use super::moves::{Mover, is_up, system_actor};
+use super::{Compute, Edit, workflow};
+use crate::model::action::{Action, Failure, Ticket};
 use crate::model::guest::ServerId;
 use crate::model::host::{Role, Service};
-use crate::model::plan;
+use crate::model::plan::{self, Step};
 use crate::model::recovery::{HA_ENABLED, Recovery};
 use crate::model::server::Server;
-use crate::model::state::{Status, Verb, VmState};
+use crate::model::state::{Status, TaskState, Verb, VmState};
 use crate::store;
 
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -80,6 +81,12 @@ async fn waiting(db: &mut Connection, hosts: &[Service]) -> Result<Vec<Server>> 
     Ok(servers)
 }
 
+/// A deletion, or the rollback of a build, completes without the host after `host_timeout`.
+fn is_ending(server: &Server) -> bool {
+    server.task_state == Some(TaskState::Deleting)
+        || matches!(server.vm_state, VmState::Building | VmState::Shelved)
+}
+
 fn marked() -> Select<Server> {
     Select::new().and("deleted = 0 AND details LIKE ?", values![format!("%\"{HA_ENABLED}\"%")])
 }
@@ -102,7 +109,7 @@ impl Compute {
         }
         controller.refused.retain(|_, at| at.elapsed() < RETRY);
         let mut started = 0;
-        for server in servers.iter().filter(|it| it.task_state.is_none() && Recovery::next(it).is_some()) {
+        for server in servers.iter().filter(|it| !is_ending(it) && Recovery::next(it).is_some()) {
             if started == AT_ONCE || controller.last_round.elapsed() > INTERVAL {
                 break;
             }
@@ -120,6 +127,26 @@ impl Compute {
         Ok(())
     }
 
+    /// Does not wait for `host_timeout`. The cancelled job never runs again, and its result is ignored.
+    async fn fail_step_on_dead_host(&self, mut edit: Edit, action: Action, host: &str) -> Result<()> {
+        let Action { id, server_id, progress, job_id, .. } = action;
+        let (Some(job), Some(Step::Guest(_))) = (job_id, progress.steps.front().map(Step::job)) else {
+            return Ok(());
+        };
+        let contacts = store::hosts::contacts(&mut edit.db, &[host]).await?;
+        if contacts.get(host).is_some_and(|contact| heartbeat::is_up(contact.heartbeat)) {
+            return Ok(());
+        }
+        Recovery::adopt_pending_actions(&mut edit.server);
+        store::servers::save(&mut edit.db, &mut edit.server).await?;
+        self.queue.cancel(&mut edit.db, &job).await?;
+        let ticket = Ticket { server: server_id, action: id, job: progress.jobs };
+        let failure =
+            Failure { code: 503, message: format!("Host {host} is down. The server will be recovered.") };
+        workflow::resume(&mut edit.db, &self.queue, &ticket, Err(failure)).await?;
+        Ok(edit.db.commit().await?)
+    }
+
     /// Returns whether it has started an action.
     async fn recover(&self, id: &ServerId) -> Result<bool> {
         let mut edit = self.edit(id).await?;
@@ -127,12 +154,16 @@ impl Compute {
         let (Some(host), Some(next)) = (server.host.clone(), Recovery::next(server)) else {
             return Ok(false);
         };
-        if !server.details.is_highly_available() || !store::actions::pending(db, id).await?.is_empty() {
+        if !server.details.is_highly_available() || is_ending(server) {
             return Ok(false);
         }
-        // The guest of an interrupted live migration may be running on its target.
-        if let Some(moving) = server.live_move().filter(|moving| moving.retries == 0)
-            && is_up(db, &moving.target).await?
+        if let Some(action) = store::actions::pending(db, id).await?.into_iter().next() {
+            return self.fail_step_on_dead_host(edit, action, &host).await.map(|()| false);
+        }
+        // The guest of an interrupted live migration may be running on its target. If its host is up, the
+        // migration ends by itself.
+        if let Some(moving) = server.live_move()
+            && (moving.retries == 0 && is_up(db, &moving.target).await? || is_up(db, &host).await?)
         {
             return Ok(false);
         }

@@ -15,6 +15,7 @@ use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
 use crate::model::guest::{Capability, Command, Inventory};
 use crate::model::migration::MigrationStatus;
 use crate::model::plan::{self, Change, Step};
+use crate::model::recovery::Recovery;
 use crate::model::server::Server;
 use crate::model::state::{TaskState, Transition, Verb, VmState};
 use crate::scheduler::{self, Schedule};
@@ -161,6 +162,9 @@ pub async fn begin(
     }
     if verb != Verb::Delete && pending.len() >= MAX_PENDING {
         return Err(Error::Conflict(format!("Server {} has {MAX_PENDING} actions waiting.", server.id)));
+    }
+    if transition.task.is_none() {
+        Recovery::outlast_next_action(server);
     }
     server.details.actions += 1;
     let now = Timestamp::now();

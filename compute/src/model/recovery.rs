@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Metadata;
 use super::flavor::Flavor;
 use super::server::{Details, Server};
-use super::state::VmState;
+use super::state::{TaskState, VmState};
 
 /// The metadata key, as in Masakari.
 pub const HA_ENABLED: &str = "HA_Enabled";
@@ -76,6 +76,31 @@ impl Recovery {
         latest.filter(|it| server.vm_state == VmState::Error && it.action == server.details.actions)
     }
 
+    /// For an action that leaves the guest's state alone, such as a lock.
+    pub fn outlast_next_action(server: &mut Server) {
+        let is_open = server.task_state.is_some() || server.vm_state == VmState::Error;
+        let details = &mut server.details.0;
+        if let Some(latest) = details.recovery.as_mut().filter(|it| is_open && it.action == details.actions) {
+            latest.action += 1;
+        }
+    }
+
+    /// Makes the pending actions count as a recovery, because failing them may leave only the error state.
+    pub fn adopt_pending_actions(server: &mut Server) {
+        use TaskState::{PoweringOn, RebootingHard, Resuming, Unpausing, Unrescuing};
+        let (latest, action) = (server.details.recovery.as_ref(), server.details.actions);
+        if latest.is_some_and(|it| it.action == action) {
+            return;
+        }
+        // This starts no pause.
+        let (started_at, repeats) =
+            latest.map_or((Timestamp::now().before(RESET_AFTER), 0), |it| (it.started_at, it.repeats));
+        let starts =
+            matches!(server.task_state, Some(PoweringOn | RebootingHard | Resuming | Unpausing | Unrescuing));
+        let stays_stopped = !starts && stays_stopped(server);
+        server.details.recovery = Some(Recovery { started_at, repeats, action, stays_stopped });
+    }
+
     /// The recovery that the server's next action would be. `None` during the pause after the previous one.
     pub fn next(server: &Server) -> Option<Recovery> {
         let now = Timestamp::now();
@@ -84,13 +109,17 @@ impl Recovery {
         if recent.is_some_and(|it| now.since(it.started_at) < pause(it)) {
             return None;
         }
-        let stays_stopped = match server.vm_state {
-            VmState::Active => false,
-            VmState::Error => Recovery::failed(server).is_some_and(|it| it.stays_stopped),
-            VmState::Resized => server.state().resized_while_stopped,
-            _ => true,
-        };
+        let stays_stopped = stays_stopped(server);
         let repeats = recent.map_or(0, |it| it.repeats.saturating_add(1));
         Some(Recovery { started_at: now, repeats, action: server.details.actions + 1, stays_stopped })
+    }
+}
+
+fn stays_stopped(server: &Server) -> bool {
+    match server.vm_state {
+        VmState::Active => false,
+        VmState::Error => Recovery::failed(server).is_some_and(|it| it.stays_stopped),
+        VmState::Resized => server.state().resized_while_stopped,
+        _ => true,
     }
 }

@@ -290,7 +290,7 @@ impl Details {
         rescue.chain(own.into_iter().filter(is_tpm)).collect()
     }
 
-    fn other_flavor(&self) -> &Flavor {
+    pub fn other_flavor(&self) -> &Flavor {
         self.resize.as_ref().map_or(&self.flavor, |resize| &resize.other)
     }
 

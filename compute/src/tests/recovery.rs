@@ -6,12 +6,12 @@ use kodiak_service::testing::until;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::cloud::{ADMIN, ALICE, BOB, Cloud, merged, on_cloud};
-use super::hosts::{on_each_hosts, on_hosts};
+use super::cloud::{ADMIN, ALICE, BOB, Cloud, merged, on_cloud, run_on, sqlite};
+use super::hosts::{on_each_hosts, on_hosts, with_gateway};
 use super::moves::check_bindings;
 use crate::manager::recovery::Controller;
 use crate::model::state::VmState::{self, Active, Stopped};
-use crate::store;
+use crate::{Settings, store};
 
 fn marked(value: &str) -> Value {
     json!({ "metadata": { "HA_Enabled": value } })
@@ -20,6 +20,10 @@ fn marked(value: &str) -> Value {
 /// Stops the agent, and ages its last heartbeat.
 async fn lose(cloud: &Cloud, host: &str) {
     cloud.stop_host(host).await;
+    age(cloud, host).await;
+}
+
+async fn age(cloud: &Cloud, host: &str) {
     let mut db = cloud.compute.db.write().await.unwrap();
     store::hosts::disconnect(&mut db, host).await.unwrap();
     db.commit().await.unwrap();
@@ -54,6 +58,8 @@ async fn a_highly_available_server_has_no_local_data() {
         set(ALICE, &id, "true").await.ok();
         let rebuild = json!({ "rebuild": merged(marked("True"), json!({ "imageRef": cloud.image })) });
         cloud.post(ALICE, &format!("/v2.1/servers/{local}/action"), rebuild).await.refused("root disk is local");
+        let rebuild = json!({ "rebuild": { "imageRef": cloud.new_image(json!({ "hw_tpm_version": "2.0" })).await } });
+        cloud.post(ALICE, &format!("/v2.1/servers/{id}/action"), rebuild).await.refused("TPM stay on its host");
         let flavor = json!({ "flavorRef": cloud.new_flavor(json!({ "OS-FLV-EXT-DATA:ephemeral": 1 }), json!({})).await });
         cloud.post(ALICE, &format!("/v2.1/servers/{id}/action"), json!({ "resize": flavor })).await.refused("ephemeral");
         cloud.post(ALICE, "/v2.1/servers", cloud.order(merged(marked("True"), flavor))).await.refused("ephemeral");
@@ -132,6 +138,7 @@ async fn a_failed_recovery_is_repeated_after_a_pause_also_if_the_host_returns() 
             check(cloud, &id, VmState::Error, "h1").await;
             assert!(cloud.guests_on("local").await.is_empty(), "no guest starts without the fence");
             reset("in-use").await;
+            cloud.act(&id, json!({ "lock": null })).await;
             if returns {
                 cloud.start_host("h1").await;
             }
@@ -144,4 +151,58 @@ async fn a_failed_recovery_is_repeated_after_a_pause_also_if_the_host_returns() 
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn an_action_on_a_dead_host_does_not_delay_the_recovery() {
+    let (_folder, db) = sqlite().await;
+    run_on(db, Settings { host_timeout: 3600, ..with_gateway() }, async |cloud| {
+        cloud.add_host("h1").await;
+        let mut cases = Vec::new();
+        for (before, action, after) in [
+            (Active, json!({ "reboot": { "type": "HARD" } }), Active),
+            (Active, json!({ "migrate": null }), Active),
+            (Active, json!({ "os-migrateLive": { "host": null, "block_migration": "auto" } }), Active),
+            (Stopped, json!({ "os-start": null }), Active),
+            (Stopped, json!({ "rebuild": { "imageRef": cloud.image } }), Stopped),
+        ] {
+            let id = cloud.boot_on("h1", marked("True")).await;
+            if before == Stopped {
+                cloud.act(&id, json!({ "os-stop": null })).await;
+            }
+            cases.push((id, action, after));
+        }
+        cloud.stop_host("h1").await;
+        for (id, action, _) in &cases {
+            cloud.post(ADMIN, &format!("/v2.1/servers/{id}/action"), action.clone()).await.ok();
+        }
+        age(cloud, "h1").await;
+        for (id, _, after) in &cases {
+            let host = async || {
+                round(cloud).await;
+                cloud.compute.edit(&id.as_str().into()).await.unwrap().server.host
+            };
+            until(host, |host| host.as_deref() == Some("local")).await;
+            check(cloud, id, *after, "local").await;
+        }
+        cloud.start_host("h1").await;
+        until(async || cloud.guests_on("h1").await.len(), |guests| *guests == 0).await;
+        for (id, _, after) in &cases {
+            check(cloud, id, *after, "local").await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_source_of_an_unconfirmed_migration_can_take_the_server_back() {
+    on_hosts(&["h1"], async |cloud| {
+        let id = cloud.boot_on("local", marked("True")).await;
+        cloud.post(ADMIN, &format!("/v2.1/servers/{id}/action"), json!({ "migrate": null })).await.ok();
+        check(cloud, &id, VmState::Resized, "h1").await;
+        lose(cloud, "h1").await;
+        round(cloud).await;
+        check(cloud, &id, Active, "local").await;
+    })
+    .await;
 }

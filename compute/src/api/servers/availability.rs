@@ -8,7 +8,7 @@ use crate::clients::volumes::{Pool, Volumes};
 use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
 use crate::model::recovery::{check_no_local_data, refusal, turns_on};
 use crate::model::server::Server;
-use crate::model::{Metadata, gibibytes};
+use crate::model::{Metadata, gibibytes, hardware};
 
 /// If a new server is highly available, makes its root disk a volume and chooses the types of its new volumes.
 pub async fn prepare(compute: &Compute, server: &mut Server) -> Result<()> {
@@ -101,6 +101,7 @@ pub async fn check_volume(volumes: &Volumes, id: &str) -> Result<()> {
 pub async fn check_change(compute: &Compute, server: &Server, new: &Metadata) -> Result<()> {
     if turns_on(&server.details.metadata, new)? {
         check_no_local_data(&server.details, &server.details.flavor)?;
+        check_no_local_data(&server.details, server.details.other_flavor())?;
         for mapping in &server.details.volumes {
             let id =
                 mapping.volume.as_ref().ok_or_else(|| refusal("it is not built yet. Try again later"))?;
@@ -108,4 +109,14 @@ pub async fn check_change(compute: &Compute, server: &Server, new: &Metadata) ->
         }
     }
     Ok(())
+}
+
+/// Checks the image of a rebuild.
+pub fn check_new_image(server: &Server, properties: &Metadata) -> Result<()> {
+    if !server.details.is_highly_available() {
+        return Ok(());
+    }
+    let mut rebuilt = server.details.0.clone();
+    (rebuilt.image_properties, rebuilt.hardware_version) = (properties.clone(), hardware::CURRENT);
+    check_no_local_data(&rebuilt, &rebuilt.flavor)
 }

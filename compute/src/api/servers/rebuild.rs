@@ -190,6 +190,9 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
         check_schedule(&server.details.metadata, &metadata.0)?;
         server.details.metadata = metadata.0;
     }
+    if let Some(root) = &root {
+        super::availability::check_new_image(server, &root.properties)?;
+    }
     server.details.posted_password = None;
     set_admin_password(compute, server, new.admin_password)?;
     let Rebuild { name, description, hostname, access_ipv4, access_ipv6, disk_config, .. } = new;
