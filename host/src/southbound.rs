@@ -84,8 +84,11 @@ impl Host {
     /// Removes a joined host from the built-in OVN, so that the other hosts drop its tunnel packets. The host's
     /// connection must be closed first, or it registers again.
     pub async fn remove_chassis(&self, host: &str) -> Result<()> {
-        if !self.serves_southbound() || self.is_standby() || !self.may_be_joined(host) {
+        if !self.serves_southbound() || !self.may_be_joined(host) {
             return Ok(());
+        }
+        if self.is_standby() {
+            return Err(Error::NotRunning);
         }
         match self.namespace() {
             Ok(namespace) => namespace.script("ovn-sbctl", REMOVE_CHASSIS, &[host]).await.map(drop),

@@ -23,7 +23,7 @@ bootstrap:
 postgresql:
   listen: $IP:5432
   connect_address: $IP:5432
-  bin_dir: /usr/lib/postgresql/15/bin
+  bin_dir: /usr/lib/postgresql/$PG/bin
   data_dir: /var/lib/postgresql/kodiak
   pgpass: /var/lib/postgresql/kodiak.pgpass
   # A former primary that cannot be rewound is cloned again.

@@ -26,8 +26,10 @@ class Machine(Host):
         self.system, self.children = folder / f"{self.name}-system", []
         (self.system / "postgresql").mkdir(parents=True)
         shutil.chown(self.system / "postgresql", "postgres")
+        version = max(int(it.name) for it in Path("/usr/lib/postgresql").iterdir())
+        variables = ADDRESSES | {"NAME": self.name, "IP": self.address, "PASSWORD": "secret", "PG": version}
         for file in (CHECKOUT / "packaging/ha").iterdir():
-            text = Template(file.read_text()).substitute(ADDRESSES, NAME=self.name, IP=self.address, PASSWORD="secret")
+            text = Template(file.read_text()).substitute(variables)
             (self.system / file.name).with_suffix(".conf").write_text(text.replace("/var/lib", str(self.system)))
 
     def power_on(self):

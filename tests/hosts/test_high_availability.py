@@ -1,12 +1,16 @@
 """Guests write numbered, synced records while each of three machines can be killed, cut off and returned."""
 
+import contextlib
+import json
 import subprocess
 import time
+from urllib.parse import urlsplit
 
 import pytest
-from datacenter import until
+import requests
+from datacenter import Host, until
 from harness import KODIAK, Guest
-from machines import ThreeMachines
+from machines import DATABASE, ThreeMachines
 
 CLOUD = ThreeMachines
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
@@ -53,6 +57,20 @@ def guest(cloud):
     return Writer(**vars(booted)).begin()
 
 
+@pytest.fixture
+def bystander(cloud, guest):
+    """A guest on a joined host."""
+    with contextlib.closing(Host(4, cloud.folder)) as host:
+        token = json.loads(cloud.kodiak("host", "token", host.name, "--json"))["token"]
+        host.kodiak("host", "join", "--driver", "qemu", KODIAK_TOKEN=token)
+        host.up()
+        until(lambda: list(cloud.admin.compute.services(host=host.name)), "the joined host")
+        cloud.hosts[host.name] = host
+        booted = cloud.boot_on(host, guest.tenant, "bystander")
+        cloud.set_service(cloud.hosts.pop(host.name), status="disabled")
+        yield Writer(**vars(booted)).begin()
+
+
 def move(cloud, guest, machine):
     if places(cloud, guest) != [machine]:
         cloud.act(guest.id, "os-migrateLive", {"host": machine.name, "block_migration": "auto"})
@@ -80,9 +98,21 @@ def assert_rejoins(cloud, machine, guest):
     assert guest.records()[: len(synced)] == synced
 
 
-def test_the_machine_with_the_guest_the_routers_and_the_primary_loses_power(cloud, guest):
+def test_no_machine_sends_its_clients_to_another(cloud):
+    user = {"name": "admin", "domain": {"id": "default"}, "password": cloud.endpoints["identity"]["password"]}
+    identity = {"methods": ["password"], "password": {"user": user}}
+    login = {"auth": {"identity": identity, "scope": {"project": {"id": cloud.admin.current_project_id}}}}
+    for machine in cloud.hosts.values():
+        token = requests.post(f"http://{machine.address}:5000/v3/auth/tokens", json=login, timeout=60).json()["token"]
+        urls = [endpoint["url"] for service in token["catalog"] for endpoint in service["endpoints"]]
+        assert {urlsplit(url).hostname for url in urls} == {machine.address}
+
+
+def test_the_machine_with_the_guest_the_routers_and_the_primary_loses_power(cloud, guest, bystander):
     machine = active(cloud)
     seconds = assert_recovers(guest, machine.power_off)
+    bystander.records()
+    bystander.ssh(f"ping -c 3 {guest.fixed_ip}")
     machine.power_on()
     machine.up()
     assert_rejoins(cloud, machine, guest)
@@ -100,7 +130,32 @@ def test_a_guest_that_was_cut_off_writes_nothing_when_it_returns(cloud, guest):
     assert seconds < 120
 
 
-def test_an_outage_of_the_database_moves_nothing(cloud, guest):
+@contextlib.contextmanager
+def unreachable(cloud):
+    for machine in cloud.hosts.values():
+        machine.block_database()
+    yield
+    for machine in cloud.hosts.values():
+        machine.unblock_database()
+
+
+@contextlib.contextmanager
+def without_writes(cloud):
+    """Leases and heartbeats can be read but not renewed. The active node gets the database back last."""
+    last = active(cloud)
+    [primary] = (it for it in cloud.hosts.values() if it.database_is("primary"))
+    psql = [*primary.enter, "runuser", "-u", "postgres", "--", "psql", f"{DATABASE}?target_session_attrs=primary"]
+    with subprocess.Popen(psql, stdin=subprocess.PIPE, text=True) as session:
+        print("BEGIN; LOCK network_leases, compute_services IN EXCLUSIVE MODE;", file=session.stdin, flush=True)
+        yield
+        assert session.poll() is None
+        last.block_database()
+    time.sleep(4)
+    last.unblock_database()
+
+
+@pytest.mark.parametrize("outage", [unreachable, without_writes])
+def test_an_outage_of_the_database_moves_nothing(cloud, guest, outage):
     before = places(cloud, guest), active(cloud)
 
     def watch(seconds):
@@ -109,11 +164,8 @@ def test_an_outage_of_the_database_moves_nothing(cloud, guest):
             guest.records()
             assert (places(cloud, guest), active(cloud)) == before
 
-    for machine in cloud.hosts.values():
-        machine.block_database()
-    watch(75)
-    for machine in cloud.hosts.values():
-        machine.unblock_database()
+    with outage(cloud):
+        watch(75)
     watch(45)
 
 

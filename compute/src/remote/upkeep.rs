@@ -87,7 +87,7 @@ async fn update_network(shared: &Shared, removed: &Mutex<HashSet<(String, i64)>>
         }
     }
     host.protect(addresses).map_err(Error::internal)?;
-    if host.instance().is_none() {
+    if host.instance().is_none() || !host.holds_ovn_lease() {
         return Ok(());
     }
     for identity in revoked {

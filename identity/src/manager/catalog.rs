@@ -185,7 +185,17 @@ impl Identity {
     /// Makes this instance report these URLs in place of stored ones that have `$(host)s` or a loopback address, whose
     /// scheme and port may be another instance's. Call it once, before serving.
     pub fn prefer_endpoints(&self, region: &str, entries: Vec<CatalogEntry>) {
-        self.preferred.get_or_init(|| (region.to_owned(), entries));
+        self.prefer_endpoints_always_for(region, entries, &[]);
+    }
+
+    /// Like [`Identity::prefer_endpoints`], but the entries of these service types replace any stored URL.
+    pub fn prefer_endpoints_always_for(
+        &self,
+        region: &str,
+        entries: Vec<CatalogEntry>,
+        kinds: &'static [&str],
+    ) {
+        self.preferred.get_or_init(|| (region.to_owned(), entries, kinds));
         self.catalog.store(None);
     }
 
@@ -211,10 +221,12 @@ impl Identity {
                 continue;
             };
             let preferred =
-                self.preferred.get().filter(|(region, _)| endpoint.region_id.as_ref() == Some(region));
+                self.preferred.get().filter(|(region, ..)| endpoint.region_id.as_ref() == Some(region));
             let preferred = preferred
-                .filter(|_| is_node_relative(&endpoint.url))
-                .and_then(|(_, entries)| entries.iter().find(|entry| entry.kind == service.kind));
+                .filter(|(.., always)| {
+                    always.contains(&service.kind.as_str()) || is_node_relative(&endpoint.url)
+                })
+                .and_then(|(_, entries, _)| entries.iter().find(|entry| entry.kind == service.kind));
             service.endpoints.push(CatalogEndpoint {
                 id: endpoint.id,
                 interface: endpoint.interface,

@@ -92,7 +92,7 @@ pub struct Parts {
     access_keys: AccessKeys,
     catalog: ArcSwapOption<catalog::Cached>,
     /// A region, and the URLs that this instance reports for it.
-    preferred: OnceLock<(String, Vec<CatalogEntry>)>,
+    preferred: OnceLock<(String, Vec<CatalogEntry>, &'static [&'static str])>,
 }
 
 impl Deref for Identity {

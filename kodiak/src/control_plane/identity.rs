@@ -88,7 +88,10 @@ impl Serving {
             login = self.administrator(settings, folder, &url, &urls).await?;
             self.admin_project = self.identity.admin_project_id().await?;
         }
-        self.identity.prefer_endpoints(REGION, own_endpoints(environment, &urls));
+        // The stored URLs of these two name the node that started last, which may be the one that has failed.
+        let always: &[&str] =
+            if environment.settings.cluster.ovn_failover { &["compute", "network"] } else { &[] };
+        self.identity.prefer_endpoints_always_for(REGION, own_endpoints(environment, &urls), always);
         let router = self.identity.router()?;
         self.tasks.spawn(serve::run_on(listener, router, &own.server, stopped.clone()));
         self.tasks.spawn(self.identity.clone().background(stopped.clone()));

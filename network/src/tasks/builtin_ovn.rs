@@ -62,12 +62,21 @@ impl Networks {
         let mut db = self.db.read().await?;
         if backend::holder(&mut db, LEASE).await?.is_some_and(|holder| holder != node) {
             self.host.demote_ovn();
-            *expired_rounds = if backend::is_leased(&mut db, LEASE, node).await? { 0 } else { rounds + 1 };
-            if *expired_rounds <= GRACE_ROUNDS {
+            if backend::is_leased(&mut db, LEASE, node).await? {
                 return Ok(());
             }
+            drop(db);
+            if rounds < GRACE_ROUNDS {
+                // A round counts only if the active node could have renewed: a database may serve only reads.
+                let mut db = self.db.write().await?;
+                backend::lease(&mut db, &format!("{LEASE} standby {node}"), node, Duration::ZERO).await?;
+                db.commit().await?;
+                *expired_rounds = rounds + 1;
+                return Ok(());
+            }
+        } else {
+            drop(db);
         }
-        drop(db);
         // A node whose daemons do not start leaves the lease to the others.
         let has_started = *self.host.started().borrow();
         if has_started { self.lead(node).await } else { Ok(()) }
