@@ -10,7 +10,7 @@ import pytest
 from checkpoints import BUCKET, SECRET, Offsite, checkpoint, content, nova, status, with_types, write_attached
 from database_clouds import add_image, read_image, refusal, sqlite, user_names
 from nodes import TIMEOUT, psql, wait_until
-from sites import rules
+from sites import Minio, rules
 from stores import advice, configure, metric, summary
 from test_cluster_services import check_catalog_names, create, grow, needs_qemu, qemu_io, restore
 
@@ -147,8 +147,8 @@ def test_a_cluster_on_postgresql_with_a_stalled_writer(new_node, new_database, o
         node.cli(*command, "--database", target, **SECRET)
         node.up()
     assert not any(member["other_users"] for member in nodes[0].status()["members"])
-    cinder = nodes[2].cinder(nodes[1].admin_token())
-    assert read_image(nodes[2], image) == content(1, 20)
+    cinder = nodes[2].cinder(nodes[0].admin_token())
+    assert read_image(nodes[0], image) == content(1, 20)
     qemu_io(cinder, stranded, "read -P 8 3M 4k")
     qemu_io(cinder, derived, "read -P 6 0 4k")
     copies = [create(cinder, "volume", size=1, snapshot_id=snapshot), *(restore(cinder, it) for it in backups)]
@@ -212,7 +212,8 @@ def test_refusals_and_damage(new_node, offsite, root):
 
     changes, offsite.kit = root / "changes.toml", root / "other.kit"
     assert "before [checkpoint]" in offsite.refusal(new)
-    changes.write_text("".join(re.findall(r"(?m)^\[(?:checkpoint|proxy.remote.far)\]\n(?:\w.*\n)+", old.config.read_text())))
+    sections = re.findall(r"(?m)^\[(?:checkpoint|proxy.remote.far)\]\n(?:\w.*\n)+", old.config.read_text())
+    changes.write_text("".join(sections))
     assert "another identity.key" in offsite.refusal(new, "--settings", changes)
     configure(old, "proxy.remote.far", secret_key="rotated since")
     offsite.kit = root / "outdated.kit"
@@ -330,3 +331,24 @@ def test_each_server_returns_in_the_state_that_its_disks_allow(new_node, offsite
         wait(server, "ACTIVE")
     wait_until("the server is deleted", lambda: not api.send("GET", f"/servers/{local}").ok)
     assert [status(cinder, "volume", it) for it in (attached, freed, lost)] == ["in-use", "available", "error"]
+
+
+@long
+def test_many_chunks_go_through_minio_from_sqlite_to_postgresql_and_back(new_node, new_database, root, request):
+    minio, node = Minio(root / "minio").start(), new_node("old").up("--devices", 1, "--services", "image")
+    request.addfinalizer(minio.kill)
+    minio.create("checkpoints")
+    node.stop()
+    configure(node, "proxy.remote.far", endpoint=minio.url, access_key=minio.keys[0], secret_key=minio.keys[1])
+    configure(node, "checkpoint", remote="far", bucket="checkpoints", keep=1)
+    configure(node, "chunks", size=4096, compress=True)
+    data = content(1, 5) + b"compressible" * 1000
+    image = add_image(node.up(), data)
+    for name, options in ("second", ["--database", new_database()]), ("third", []):
+        checkpoint(node)
+        assert "Sent 0 new" in node.cli("checkpoint", "create").stdout
+        node.cli("recovery", "create", kit := root / f"{name}.kit", **SECRET)
+        node.kill()
+        node = new_node(name)
+        node.cli("checkpoint", "restore", kit, "--listen", "127.0.0.1:0", *options, **SECRET)
+        assert read_image(node.up(), image) == data

@@ -1,10 +1,14 @@
 """A node loses its data folder, or a cluster its addresses."""
 
 import shutil
+import subprocess
 
 import pytest
+from checkpoints import status, with_types
+from database_clouds import sqlite
 from nodes import wait_until
 from stores import advice, assert_stored, cluster, configure, fill, metric, summary
+from test_cluster_services import OCTETS, create, needs_qemu, qemu_io
 
 SECRET = {"KODIAK_PASSPHRASE": "correct horse"}
 
@@ -103,3 +107,30 @@ def test_one_disk_of_three_restores_the_control_plane(new_node, root):
     new.cli("identity", "restore")
     assert_stored(new.up(), objects)
     assert new.admin_token()
+
+
+@pytest.mark.long
+@needs_qemu
+def test_a_restored_database_offers_neither_lost_files_nor_a_deleted_conversion(new_node, root):
+    node, file = new_node().up("--devices", 1, "--services", "image,volume"), root / "image"
+    node.stop()
+    configure(node, "volume.backend.store", driver="object")
+    configure(node, "chunks", free_after=0)
+    cinder, glance = with_types(node.up()), node.glance(node.admin_token())
+    subprocess.run(["qemu-img", "create", "-f", "qcow2", file, "4M"], check=True)
+    subprocess.run(["qemu-io", "-c", "write -P 9 0 1M", file], check=True)
+    image = glance("POST", "/images", json={"disk_format": "qcow2", "container_format": "bare"}).json()["id"]
+    glance("PUT", f"/images/{image}/file", data=file.read_bytes(), headers=OCTETS)
+    chunks, from_image = sqlite(node, "SELECT id FROM chunks"), {"size": 1, "volume_type": "store", "imageRef": image}
+    converted, lost = create(cinder, "volume", **from_image), create(cinder, "volume", size=1, volume_type="file")
+    node.stop()
+    node.up().cli("recovery", "create", root / "kit", **SECRET)
+    wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
+    node.cinder(node.admin_token())("DELETE", f"/volumes/{converted}")
+    wait_until("the conversion is deleted", lambda: sqlite(node, "SELECT id FROM chunks") == chunks)
+
+    new = new_node("new")
+    new.cli("recovery", "restore", root / "kit", *take_disks(node, root / "disks"), **SECRET)
+    cinder = new.up().cinder(new.admin_token())
+    assert status(cinder, "volume", lost) == "error"
+    qemu_io(cinder, create(cinder, "volume", **from_image), "read -P 9 0 1M")

@@ -46,7 +46,8 @@ impl Origin {
         own.check(&settings)?;
         let remote = Remote::with_keys(&settings, |path| match kit.files.get(path) {
             Some(content) => Ok(content.clone()),
-            None => std::fs::read(path),
+            None if path.is_absolute() => std::fs::read(path),
+            None => Err(std::io::Error::other("it is not in the kit, so its path must be absolute")),
         })?;
         Ok(Origin { kit, settings, remote })
     }

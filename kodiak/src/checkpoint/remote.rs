@@ -38,6 +38,7 @@ const ROOT: &str = "kodiak-checkpoints";
 const PIECE: u64 = 4 << 20;
 const MAX_HEAD: u64 = 32 << 20;
 const PAGE: usize = 1000;
+const RETRIES: usize = 2;
 
 /// Describes a complete checkpoint.
 #[derive(Serialize, Deserialize)]
@@ -83,7 +84,7 @@ pub fn fingerprint(key: &[u8]) -> String {
 #[derive(Clone)]
 pub struct Remote {
     objects: Arc<Elsewhere>,
-    vault: Arc<Vault>,
+    pub vault: Arc<Vault>,
     /// `REMOTE/BUCKET`
     pub name: String,
     pub key: String,
@@ -165,6 +166,17 @@ impl Remote {
     }
 }
 
+/// The client does not repeat a request that has stalled for long, and one stall must not end a transfer of hours.
+async fn with_retries<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+    for _ in 0..RETRIES {
+        match request().await {
+            Err(Error::Unavailable(_)) => {}
+            outcome => return outcome,
+        }
+    }
+    request().await
+}
+
 /// The checkpoints of one cloud at one site.
 #[derive(Clone)]
 pub struct Series {
@@ -199,18 +211,15 @@ impl Series {
         let name = format!("{}{name}", self.folder);
         let (vault, purpose) = (self.remote.vault.clone(), name.clone());
         let encode = move || anyhow::Ok(vault.seal_bytes(&purpose, &zstd::bulk::compress(&bytes, 1)?)?);
-        let object = spawn_blocking(encode).await??;
-        self.remote
-            .objects
-            .put(&name, object.into())
-            .await
-            .map_err(|error| self.remote.failed("write to", error))
+        let object = Bytes::from(spawn_blocking(encode).await??);
+        let written = with_retries(|| self.remote.objects.put(&name, object.clone())).await;
+        written.map_err(|error| self.remote.failed("write to", error))
     }
 
     /// `None` if the object is missing or damaged.
     pub async fn get(&self, name: &str, max_size: u64) -> Result<Option<Bytes>> {
         let (name, vault) = (format!("{}{name}", self.folder), self.remote.vault.clone());
-        let object = match self.remote.objects.get(&name, 0..2 * max_size + 1024).await {
+        let object = match with_retries(|| self.remote.objects.get(&name, 0..2 * max_size + 1024)).await {
             Err(Error::NotFound { .. }) => return Ok(None),
             // An empty object has no such range.
             Err(error) if error.to_string().contains("InvalidRange") => return Ok(None),

@@ -66,6 +66,7 @@ pub fn check_target(folder: &Path, url: Option<Secret>, origin: &Origin) -> Resu
                 site.cluster.folder.is_none() || url.is_some(),
                 "a cluster needs PostgreSQL: pass --database"
             );
+            ensure!(!site.roles.is_storage_only(), "a node with only the storage role needs no restore");
             (file, store) = (site.database.file.clone(), store_id(site)?);
             ensure!(
                 store != origin.remote.store,

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::CheckpointSettings;
 use super::remote::{Head, Remote, Series};
 use crate::control_plane::control::Control;
+use crate::control_plane::identity::OPENRC;
 use crate::control_plane::objects::Inside;
 use crate::control_plane::services::Environment;
 use crate::layout::count;
@@ -132,7 +133,9 @@ impl Checkpoints {
     /// Follows the schedule until `stop` is set.
     pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         let work = async {
+            let mut has_shared = false;
             loop {
+                has_shared = has_shared || self.share_openrc().await.is_ok();
                 let is_due = self.load().await.is_ok_and(|state| state.is_due());
                 sleep(POLL.min(Duration::from_secs(self.settings.every))).await;
                 if is_due && let Err(error) = self.attempt(false).await {
@@ -188,6 +191,20 @@ impl Checkpoints {
         pins.renew().await?;
         self.save(&state).await?;
         outcome
+    }
+
+    /// Only the first node has the administrator's password, and any node may write the checkpoints.
+    async fn share_openrc(&self) -> Result<()> {
+        let text = tokio::fs::read(self.folder.join(OPENRC)).await?;
+        Ok(self.states.put(OPENRC, self.series.remote.vault.seal_bytes(OPENRC, &text)?.into()).await?)
+    }
+
+    pub(super) async fn openrc(&self) -> Result<String> {
+        if let Ok(own) = tokio::fs::read_to_string(self.folder.join(OPENRC)).await {
+            return Ok(own);
+        }
+        let shared = self.states.get(OPENRC, 0..u64::MAX).await?;
+        Ok(String::from_utf8(self.series.remote.vault.unseal_bytes(OPENRC, &shared)?.to_vec())?)
     }
 
     fn state_name(&self) -> String {

@@ -16,7 +16,6 @@ use super::relocate;
 use super::remote::{FORMAT, Head, Replica, chunk_name, head_name};
 use super::scheduler::Checkpoints;
 use super::snapshot::{Scratch, Snapshot, at_once, ids};
-use crate::control_plane::identity::OPENRC;
 use crate::s3_client::Target;
 use crate::transfers::{Client, Kind, Report};
 
@@ -65,9 +64,9 @@ impl Checkpoints {
             uncovered: relocate::preview(&snapshot).await?,
             database_pieces: series.put_file(run, "database", &snapshot.0.close().await?).await?,
             index_pieces: series.put_file(run, "index", &index.file.close().await?).await?,
-            // Not every node has a proxy, or the administrator's password.
+            // Not every node has a proxy.
             replicas: self.replicas().await.unwrap_or(replicas),
-            openrc: tokio::fs::read_to_string(self.folder.join(OPENRC)).await.ok().or(openrc),
+            openrc: self.openrc().await.ok().or(openrc),
         };
         pins.renew().await?;
         series.put(&head_name(run), serde_json::to_vec(&head)?.into()).await?;

@@ -15,6 +15,7 @@ use crate::commands::{recovery, up};
 use crate::endpoints::shell_word;
 use crate::layout::initial::StorageOptions;
 use crate::output::say;
+use crate::roles::Role;
 use crate::settings::units;
 use crate::transfers::printable;
 use crate::{data, operator};
@@ -147,6 +148,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         check_empty(folder)?;
     }
     let settings = origin.settings_for(folder, database)?;
+    ensure!(
+        chosen.is_none() || settings.roles.has(Role::Api) && settings.roles.has(Role::Volume),
+        "restore a node with the api and volume roles first"
+    );
     mark()?;
     let (is_member, lacks_tls) =
         (settings.cluster.folder.is_some(), origin.settings.tls.is_some() && settings.tls.is_none());
