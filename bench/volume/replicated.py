@@ -2,17 +2,21 @@
 
     scripts/postgres "$(scripts/clients)/bin/python" bench/volume/replicated.py KODIAK
 
-Needs fio and 20 GB in /var/tmp. Both systems sync, and neither client caches. Kodiak's write rates include the detach,
-which folds the whole journal, so deferred work counts. Replaced chunks are deleted only after the run.
+Needs fio, and 10 GB plus three times the disk in /var/tmp. Both systems sync, and neither client caches.
+
+Kodiak's deferred work counts. Its write rates include the detach, which folds the whole journal, and replaced chunks
+are deleted during the run. An aged disk has deltas of every size, as after hours of random writes.
 """
 
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -26,6 +30,10 @@ sys.path.append(str(ROOT / "tests/operator"))
 from nodes import Api, Node, psql, wait_until_available  # type: ignore[import-not-found]  # noqa: E402
 
 Loads = dict[str, str]
+#: The disk is aged before this row.
+AGED = "Aged: sequential reads, MiB/s"
+#: Random writes of 4 KiB between two rewrites of a chunk of 256 KiB.
+CYCLE = 13
 
 
 def loads(mebibytes: int, seconds: int, depth: int) -> Loads:
@@ -36,7 +44,9 @@ def loads(mebibytes: int, seconds: int, depth: int) -> Loads:
         "Sequential reads, MiB/s": "--rw=read --bs=1m --iodepth=8",
         "Random 4 KiB reads/s, depth 1": f"--rw=randread {small} --runtime=4",
         "Random 4 KiB reads/s, depth 16": f"--rw=randread {small} --runtime=4 --iodepth=16",
-        f"Flushed random 4 KiB writes/s, {depth} per flush": (
+        AGED: "--rw=read --bs=1m --iodepth=8",
+        "Aged: random 4 KiB reads/s, depth 16": f"--rw=randread {small} --runtime=4 --iodepth=16",
+        f"Aged: flushed random 4 KiB writes/s, {depth} per flush": (
             f"--rw=randwrite {small} --runtime={seconds} --iodepth={depth} --fsync={depth}"
         ),
     }
@@ -52,6 +62,30 @@ def fio(options: str, *target: str) -> Any:
     return job["write" if "write" in options else "read"]
 
 
+def age(mebibytes: int, *target: str) -> None:
+    """Leaves an equal share of the chunks at each step of the cycle."""
+    chunks = mebibytes * 4 // CYCLE
+    for step in range(1, CYCLE):
+        where = f"--offset={step * chunks * 256}k --size={chunks * 256}k --io_size={chunks * step * 4}k"
+        fio(f"--rw=write:{256 - step * 4}k --bs={step * 4}k --iodepth=8 {where}", *target)
+
+
+@contextmanager
+def attached(cinder: Api, volume: str) -> Iterator[tuple[str, str]]:
+    attachment = cinder.create("/attachments", attachment={"volume_uuid": volume, "connector": {"host": "n1"}})
+    yield "--ioengine=nbd", "--uri=nbd+unix:///{export}?socket={socket}".format_map(attachment["connection_info"])
+    cinder("DELETE", f"/attachments/{attachment['id']}")
+
+
+def start(node: Node) -> None:
+    config = node.config.read_text()
+    before, table, after = config.partition("[chunks]\n")
+    node.config.write_text(before + table + re.sub(r"(?m)^(# ?)?free_after = .*", "free_after = 0", after, count=1))
+    if tomllib.loads(node.config.read_text())["chunks"].get("free_after") != 0:
+        sys.exit(f"Cannot set chunks.free_after in {node.config}.")
+    node.up()
+
+
 @contextmanager
 def cluster(binary: Path) -> Iterator[Api]:
     os.environ["KODIAK"] = str(binary.resolve())
@@ -64,9 +98,9 @@ def cluster(binary: Path) -> Iterator[Api]:
         first, *others = nodes = [Node(Path(folder) / f"n{number}") for number in (1, 2, 3)]
         for node in nodes:
             running.callback(node.kill)
-        first.init("--devices", 1, "--replicas", 3, "--part-power", 5, KODIAK_DATABASE=database).up()
+        start(first.init("--devices", 1, "--replicas", 3, "--part-power", 5, KODIAK_DATABASE=database))
         for node in others:
-            node.join(first, "--devices", 1).up()
+            start(node.join(first, "--devices", 1))
         first.cli("cluster", "watch", "--timeout", "100")
         yield first.cinder(first.admin_token())
 
@@ -75,12 +109,13 @@ def measure_kodiak(binary: Path, rows: Loads, mebibytes: int) -> Iterator[float]
     with cluster(binary) as cinder:
         volume = cinder.create("/volumes", volume={"size": -(-mebibytes // 1024)})["id"]
         wait_until_available(cinder, "volume", volume)
-        for options in rows.values():
-            attachment = cinder.create("/attachments", attachment={"volume_uuid": volume, "connector": {"host": "n1"}})
-            uri = "--uri=nbd+unix:///{export}?socket={socket}".format_map(attachment["connection_info"])
-            result = fio(options, "--ioengine=nbd", uri)
-            ended = time.monotonic()
-            cinder("DELETE", f"/attachments/{attachment['id']}")
+        for name, options in rows.items():
+            if name == AGED:
+                with attached(cinder, volume) as target:
+                    age(mebibytes, *target)
+            with attached(cinder, volume) as target:
+                result = fio(options, *target)
+                ended = time.monotonic()
             folding = time.monotonic() - ended if "write" in options else 0
             yield result["total_ios"] / (result["runtime"] / 1000 + folding)
 
@@ -90,8 +125,11 @@ def measure_rbd(rows: Loads, mebibytes: int) -> Iterator[float]:
     os.environ["CEPH_CONF"] = os.environ["KODIAK_CEPH"]
     for command in f"create --size {mebibytes} kodiak/disk", "config image set kodiak/disk rbd_cache false":
         subprocess.run(["rbd", *command.split()], check=True)
-    for options in rows.values():
-        yield fio(options, "--ioengine=rbd", "--pool=kodiak", "--rbdname=disk")["iops"]
+    target = "--ioengine=rbd", "--pool=kodiak", "--rbdname=disk"
+    for name, options in rows.items():
+        if name == AGED:
+            age(mebibytes, *target)
+        yield fio(options, *target)["iops"]
 
 
 def main() -> None:
@@ -99,7 +137,7 @@ def main() -> None:
     parser.add_argument("kodiak", type=Path)
     parser.add_argument("--before", type=Path, help="an earlier binary to compare with")
     parser.add_argument("--size", type=int, default=1024, help="MiB; folding costs more per write on a larger disk")
-    parser.add_argument("--seconds", type=int, default=30, help="duration of the flushed writes")
+    parser.add_argument("--seconds", type=int, default=120, help="duration of the flushed writes")
     parser.add_argument("--depth", type=int, default=1, help="writes per flush")
     parser.add_argument("--no-ceph", action="store_true")
     parser.add_argument("--inside-ceph", action="store_true", help=argparse.SUPPRESS)

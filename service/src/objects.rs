@@ -17,7 +17,7 @@ pub trait Objects: Send + Sync + 'static {
     /// The bytes of a range, which may reach beyond the end; [`crate::Error::NotFound`] if there is no such object.
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes>;
 
-    /// Like [`Objects::get`], for a caller that verifies the bytes. Any replica may serve it, even after a deletion.
+    /// Like [`Objects::get`], for a name that determines its content. Any replica may serve it, even after a deletion.
     async fn get_immutable(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         self.get(name, range).await
     }
@@ -25,6 +25,11 @@ pub trait Objects: Send + Sync + 'static {
     /// Whether each object is linearizable, and every node understands the journals and parents of volumes. False if unknown.
     async fn supports_journals(&self) -> bool {
         false
+    }
+
+    /// Whether a sample read finds a quorum.
+    async fn is_reachable(&self) -> bool {
+        true
     }
 
     /// Deletes an object, if it is there.

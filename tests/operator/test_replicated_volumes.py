@@ -52,11 +52,15 @@ def test_flushed_writes_outlast_a_lost_quorum_and_the_exporting_node(cluster):
     for node in cluster.nodes[1:]:
         node.kill()
     with ThreadPoolExecutor() as threads:
-        client = threads.submit(run, connection, *records("write", [30]))
-        assert not wait([client], timeout=10).done
+        writer = threads.submit(run, connection, *records("write", [30]))
+        assert not wait([writer], timeout=2).done
+        reader = threads.submit(run, connection, *records("read", [1]))
+        # Long enough for the node to notice that it is cut off.
+        assert not wait([writer, reader], timeout=20).done
         for node in cluster.nodes[1:]:
             node.up()
-        client.result()
+        writer.result()
+        reader.result()
     second, third = (node.cinder(cluster.token) for node in cluster.nodes[1:])
     clone = create(first, "volume", size=1, source_volid=volume)
     run(connection, *records("write", range(31, 50)))
@@ -97,6 +101,20 @@ def test_a_backlog_of_large_and_small_writes_survives_the_loss_of_the_local_log(
     node.up()
     wait_until("the volume is exported again", socket.exists)
     run(connection, *(f"read {write}" for write in writes))
+
+
+def test_scattered_writes_take_little_space_and_reach_every_copy(cluster):
+    first, second, third = cluster.cinders
+    volume = create(first, "volume", size=1)
+    rounds = [[f"-P {chunk % 250 + 1} {chunk * 256 + at}k 4k" for chunk in range(300)] for at in (8, 100)]
+    for cinder, writes in zip((first, second), rounds, strict=True):
+        with attached(cinder, volume) as connection:
+            run(connection, "flush", *(f"write {write}" for write in writes))
+    assert cluster.count("chunks WHERE size > 9000") < 5
+    snapshot, backup = (create(third, kind, volume_id=volume) for kind in ("snapshot", "backup"))
+    for copy in volume, create(third, "volume", size=1, snapshot_id=snapshot), restore(third, backup):
+        with attached(third, copy) as connection:
+            run(connection, "read -P 0 12k 88k", *(f"read {write}" for writes in rounds for write in writes))
 
 
 @pytest.mark.parametrize("disk_format", ["raw", "qcow2"])

@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub(super) const MOST: u64 = 64 << 20;
 /// What may come before there is a flush in the background.
 const MUCH: u64 = MOST / 2;
-/// The same for scattered writes. Each costs a whole chunk, unless a later one shares it.
+/// The same for scattered writes. Each costs an object, unless a later one shares it.
 const MUCH_SCATTERED: u64 = MOST / 8 * 7;
 /// Writes are scattered if they average less than this for each chunk.
 const DENSE: u64 = 64 << 10;
@@ -78,13 +78,18 @@ impl Patch {
         self.on_zeros && self.pieces.is_empty()
     }
 
+    /// Its bytes by offset. `None` if it also zeroes the rest.
+    pub fn pieces(&self) -> Option<&BTreeMap<usize, Bytes>> {
+        (!self.on_zeros).then_some(&self.pieces)
+    }
+
     fn weight(&self) -> u64 {
         let bytes: usize = self.pieces.values().map(Bytes::len).sum();
         (bytes.max(LEAST) + AROUND) as u64
     }
 
     /// Puts a newer one over it.
-    fn add(&mut self, newer: Patch) {
+    pub fn add(&mut self, newer: Patch) {
         if newer.on_zeros || self.pieces.is_empty() {
             *self = Patch { on_zeros: newer.on_zeros || self.on_zeros, ..newer };
             return;
@@ -92,7 +97,7 @@ impl Patch {
         newer.pieces.into_iter().for_each(|(at, bytes)| self.write(at, bytes));
     }
 
-    fn write(&mut self, at: usize, bytes: Bytes) {
+    pub fn write(&mut self, at: usize, bytes: Bytes) {
         let end = at + bytes.len();
         if let Some((begin, before)) = self.pieces.range_mut(..at).next_back()
             && begin + before.len() > at
@@ -130,7 +135,7 @@ impl Patch {
     }
 
     /// Puts it over bytes of the chunk, from this one on.
-    fn cover(&self, from: usize, bytes: &mut [u8]) {
+    pub fn cover(&self, from: usize, bytes: &mut [u8]) {
         if self.on_zeros {
             bytes.fill(0);
         }
@@ -146,8 +151,7 @@ impl Patch {
     /// All bytes of a chunk of this length, if they do not depend on what it lies over.
     pub fn whole(&self, length: usize) -> Option<Bytes> {
         match self.pieces.get(&0) {
-            // A copy, because a cached slice would keep its whole write in memory.
-            Some(piece) if piece.len() == length => Some(Bytes::copy_from_slice(piece)),
+            Some(piece) if piece.len() == length => Some(piece.clone()),
             _ => self.hides(&(0..length)).then(|| self.over(vec![0; length])),
         }
     }
@@ -194,6 +198,11 @@ impl Changes {
     pub fn are_many(&self) -> bool {
         let is_dense = self.weights.changed >= self.changed.len() as u64 * DENSE;
         self.weights.changed > if is_dense { MUCH } else { MUCH_SCATTERED } || self.are_too_many()
+    }
+
+    /// At most so many positions are in the next fold.
+    pub fn positions(&self) -> usize {
+        self.changed.len() + self.leaving.len()
     }
 
     /// Whether the store has everything.

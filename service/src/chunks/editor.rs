@@ -43,6 +43,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::changes::{Change, Changes, Patch};
+use super::delta::{self, Place};
 use super::flush::Stage;
 use super::journal::{Journal, Position};
 use super::left::Left;
@@ -57,7 +58,7 @@ const OLD: Duration = Duration::from_secs(60);
 /// After a flush in the background that has failed.
 const PAUSE: Duration = Duration::from_secs(5);
 /// How long the flush of a bulk transfer waits for a fold before it uses the journal.
-const BULK_WAIT: Duration = Duration::from_secs(1);
+const BULK_WAIT: Duration = Duration::from_secs(3);
 /// Positions whose chunks are looked up at once, …
 const PAGE: u64 = 256;
 /// … and how often that is remembered.
@@ -96,7 +97,7 @@ pub(super) struct Disk {
     /// One flush to the store after the other. A manifest that is only used by it, until one fails.
     pub stage: Turn<Option<Stage>>,
     /// Which chunks the store has, a page each.
-    places: Cache<u64, Arc<[Option<Chunk>]>>,
+    places: Cache<u64, Arc<[Place]>>,
     /// Whether a disk that dies takes what the database says of this and the log.
     is_beside: bool,
     /// Where there may be a log, …
@@ -128,19 +129,26 @@ impl Editor {
         Ok(Editor { disk, flushes })
     }
 
-    /// As it is now, under an id of its own. What is written meanwhile is not part of it. Only a parent's bytes are moved.
+    /// As it is now, under an id of its own. What is written meanwhile is not part of it. Only a parent's bytes, and chunks with
+    /// deltas, are stored anew.
     pub async fn copy(&self) -> Result<Written> {
         let copy = self.snapshot().await?;
+        self.disk.merge_copy(&copy.id).await?;
         self.disk.flatten(&copy.id).await?;
         Ok(copy)
     }
 
-    /// Like [`Editor::copy`], but it shares the [parent](Chunks::derive), so only an editor can read it.
+    /// Like [`Editor::copy`], but it shares the [parent](Chunks::derive) and the deltas, so only an editor can read it.
     pub async fn snapshot(&self) -> Result<Written> {
         // Held until the end: nothing else changes what is copied.
         let mut stage = self.disk.stage.lock().await;
         self.disk.bring(&mut stage).await?;
         self.disk.chunks.copy(&self.disk.id).await
+    }
+
+    #[cfg(test)]
+    pub(super) fn disk(&self) -> &Disk {
+        &self.disk
     }
 
     /// The log, to see what of it is on stable storage.
@@ -160,6 +168,12 @@ async fn flush_in_time(disk: Arc<Disk>) {
         }
         if is_old && disk.changes.lock().is_empty() {
             disk.journal.retire();
+        }
+        if is_old
+            && disk.wants_journal()
+            && let Err(error) = disk.plan_merges().await
+        {
+            tracing::warn!(%error, "failed to look up a volume's deltas; will retry");
         }
         if let Err(error) = disk.settle().await {
             tracing::warn!(%error, "failed to flush volume writes to the object store; will retry");
@@ -408,23 +422,42 @@ impl Disk {
                     None => changes.flushes(),
                 }
             };
-            let Some(chunk) = self.stored(position, flushes).await? else { continue };
-            let under = match chunk {
-                Some(chunk) => self.fetch(&chunk, &within).await?,
-                None => self.inherited_bytes(position, &within).await?,
-            };
+            let Some(place) = self.stored(position, flushes).await? else { continue };
+            // An error does not count if a fold has freed the chunk meanwhile.
+            let under = self.read_place(position, &place, &within).await;
             let changes = self.changes.lock();
             if changes.flushes() == flushes
-                && let Some(bytes) = changes.read(position, &within, Some(&under))
+                && let Some(bytes) = changes.read(position, &within, Some(&under?))
             {
                 return Ok(bytes);
             }
         }
     }
 
+    async fn read_place(&self, position: u64, place: &Place, within: &Range<usize>) -> Result<Bytes> {
+        let under = async {
+            match &place.chunk {
+                Some(chunk) => self.fetch(chunk, within).await,
+                None => self.inherited_bytes(position, within).await,
+            }
+        };
+        let (under, delta) = tokio::try_join!(under, self.read_delta(place))?;
+        if place.delta.is_none() {
+            return Ok(under);
+        }
+        let mut bytes = Vec::from(under);
+        delta.cover(within.start, &mut bytes);
+        Ok(bytes.into())
+    }
+
     async fn fetch(&self, chunk: &Chunk, within: &Range<usize>) -> Result<Bytes> {
-        let kept = &self.chunks.0.kept;
-        let bytes = kept.get_or_insert_async(&chunk.id, reader::fetch(&self.chunks, chunk, None)).await?;
+        let (kept, fetch) = (&self.chunks.0.kept, reader::fetch_unhashed(&self.chunks, chunk));
+        let bytes = match kept.get(&chunk.id) {
+            Some(bytes) => bytes,
+            // The client has all of it then, and a scan leaves the cache alone.
+            None if within.len() as u64 == self.chunk_size => fetch.await?,
+            None => kept.get_or_insert_async(&chunk.id, fetch).await?,
+        };
         if within.end <= bytes.len() {
             return Ok(bytes.slice(within.clone()));
         }
@@ -432,9 +465,9 @@ impl Disk {
         Ok(padded(&bytes, within.end)[within.clone()].to_vec().into())
     }
 
-    /// Which chunk the store has at a position, if any. None: a flush has ended since there had been so many, so it may be
+    /// What the store has at a position. None: a flush has ended since there had been so many, so it may be
     /// another one by now.
-    pub async fn stored(&self, position: u64, flushes: u64) -> Result<Option<Option<Chunk>>> {
+    pub async fn stored(&self, position: u64, flushes: u64) -> Result<Option<Place>> {
         let page = position / PAGE;
         let places = match self.places.get(&page) {
             Some(places) => places,
@@ -456,12 +489,9 @@ impl Disk {
         Ok(Some(places[place].clone()))
     }
 
-    async fn look_up(&self, page: u64) -> Result<Arc<[Option<Chunk>]>> {
-        let (first, end) = (store::integer(page * PAGE)?, store::integer((page + 1) * PAGE)?);
-        let found = store::chunks(&mut *self.chunks.0.db.read().await?, &self.id, first..end).await?;
-        let mut found = found.into_iter().peekable();
-        let places = (first..end).map(|at| found.next_if(|(position, _)| *position == at).map(|(_, it)| it));
-        Ok(places.collect())
+    async fn look_up(&self, page: u64) -> Result<Arc<[Place]>> {
+        let positions = page * PAGE..(page + 1) * PAGE;
+        Ok(delta::places(&mut *self.chunks.0.db.read().await?, &self.id, positions).await?.into())
     }
 
     /// Other chunks are at these positions now. Nothing else is looked up meanwhile: `changes` is locked.
@@ -541,6 +571,8 @@ impl Device for Editor {
     async fn next_data(&self, at: u64) -> Result<u64> {
         let (disk, first) = (&self.disk, at / self.disk.chunk_size);
         let here = disk.changes.lock().next(first);
+        // Before the chunks, because a fold can turn a delta into one.
+        let delta = disk.with_deltas(&disk.id, first, 1).await?;
         let first = store::integer(first)?;
         let there = store::next(&mut *disk.chunks.0.db.read().await?, &disk.id, first).await?;
         let there = there.map(|at| u64::try_from(at).map_err(Error::internal)).transpose()?;
@@ -548,8 +580,13 @@ impl Device for Editor {
             Some(parent) => parent.next_chunk(at).await?,
             None => None,
         };
-        let next =
-            here.into_iter().chain(there).map(|position| position * disk.chunk_size).chain(inherited).min();
+        let next = here
+            .into_iter()
+            .chain(delta)
+            .chain(there)
+            .map(|position| position * disk.chunk_size)
+            .chain(inherited)
+            .min();
         Ok(next.map_or(disk.size, |next| next.clamp(at, disk.size)))
     }
 }

@@ -4,23 +4,32 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::changes::Patches;
-use super::editor::{Disk, padded};
+use super::changes::{Patch, Patches};
+use super::delta::{SMALL_FOLD, mirror};
+use super::editor::Disk;
 use super::journal::Position;
 use super::left::Left;
 use super::log::Log;
 use super::store::{self, Splice};
 use super::writer::store_chunk;
-use super::{Chunks, LEASE, OWN, codec, reader};
+use super::{Chunks, LEASE, OWN, codec};
 use crate::error::{Error, Result};
 
 /// Chunks of a flush that are under way at once.
-const AT_ONCE: usize = 32;
+const AT_ONCE: usize = 64;
 
 /// The manifest that has the new chunks until they are in their places.
 pub(super) struct Stage {
     id: String,
     renewed: Instant,
+}
+
+/// What a fold has stored for one position.
+struct Folded {
+    /// The manifest's rows that it replaces.
+    rows: Vec<i64>,
+    /// The id of a new chunk, and whether it is uncompressed.
+    new: Option<(i64, bool)>,
 }
 
 impl Disk {
@@ -78,9 +87,10 @@ impl Disk {
         };
         let id = own.id.clone();
         let positions: Vec<u64> = leaving.keys().copied().collect();
+        let allows_deltas = !rings.is_empty() && leaving.len() > SMALL_FOLD;
         let storing = stream::iter(positions)
             .map(async |position| {
-                let stored = self.store_one(&id, position, leaving).await?;
+                let stored = self.store_one(&id, position, &leaving[&position], allows_deltas).await?;
                 self.changes.lock().is_stored();
                 self.less.notify_waiters();
                 Ok::<_, Error>(stored)
@@ -97,8 +107,8 @@ impl Disk {
             says,
             rings,
             stage: id.clone(),
-            positions: leaving.keys().map(|at| store::integer(*at)).collect::<Result<_>>()?,
-            stored: stored.into_iter().flatten().collect(),
+            stored: stored.iter().filter_map(|it| it.new).collect(),
+            positions: stored.into_iter().flat_map(|it| it.rows).collect(),
         };
         if let Err(error) =
             self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await
@@ -119,42 +129,55 @@ impl Disk {
         Ok(())
     }
 
-    /// Stores a chunk as it is now, unless it is zeros. Its id, and whether its object is its bytes as they are, if others do not
-    /// know that yet.
-    async fn store_one(&self, stage: &str, position: u64, leaving: &Patches) -> Result<Option<(i64, bool)>> {
-        let hides_parent = self.inherits(position).await?;
-        let Some(patch) = leaving.get(&position).filter(|patch| hides_parent || !patch.is_zeros()) else {
-            return Ok(None);
-        };
-        let length = self.length(position)?;
-        let bytes = match patch.whole(length) {
-            Some(bytes) => bytes,
-            None => patch.over(padded(&self.before(position).await?, length)),
-        };
-        if !hides_parent && codec::is_zero(&bytes) {
-            return Ok(None);
+    /// Stores a position as it is now, unless it is zeros.
+    async fn store_one(
+        &self,
+        stage: &str,
+        position: u64,
+        patch: &Patch,
+        allows_delta: bool,
+    ) -> Result<Folded> {
+        let (row, hides_parent) = (store::integer(position)?, self.inherits(position).await?);
+        let mut rows = vec![row, mirror(row)];
+        if patch.is_zeros() && !hides_parent {
+            return Ok(Folded { rows, new: None });
         }
-        let place = (stage.to_owned(), store::integer(position)?);
-        let (id, news) = store_chunk(&self.chunks, place, (bytes.clone(), None)).await?;
-        // What was written is often read soon, or changed again.
-        self.chunks.0.kept.insert(id, bytes);
-        Ok(news.map(|plain| (id, plain)))
+        let whole = patch.whole(self.length(position)?);
+        let is_partial = whole.is_none();
+        let (bytes, is_delta) = match whole {
+            Some(bytes) => (bytes, false),
+            None => self.complete(position, patch, allows_delta).await?,
+        };
+        if is_delta {
+            rows.remove(0);
+        } else if !hides_parent && codec::is_zero(&bytes) {
+            return Ok(Folded { rows, new: None });
+        }
+        let (id, news) =
+            store_chunk(&self.chunks, (stage.to_owned(), rows[0]), (bytes.clone(), None)).await?;
+        // It is likely to change again. Bulk data, and the chunks under deltas, would only displace the rest.
+        if is_delta || is_partial && !allows_delta {
+            self.chunks.0.kept.insert(id, bytes);
+        }
+        Ok(Folded { rows, new: news.map(|plain| (id, plain)) })
     }
 
-    /// What the store has of a chunk that is about to be replaced.
-    async fn before(&self, position: u64) -> Result<Bytes> {
-        let chunk = loop {
+    /// Adds a patch to what the store has. Returns the bytes to store, and whether they are a delta.
+    async fn complete(&self, position: u64, patch: &Patch, allows_delta: bool) -> Result<(Bytes, bool)> {
+        let place = loop {
             let flushes = self.changes.lock().flushes();
-            if let Some(chunk) = self.stored(position, flushes).await? {
-                break chunk;
+            if let Some(place) = self.stored(position, flushes).await? {
+                break place;
             }
         };
-        let Some(chunk) = chunk else {
-            return self.inherited_bytes(position, &(0..self.length(position)?)).await;
-        };
-        match self.chunks.0.kept.get(&chunk.id) {
-            Some(bytes) => Ok(bytes),
-            None => reader::fetch(&self.chunks, &chunk, None).await,
+        let mut both = self.read_delta(&place).await?;
+        both.add(patch.clone());
+        if let Some(replaced) = &place.delta {
+            self.chunks.0.kept.remove(&replaced.id);
+        }
+        match allows_delta.then(|| self.as_delta(&both)).flatten() {
+            Some(delta) => Ok((delta, true)),
+            None => Ok((self.merge(position, &place, &both).await?, false)),
         }
     }
 }

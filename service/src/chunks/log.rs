@@ -47,8 +47,8 @@ use tokio::task::spawn_blocking;
 use super::changes::Change;
 use crate::error::{Error, Result};
 
-/// Bytes of a write to a file, if so many wait: they are in memory twice.
-const PIECE: usize = 1 << 20;
+/// Changes are copied together up to this size. Larger ones are written as they are.
+const PIECE: usize = 128 << 10;
 /// How names end.
 pub(super) const ENDING: &str = ".unflushed";
 /// Bytes before those of a change.
@@ -104,20 +104,24 @@ struct Written {
 
 impl Change {
     pub(super) fn add_to(&self, bytes: &mut Vec<u8>) {
-        let (range, (kind, data)) = (
-            self.range(),
-            match self {
-                Change::Write(_, data) => (1, data.as_ref()),
-                Change::Zero(_) => (0, [].as_slice()),
-            },
-        );
-        let begin = bytes.len();
+        let data = self.add_head(bytes);
+        bytes.extend_from_slice(data);
+    }
+
+    /// Returns the bytes that must follow.
+    fn add_head(&self, bytes: &mut Vec<u8>) -> &[u8] {
+        let (kind, data) = match self {
+            Change::Write(_, data) => (1, data.as_ref()),
+            Change::Zero(_) => (0, [].as_slice()),
+        };
+        let (range, begin, mut sum) = (self.range(), bytes.len(), crc32fast::Hasher::new());
         bytes.extend([0, 0, 0, 0, kind]);
         bytes.extend(range.start.to_be_bytes());
         bytes.extend((range.end - range.start).to_be_bytes());
-        bytes.extend(data);
-        let sum = crc32fast::hash(&bytes[begin + 4..]);
-        bytes[begin..begin + 4].copy_from_slice(&sum.to_be_bytes());
+        sum.update(&bytes[begin + 4..]);
+        sum.update(data);
+        bytes[begin..begin + 4].copy_from_slice(&sum.finalize().to_be_bytes());
+        data
     }
 }
 
@@ -296,27 +300,30 @@ impl Files {
         }
         let mut bytes = Vec::new();
         for change in &part.changes {
-            change.add_to(&mut bytes);
-            if bytes.len() >= PIECE {
-                self.put(part.file, &mut bytes)?;
+            let data = change.add_head(&mut bytes);
+            if bytes.len() + data.len() < PIECE {
+                bytes.extend_from_slice(data);
+            } else {
+                self.put(part.file, &bytes)?;
+                self.put(part.file, data)?;
+                bytes.clear();
             }
         }
-        self.put(part.file, &mut bytes)
+        self.put(part.file, &bytes)
     }
 
     fn begin(&mut self, number: u64) -> io::Result<()> {
         let mut new = OpenOptions::new();
         let file = new.write(true).create_new(true).mode(0o600).open(self.path(number))?;
         self.there.insert(number, Written { file: Arc::new(file), length: 0, synced: 0 });
-        self.put(number, &mut header(&self.editor, self.stored).into_bytes())
+        self.put(number, header(&self.editor, self.stored).as_bytes())
     }
 
-    fn put(&mut self, number: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+    fn put(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
         if let Some(written) = self.there.get_mut(&number) {
             (&*written.file).write_all(bytes)?;
             written.length += bytes.len() as u64;
         }
-        bytes.clear();
         Ok(())
     }
 

@@ -42,6 +42,7 @@ mod audit;
 mod changes;
 mod check;
 mod codec;
+mod delta;
 mod editor;
 #[cfg(test)]
 mod editor_tests;
@@ -73,6 +74,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -166,6 +168,8 @@ struct Parts {
     far_readers: Arc<Semaphore>,
     kept: random::Kept,
     names: Names,
+    /// See [`Chunks::set_older_release`].
+    has_older_release: AtomicBool,
 }
 
 /// Lets go of something, in the transaction that takes away what named it. Who reads it may go on for a while.
@@ -200,7 +204,17 @@ impl Chunks {
         let far_readers = Arc::new(Semaphore::new(reader::far_readers(&settings)));
         let kept = random::keep(settings.memory, settings.size);
         let names = Names::start(db.clone());
-        Ok(Chunks(Arc::new(Parts { db, stores, settings, space, places, far_readers, kept, names })))
+        Ok(Chunks(Arc::new(Parts {
+            db,
+            stores,
+            settings,
+            space,
+            places,
+            far_readers,
+            kept,
+            names,
+            has_older_release: false.into(),
+        })))
     }
 
     /// Begins to write bytes.
@@ -283,7 +297,7 @@ impl Chunks {
         let store = store::store_of(&mut db, id).await?;
         drop(db);
         let copy = self.begin(u64::try_from(chunk_size).map_err(Error::internal)?, &store).await?;
-        let mut next = Some(0);
+        let mut next = Some(i64::MIN);
         while let Some(first) = next {
             let some = (id.to_owned(), copy.clone(), first);
             let copied = self.0.db.group(some, |(from, to, first), db| {

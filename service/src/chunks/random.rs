@@ -30,7 +30,8 @@ pub(super) struct Size;
 
 impl Weighter<i64, Bytes> for Size {
     fn weight(&self, _: &i64, bytes: &Bytes) -> u64 {
-        bytes.len() as u64
+        // The entry of a tiny delta is larger than its bytes.
+        bytes.len().max(1024) as u64
     }
 }
 

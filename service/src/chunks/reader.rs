@@ -135,7 +135,17 @@ pub(super) async fn fetch(chunks: &Chunks, chunk: &Chunk, key: Option<&Key>) -> 
     fetch_object(chunks, (&chunks.name(chunk), chunk), key).await
 }
 
-/// The same of a chunk whose object has this name.
+/// An unencrypted chunk of the cloud's own store. Unless it is compressed, the store's checksums replace the digest.
+pub(super) async fn fetch_unhashed(chunks: &Chunks, chunk: &Chunk) -> Result<Bytes> {
+    let size = usize::try_from(chunk.size).map_err(Error::internal)?;
+    let object = chunks.objects(OWN)?.get_immutable(&chunks.name(chunk), 0..size as u64).await;
+    match object.map_err(missing_is_unavailable)? {
+        plain if plain.len() == size => Ok(plain),
+        packed => codec::unpack(packed, size, (&chunk.digest, None)),
+    }
+}
+
+/// Like [`fetch`], for a chunk whose object has this name.
 pub(super) async fn fetch_object(
     chunks: &Chunks,
     (name, chunk): (&str, &Chunk),

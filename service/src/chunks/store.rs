@@ -189,11 +189,17 @@ pub(super) async fn chunks(
         "SELECT position, id, digest, size, stored, store FROM manifest_chunks JOIN chunks ON chunks.id = chunk
                WHERE manifest = $1 AND position >= $2 AND position < $3 ORDER BY position";
     let found = rows(db, sql, values![manifest, positions.start, positions.end]).await?;
-    // Asked afterwards: then nothing was missing before.
-    let whole = "SELECT id FROM manifests WHERE id = $1 AND (until IS NULL OR until > $2)";
-    let gone = || Error::not_found("manifest", manifest);
-    row(db, whole, values![manifest, UNNAMED]).await?.ok_or_else(gone)?;
+    check_whole(db, manifest).await?;
     found.iter().map(|row| Ok((row.get("position")?, Chunk::read(row)?))).collect()
+}
+
+/// Fails if the sweeper has begun to delete the manifest's rows. Call it after reading them.
+pub(super) async fn check_whole(db: &mut Connection, manifest: &str) -> Result<()> {
+    let whole = "SELECT id FROM manifests WHERE id = $1 AND (until IS NULL OR until > $2)";
+    row(db, whole, values![manifest, UNNAMED])
+        .await?
+        .map(drop)
+        .ok_or_else(|| Error::not_found("manifest", manifest))
 }
 
 /// What is kept and has this mark.
@@ -296,6 +302,26 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
     if said.is_none_or(|said| editors(&said)[0].0 != editor) {
         return Err(lost());
     }
+    replace(db, (manifest, stage), positions, stored).await?;
+    if !rings.is_empty() {
+        // An older release would ignore the flushed writes in a journal.
+        refuse_older_releases(db).await?;
+    }
+    for ring in rings {
+        let sql = "INSERT INTO journal_rings (id, manifest) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        execute(db, sql, values![ring, manifest]).await?;
+    }
+    execute(db, "UPDATE manifests SET editor = $1 WHERE id = $2", values![says, manifest]).await?;
+    Ok(())
+}
+
+/// Deletes some rows of a manifest, and moves those of a stage to it.
+pub(super) async fn replace(
+    db: &mut Write,
+    (manifest, stage): (&str, &str),
+    positions: &[i64],
+    stored: &[(i64, bool)],
+) -> Result<()> {
     row(db, "SELECT id FROM manifests WHERE id = $1 AND until > 0", values![stage])
         .await?
         .ok_or_else(given_up)?;
@@ -311,15 +337,6 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
     execute(db, "UPDATE manifest_chunks SET manifest = $1 WHERE manifest = $2", values![manifest, stage])
         .await?;
     set_all_stored(db, stored).await?;
-    if !rings.is_empty() {
-        // An older release would ignore the flushed writes in a journal.
-        refuse_older_releases(db).await?;
-    }
-    for ring in rings {
-        let sql = "INSERT INTO journal_rings (id, manifest) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        execute(db, sql, values![ring, manifest]).await?;
-    }
-    execute(db, "UPDATE manifests SET editor = $1 WHERE id = $2", values![says, manifest]).await?;
     free(db, &old, Timestamp::now()).await
 }
 

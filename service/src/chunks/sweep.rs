@@ -39,7 +39,11 @@ impl Chunks {
         loop {
             let done = tokio::select! {
                 _ = audits.tick() => self.report_unlisted().await.map(drop),
-                _ = turns.tick() => self.sweep(Timestamp::now()).await,
+                _ = turns.tick() => {
+                    // Nodes that start together would otherwise all delete the same chunks.
+                    turns.reset_after(SWEEP.mul_f64(rand::random_range(0.5..1.0)));
+                    self.sweep(Timestamp::now()).await
+                }
             };
             if let Err(error) = done {
                 tracing::warn!(%error, "failed to delete unreferenced chunks");

@@ -121,8 +121,13 @@ async fn read_option<R: AsyncRead + Unpin>(requests: &mut R) -> Result<(u32, Vec
 }
 
 async fn read_bytes<R: AsyncRead + Unpin>(requests: &mut R, length: u32) -> Result<Vec<u8>> {
-    let mut data = vec![0; usize::try_from(length).map_err(Error::internal)?];
-    requests.read_exact(&mut data).await.map_err(Error::internal)?;
+    // Not zeroed first, which costs as much as the read.
+    let (mut data, mut rest) = (Vec::with_capacity(length as usize), requests.take(length.into()));
+    while rest.limit() > 0 {
+        if rest.read_buf(&mut data).await.map_err(Error::internal)? == 0 {
+            return Err(Error::invalid("truncated NBD request"));
+        }
+    }
     Ok(data)
 }
 

@@ -24,6 +24,7 @@ pub struct MemoryObjects {
     refuses: AtomicBool,
     is_here: AtomicBool,
     journals: AtomicBool,
+    is_cut_off: AtomicBool,
 }
 
 impl MemoryObjects {
@@ -50,6 +51,11 @@ impl MemoryObjects {
     /// Turns [`Objects::supports_journals`] on.
     pub fn allow_journals(&self) {
         self.journals.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets what [`Objects::is_reachable`] returns.
+    pub fn set_reachable(&self, is_reachable: bool) {
+        self.is_cut_off.store(!is_reachable, Ordering::Relaxed);
     }
 
     fn check(&self) -> Result<()> {
@@ -109,6 +115,10 @@ impl Objects for MemoryObjects {
 
     async fn supports_journals(&self) -> bool {
         self.journals.load(Ordering::Relaxed)
+    }
+
+    async fn is_reachable(&self) -> bool {
+        !self.is_cut_off.load(Ordering::Relaxed)
     }
 
     fn is_here(&self) -> bool {

@@ -21,6 +21,9 @@ pub const NAME: &str = "disk";
 /// so often.
 const OLD: Duration = Duration::from_secs(5);
 
+/// Lets a large reply leave in few system calls. The kernel may grant less.
+const SEND_BUFFER: usize = 1 << 20;
+
 /// What becomes of writes that were answered and not flushed, if this process dies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Unflushed {
@@ -110,6 +113,7 @@ impl Server {
             }
             while let Ok((stream, _)) = listener.accept().await {
                 while sessions.try_join_next().is_some() {}
+                let _only_slower = rustix::net::sockopt::set_socket_send_buffer_size(&stream, SEND_BUFFER);
                 let (only, client) = (serving.clone(), Arc::downgrade(&counted));
                 sessions.spawn(async move {
                     let _client = client;

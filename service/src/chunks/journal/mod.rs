@@ -227,7 +227,22 @@ impl Journal {
 impl Chunks {
     /// See [`Objects::supports_journals`](crate::objects::Objects::supports_journals).
     pub async fn supports_journals(&self) -> bool {
-        self.0.stores[OWN].supports_journals().await
+        !self.0.has_older_release.load(Ordering::Relaxed) && self.0.stores[OWN].supports_journals().await
+    }
+
+    /// Holds journals back while a release without them uses the database. The store does not notice a node's downgrade.
+    pub fn set_older_release(&self, is_running: bool) {
+        self.0.has_older_release.store(is_running, Ordering::Relaxed);
+    }
+
+    /// See [`Objects::is_reachable`](crate::objects::Objects::is_reachable).
+    pub async fn is_reachable(&self) -> bool {
+        self.0.stores[OWN].is_reachable().await
+    }
+
+    /// Returns when the editors that were replaced before this call have stopped serving reads.
+    pub async fn outlast_replaced_editors(&self) {
+        tokio::time::sleep(READ_LEASE).await;
     }
 
     /// These names have no dot, so the audit of an older release leaves them alone.

@@ -159,7 +159,10 @@ async fn simulate(db: &Database, seed: u64) {
         match action {
             0 | 1 => drop(model.work(&editor).await),
             2 => drop(tokio::join!(model.work(&editor), editor.snapshot())),
-            3 => drop(tokio::join!(model.work(&editor), editor.settle())),
+            3 => {
+                editor.disk().plan_merges().await.unwrap();
+                drop(tokio::join!(model.work(&editor), editor.settle()));
+            }
             // The process crashes, perhaps in a fold, and finds its log.
             4 => {
                 tokio::select! {
@@ -297,6 +300,77 @@ async fn a_damaged_entry_is_not_taken_for_the_end() {
         assert!(matches!(world.chunks.edit(&world.id).await, Err(Error::Internal(_))));
     })
     .await;
+}
+
+#[tokio::test]
+async fn scattered_writes_are_stored_as_deltas_until_the_disk_is_quiet() {
+    on_each_database(async |db| {
+        for seed in [0, 1] {
+            let (world, mut expected) = World::new(&db, seed).await;
+            let (editor, before) = (world.open(0).await, world.chunks.stored().await.unwrap());
+            // The second fold waits for the one that opening starts.
+            editor.flush().await.unwrap();
+            editor.snapshot().await.unwrap();
+            for (offset, text) in [(7, "first"), (9, "\0second")] {
+                for at in (offset..SIZE).step_by(CHUNK) {
+                    expected[at..at + text.len()].copy_from_slice(text.as_bytes());
+                    editor.write(at as u64, text.into()).await.unwrap();
+                }
+                editor.settle().await.unwrap();
+            }
+            assert!(world.chunks.stored().await.unwrap() < before + 200);
+            assert_eq!(editor.next_data(5 * CHUNK as u64).await.unwrap(), 5 * CHUNK as u64);
+            editor.zero(0..CHUNK as u64).await.unwrap();
+            expected[..CHUNK].fill(0);
+            for left in (0..=5).rev() {
+                world.check_copies(&editor, &expected).await;
+                assert_eq!(editor.disk().with_deltas(&world.id, 0, 9).await.unwrap().len(), left);
+                editor.disk().plan_merges().await.unwrap();
+            }
+            assert!(world.stored().await == expected);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_fold_gives_damaged_data_no_new_digest() {
+    on_each_database(async |db| {
+        let (chunks, objects) = crate::chunks::tests::open(&db).await;
+        let editor = chunks.edit(&make(&db, &chunks).await).await.unwrap();
+        editor.write(0, content("a")).await.unwrap();
+        editor.flush().await.unwrap();
+        objects.damage(&objects.names()[0], content("b"));
+        let _now_cached = editor.read(0..1).await;
+        assert!(matches!(flushed(&editor, 0, "x").await, Err(Error::Internal(_))));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn older_releases_refuse_the_database_from_the_first_journal_or_parent_on() {
+    for has_parent in [false, true] {
+        on_each_database(async |db| {
+            let is_refused = async || {
+                let sql =
+                    "SELECT version FROM additive_migrations WHERE service = 'service' AND version = 14";
+                crate::db::row(&mut db.read().await.unwrap(), sql, values![]).await.unwrap().is_none()
+            };
+            let (world, _) = World::new(&db, has_parent.into()).await;
+            world.chunks.set_older_release(true);
+            let editor = world.open(0).await;
+            for at in (0..SIZE as u64).step_by(CHUNK) {
+                editor.write(at, "x".into()).await.unwrap();
+            }
+            editor.flush().await.unwrap();
+            assert!(editor.disk().with_deltas(&world.id, 0, 1).await.unwrap().is_empty());
+            assert_eq!(is_refused().await, has_parent);
+            world.chunks.set_older_release(false);
+            editor.flush().await.unwrap();
+            assert!(is_refused().await);
+        })
+        .await;
+    }
 }
 
 #[test]
