@@ -216,6 +216,7 @@ rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git
 	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
+	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/volumes_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 
 guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)

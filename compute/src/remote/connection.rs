@@ -25,7 +25,7 @@ use super::authority::GATEWAY_NAME;
 use super::protocol;
 use crate::tunnel::{ByteStream, Tunnel};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The gateway may have to wait for another host to dial back.

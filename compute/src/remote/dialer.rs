@@ -13,12 +13,13 @@ use rustls::ClientConfig;
 use super::authority::{Authority, Kind};
 use super::connection::{self, Stream};
 use super::protocol::GatewayEntry;
+use super::watchdog::Watchdog;
 use super::{Route, store, tls};
 use crate::tunnel::{ByteStream, Dial, Tunnel};
 
 /// The known gateways, in the order in which they are tried.
 #[derive(Default)]
-pub struct Dialer(Mutex<Vec<GatewayEntry>>);
+pub struct Dialer(Mutex<Vec<GatewayEntry>>, Watchdog);
 
 impl Dialer {
     pub fn gateways(&self) -> Vec<GatewayEntry> {
@@ -87,7 +88,10 @@ impl Dialer {
             Route::Any => self.addresses(),
             Route::Gateway(address) => vec![address.to_owned()],
         };
-        self.first(addresses, tls, |_, stream| connection::upgrade(stream, tunnel)).await
+        let upgrade =
+            |address, stream| async move { Ok((address, connection::upgrade(stream, tunnel).await?)) };
+        let (address, stream) = self.first(addresses, tls.clone(), upgrade).await?;
+        Ok(self.1.watch(address, tls, stream))
     }
 }
 

@@ -23,6 +23,7 @@ mod tests;
 mod tls;
 mod token;
 mod upkeep;
+mod watchdog;
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select};
 use kodiak_host::Host;
 use kodiak_service::{Error, Result};
 use tokio::net::UnixStream;
@@ -28,6 +28,7 @@ const RECHECK: Duration = if cfg!(test) { Duration::from_millis(200) } else { Du
 pub type NetworkFeed = Arc<dyn Fn(String, ByteStream) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 type FindExport = Box<dyn Fn(String) -> BoxFuture<'static, Result<Option<PathBuf>>> + Send + Sync>;
+type Isolation = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// What a process needs, beside the database, to serve tunnels.
 pub struct GatewayState {
@@ -37,7 +38,7 @@ pub struct GatewayState {
     pub(super) address: OnceLock<String>,
     pub(super) callbacks: Callbacks,
     writers: Writers,
-    find_export: OnceLock<FindExport>,
+    find_export: OnceLock<(FindExport, Isolation)>,
 }
 
 impl GatewayState {
@@ -108,12 +109,13 @@ impl Tunnels for Compute {
 
 impl Compute {
     /// Lets guests follow a volume that moves to this node. `find` returns an attachment's socket, if this node serves it.
-    /// Only the first call counts.
+    /// Tunnels to such sockets close when `isolation` returns. Only the first call counts.
     pub fn find_exports_with(
         &self,
         find: impl Fn(String) -> BoxFuture<'static, Result<Option<PathBuf>>> + Send + Sync + 'static,
+        isolation: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
-        self.tunnels.find_export.get_or_init(|| Box::new(find));
+        self.tunnels.find_export.get_or_init(|| (Box::new(find), Box::new(isolation)));
     }
 
     /// Opens a tunnel for an authenticated host.
@@ -162,22 +164,26 @@ impl Compute {
         host_protects_writes: bool,
     ) -> Result<ByteStream> {
         let (mut connection, attachment) = access.volume(&writer.server, &writer.volume, epoch).await?;
-        if let Some((find, attachment)) = self.tunnels.find_export.get().zip(attachment) {
+        let mut isolated: BoxFuture<'static, ()> = Box::pin(std::future::pending());
+        if let Some(((find, isolation), attachment)) = self.tunnels.find_export.get().zip(attachment) {
             // Whatever has failed here, the host must go on to the other gateways.
             let failed =
                 |error| Error::Unavailable(format!("Cannot export volume {}: {error}", writer.volume));
-            connection.socket = find(attachment).await.map_err(failed)?.unwrap_or(connection.socket);
+            if let Some(socket) = find(attachment).await.map_err(failed)? {
+                (connection.socket, isolated) = (socket, isolation());
+            }
         }
         let checked = writer.clone();
         let refused = until_refused(move || {
             let (access, Writer { server, volume, .. }) = (access.clone(), checked.clone());
             async move { access.volume(&server, &volume, epoch).await.map(drop) }
         });
+        let refused = async { drop(select(Box::pin(refused), isolated).await) };
         if connection.read_only {
             // The export itself accepts writes from every client.
             let name = connection.export.clone();
             let export = ReadOnlyExport::open(name, move || connect(connection.clone())).await?;
-            return Ok(relay_until(read_only::serve(Arc::new(export)), refused));
+            return Ok(relay_until(read_only::serve(export), refused));
         }
         let turn = self.tunnels.writers.take_turn(&writer).await?;
         Ok(turn.relay(connect(connection).await?, host_protects_writes, refused))

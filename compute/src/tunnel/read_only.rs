@@ -21,6 +21,7 @@ pub struct ReadOnlyExport {
     size: u64,
     connect: Connect,
     client: Mutex<Arc<Client>>,
+    can_move: bool,
 }
 
 /// Opens an export at the far end of a stream.
@@ -39,7 +40,7 @@ impl ReadOnlyExport {
     {
         let connect: Connect = Box::new(move || connect().boxed());
         let client = Arc::new(open_client(connect().await?, &name).await?);
-        Ok(ReadOnlyExport { name, size: client.size(), connect, client: Mutex::new(client) })
+        Ok(ReadOnlyExport { name, size: client.size(), connect, client: Mutex::new(client), can_move: false })
     }
 
     async fn client(&self) -> Result<Arc<Client>> {
@@ -64,6 +65,10 @@ impl Device for ReadOnlyExport {
             read => read,
         }
     }
+
+    async fn is_fenced(&self) -> bool {
+        self.can_move && self.client.lock().await.is_closed()
+    }
 }
 
 struct Only(Arc<dyn Device>);
@@ -75,9 +80,9 @@ impl Exports for Only {
     }
 }
 
-/// An NBD connection to one device.
-pub fn serve(device: Arc<dyn Device>) -> ByteStream {
-    serve_exports(Only(device))
+/// An NBD connection to a volume. It closes once the export is gone, so that the host looks for the volume's new node.
+pub fn serve(volume: ReadOnlyExport) -> ByteStream {
+    serve_exports(Only(Arc::new(ReadOnlyExport { can_move: true, ..volume })))
 }
 
 /// An NBD connection to these exports.

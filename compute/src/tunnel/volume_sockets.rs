@@ -108,7 +108,8 @@ impl VolumeSockets {
         let Some(sockets) = &self.0 else { return Ok(guest) };
         let mut served = sockets.served.lock().await;
         for disk in &mut guest.volumes {
-            if sockets.has_exports && disk.socket.symlink_metadata().is_ok() {
+            // Another server can move a multiattach volume to another node, and only a tunnel follows it.
+            if sockets.has_exports && !disk.shareable && disk.socket.symlink_metadata().is_ok() {
                 continue;
             }
             let is_only_writer = !disk.shareable && !disk.read_only;

@@ -219,7 +219,11 @@ async fn run(own: kodiak_compute::Settings, console_url: String, wiring: &mut Wi
     let gateway = own.hosts.clone();
     let compute = kodiak_compute::open(own, dependencies).await?;
     if let Some(volumes) = wiring.volumes.clone() {
-        compute.find_exports_with(move |attachment| volumes.resume_attachment(attachment));
+        let watched = volumes.clone();
+        compute.find_exports_with(
+            move |attachment| volumes.resume_attachment(attachment),
+            move || watched.isolation(),
+        );
     }
     if let Some(address) = gateway.listen {
         let listener = TcpListener::bind(address).await;

@@ -130,6 +130,12 @@ impl Objects for Inside {
         self.policy().await.is_ok_and(is_strict) && self.store.members_are_upgraded().await
     }
 
+    async fn is_reachable(&self) -> bool {
+        // Each name samples another partition.
+        let name = format!("{ACCOUNT}-{}", rand::random::<u32>());
+        !matches!(self.store.account(&name).await, Err(StoreError::Unavailable(_)))
+    }
+
     async fn delete(&self, name: &str) -> Result<()> {
         match self.store.delete_object(&self.path(name), self.policy().await?, Precondition::None).await {
             Ok(_) | Err(StoreError::NoObject) => Ok(()),

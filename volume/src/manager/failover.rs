@@ -41,7 +41,11 @@ impl Volumes {
         down_since: &mut HashMap<String, Instant>,
         grace: Duration,
     ) -> Result<()> {
-        let services = Select::<Service>::new().all(&mut *self.db.read().await?).await?;
+        let mut services = Select::<Service>::new().all(&mut *self.db.read().await?).await?;
+        if *self.is_isolated.borrow() {
+            // The others may be silent for the same reason. Their time starts when the store is back.
+            services.clear();
+        }
         self.silence.observe(&services);
         let down: Vec<&Service> = services.iter().filter(|service| !service.is_up()).collect();
         down_since.retain(|id, _| down.iter().any(|service| service.id == *id));

@@ -9,6 +9,7 @@ mod groups;
 mod host_claim;
 mod images;
 mod inherit;
+mod isolation;
 mod keys;
 mod logs;
 mod marks;
@@ -106,6 +107,8 @@ pub struct Parts {
     /// Whether this process takes the jobs that send events to the compute service.
     takes_events: watch::Sender<bool>,
     silence: resume::Silence,
+    /// Whether this node is cut off from the object store.
+    is_isolated: watch::Sender<bool>,
 }
 
 impl Deref for Volumes {
@@ -171,6 +174,7 @@ impl Volumes {
             takes_events: watch::Sender::new(false),
             compute: Arc::default(),
             silence: resume::Silence::default(),
+            is_isolated: watch::Sender::new(false),
             settings,
             db,
             queue,

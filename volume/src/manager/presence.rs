@@ -16,6 +16,8 @@ use crate::tasks::Backend;
 
 /// Set in the capabilities of a process that can reach the compute service.
 const SENDS_EVENTS: &str = "sends_events";
+/// Set in the capabilities of a process that understands journals, parents and deltas.
+const READS_JOURNALS: &str = "reads_journals";
 /// How long a shutdown waits for the database.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -45,6 +47,8 @@ impl Volumes {
         }
         let services = Select::<Service>::new().all(&mut db).await?;
         db.commit().await?;
+        let mut processes = services.iter().filter(|it| it.kind != ServiceKind::Volume && it.is_up());
+        self.chunks.set_older_release(processes.any(|it| !it.capabilities.contains_key(READS_JOURNALS)));
         self.runs_backends.send_replace(runs_backends);
         // Events wait for a process with a compute service. If the cloud has none, any process discards them.
         let has_sender = services.iter().any(|service| service.capabilities.contains_key(SENDS_EVENTS));
@@ -85,6 +89,7 @@ impl Volumes {
 
     fn host_row(&self, kind: ServiceKind) -> Service {
         let mut row = Service::new(kind, &self.settings.host, &self.settings.availability_zone);
+        row.capabilities.insert(READS_JOURNALS.into(), true.into());
         if self.compute.get().is_some() {
             row.capabilities.insert(SENDS_EVENTS.into(), true.into());
         }
@@ -97,6 +102,7 @@ impl Volumes {
         let mut rows = Vec::new();
         for (backend, reported) in self.backends.iter().zip(join_all(asked).await) {
             match reported.map_err(|_| late()).flatten() {
+                Ok(_) if *self.is_isolated.borrow() && backend.driver.shared_location().is_some() => {}
                 Ok(capabilities) => {
                     let zone = &self.settings.availability_zone;
                     rows.push(Service {

@@ -61,24 +61,26 @@ impl Unit {
         Ok(among::<Volume>(db, "id", &sources).await?.iter().any(|source| source.exported))
     }
 
-    /// Whether the unit's only clients are those of the server that has `attachment`, one for each exported volume.
-    pub async fn is_used_only_by(&self, db: &mut Connection, attachment: &Attachment) -> Result<bool> {
+    /// Whether each client belongs to the server of `attachment`, or to a server that has no unflushed writes, because its volume
+    /// is multiattach. Any other client could lose writes in a move.
+    pub async fn can_follow(&self, db: &mut Connection, attachment: &Attachment) -> Result<bool> {
         let mut clients: Vec<Attachment> = among(db, "volume_id", &ids(&self.volumes)).await?;
         clients.retain(|it| it.status != AttachStatus::Reserved);
-        let is_ours = |it: &Attachment| {
-            it.instance_id == attachment.instance_id
-                && it.by_compute
-                && it.has_private_socket()
-                && !it.is_revoked()
-        };
-        let is_free = |volume: &Volume| {
-            clients.iter().filter(|it| it.volume_id == volume.id).count() == usize::from(volume.exported)
+        let follows = |volume: &Volume| {
+            let own: Vec<_> = clients.iter().filter(|it| it.volume_id == volume.id).collect();
+            let is_safe = match own[..] {
+                [] => !volume.exported,
+                [only] if !volume.multiattach => {
+                    volume.exported && only.instance_id == attachment.instance_id && !only.is_revoked()
+                }
+                _ => volume.exported && volume.multiattach,
+            };
+            is_safe
                 && volume.target_password.is_none()
                 && !matches!(volume.status, VolumeStatus::Maintenance | VolumeStatus::Retyping)
         };
-        Ok(clients.iter().any(|it| it.id == attachment.id)
-            && clients.iter().all(is_ours)
-            && self.volumes.iter().all(is_free))
+        Ok(clients.iter().all(|it| it.by_compute && it.has_private_socket())
+            && self.volumes.iter().all(follows))
     }
 
     /// The volumes whose jobs are about to open one of the unit's.
@@ -170,6 +172,10 @@ impl Volumes {
     ) -> Result<Volume> {
         if Peers::of(&mut *self.db.read().await?, seen.host.as_deref()).await?.is_none() {
             return Ok(seen.clone());
+        }
+        // The volume's other servers may be idle, and never ask for the move.
+        if let Some(attachment) = attachment.filter(|it| it.by_compute && seen.multiattach) {
+            self.take_over_attached(attachment).await?;
         }
         let mut db = self.db.write().await?;
         let mut volume: Volume = get(&mut db, "volume", &seen.id).await?;

@@ -1,10 +1,12 @@
 //! Moves an attached volume away from a failed node, when its client asks for it elsewhere.
 //!
 //! The move loses the unflushed writes in the failed node's log. Compute's tunnels repeat them or have none, and other clients
-//! would not notice. So only a gateway starts a move, which also picks a node that the client can reach.
+//! would not notice. So a gateway starts the move, which also picks a node that the client can reach. Connecting another
+//! server to a multiattach volume starts it too.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use kodiak_service::clock::Timestamp;
@@ -15,6 +17,7 @@ use parking_lot::Mutex;
 use super::relocate::{Peers, Unit};
 use super::{Volumes, get};
 use crate::model::{Attachment, Service, Volume};
+use crate::tasks::Backend;
 
 /// A back end has failed after so many checks in a row without a new heartbeat. They are five seconds apart.
 pub(super) const SILENT_CHECKS: u32 = 6;
@@ -60,6 +63,15 @@ impl Volumes {
         let Some(attachment) = attachment.filter(|it| it.has_private_socket() && !it.is_revoked()) else {
             return Ok(None);
         };
+        if *self.is_isolated.borrow() {
+            let volume: Volume = get(&mut *self.db.read().await?, "volume", &attachment.volume_id).await?;
+            let is_local =
+                |it: &Arc<Backend>| it.driver.shared_location().is_none() && volume.host == Some(it.pool());
+            return match self.backends.iter().any(is_local) {
+                true => Ok(None),
+                false => Err(Error::store_unavailable("this node is cut off from it")),
+            };
+        }
         // An export from before the volume moved away has old data. The back ends share one folder.
         shared[0].remove_stale_sockets(Some(&attachment.volume_id)).await?;
         let volume = self.take_over_attached(&attachment).await?;
@@ -69,15 +81,19 @@ impl Volumes {
         // A node that wakes from a pause can open a volume that has moved here meanwhile.
         if backend.exports.is_fenced(&volume.id).await {
             let mut db = self.db.read().await?;
-            let is_only_user = !volume.multiattach
-                || Unit::of_volume(&mut db, &volume).await?.is_used_only_by(&mut db, &attachment).await?;
+            let is_safe = !volume.multiattach
+                || Unit::of_volume(&mut db, &volume).await?.can_follow(&mut db, &attachment).await?;
             drop(db);
-            if is_only_user {
+            if is_safe {
                 backend.exports.stop(&volume.id).await?;
             }
         }
         backend.add_private_socket(&attachment.id, &volume.id).await?;
         backend.export(&volume.id, volume.sealed_key.as_deref()).await?;
+        if volume.multiattach {
+            // Another server may still be reading through the previous node.
+            self.chunks.outlast_replaced_editors().await;
+        }
         Ok(Some(backend.exports.private_socket(&attachment.id)))
     }
 
@@ -88,7 +104,7 @@ impl Volumes {
     }
 
     /// Returns the volume with the host that it has afterwards.
-    async fn take_over_attached(&self, attachment: &Attachment) -> Result<Volume> {
+    pub(super) async fn take_over_attached(&self, attachment: &Attachment) -> Result<Volume> {
         let mut db = self.db.read().await?;
         let volume: Volume = get(&mut db, "volume", &attachment.volume_id).await?;
         let heir = self.heir(Peers::of(&mut db, volume.host.as_deref()).await?);
@@ -103,7 +119,7 @@ impl Volumes {
             return Ok(volume);
         };
         let unit = Unit::of_volume(&mut db, &volume).await?;
-        if !unit.is_used_only_by(&mut db, attachment).await? {
+        if !volume.exported || !unit.can_follow(&mut db, attachment).await? {
             return Ok(volume);
         }
         unit.move_to(&mut db, &self.queue, &heir).await?;

@@ -69,6 +69,16 @@ impl Cluster {
         until(async || self.get::<Volume>(id).await, |volume| volume.status == VolumeStatus::Available).await
     }
 
+    async fn multiattach(&self, node: &Node) -> Volume {
+        let volume = self.available(&node.create().await.id).await;
+        let multiattach = |volume: &mut Volume| {
+            volume.multiattach = true;
+            Ok(())
+        };
+        node.volumes.change(&volume, multiattach).await.unwrap();
+        self.get(&volume.id).await
+    }
+
     async fn host_of(&self, volume: &Volume) -> String {
         self.get::<Volume>(&volume.id).await.host.unwrap()
     }
@@ -123,10 +133,13 @@ impl Node {
 
     async fn attach_server(&self, volume: &Volume, server: &str) -> Attachment {
         let (instance, connector) = (Some(server.into()), Some(json!({ "private_socket": true })));
-        self.volumes
+        let attachment = self
+            .volumes
             .attach(volume, NewAttachment { instance, connector, by_compute: true, mode: None })
             .await
-            .unwrap()
+            .unwrap();
+        self.volumes.complete(&attachment).await.unwrap();
+        attachment
     }
 
     async fn resume(&self, attachment: &Attachment) -> Option<Client> {
@@ -149,6 +162,12 @@ impl Node {
         let bytes = client.read(0..4).await.unwrap().concat();
         self.volumes.detach(&attachment).await.unwrap();
         String::from_utf8(bytes).unwrap()
+    }
+
+    async fn watch_silence(&self) {
+        for _ in 0..=super::resume::SILENT_CHECKS {
+            self.fail_over().await;
+        }
     }
 
     async fn fail_over(&self) {
@@ -345,23 +364,12 @@ async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
     on_each_cluster(async |cluster| {
         let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
         let volume = cluster.available(&a.create().await.id).await;
-        let shared = cluster.available(&a.create().await.id).await;
-        let multiattach = |volume: &mut Volume| {
-            volume.multiattach = true;
-            Ok(())
-        };
-        a.volumes.change(&shared, multiattach).await.unwrap();
+        let shared = cluster.multiattach(&a).await;
         let (own, first) = (a.attach_server(&volume, "one").await, a.attach_server(&shared, "one").await);
-        a.volumes.complete(&first).await.unwrap();
-        a.attach_server(&shared, "two").await;
+        a.attach(&shared, "a").await;
         let stale = a.resume(&own).await.unwrap();
         a.tasks.shutdown().await;
-        let watch = async || {
-            for _ in 0..=super::resume::SILENT_CHECKS {
-                b.fail_over().await;
-            }
-        };
-        watch().await;
+        b.watch_silence().await;
         assert!(b.resume(&own).await.is_none(), "a node may run an older release");
         cluster.objects.allow_journals();
         for text in ["fold", "old!"] {
@@ -371,8 +379,8 @@ async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
         a.volumes.greet().await.unwrap();
         assert!(b.resume(&own).await.is_none(), "the node is up");
 
-        watch().await;
-        assert!(b.resume(&first).await.is_none(), "another server may still use the export");
+        b.watch_silence().await;
+        assert!(b.resume(&first).await.is_none(), "a client without a tunnel may have unflushed writes");
         let client = b.resume(&own).await.unwrap();
         assert_eq!(cluster.host_of(&volume).await, "b@store#store");
         assert_eq!(client.read(0..4).await.unwrap().concat(), b"old!");
@@ -389,6 +397,83 @@ async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
         assert!(client.write(8, Bytes::from("more")).await.and(client.flush().await).is_err());
         assert_eq!(b.resume(&own).await.unwrap().read(0..4).await.unwrap().concat(), b"new!");
         b.end().await;
+    })
+    .await;
+}
+
+async fn flushed(client: &Client, text: &'static str) -> bool {
+    client.write(0, Bytes::from(text)).await.and(client.flush().await).is_ok()
+}
+
+#[tokio::test]
+async fn a_multiattach_volume_moves_with_all_its_servers() {
+    on_each_cluster(async |cluster| {
+        cluster.objects.allow_journals();
+        let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let (volume, idle) = (cluster.multiattach(&a).await, cluster.multiattach(&a).await);
+        let (one, two) = (a.attach_server(&volume, "one").await, a.attach_server(&volume, "two").await);
+        a.attach_server(&idle, "one").await;
+        let stale = a.resume(&two).await.unwrap();
+        assert!(flushed(&stale, "old!").await);
+        a.tasks.shutdown().await;
+        b.watch_silence().await;
+        let client = b.resume(&one).await.unwrap();
+        assert_eq!(client.read(0..4).await.unwrap().concat(), b"old!");
+        assert!(flushed(&client, "new!").await);
+        assert!(stale.read(0..4).await.is_err(), "the other server must not read old data");
+
+        // The old node wakes and opens the disk, which fences the new export.
+        let disk = crate::drivers::Disk::Volume(volume.id.clone());
+        a.volumes.backends[0].exports.stop(&volume.id).await.unwrap();
+        a.volumes.backends[0].driver.open(&disk).await.unwrap();
+        assert!(!flushed(&client, "lost").await);
+        assert_eq!(b.resume(&two).await.unwrap().read(0..4).await.unwrap().concat(), b"new!");
+
+        b.attach_server(&idle, "evacuated").await;
+        assert_eq!(cluster.host_of(&idle).await, "b@store#store");
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_without_the_store_falls_silent_and_takes_nothing_over() {
+    on_each_cluster(async |cluster| {
+        cluster.objects.allow_journals();
+        let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let own = a.attach_server(&cluster.available(&a.create().await.id).await, "one").await;
+        cluster.objects.set_reachable(false);
+        tokio::join!(a.volumes.isolation(), b.volumes.isolation());
+        a.tasks.shutdown().await;
+        assert!(a.volumes.resume_attachment(own.id.clone()).await.is_err());
+        b.watch_silence().await;
+        cluster.objects.set_reachable(true);
+        until(async || *b.volumes.is_isolated.borrow(), |is_isolated| !is_isolated).await;
+        assert!(b.resume(&own).await.is_none(), "the outage of the whole store does not count");
+        b.watch_silence().await;
+        a.volumes.greet().await.unwrap();
+        assert!(b.resume(&own).await.is_some());
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_heartbeat_of_an_older_release_holds_journals_back() {
+    on_each_cluster(async |cluster| {
+        cluster.objects.allow_journals();
+        let node = cluster.node("a", Role::All).await;
+        let journals = async || {
+            node.volumes.greet().await.unwrap();
+            node.volumes.chunks.supports_journals().await
+        };
+        let mut db = cluster.db.write().await.unwrap();
+        Service::new(crate::model::ServiceKind::Scheduler, "old", "nova").insert(&mut db).await.unwrap();
+        db.commit().await.unwrap();
+        assert!(!journals().await);
+        cluster.expire_heartbeats("old").await;
+        assert!(journals().await);
+        node.end().await;
     })
     .await;
 }

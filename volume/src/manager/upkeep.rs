@@ -52,6 +52,7 @@ impl Volumes {
         };
         workers.spawn(run_while(self.takes_events.subscribe(), stop.clone(), events));
         workers.spawn(self.clone().keep_records(stop.clone()));
+        workers.spawn(self.clone().watch_store(stop.clone()));
         let mut turns = tokio::time::interval(TURN);
         let mut strange = HashSet::new();
         for turn in (0..TIDY).cycle() {

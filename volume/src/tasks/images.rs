@@ -141,7 +141,7 @@ async fn download(
     write_out(stream, (&*backend.open(disk, key).await?, key.is_none())).await
 }
 
-/// Refuses an image that does not fit, and one that names other files, whoever has looked at it before. Returns its virtual size.
+/// Refuses an image that does not fit or that names other files, even if the image service accepted it. Returns its virtual size.
 async fn check(image: &Path, (format, most): (&str, u64)) -> Result<u64> {
     if format == "vmdk" {
         has_its_bytes(image)?;

@@ -12,9 +12,10 @@ use axum::{Json, Router};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode};
 use kodiak_auth::Secret;
+use kodiak_service::db::rows;
 use kodiak_service::serve::{self, ServerSettings};
-use kodiak_service::testing::{on_each_database, skip_without_qemu};
-use kodiak_volume::Glance;
+use kodiak_service::testing::{MemoryObjects, on_each_database, skip_without_qemu};
+use kodiak_volume::{BackendSettings, Glance};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -225,6 +226,42 @@ async fn a_volume_gets_the_bytes_of_an_image_anew() {
         assert_eq!(reimage(RAW, true).await, 202);
         cloud.wait(ALICE, &format!("volumes/{id}"), "reserved").await;
         assert_eq!(cloud.text(&id), "plain");
+        cloud.end().await;
+    })
+    .await;
+}
+
+/// A tenant can attach its volume during a conversion, so what other projects get must never pass through that disk.
+#[tokio::test]
+async fn a_shared_image_is_converted_once_and_on_no_volume() {
+    if skip_without_qemu() {
+        return;
+    }
+    on_each_database(async |db| {
+        let (images, objects, [(format, bytes), ..]) =
+            (Images::default(), Arc::<MemoryObjects>::default(), packed("packed"));
+        objects.allow_journals();
+        images.lock().insert(QCOW2.into(), (format.into(), bytes));
+        let (mut glance, disks) = (glance(images.clone()).await, Arc::<Mutex<Vec<String>>>::default());
+        let shared = (db.clone(), disks.clone());
+        // The last lookup comes between the conversion and the sharing.
+        glance.find_manifests_with(move |_| {
+            let (db, disks) = shared.clone();
+            Box::pin(async move {
+                let found =
+                    rows(&mut *db.read().await?, "SELECT disk FROM volume_objects", Vec::new()).await?;
+                *disks.lock() = found.iter().map(|row| row.get("disk").unwrap()).collect();
+                Ok(Some("image".into()))
+            })
+        });
+        let backends = [("store".into(), BackendSettings::Object { capacity: 100 })].into();
+        let cloud =
+            Cloud::with(db, (Arc::new(tempfile::tempdir().unwrap()), objects), Some(glance), backends).await;
+        let volume = cloud.make(ALICE, "volumes", json!({ "size": 1, "imageRef": QCOW2 })).await;
+        assert!(matches!(&disks.lock()[..], [only] if !only.contains(&volume)));
+        images.lock().insert(QCOW2.into(), (format.into(), "cannot be converted".into()));
+        cloud.make(crate::cloud::BOB, "volumes", json!({ "size": 1, "imageRef": QCOW2 })).await;
+        assert!(matches!(&disks.lock()[..], [only] if only.contains(&volume)));
         cloud.end().await;
     })
     .await;

@@ -106,6 +106,11 @@ async fn the_gateway_keeps_a_read_only_volume_read_only() {
         let client = open_export(&*cloud.dial("h1"), tunnel(&server, &volume), &volume).await.unwrap();
         assert!(!client.is_writable() && !write(&client, "bad").await);
         assert_eq!(read(&client).await, [0; 3]);
+
+        let (volumes, id) = (cloud.compute.clients.volumes().unwrap(), volume.as_str().into());
+        let new = volumes.reserve(&server, &id, "second").await.unwrap();
+        volumes.detach_except(&server, &id, &new).await.unwrap();
+        assert!(client.read(0..3).await.is_err() && client.is_closed(), "the host must dial again");
     })
     .await;
 }
@@ -123,6 +128,10 @@ async fn volume_sockets_come_back_after_a_restart_until_they_are_released() {
             Host::new(kodiak_host::Settings { folder: folder.path().join("host"), ..Default::default() });
         let on_its_node = VolumeSockets::on_control_node(host.clone(), cloud.dial("h1"), folder.path(), true);
         assert_eq!(on_its_node.localize(&guest).await.unwrap(), guest);
+        let mut sharing = guest.clone();
+        sharing.volumes[0].shareable = true;
+        assert_ne!(on_its_node.localize(&sharing).await.unwrap(), sharing);
+        on_its_node.release(&guest.id, &[]).await.unwrap();
 
         let start = || VolumeSockets::on_host(host.clone(), cloud.dial("h1"), folder.path());
         let first = start();
