@@ -4,7 +4,8 @@ import random
 from datetime import timedelta
 
 import pytest
-from nodes import wait_until
+from nodes import TIMEOUT, wait_until
+from relay import Relay
 from sites import UNTIL, B, Minio, status_of
 
 pytestmark = pytest.mark.long
@@ -109,3 +110,23 @@ def test_listings_keep_the_sources_milliseconds(near, far):
     assert times(near) == times(far)
     finish(near)
     assert times(near) == times(far)
+
+
+def test_a_write_that_lands_after_a_newer_one_is_corrected_even_after_a_crash(near, far):
+    for site in near, far:
+        site.create(versioned=True)
+    host, port = far.address.split(":")
+    with Relay(host, int(port)) as relay:
+        near.connect(far, endpoint=f"http://127.0.0.1:{relay.port}").replicate()
+        near.catch_up()
+        relay.silence_after(b"PUT /data/key")
+        near.put("key", b"1")
+        assert relay.triggered.wait(TIMEOUT)
+        near.kill()
+    near.connect(far).catch_up()
+    label = far.describe("key")["Metadata"]
+    near.put("key", b"2")
+    near.catch_up()
+    far.put("key", b"1", Metadata=label)
+    wait_until("the newer version is current again", lambda: far.get("key") == b"2")
+    near.run("replication verify data")

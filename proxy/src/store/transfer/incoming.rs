@@ -36,7 +36,7 @@ pub(crate) fn original_time(row: &Row) -> Timestamp {
 }
 
 impl Incoming {
-    pub(super) fn new(
+    pub(in crate::store) fn new(
         description: &Description,
         origin: &str,
         time: Timestamp,

@@ -106,6 +106,7 @@ async fn retire(job: &Job) -> Result<(), StoreError> {
     }
     job.id.queue().destroy(&job.store).await?;
     job.id.keys().destroy(&job.store).await?;
+    job.id.writes().destroy(&job.store).await?;
     if state.is_finished && job.store.now() < changed.seconds() + REPORTED {
         return Ok(());
     }

@@ -36,6 +36,11 @@ impl JobId {
         Table { name: format!("{}.keys", self.id), policy: self.policy }
     }
 
+    /// The writes to a plain S3 target whose outcome is unknown.
+    pub(super) fn writes(&self) -> Table {
+        Table { name: format!("{}.writes", self.id), policy: self.policy }
+    }
+
     pub(super) fn queue(&self) -> Table {
         Table { name: format!("{}.queue", self.id), policy: self.policy }
     }

@@ -1,12 +1,22 @@
 //! Commits versions from another store. Their ids are given, so they can be older than versions that are there.
 
-use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, Version, VersionId};
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, Timestamp, Version, VersionId};
 
 use super::change::{Plan, link_to};
 use super::journal::{KeyState, Step};
 use super::{NULL, is_delete_marker};
 use crate::store::transfer::{Importer, Incoming, Listed, ORIGIN, Offer, Outcome, field, is_stub, optional};
 use crate::store::{Store, StoreError};
+
+/// No request is still on its way after this many seconds.
+const LATE: u64 = 3600;
+
+/// Marks a tombstone's time as the source's, with the highest node number. The key's next change still sorts after it.
+fn from_source(time: Timestamp) -> Timestamp {
+    let mut bytes = time.to_bytes();
+    bytes[size_of::<u64>()..].fill(u8::MAX);
+    Timestamp::from_bytes(bytes)
+}
 
 impl Plan {
     fn add(
@@ -90,6 +100,15 @@ impl Store {
         }
     }
 
+    /// The source's time of the latest change of the current version that has arrived.
+    async fn last_offered(&self, key: &KeyState) -> Result<Timestamp, StoreError> {
+        if key.head.live().is_some() || key.time() == from_source(key.time()) {
+            return Ok(key.time());
+        }
+        // An expiry leaves a tombstone with this store's time, which must not hide a version that is on its way.
+        Ok(self.newest_versions(key, 1).await?.first().map(|(id, _)| id.0).unwrap_or_default())
+    }
+
     /// The plan, or the outcome if nothing is to change. No plan erases a version or replaces its content.
     async fn plan_offer(
         &self,
@@ -122,19 +141,23 @@ impl Store {
                 Outcome::NotCurrent
             }));
         }
-        // A tombstone can have this store's time, or have been reclaimed, so the newest id takes its place.
-        let latest = match key.head.live() {
-            Some(link) => link.timestamp,
-            None => self.newest_versions(key, 1).await?.first().map(|(id, _)| id.0).unwrap_or_default(),
+        let latest = self.last_offered(key).await?;
+        let since = match offer.current_since {
+            // The source has reclaimed its tombstone, so the key was hidden long ago.
+            Some(Timestamp::ZERO)
+                if hides
+                    && key.linked().is_some_and(|linked| linked <= id)
+                    && latest.seconds() + LATE < self.now() =>
+            {
+                latest.just_after()
+            }
+            since => since.unwrap_or_default(),
         };
-        let since = offer.current_since.unwrap_or_default().max(if offer.is_hidden {
-            id.0.just_after()
-        } else {
-            id.0
-        });
+        let since = since.max(if offer.is_hidden { id.0.just_after() } else { id.0 });
         self.clock.observe(since.max(offer.revision));
         plan.head = match key.head.live() {
             _ if since > latest && !hides => Some(link_to(&record, id, since, offer.description.expires_at)),
+            _ if since > latest.max(id.0) => Some(Version::Deleted(from_source(since))),
             Some(_) if since > latest => Some(Version::Deleted(since)),
             _ if plan.steps.is_empty() => return Ok(Err(Outcome::Equal)),
             Some(link) => is_linked.then(|| link_to(&record, id, latest, link.expires_at)),

@@ -17,6 +17,8 @@ mod expire;
 mod expire_tests;
 mod fold;
 mod incoming;
+#[cfg(test)]
+mod incoming_tests;
 mod journal;
 mod legacy;
 mod list;

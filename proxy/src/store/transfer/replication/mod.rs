@@ -4,6 +4,7 @@ mod feed;
 mod kodiak;
 mod plain;
 mod queue;
+mod recheck;
 mod replica;
 mod retries;
 mod run;

@@ -81,7 +81,7 @@ impl Sender {
         {
             failure.note(match task {
                 Task::Compare => Err(differs(id, "is not the current one")),
-                _ if source.is_hidden => self.target.hide(source.name).await,
+                _ if source.is_hidden => self.write_plain(source.name, self.target.hide(source.name)).await,
                 _ => Box::pin(self.send(source, (id, &record), &mut held)).await,
             })?;
         }
@@ -152,7 +152,9 @@ impl Sender {
             Some(_) if compares => "has other tags or locks",
             Some((version, copy)) => {
                 let _slot = self.slots.take(0).await;
-                return self.target.update(source.name, version, copy, &wanted).await;
+                return self
+                    .write_plain(source.name, self.target.update(source.name, version, copy, &wanted))
+                    .await;
             }
         };
         if compares { Err(differs(id, difference)) } else { self.send(source, (id, record), held).await }
@@ -185,7 +187,7 @@ impl Sender {
         let mut description = self.describe(source, id, record).await?;
         let _slot = self.slots.take(description.size).await;
         if description.is_marker() {
-            self.target.hide(source.name).await?;
+            self.write_plain(source.name, self.target.hide(source.name)).await?;
         } else {
             let newer = held.newest.filter(|newest| *newest > id);
             set(
@@ -193,7 +195,8 @@ impl Sender {
                 LABEL,
                 newer.map_or_else(|| id.to_string(), |newest| format!("{id} {newest}")),
             );
-            self.target.put(source.name, &description, self.content(source, id, record).await?).await?;
+            let content = self.content(source, id, record).await?;
+            self.write_plain(source.name, self.target.put(source.name, &description, content)).await?;
         }
         (held.newest, held.current, held.is_visible) =
             (held.newest.max(Some(id)), Some(id), !description.is_marker());

@@ -11,7 +11,8 @@ use super::{Change, Replication};
 use crate::store::transfer::decode;
 use crate::store::transfer::job::{Job, State};
 use crate::store::transfer::pass::Problem;
-use crate::store::{Precondition, StoreError};
+use crate::store::transfer::table::Table;
+use crate::store::{Precondition, Store, StoreError};
 
 /// How far before the oldest known entry a reader starts, in microseconds. Clocks differ and writes take time.
 const OVERLAP: u64 = 1_000_000;
@@ -24,22 +25,23 @@ const DROPPED_AT_ONCE: usize = 256;
 const CONCURRENT_ENTRIES: usize = 16;
 
 pub(super) struct Cursor {
+    table: Table,
     oldest: u64,
     overlap: u64,
     counted: Instant,
 }
 
 impl Cursor {
-    pub(super) fn new(state: &State) -> Cursor {
-        Cursor { oldest: state.cursor, overlap: OVERLAP, counted: Instant::now() }
+    pub(super) fn new(table: Table, state: &State) -> Cursor {
+        Cursor { table, oldest: state.cursor, overlap: OVERLAP, counted: Instant::now() }
     }
 
     /// The first entries. While the queue's count shows that some are missing, each second looks further back.
-    pub(super) async fn first(&mut self, job: &Job, limit: usize) -> Result<Vec<String>, StoreError> {
-        let (now, is_due) = (job.store.clock.wall_micros(), self.counted.elapsed() >= RECOUNT);
-        let count = if is_due { Some(job.id.queue().stats(&job.store).await?.rows) } else { None };
+    pub(super) async fn first(&mut self, store: &Store, limit: usize) -> Result<Vec<String>, StoreError> {
+        let (now, is_due) = (store.clock.wall_micros(), self.counted.elapsed() >= RECOUNT);
+        let count = if is_due { Some(self.table.stats(store).await?.rows) } else { None };
         let overlap = if is_due { self.overlap } else { OVERLAP };
-        let names = job.entries(self.oldest.saturating_sub(overlap), limit).await?;
+        let names = entries(store, &self.table, self.oldest.saturating_sub(overlap), limit).await?;
         self.oldest = names.first().map_or(now, |first| entry_time(first).min(now));
         if let Some(count) = count {
             let is_short = names.len() < limit && (names.len() as u64) < count;
@@ -60,26 +62,20 @@ pub(in crate::store::transfer) struct Backlog {
     pub(super) first_entry: Option<u64>,
 }
 
-impl Job {
-    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<String>, StoreError> {
-        let marker = entry_name(Timestamp::from_micros(from, 0));
-        Ok(self
-            .id
-            .queue()
-            .rows(&self.store, Some(marker), limit)
-            .await?
-            .into_iter()
-            .map(|row| row.name)
-            .collect())
-    }
+async fn entries(store: &Store, table: &Table, from: u64, limit: usize) -> Result<Vec<String>, StoreError> {
+    let marker = entry_name(Timestamp::from_micros(from, 0));
+    Ok(table.rows(store, Some(marker), limit).await?.into_iter().map(|row| row.name).collect())
+}
 
+impl Job {
     /// Reads the queue, the pass and the retries in the order in which work moves, so that it misses none.
     pub(in crate::store::transfer) async fn backlog(
         &self,
         replication: &Replication,
     ) -> Result<Backlog, StoreError> {
         let from = self.read().await?.0.cursor.saturating_sub(MINUTE);
-        let first_entry = self.entries(from, 1).await?.first().map(|name| entry_time(name));
+        let first_entry =
+            entries(&self.store, &self.id.queue(), from, 1).await?.first().map(|name| entry_time(name));
         let changes = self.id.queue().stats(&self.store).await?.bytes.max(first_entry.is_some().into());
         let (mut state, _) = self.read().await?;
         state.follow(replication);
@@ -130,7 +126,7 @@ impl Job {
                 .await?;
             Ok::<_, StoreError>(Some(name))
         };
-        let names = stream::iter(cursor.first(self, DROPPED_AT_ONCE).await?);
+        let names = stream::iter(cursor.first(&self.store, DROPPED_AT_ONCE).await?);
         let decided: Vec<_> = names.map(decide).buffered(CONCURRENT_ENTRIES).boxed().try_collect().await?;
         let decided: Vec<String> = decided.into_iter().flatten().collect();
         let Some(since) = decided.first().map(|name| entry_time(name)) else { return Ok(false) };

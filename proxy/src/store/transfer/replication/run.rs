@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join4};
+use futures_util::future::{join, join5};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::Directory;
 use tokio::task::JoinSet;
@@ -82,7 +82,12 @@ async fn watch(gauges: &Gauges<'_>, bucket: &Directory, replication: &Replicatio
         if backlog.changes <= limit {
             return Ok(());
         }
-        if !job.drop_entries(bucket.policy, cursor.get_or_insert_with(|| Cursor::new(&backlog.state))).await?
+        if !job
+            .drop_entries(
+                bucket.policy,
+                cursor.get_or_insert_with(|| Cursor::new(job.id.queue(), &backlog.state)),
+            )
+            .await?
         {
             sleep(RETRY).await;
         }
@@ -105,13 +110,17 @@ async fn send(
         busy: Default::default(),
     });
     let state = sender.attach().await?;
+    if !replication.rules.is_kodiak {
+        job.id.writes().create(&job.store).await?;
+    }
     // Each restarts by itself, so that its errors do not end a long transfer of another.
     let attach = repeat(job, || async {
         sleep(ATTACH).await;
         sender.attach().await.map(drop)
     });
-    let others = join4(
+    let others = join5(
         attach,
+        repeat(job, || sender.recheck_keys()),
         repeat(job, || sender.retry_keys()),
         repeat(job, || sender.passes(false)),
         repeat(job, || sender.passes(true)),
@@ -151,16 +160,17 @@ impl Sender {
     }
 
     /// Sends a key, or leaves it to the retries if the target works for others.
-    async fn send_key(&self, key: &str, task: Task<'_>, since: u64) -> Result<()> {
+    pub(super) async fn send_key(&self, key: &str, task: Task<'_>, since: u64) -> Result<()> {
         let Err(error) = self.sync(key, task).await else { return Ok(()) };
         self.attach().await?;
         Box::pin(self.job.retry_later(key, error, since)).await
     }
 
     async fn drain(self: &Arc<Self>, state: &State) -> Result<()> {
-        let (mut cursor, mut taken, mut tasks) = (Cursor::new(state), BTreeSet::new(), JoinSet::new());
+        let (mut cursor, mut taken, mut tasks) =
+            (Cursor::new(self.job.id.queue(), state), BTreeSet::new(), JoinSet::new());
         loop {
-            let mut names = cursor.first(&self.job, PAGE).await.unwrap_or_default();
+            let mut names = cursor.first(&self.job.store, PAGE).await.unwrap_or_default();
             let has_more = names.len() == PAGE;
             names.retain(|name| !taken.contains(name));
             let mut names = names.into_iter().peekable();
@@ -311,6 +321,6 @@ impl Sender {
     }
 }
 
-fn joined(task: std::result::Result<Result<String>, tokio::task::JoinError>) -> Result<String> {
+pub(super) fn joined(task: std::result::Result<Result<String>, tokio::task::JoinError>) -> Result<String> {
     task.map_err(|error| StoreError::Unavailable(error.to_string()))?
 }

@@ -15,8 +15,8 @@ use super::{check_seeds, choose, elements};
 const SIZE: Size = Size { lanes: 3, keys: 1, large_objects: false };
 const KINDS: [&str; 5] = ["versioned", "locked", "encrypted", "versioned-expiry", "noncurrent-expiry"];
 const TARGET: &str = "copy";
-/// Time in which late requests arrive, and devices pass on the changes of a process that crashed.
-const QUIET: Duration = Duration::from_secs(20);
+/// Time in which late requests arrive and are corrected, and devices pass on the changes of a process that crashed.
+const QUIET: Duration = Duration::from_secs(30);
 const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 const LOCK: &str =
     "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
