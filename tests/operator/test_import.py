@@ -252,3 +252,31 @@ def test_an_existing_swift_container_can_be_the_target(near):
     near.run(command)
     near.run("import finish cold_segments")
     assert api("GET", "/cold_segments/key").content == b"old"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("action", ["VersionTagging", "Retention", "LegalHold"])
+def test_tags_and_locks_that_the_source_withholds_under_one_prefix_are_named(near, far, action):
+    far.create(locked=True)
+    far.put("open")
+    # This key passes the check of the bucket's permissions.
+    near.run("import start far/data")
+    far.put("closed/key", Tagging="a=b", ObjectLockLegalHoldStatus="ON", **LOCKED)
+    deny = {"Effect": "Deny", "Principal": "*", "Action": f"s3:GetObject{action}", "Resource": "arn:aws:s3:::data/c*"}
+    far.s3.put_bucket_policy(**B, Policy=json.dumps({"Version": "2012-10-17", "Statement": [deny]}))
+    assert '"closed/key"' in near.fails("import start far/data --dry-run")
+    near.node.cli("import", "start", "far/data", check=False)
+    output = near.fails("import finish data")
+    assert '"closed/key"' in output and action.removeprefix("Version") in output
+
+
+def test_a_null_version_keeps_the_id_that_swift_shows(near, far):
+    far.create()
+    far.put("key")
+    far.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Enabled"})
+    far.put("key", b"new")
+    near.run("import start far/data")
+    oldest = swift(far.node)("GET", "/data?versions&format=json").json()[-1]["version_id"]
+    assert oldest != "null"
+    assert swift(near.node)("GET", f"/data/key?version-id={oldest}").content == b"old"
+    assert near.versions() == far.versions()

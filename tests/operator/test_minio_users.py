@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from probes import iam_client, list_status, s3_client
-from sites import B, Minio, status_of
+from sites import B, Minio, Site, status_of
 from stores import cluster
 
 pytestmark = pytest.mark.long
@@ -139,3 +139,19 @@ def test_keys_keep_their_permissions_and_gain_none(old, admin, root, new_node):
     assert list(map(list_status, apps[1:])) == [200] * 2
     iam_client(nodes[1]).delete_access_key(UserName="readwrite", AccessKeyId=APP)
     assert list(map(list_status, apps[1:])) == [403] * 2
+
+
+@pytest.mark.parametrize("actions", ["GetObjectTagging GetObjectVersionTagging", "GetObjectLegalHold"])
+def test_an_import_names_the_keys_whose_tags_or_locks_its_user_cannot_read(old, admin, root, new_node, actions):
+    (root / "part.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": all_but(actions, "data/c*")}))
+    admin("user add old reader", SECRET)
+    admin("policy create old part part.json")
+    admin("policy attach old part --user reader")
+    old.create(locked=True)
+    old.put("open")
+    site = Site.standalone(new_node()).connect(old, ("reader", SECRET))
+    site.run("import start far/data")
+    old.put("closed/key", Tagging="a=b", ObjectLockLegalHoldStatus="ON")
+    site.node.cli("import", "start", "far/data", check=False)
+    output = site.fails("import finish data")
+    assert '"closed/key"' in output and actions.split()[0] in output

@@ -164,8 +164,8 @@ def test_the_dialect_of_minio_is_translated(near, root, request):
     minio.s3.put_bucket_policy(**B, Policy=policy(public("data") | {"Principal": {"AWS": "other"}}))
     minio.s3.create_multipart_upload(**B, Key="open")
     plan = manage(near, "plan", **JOB).json()
-    [error], [ids, uploads] = plan["errors"], plan["warnings"]
-    assert "principal" in error and "Version IDs" in ids and "multipart uploads" in uploads
+    [error], [ids, unlisted, uploads] = plan["errors"], plan["warnings"]
+    assert "principal" in error and "Version IDs" in ids and "multipart uploads" in uploads and "a/b" in unlisted
     minio.s3.put_bucket_policy(**B, Policy=json.dumps(json.loads(policy(public("data"))) | {"Id": "named"}))
     assert manage(near, "start", **JOB).ok
     assert near.send("GET", "/moved?policy").json()["Id"] == "named"

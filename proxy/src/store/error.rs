@@ -42,7 +42,7 @@ pub enum StoreError {
     #[error("the object store is overloaded")]
     Overloaded,
     /// A majority of the replicas did not answer.
-    #[error("replica quorum unavailable: {0}")]
+    #[error("temporarily unavailable: {0}")]
     Unavailable(String),
     /// Other nodes have a newer map than this proxy, and it did not come in time. Nothing was done.
     #[error("the cluster map has changed")]

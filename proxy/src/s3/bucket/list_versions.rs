@@ -32,10 +32,11 @@ impl S3Front {
                 xml.element("NextVersionIdMarker", &id);
             }
         });
+        let null_ids = call.headers.contains_key(crate::s3::remote::NULL_IDS);
         for entry in &page.entries {
             match entry {
                 VersionEntry::Version(row) => {
-                    version(&mut xml, &listing, row, metadata.next().unwrap_or_default())
+                    version(&mut xml, &listing, row, metadata.next().unwrap_or_default(), null_ids)
                 }
                 VersionEntry::Prefix(prefix) => {
                     xml.open("CommonPrefixes");
@@ -80,11 +81,20 @@ fn key_and_version(entry: &VersionEntry) -> Option<(&str, Option<Requested>)> {
     Some((entry.name(), Some(version.id.filter(|_| !version.null).map_or(Requested::Null, Requested::Id))))
 }
 
-fn version(xml: &mut Xml, listing: &Listing<'_>, version: &VersionRow, metadata: ListedMetadata) {
+fn version(
+    xml: &mut Xml,
+    listing: &Listing<'_>,
+    version: &VersionRow,
+    metadata: ListedMetadata,
+    null_ids: bool,
+) {
     let element = if version.marker { "DeleteMarker" } else { "Version" };
     let id = version.id.filter(|_| !version.null).map_or_else(|| "null".to_owned(), |id| id.to_string());
     xml.open(element);
     xml.element("VersionId", &id);
+    if let Some(id) = version.id.filter(|_| null_ids && version.null) {
+        xml.element("NullId", &id.to_string());
+    }
     xml.value("IsLatest", version.latest);
     if version.marker {
         listing.marker_fields(xml, &version.row);

@@ -14,8 +14,8 @@ const MAX_RULES: usize = 100;
 const MAX_ID: usize = 255;
 const MAX_FILTER: usize = 1024;
 
-/// Event families and their members, as in S3's API model. Kodiak has no restore, replication or annotations, so
-/// rules for those are valid and never match.
+/// Event families and their members, as in S3's API model. Kodiak has no restore, replication metrics or annotations,
+/// so rules for those are valid and never match.
 const FAMILIES: [(&str, &[&str]); 10] = [
     // An extension of MinIO.
     ("ObjectAccessed", &["*", "Get", "Head"]),

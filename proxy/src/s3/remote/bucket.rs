@@ -156,6 +156,10 @@ impl RemoteBucket for Bucket {
         self.description(Method::HEAD, object, &head.headers).await.map(Some)
     }
 
+    async fn check_permissions(&self, key: &str, version: Option<&str>) -> Result<()> {
+        self.check_version(Object { key, version }).await
+    }
+
     async fn fetch(&self, key: &str, version: Option<&str>) -> Result<Option<(Description, ByteStream)>> {
         let object = Object { key, version };
         let Some(response) = self.open(Method::GET, object).await? else { return Ok(None) };

@@ -16,6 +16,8 @@ use crate::http::header;
 use crate::s3::lock::parse_date;
 use crate::store::transfer::{Description, Listed, RemoteBucket, RemotePage, RemoteQuery};
 
+/// The request header that asks a Kodiak for the ids that its `null` versions have in Swift.
+pub(in crate::s3) const NULL_IDS: &str = "x-kodiak-null-ids";
 /// With `max-keys=1`, MinIO ends the listing at an object whose name is the prefix.
 const MIN_PAGE: usize = 2;
 const MAX_PAGE: usize = 1000;
@@ -64,6 +66,7 @@ enum Item {
 struct Entry {
     key: String,
     version_id: Option<String>,
+    null_id: Option<String>,
     is_latest: Option<bool>,
     last_modified: String,
     #[serde(default)]
@@ -86,6 +89,7 @@ impl ListingXml {
                 key: decode(entry.key)?,
                 version: versions.then(|| id.unwrap_or_else(|| "null".into())),
                 is_marker,
+                null_id: entry.null_id,
                 is_latest: !versions || entry.is_latest?,
                 size: entry.size,
                 etag: entry.e_tag.trim_matches('"').to_owned(),
@@ -234,7 +238,7 @@ impl Bucket {
         ]);
         parameters.retain(|(_, value)| !value.is_empty());
         parameters.push(if query.versions { ("versions", "") } else { ("list-type", "2") });
-        self.call(Method::GET, "", &parameters, &[]).await
+        self.call(Method::GET, "", &parameters, query.versions.then_some((NULL_IDS, "true")).as_slice()).await
     }
 
     pub(super) async fn list_key(&self, key: &str, limit: usize) -> Result<Vec<Listed>> {
@@ -272,6 +276,7 @@ impl Bucket {
         Ok(Some(Listed {
             key: key.to_owned(),
             version,
+            null_id: None,
             is_marker: false,
             is_latest: true,
             size,

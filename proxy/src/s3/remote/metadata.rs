@@ -27,6 +27,9 @@ const CHECK_LIFE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy)]
 pub(super) struct Checked {
     at: Instant,
+    has_locks: bool,
+    /// Whether `x-amz-tagging-count` needs the permission to read tags. It does not on MinIO.
+    hides_tags: bool,
     /// Whether a HEAD response without `x-amz-tagging-count` shows that there are no tags.
     head_counts_tags: bool,
 }
@@ -158,7 +161,7 @@ impl Bucket {
         headers: &HeaderMap,
     ) -> Result<Description> {
         let mut description = parse(headers)?;
-        let head_counts_tags = self.client.is_local || self.checked(object, headers).await?.head_counts_tags;
+        let head_counts_tags = self.client.is_local || self.checked(object).await?.head_counts_tags;
         let count = header(headers, "x-amz-tagging-count");
         if count.map_or(method == Method::HEAD && !head_counts_tags, |count| count != "0") {
             let response = self.subresource(object, "tagging").await?;
@@ -176,22 +179,39 @@ impl Bucket {
     }
 
     /// Tests the permissions on `object`, unless another object of the bucket has passed lately.
-    async fn checked(&self, object: Object<'_>, headers: &HeaderMap) -> Result<Checked> {
+    async fn checked(&self, object: Object<'_>) -> Result<Checked> {
         let cache = &self.client.remote.checked;
         if let Some(checked) = cache.get(&self.name).filter(|checked| checked.at.elapsed() < CHECK_LIFE) {
             return Ok(checked);
         }
         let configuration = self.call(Method::GET, "", &[("object-lock", "")], &[]).await?;
-        if !matches!(configuration.status().as_u16(), 400 | 404 | 405 | 501) {
-            self.supports(object, "retention", "GetObjectRetention").await?;
-            self.supports(object, "legal-hold", "GetObjectLegalHold").await?;
+        let has_locks = !matches!(configuration.status().as_u16(), 400 | 404 | 405 | 501);
+        if has_locks {
+            self.check_lock(object).await?;
         }
-        let head_counts_tags = !self.supports(object, "tagging", "GetObjectTagging").await?
-            || header(headers, "server") == Some("MinIO")
-            || self.client.is_kodiak(&self.name).await == Ok(true);
-        let checked = Checked { at: Instant::now(), head_counts_tags };
+        let hides_tags =
+            self.supports(object, "tagging", "GetObjectTagging").await? && self.is_minio().await != Ok(true);
+        let head_counts_tags = !hides_tags || self.client.is_kodiak(&self.name).await == Ok(true);
+        let checked = Checked { at: Instant::now(), has_locks, hides_tags, head_counts_tags };
         cache.insert(self.name.clone(), checked);
         Ok(checked)
+    }
+
+    /// Tests the permissions on this version, because a policy can differ by prefix.
+    pub(super) async fn check_version(&self, object: Object<'_>) -> Result<()> {
+        if self.client.is_local {
+            return Ok(());
+        }
+        let Checked { has_locks, hides_tags, .. } = self.checked(object).await?;
+        if hides_tags {
+            self.supports(object, "tagging", "GetObjectTagging").await?;
+        }
+        if has_locks { self.check_lock(object).await } else { Ok(()) }
+    }
+
+    async fn check_lock(&self, object: Object<'_>) -> Result<()> {
+        self.supports(object, "retention", "GetObjectRetention").await?;
+        self.supports(object, "legal-hold", "GetObjectLegalHold").await.map(drop)
     }
 
     /// Whether the store has the subresource. Fails if the key may not read it.

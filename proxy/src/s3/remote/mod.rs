@@ -25,6 +25,7 @@ use quick_cache::sync::Cache;
 use tokio::sync::watch;
 
 pub(super) use client::{Client, error_code, failure};
+pub(super) use listing::NULL_IDS;
 pub(super) use replica::ROUTE as REPLICA_ROUTE;
 
 use super::S3Front;

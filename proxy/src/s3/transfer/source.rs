@@ -148,6 +148,8 @@ impl Source {
     /// What the import leaves behind, apart from single objects.
     pub(super) async fn losses(&self) -> Result<Vec<String>> {
         let (acl, options) = (self.peek("acl").await?, &self.options);
+        // MinIO has no ACLs, and shows an owner without an ID.
+        let is_minio = acl.contains("<ID></ID>");
         let mut losses = vec![
             (
                 self.versioning != Versioning::Never && !self.is_kodiak,
@@ -162,8 +164,11 @@ impl Source {
                 acl.matches("<Grant>").count() > 1 || acl.contains("<URI>"),
                 "The bucket's ACL grants access to other users, and is not imported. Replace it with a bucket policy.",
             ),
-            // MinIO has no ACLs, and shows an owner without an ID.
-            (!acl.contains("<ID></ID>"), "The ACLs and owners of objects are not imported."),
+            (!is_minio, "The ACLs and owners of objects are not imported."),
+            (
+                is_minio,
+                "MinIO does not list a/b while an object a exists, so such keys are not imported. Rename a first.",
+            ),
         ];
         for (subresource, element, warning) in NOT_IMPORTED {
             // MinIO's logging status has an example in a comment.
@@ -193,8 +198,13 @@ impl Source {
                 && !self.is_kodiak
                 || !value("x-amz-archive-status").is_empty();
             let is_restored = value("x-amz-restore").contains("ongoing-request=\"false\"");
-            return Ok((is_archived && !is_restored)
-                .then(|| "the object is archived: restore it at the source".into()));
+            if is_archived && !is_restored {
+                return Ok(Some("the object is archived: restore it at the source".into()));
+            }
+            return match remote.check_permissions(key, version).await {
+                Err(TransferError::Rejected(reason)) => Ok(Some(reason)),
+                checked => checked.map(|()| None),
+            };
         }
         match remote.describe(key, version).await {
             Err(error @ (TransferError::Rejected(_) | TransferError::CustomerKey)) => {

@@ -39,6 +39,8 @@ pub(crate) struct Listed {
     pub(crate) key: String,
     /// Set in listings of versions, where it can be `null`.
     pub(crate) version: Option<String>,
+    /// The id by which Swift knows a Kodiak's `null` version.
+    pub(crate) null_id: Option<String>,
     pub(crate) is_marker: bool,
     /// Always true in listings of objects.
     pub(crate) is_latest: bool,
@@ -99,6 +101,9 @@ pub(crate) trait RemoteBucket: Send + Sync {
 
     /// Everything but the content and the sizes of the parts. A delete marker is `None`.
     async fn describe(&self, key: &str, version: Option<&str>) -> Result<Option<Description>>;
+
+    /// Fails if the remote's key may not read this version's tags or lock, which a description then omits.
+    async fn check_permissions(&self, key: &str, version: Option<&str>) -> Result<()>;
 
     /// The description and the content. It has the sizes of the parts if the store tells them.
     async fn fetch(&self, key: &str, version: Option<&str>) -> Result<Option<(Description, ByteStream)>>;

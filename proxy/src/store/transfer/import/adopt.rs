@@ -45,7 +45,7 @@ pub(super) fn is_imported(record: &ObjectRecord) -> bool {
 /// Numbers versions, which come newest first, the same way on every node. Returns them in the order to store them.
 fn number(versions: Vec<Listed>, started: u64) -> Vec<Wanted> {
     let own_id = |listed: &Listed| {
-        let version = listed.version.as_deref()?;
+        let version = listed.null_id.as_deref().or(listed.version.as_deref())?;
         version.parse::<VersionId>().ok().filter(|id| id.to_string() == version)
     };
     let mut limits = vec![started; versions.len()];

@@ -134,6 +134,7 @@ impl Importer {
             if (now.size, &now.etag) != (held.size, &held.etag) {
                 return differs("its content changed at the source after it was copied");
             }
+            self.source()?.check_permissions(&key.name, listed.version.as_deref()).await?;
             // An operator resolves a difference by making the same change here.
             let fingerprint = now.fingerprint();
             if held.header(FINGERPRINT) != Some(&fingerprint)
