@@ -34,7 +34,7 @@ pub enum Kind {
     /// The only kind that is valid for a TLS server.
     Gateway,
     Host,
-    /// The hypervisor of a control node, which issues the certificate itself. It may only open tunnels.
+    /// A control node, which issues the certificate itself. It may only open tunnels and ask for revocations.
     Node,
 }
 

@@ -54,6 +54,8 @@ pub struct Shared {
     pub authority: Authority,
     pub tls: Mutex<Arc<ServerConfig>>,
     pub peers: Peers,
+    /// The other gateways at the last heartbeat.
+    pub others: Mutex<Vec<GatewayEntry>>,
 }
 
 impl Gateway {
@@ -69,6 +71,7 @@ impl Gateway {
             own: GatewayEntry { address, has_conductor: given.sessions.is_some() },
             tls: Mutex::new(server_config(&authority)?),
             peers: Peers::new(Limit::new(settings.max_connections as usize, MAX_PER_HOST)),
+            others: Mutex::default(),
             authority,
             given,
         };

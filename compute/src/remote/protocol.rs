@@ -5,6 +5,7 @@
 //! | `POST /v1/join` with [`Join`] | Anyone with a token | [`Joined`] |
 //! | `POST /v1/renew` with [`Renew`] | Host | [`Renewed`] |
 //! | `POST /v1/gateways` | Host | A list of [`GatewayEntry`] |
+//! | `POST /v1/revoked` with a list of [`HostKey`] | Control node | Those that are revoked |
 //! | `POST /v1/tunnel` with [`TUNNEL_HEADER`] | Host or control node | 101; the connection is then the tunnel |
 //! | The gRPC call `/kodiak.Agents/Work` | Host | The control stream |
 
@@ -24,10 +25,16 @@ use crate::tunnel::Tunnel;
 pub const JOIN: &str = "/v1/join";
 pub const RENEW: &str = "/v1/renew";
 pub const GATEWAYS: &str = "/v1/gateways";
+pub const REVOKED: &str = "/v1/revoked";
 pub const TUNNEL: &str = "/v1/tunnel";
 /// Carries the [`Tunnel`] as JSON in URL-safe base64. It is also the protocol's name in `Upgrade`.
 pub const TUNNEL_HEADER: &str = "kodiak-tunnel";
 const MAX_BODY_BYTES: usize = 64 << 10;
+/// This many of [`HostKey`] fit into a body.
+pub const MAX_KEYS: usize = 256;
+
+/// A host's name and the digest of its key.
+pub type HostKey = (String, String);
 
 #[derive(Serialize, Deserialize)]
 pub struct Join {

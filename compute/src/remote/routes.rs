@@ -22,7 +22,7 @@ use tonic::body::Body;
 use super::authority::{CERTIFICATE_LIFE, Kind, digest, requested_key};
 use super::gateway::Shared;
 use super::peers::Peer;
-use super::protocol::{self, Join, Joined, Renew, Renewed, read_json};
+use super::protocol::{self, HostKey, Join, Joined, Renew, Renewed, read_json};
 use super::store::{self, NewSession};
 use super::{HostSession, HostSessions};
 use crate::tunnel::ByteStream;
@@ -83,6 +83,7 @@ pub fn respond(visit: Arc<Visit>, request: Request<Incoming>) -> BoxFuture<'stat
             protocol::JOIN => visit.join(request).await.and_then(json),
             protocol::RENEW => visit.renew(request).await.and_then(json),
             protocol::GATEWAYS => visit.gateways().await.and_then(json),
+            protocol::REVOKED => visit.revoked_keys(request).await.and_then(json),
             protocol::TUNNEL => visit.open_tunnel(request).await,
             _ => Err(Error::NoRoute),
         };
@@ -155,6 +156,16 @@ impl Visit {
     async fn gateways(&self) -> Result<Vec<protocol::GatewayEntry>> {
         self.host()?;
         store::gateways(&mut *self.shared.given.db.read().await?).await
+    }
+
+    async fn revoked_keys(&self, request: Request<Incoming>) -> Result<Vec<HostKey>> {
+        if self.peer()?.subject.kind != Kind::Node {
+            return Err(Error::Refused("This request requires a control node's certificate.".into()));
+        }
+        let mut keys: Vec<HostKey> = read_json(request.into_body()).await?;
+        let identities = store::identities(&mut *self.shared.given.db.read().await?).await?;
+        keys.retain(|(name, key)| identities.iter().any(|it| it.name == *name && !it.has_key(key)));
+        Ok(keys)
     }
 
     async fn open_tunnel(&self, mut request: Request<Incoming>) -> Result<Response<Body>> {

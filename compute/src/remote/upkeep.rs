@@ -5,20 +5,27 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kodiak_service::{Error, Result, heartbeat};
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::authority::Kind;
+use super::authority::{GATEWAY_NAME, Kind};
 use super::gateway::{Shared, server_config};
+use super::peers::Peer;
+use super::protocol::{self, HostKey};
 use super::store::{self, Identity};
+use super::{connection, tls};
 
 /// How soon the connections of a removed host, and superseded sessions, are cut.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A conductor without its database for this long sends its hosts to another.
 const OUTAGE: Duration = Duration::from_secs(15);
+/// A gateway without its database for this long asks the others for revocations, and repeats that as often.
+const FALLBACK_INTERVAL: Duration = Duration::from_secs(3);
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -29,6 +36,10 @@ pub async fn run(shared: &Shared, stop: &watch::Receiver<bool>) {
     tokio::join!(
         heartbeat::every("gateway heartbeat", heartbeat::INTERVAL, stop.clone(), || register(shared)),
         heartbeat::every("gateway revocations", SWEEP_INTERVAL, stop.clone(), || sweep(shared, &last_sweep)),
+        heartbeat::every("gateway fallback", FALLBACK_INTERVAL, stop.clone(), || ask_others(
+            shared,
+            &last_sweep
+        )),
         heartbeat::every("gateway network", heartbeat::INTERVAL, stop.clone(), || update_network(
             shared, &removed
         )),
@@ -37,7 +48,11 @@ pub async fn run(shared: &Shared, stop: &watch::Receiver<bool>) {
 }
 
 pub async fn register(shared: &Shared) -> Result<()> {
-    shared.given.db.group(shared.own.clone(), |own, db| Box::pin(store::register(db, own))).await
+    shared.given.db.group(shared.own.clone(), |own, db| Box::pin(store::register(db, own))).await?;
+    let mut others = store::gateways(&mut *shared.given.db.read().await?).await?;
+    others.retain(|other| other.address != shared.own.address);
+    *shared.others.lock() = others;
+    Ok(())
 }
 
 async fn identities(shared: &Shared) -> Result<Vec<Identity>> {
@@ -70,6 +85,37 @@ async fn sweep(shared: &Shared, last_sweep: &Mutex<Instant>) -> Result<()> {
     }
     metrics::gauge!("kodiak_compute_gateway_connections").set(peers.len() as f64);
     Ok(())
+}
+
+/// Cuts the hosts that another gateway reports as revoked. Without a response it cuts none, so guests keep their disks.
+/// It runs beside [`sweep`], whose query can hang.
+async fn ask_others(shared: &Shared, last_sweep: &Mutex<Instant>) -> Result<()> {
+    if last_sweep.lock().elapsed() < FALLBACK_INTERVAL {
+        return Ok(());
+    }
+    let key = |peer: &Peer| {
+        (peer.subject.kind == Kind::Host)
+            .then(|| (peer.subject.name.clone(), peer.subject.key_digest.clone()))
+    };
+    let keys: HashSet<HostKey> = shared.peers.all().iter().filter_map(|peer| key(peer)).collect();
+    let keys = &Vec::from_iter(keys);
+    let tls = &tls::client(&shared.authority.pem, &shared.authority.issue(Kind::Node, GATEWAY_NAME)?)?;
+    let ask = |address: String| async move {
+        for keys in keys.chunks(protocol::MAX_KEYS) {
+            let stream = connection::connect(&address, tls.clone()).await?;
+            let request = connection::json_request(protocol::REVOKED, &keys)?;
+            let revoked: HashSet<HostKey> = connection::call(stream, request).await?;
+            for peer in shared.peers.all() {
+                if key(&peer).is_some_and(|key| revoked.contains(&key)) {
+                    peer.cut.notify_one();
+                }
+            }
+        }
+        Ok(())
+    };
+    let others = shared.others.lock().clone();
+    let asked = others.into_iter().map(|other| connection::within(FALLBACK_TIMEOUT, ask(other.address)));
+    join_all(asked).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
 }
 
 /// Keeps guests away from gateways and hosts, and takes removed hosts out of the built-in OVN. `removed` holds the name and

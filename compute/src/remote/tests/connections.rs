@@ -116,3 +116,51 @@ async fn a_full_gateway_refuses_until_a_connection_closes() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_gateway_without_its_database_cuts_only_the_hosts_that_another_reports_as_revoked() {
+    on_each_kind(async |settings| {
+        let open = async || Cloud::new(Database::open(&settings).await.unwrap()).await;
+        let (cloud, cut_off) = (open().await, open().await);
+        cloud.gateway().await.running.stop().await;
+        let (_healthy, _failing, node) =
+            (cloud.gateway().await, cut_off.gateway().await, cut_off.gateway().await);
+        let tunnel = async |name| tunnel_with(&node, cloud.enrol(name).await.tls()).await.unwrap();
+        let (removed, replaced, mut kept) = (tunnel("h1").await, tunnel("h2").await, tunnel("h3").await);
+        cut_off.db.close().await;
+
+        cloud.hosts.remove("h1", false).await.unwrap();
+        cloud.hosts.remove("h2", false).await.unwrap();
+        cloud.enrol("h2").await;
+        for mut tunnel in [removed, replaced] {
+            let closed = tokio::time::timeout(HOUR / 60, tunnel.read_to_end(&mut Vec::new())).await;
+            assert!(closed.unwrap().is_err());
+        }
+        // Real time must pass for a round in which no gateway has the database.
+        cloud.db.close().await;
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        assert_eq!(greeting(&mut kept).await, "h3");
+        kept.write_all(b"still here\n").await.unwrap();
+        kept.flush().await.unwrap();
+        assert_eq!(greeting(&mut kept).await, "still here");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_control_nodes_may_ask_for_revocations() {
+    on_each_cloud(async |cloud| {
+        let node = cloud.gateway().await;
+        let anonymous = tls::joining(&digest(&der(&cloud.authority().await.pem).unwrap())).unwrap();
+        for tls in [anonymous, cloud.enrol("h1").await.tls()] {
+            let stream = connection::connect(&node.address, tls).await.unwrap();
+            let request = connection::json_request(protocol::REVOKED, &[("h1", "key")]).unwrap();
+            assert_fails(
+                connection::call::<Vec<protocol::HostKey>>(stream, request).await,
+                403,
+                "certificate",
+            );
+        }
+    })
+    .await;
+}

@@ -10,7 +10,7 @@ use hyper::client::conn::http2::SendRequest;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Database;
 use kodiak_service::queue::agents::{Agent, Reporter, Uplink, http2_client};
-use kodiak_service::testing::{on_each_database, until};
+use kodiak_service::testing::{on_each_database, on_each_kind, until};
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
