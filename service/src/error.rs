@@ -111,6 +111,10 @@ pub(crate) fn mentions_outage(text: &str) -> bool {
 
 const STORE_UNAVAILABLE: &str = "The object store is unavailable";
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Corrupt(String);
+
 impl Error {
     /// Whether the database was unreachable or too slow. A write that failed this way may have been committed.
     pub fn is_database_unavailable(&self) -> bool {
@@ -125,6 +129,16 @@ impl Error {
 
     pub(crate) fn is_store_unavailable(&self) -> bool {
         matches!(self, Error::Unavailable(message) if message.starts_with(STORE_UNAVAILABLE))
+    }
+
+    /// An internal error for stored data that is damaged on every replica.
+    pub fn corrupt(what: impl std::fmt::Display) -> Error {
+        Error::internal(Corrupt(what.to_string()))
+    }
+
+    /// Whether it comes from [`Error::corrupt`], so that a retry does not help.
+    pub fn is_corrupt(&self) -> bool {
+        matches!(self, Error::Internal(source) if source.is::<Corrupt>())
     }
 
     /// What a disk said.

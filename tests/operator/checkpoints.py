@@ -1,5 +1,6 @@
 """A remote for checkpoints, and clouds that write to it."""
 
+import mmap
 import random
 import re
 import subprocess
@@ -18,6 +19,7 @@ class Offsite(Relay):
     def __init__(self, node):
         self.s3, self.keys, self.kit = node.s3(), node.endpoints()["s3"], node.folder.with_name("kit")
         super().__init__("127.0.0.1", int(self.keys["url"].rpartition(":")[2]))
+        self.node = node
         self.s3.create_bucket(**BUCKET)
 
     def protect(self, node, **settings):
@@ -60,6 +62,17 @@ def checkpoint(node):
 
 def content(seed, mebibytes=2):
     return random.Random(seed).randbytes(mebibytes << 20)
+
+
+def corrupt(node, pattern):
+    """Flips a bit wherever the node's only device has these bytes."""
+    [device] = (file.parent for file in node.folder.glob("*/identity"))
+    for path in (it for it in device.rglob("*") if it.is_file() and it.stat().st_size):
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as data:
+            at = 0
+            while (at := data.find(pattern, at)) >= 0:
+                data[at + len(pattern) // 2] ^= 1
+                at += len(pattern)
 
 
 def with_types(node):

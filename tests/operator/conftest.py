@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from checkpoints import Offsite
 from nodes import Node, psql
 from sites import Site
 
@@ -67,3 +68,10 @@ def new_database():
     yield create
     for name in names:
         psql(url("postgres"), f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+
+
+@pytest.fixture
+def offsite(new_node):
+    """A remote for checkpoints."""
+    with Offsite(new_node("far").up("--services", "none", "--devices", 1)) as remote:
+        yield remote

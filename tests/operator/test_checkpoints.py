@@ -7,7 +7,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from checkpoints import BUCKET, SECRET, Offsite, checkpoint, content, nova, status, with_types, write_attached
+from checkpoints import BUCKET, SECRET, checkpoint, content, nova, status, with_types, write_attached
 from database_clouds import add_image, read_image, refusal, sqlite, user_names
 from nodes import TIMEOUT, psql, wait_until
 from sites import Minio, rules
@@ -16,12 +16,6 @@ from test_cluster_services import check_catalog_names, create, grow, needs_qemu,
 
 pytestmark = needs_qemu
 long = pytest.mark.long
-
-
-@pytest.fixture
-def offsite(new_node):
-    with Offsite(new_node("far").up("--services", "none", "--devices", 1)) as remote:
-        yield remote
 
 
 def test_the_kit_restores_a_cloud_in_an_empty_directory(new_node, offsite):
@@ -311,10 +305,11 @@ def test_each_server_returns_in_the_state_that_its_disks_allow(new_node, offsite
         wait(server, "ACTIVE")
         return server, volumes[-1]
 
-    (running, attached), (stopped, _), (on_file, _) = boot("store", "store"), boot("store"), boot("file")
+    (running, attached), (stopped, extended), (on_file, _) = boot("store", "store"), boot("store"), boot("file")
     (local, freed), (partial, lost) = boot(None, "store"), boot("store", "file")
     api("POST", f"/servers/{stopped}/action", json={"os-stop": None})
     wait(stopped, "SHUTOFF")
+    cinder("POST", f"/volumes/{extended}/action", json={"os-reset_status": {"status": "error_extending"}})
     checkpoint(old)
     old.kill()
     assert set(re.findall(r"  server (\S+)", offsite.restore(new))) == {on_file, local, partial}

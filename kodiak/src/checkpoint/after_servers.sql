@@ -15,3 +15,4 @@ UPDATE volumes SET status = 'reserved' WHERE status = 'available' AND id IN (SEL
 
 DROP TABLE checkpoint_journal;
 DROP TABLE checkpoint_damaged;
+DROP TABLE IF EXISTS checkpoint_stale;

@@ -1,4 +1,17 @@
--- The first part of relocate.rs, for SQLite. Jobs name hosts and files of the old site, so none continues.
+-- The first part of relocate.rs, for SQLite. A volume that is being re-encrypted returns to its copy, which has the old key.
+CREATE TEMP TABLE rekeyed AS
+    SELECT backend || '/volume-' || id AS disk, manifest FROM (
+        SELECT v.id, substr(host, instr(host, '#') + 1) AS backend, data FROM volumes v JOIN jobs ON jobs.id = v.job
+        WHERE v.status = 'retyping' AND task = 'volume.rekey'
+    ) JOIN volume_objects ON disk = backend || '/snapshot-before-' || (data ->> 'before');
+UPDATE manifests SET until = 0 WHERE id IN (SELECT o.manifest FROM volume_objects o JOIN rekeyed USING (disk));
+DELETE FROM volume_objects WHERE manifest IN (SELECT manifest FROM rekeyed);
+REPLACE INTO volume_objects (disk, manifest) SELECT disk, manifest FROM rekeyed;
+
+-- These failures leave the data intact, but would keep a server from attaching the volume again.
+UPDATE volumes SET status = 'available' WHERE status IN ('error_extending', 'error_backing-up');
+
+-- Jobs name hosts and files of the old site, so none continues.
 DELETE FROM jobs;
 DELETE FROM workers;
 DELETE FROM answers;
@@ -14,7 +27,7 @@ CREATE INDEX temp.disks_id ON disks (id);
 CREATE TEMP TABLE lost AS SELECT * FROM (
     SELECT kind, id, name, CASE
         WHEN status = 'error' THEN NULL
-        WHEN status IN ('creating', 'downloading', 'managing', 'reverting', 'retyping', 'restoring-backup', 'deleting',
+        WHEN status IN ('creating', 'downloading', 'managing', 'reverting', 'restoring-backup', 'deleting',
             'unmanaging') THEN 'its status was ' || status
         WHEN manifest IS NULL THEN 'its backend ' || backend || ' is outside the object store'
         WHEN manifest IN checkpoint_damaged THEN 'some of its data is missing'

@@ -1,16 +1,18 @@
 //! Checkpoints: the control plane's database and the chunks that it names, in a bucket at another site.
 //!
-//! `scheduler` decides when this node writes one, and `write` does it. `remote` has the format, and `index` the argument
+//! `scheduler` decides when this node writes one, and `write` does it. `remote` has the format, and `expire` the argument
 //! why no checkpoint damages another. `restore` reads one into an empty store, where `relocate` adapts the database and
 //! `configure` the settings.
 
 pub mod configure;
+mod expire;
 mod index;
 mod relocate;
 pub mod remote;
 pub mod restore;
 pub mod scheduler;
 mod snapshot;
+mod upload;
 mod write;
 
 use anyhow::{Result, ensure};
@@ -30,6 +32,13 @@ pub struct CheckpointSettings {
     every: u64,
     #[serde(default = "for_a_day")]
     keep: usize,
+    /// Seconds in which every chunk at the remote is read back once. 0 disables that.
+    #[serde(default = "monthly")]
+    verify_every: u64,
+}
+
+fn monthly() -> u64 {
+    30 * 24 * 3600
 }
 
 fn hourly() -> u64 {
@@ -42,7 +51,7 @@ fn for_a_day() -> usize {
 
 impl CheckpointSettings {
     pub fn check(&self, all: &Settings) -> Result<()> {
-        let CheckpointSettings { remote, bucket, every, keep } = self;
+        let CheckpointSettings { remote, bucket, every, keep, .. } = self;
         ensure!(
             all.identity.is_some(),
             "[checkpoint] requires [identity], whose key encrypts the checkpoints"

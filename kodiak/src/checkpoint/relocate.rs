@@ -32,7 +32,17 @@ impl Uncovered {
 
 pub async fn preview(snapshot: &Snapshot) -> Result<Uncovered> {
     let mut db = snapshot.0.db.write().await?;
+    let stale = "SELECT id, COALESCE(name, '') AS name FROM volumes WHERE id IN checkpoint_stale";
+    let stale = rows(&mut db, stale, values![]).await?;
     let mut uncovered = relocate(&mut db, "", "").await?;
+    for row in stale {
+        uncovered.add(
+            "volume",
+            &row.get::<String>("id")?,
+            &row.get::<String>("name")?,
+            "its latest writes could not be read",
+        );
+    }
     let sql = "SELECT kind, it.id, COALESCE(name, '') AS name, 'it is only in the external store ' || m.store AS reason
                FROM (SELECT 'image' AS kind, id, name, manifest FROM images
                      UNION ALL SELECT 'backup', id, name, manifest FROM volume_backups) it

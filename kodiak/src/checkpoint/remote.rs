@@ -11,8 +11,9 @@
 //! | `files/RUN.index.N` | A piece of the [index](super::index) |
 //! | `heads/RUN` | A [`Head`] as JSON. It is written last. |
 //!
-//! Each is written once, compressed with zstd, and encrypted with XChaCha20-Poly1305, which authenticates its name too.
+//! Each has only one content, is compressed with zstd, and encrypted with XChaCha20-Poly1305, which authenticates its name too.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -47,13 +48,25 @@ pub struct Head {
     pub run: Timestamp,
     /// The earlier checkpoints that are still kept, newest first. Any other head of the series is void.
     pub earlier: Vec<Timestamp>,
+    /// Those of them that outlast `keep`, because the next one has found a loss.
+    #[serde(default)]
+    pub preserved: Vec<Timestamp>,
+    /// The ids of the manifests and volumes that lack data.
+    #[serde(default)]
+    pub damaged: HashSet<String>,
+    /// The writer's clock. `run` is later if a clock has been ahead.
+    #[serde(default)]
+    pub time: Timestamp,
     pub node: String,
     pub database_pieces: u64,
     pub index_pieces: u64,
     /// Of all its chunks, uncompressed.
     pub bytes: u64,
     pub sent_chunks: u64,
-    /// Chunks that the cloud itself had lost.
+    /// Chunks that were sent again, because their object was damaged.
+    #[serde(default)]
+    pub repaired_chunks: u64,
+    /// Chunks that the cloud itself had lost, and volumes whose latest writes it could not read.
     pub missing_chunks: u64,
     /// How many users, images and so on it has.
     pub contents: String,

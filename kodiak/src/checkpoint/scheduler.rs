@@ -36,7 +36,11 @@ const GRACE_SECONDS: u64 = 60;
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CheckpointState {
+    /// By the writer's clock.
     newest: Option<Timestamp>,
+    /// When the last run ended, by its clock.
+    attempted: Timestamp,
+    /// This and `ended` order the runs. They never go back, whatever the clocks do.
     started: Timestamp,
     pub ended: Timestamp,
     error: Option<String>,
@@ -45,20 +49,28 @@ pub struct CheckpointState {
     every_seconds: u64,
 }
 
+/// `None` for a time in the future, which comes from a wrong clock.
+fn elapsed(time: Timestamp) -> Option<Duration> {
+    let now = Timestamp::now();
+    (time.since(now).as_secs() < GRACE_SECONDS).then(|| now.since(time))
+}
+
 impl CheckpointState {
     fn age(&self) -> Option<u64> {
-        self.newest.map(|time| Timestamp::now().since(time).as_secs())
+        self.newest.and_then(elapsed).map(|age| age.as_secs())
     }
 
     fn is_due(&self) -> bool {
         let every = Duration::from_secs(self.every_seconds);
-        let is_pausing = self.error.is_some() && Timestamp::now().since(self.ended) < RETRY.min(every);
+        let is_pausing =
+            self.error.is_some() && elapsed(self.attempted).is_some_and(|it| it < RETRY.min(every));
         !is_pausing && self.age().is_none_or(|age| age >= self.every_seconds)
     }
 
     /// For `kodiak status`.
     pub fn line(&self) -> String {
         match (self.age().map(age), self.uncovered) {
+            (None, _) if self.newest.is_some() => "checkpoint of unknown age".into(),
             (None, _) => "no checkpoint yet".into(),
             (Some(age), 0) => format!("checkpoint {age} old"),
             (Some(age), uncovered) => format!(
@@ -75,6 +87,9 @@ impl CheckpointState {
                 "The last checkpoint failed: {}. Fix that, and run `kodiak checkpoint create`.",
                 printable(error.trim_end_matches('.'))
             ),
+            (_, None) if self.newest.is_some() => {
+                "The newest checkpoint is dated in the future. Check the clocks.".into()
+            }
             (_, None) => {
                 "The first checkpoint is not complete. `kodiak checkpoint create` waits for it.".into()
             }
@@ -96,6 +111,8 @@ pub struct Checkpoints {
     pub(super) node: String,
     pub(super) folder: PathBuf,
     pub(super) scratch: PathBuf,
+    /// The folder of the volumes' write logs.
+    pub(super) logs: Option<PathBuf>,
     pub(super) store: Arc<Store>,
     pub(super) database: Database,
     pub(super) queue: Queue,
@@ -120,6 +137,7 @@ impl Checkpoints {
                 .folder
                 .map_or_else(|| all.cluster.placement_key.with_file_name("."), PathBuf::from),
             scratch: all.database.file.with_file_name("checkpoint.tmp"),
+            logs: all.volume.as_ref().map(|it| it.exports.clone()),
             store: control.store.clone(),
             database: control.database.clone(),
             queue: control.queue.clone(),
@@ -178,16 +196,18 @@ impl Checkpoints {
             return Ok(None);
         }
         // Runs are in the order of their leases, whatever the nodes' clocks say.
-        state.started = Timestamp::now().max(state.started.after(Duration::from_millis(1)));
+        let now = Timestamp::now();
+        state.started = now.max(state.started.max(state.ended).after(Duration::from_millis(1)));
         self.save(&state).await?;
         pins.renew().await?;
-        let outcome = self.write(pins, state.started).await.and_then(|(head, expired)| {
+        let outcome = self.write(pins, state.started, now).await.and_then(|(head, expired)| {
             tracing::info!(checkpoint = %head.run, sent_chunks = head.sent_chunks, "wrote a checkpoint");
             (state.newest, state.uncovered, state.missing_chunks) =
-                (Some(head.run), head.uncovered.count, head.missing_chunks);
+                (Some(now), head.uncovered.count, head.missing_chunks);
             expired.map(|()| Some(head))
         });
-        (state.ended, state.error) = (Timestamp::now(), outcome.as_ref().err().map(with_causes));
+        (state.attempted, state.error) = (Timestamp::now(), outcome.as_ref().err().map(with_causes));
+        state.ended = state.attempted.max(state.started);
         pins.renew().await?;
         self.save(&state).await?;
         outcome

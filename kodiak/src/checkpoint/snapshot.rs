@@ -1,7 +1,8 @@
-//! A checkpoint's copy of the database. It has every service's tables, and two of its own:
+//! A checkpoint's copy of the database. It has every service's tables, and three of its own:
 //!
 //! - `checkpoint_journal`: flushed writes that no running node could fold into their manifests.
 //! - `checkpoint_damaged`: manifests that lack a chunk.
+//! - `checkpoint_stale`: volumes that are consistent, but lack flushed writes.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ const PREPARE: &str = "
     DELETE FROM chunks WHERE NOT EXISTS (SELECT 1 FROM manifest_chunks WHERE chunk = chunks.id);
     DROP TABLE IF EXISTS checkpoint_restored;
     CREATE TABLE checkpoint_journal (manifest TEXT, start BIGINT, stop BIGINT, data TEXT);
+    CREATE TABLE checkpoint_stale (volume TEXT PRIMARY KEY);
     CREATE TABLE checkpoint_damaged (manifest TEXT PRIMARY KEY)";
 /// Bytes of a write in one row of `checkpoint_journal`.
 const JOURNAL_ROW: usize = 256 << 10;
@@ -131,6 +133,12 @@ impl Snapshot {
         self.0.query(sql, values![chunk]).await.map(drop)
     }
 
+    /// The ids of up to 100,000 manifests and volumes that lack data.
+    pub async fn damaged(&self) -> Result<HashSet<String>> {
+        let sql = "SELECT manifest AS id FROM checkpoint_damaged UNION SELECT volume FROM checkpoint_stale LIMIT 100000";
+        self.0.query(sql, values![]).await?.iter().map(|row| Ok(row.get("id")?)).collect()
+    }
+
     /// A summary for the operator.
     pub async fn contents(&self) -> Result<String> {
         let sql = "SELECT 'user' AS noun, COUNT(*) AS number FROM users UNION ALL SELECT 'network', COUNT(*) FROM networks
@@ -145,7 +153,14 @@ impl Snapshot {
     }
 
     /// Copies the journals of all disks but the `settled` ones, such as those of a node that is down.
-    pub async fn save_journals(&self, chunks: &Chunks, settled: &HashSet<String>) -> Result<()> {
+    /// Returns the number of stale volumes: those with a corrupt journal, or with none and a `logged` manifest.
+    pub async fn save_journals(
+        &self,
+        chunks: &Chunks,
+        settled: &HashSet<String>,
+        logged: &HashSet<String>,
+    ) -> Result<u64> {
+        let mut stale = 0;
         let disks = "SELECT disk, manifest, editor FROM volume_objects JOIN manifests ON id = manifest
                      WHERE disk > $1 AND editor IS NOT NULL ORDER BY disk LIMIT 1";
         let (insert, mut disk) = ("INSERT INTO checkpoint_journal VALUES ($1, $2, $3, $4)", String::new());
@@ -155,10 +170,20 @@ impl Snapshot {
                 continue;
             }
             let (manifest, editor): (String, String) = (row.get("manifest")?, row.get("editor")?);
-            let writes = chunks
-                .export_journal(&editor)
-                .await
-                .with_context(|| format!("cannot read the journal of {disk}"))?;
+            let volume = disk.rsplit_once("/volume-").unwrap_or_default().1;
+            let writes = match chunks.export_journal(&editor).await {
+                Ok(Some(writes)) => writes,
+                Ok(None) if !logged.contains(&manifest) => continue,
+                Err(error) if !error.is_corrupt() => {
+                    return Err(error).context(format!("cannot read the journal of {disk}"));
+                }
+                _ => {
+                    let sql =
+                        "REPLACE INTO checkpoint_stale SELECT id FROM volumes WHERE id = $1 RETURNING volume";
+                    stale += self.0.query(sql, values![volume]).await?.len() as u64;
+                    continue;
+                }
+            };
             let mut db = self.0.db.write().await?;
             for (range, mut bytes) in writes {
                 let (mut start, end) = (range.start as i64, range.end as i64);
@@ -171,10 +196,8 @@ impl Snapshot {
             }
             db.commit().await?;
         }
-        self.0
-            .query("UPDATE manifests SET editor = NULL; DELETE FROM journal_rings", values![])
-            .await
-            .map(drop)
+        self.0.query("UPDATE manifests SET editor = NULL; DELETE FROM journal_rings", values![]).await?;
+        Ok(stale)
     }
 
     /// Applies the saved journals. `chunks` belongs to this file.

@@ -100,6 +100,7 @@ impl Inside {
 pub fn failed(error: StoreError) -> Error {
     match error {
         StoreError::Full => Error::Full("in the object store"),
+        StoreError::Corrupt(_) => Error::corrupt(error),
         StoreError::Overloaded | StoreError::OldMap | StoreError::Unavailable(_) => {
             tracing::warn!(%error, "object store request from a control plane service failed");
             Error::store_unavailable(error)

@@ -44,10 +44,11 @@ impl ListedChunk {
 }
 
 impl Chunks {
-    /// The data of a chunk. `None` if it is missing or does not match its digest.
+    /// The data of a chunk. `None` if it is missing or corrupt.
     pub async fn export(&self, listed: &ListedChunk) -> Result<Option<Bytes>> {
         match self.objects(OWN)?.get_immutable(&self.name(&listed.chunk), 0..listed.max_size()).await {
             Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) if error.is_corrupt() => Ok(None),
             object => Ok(listed.verify(object?)),
         }
     }
@@ -60,9 +61,9 @@ impl Chunks {
     }
 
     /// The flushed writes that a manifest lacks, in order, given its column `editor`. A range without bytes is zeros.
-    /// The disk's writer is not fenced.
-    pub async fn export_journal(&self, editor: &str) -> Result<Vec<(Range<u64>, Bytes)>> {
-        let Some(position) = Position::find(editor)? else { return Ok(Vec::new()) };
+    /// `None` if the disk has no journal. Its writer is not fenced.
+    pub async fn export_journal(&self, editor: &str) -> Result<Option<Vec<(Range<u64>, Bytes)>>> {
+        let Some(position) = Position::find(editor)? else { return Ok(None) };
         let found = Mutex::new((Vec::new(), 0));
         let collect = |change: Change| {
             let (writes, total) = &mut *found.lock();
@@ -78,7 +79,7 @@ impl Chunks {
             ));
             Ok(())
         };
-        position.read(self, collect).await?;
-        Ok(found.into_inner().0)
+        position.read(self, true, collect).await?;
+        Ok(Some(found.into_inner().0))
     }
 }

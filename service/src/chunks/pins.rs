@@ -26,8 +26,9 @@ impl Pins {
     /// Returns `None` while another node has the lease. An earlier lease of the same node ends.
     pub async fn acquire(chunks: &Chunks, node: &str) -> Result<Option<Pins>> {
         let (mut db, now) = (chunks.0.db.write().await?, Timestamp::now());
-        let other = "SELECT id FROM manifests WHERE mark = 'checkpoint' AND until > $1 AND editor <> $2";
-        if row(&mut db, other, values![now, node]).await?.is_some() {
+        // A lease that ends much later is from a clock that was ahead.
+        let other = "SELECT id FROM manifests WHERE mark = 'checkpoint' AND until > $1 AND until < $2 AND editor <> $3";
+        if row(&mut db, other, values![now, now.after(10 * LEASE), node]).await?.is_some() {
             return Ok(None);
         }
         execute(&mut db, "UPDATE manifests SET until = 0 WHERE mark = 'checkpoint' AND until > 0", values![])

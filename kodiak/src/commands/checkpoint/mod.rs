@@ -50,6 +50,9 @@ pub fn run(command: CheckpointCommand) -> Result<()> {
             let head: Head =
                 local::ask(&node.settings()?, &Request::Checkpoint)?.context(local::NOT_RUNNING)?;
             say!("Sent {}.", count(head.sent_chunks as usize, "new chunk"));
+            if head.repaired_chunks > 0 {
+                say!("Repaired {} at the remote.", count(head.repaired_chunks as usize, "damaged chunk"));
+            }
             describe(&head);
             Ok(())
         }
@@ -76,7 +79,13 @@ async fn list(all: &[Series], own: &str) -> Result<Option<Head>> {
                 say!("  {run}  damaged");
                 continue;
             };
-            say!("  {run}  {}, {}", ByteSize(head.bytes), head.contents);
+            let damage = if head.missing_chunks > 0 { "; some data is missing" } else { "" };
+            let time = if run.since(head.time).as_secs() > 60 {
+                format!("; written at {}", head.time)
+            } else {
+                String::new()
+            };
+            say!("  {run}  {}, {}{damage}{time}", ByteSize(head.bytes), head.contents);
             if series.is_of_this_store() && newest.as_ref().is_none_or(|newest| newest.run < run) {
                 newest = Some(head);
             }
@@ -94,6 +103,9 @@ fn describe(head: &Head) {
         say!("  {} more", head.uncovered.count - head.uncovered.named.len());
     }
     say!("  buckets, IAM users and roles, the keyring and the audit trail");
+    for run in &head.preserved {
+        say!("The earlier checkpoint {run} is kept while data is missing.");
+    }
     for it in &head.replicas {
         let replica = format!("{}/{}", it.remote.as_deref().unwrap_or_default(), it.remote_bucket);
         say!("{}", printable(&format!("Bucket {} of {} has a replica in {replica}.", it.bucket, it.account)));

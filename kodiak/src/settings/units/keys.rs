@@ -22,6 +22,7 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("audit.bucket_log_interval", Kind::Duration(SECONDS)),
     ("audit.retention", Kind::Duration(SECONDS)),
     ("checkpoint.every", Kind::Duration(SECONDS)),
+    ("checkpoint.verify_every", Kind::Duration(SECONDS)),
     ("chunks.free_after", Kind::Duration(SECONDS)),
     ("chunks.memory", Kind::Size(BYTES)),
     ("chunks.size", Kind::Size(BYTES)),

@@ -49,19 +49,20 @@ impl Position {
         for (ring, _) in &self.rings {
             chunks.objects(OWN)?.delete(&chunks.lease_name(ring)).await?;
         }
-        self.read(chunks, apply).await
+        self.read(chunks, false, apply).await
     }
 
-    /// Like [`Position::replay`], without the fence.
+    /// Like [`Position::replay`], without the fence. With `is_live`, it fails if the writer has reused a slot meanwhile.
     pub async fn read(
         self,
         chunks: &Chunks,
+        is_live: bool,
         apply: impl Fn(Change) -> Result<()>,
     ) -> Result<Option<Position>> {
         let (mut next, end) = (self.folded, self.end.unwrap_or(u64::MAX));
         for (ring, from) in &self.rings {
             let mut entries =
-                stream::iter(*from..).map(|number| read(chunks, ring, number)).buffered(AT_ONCE);
+                stream::iter(*from..).map(|number| read(chunks, ring, number, is_live)).buffered(AT_ONCE);
             while let Some(entry) = entries.try_next().await?.flatten().filter(|entry| entry.first <= next) {
                 for (number, change) in (entry.first..end).zip(entry.changes) {
                     if number == next {
@@ -79,13 +80,16 @@ impl Position {
 }
 
 /// `None` if the slot is empty or holds another entry.
-async fn read(chunks: &Chunks, ring: &str, number: u64) -> Result<Option<Entry>> {
+async fn read(chunks: &Chunks, ring: &str, number: u64, is_live: bool) -> Result<Option<Entry>> {
     let name = chunks.entry_name(ring, number);
     let bytes = match chunks.objects(OWN)?.get(&name, 0..u64::MAX).await {
         Err(Error::NotFound { .. }) => return Ok(None),
         bytes => bytes?,
     };
     let entry =
-        Entry::decode(&bytes).ok_or_else(|| Error::internal(format!("journal entry {name} is corrupt")))?;
+        Entry::decode(&bytes).ok_or_else(|| Error::corrupt(format!("journal entry {name} is corrupt")))?;
+    if is_live && entry.number > number {
+        return Err(Error::Unavailable("A volume's journal was overwritten before it could be read.".into()));
+    }
     Ok(Some(entry).filter(|entry| entry.number == number))
 }

@@ -387,3 +387,19 @@ fn an_entry_is_repeated_unchanged_and_its_slot_is_never_reused() {
     }
     assert!(ring.is_spent());
 }
+
+#[tokio::test]
+async fn an_export_fails_once_the_ring_has_wrapped() {
+    on_each_database(async |db| {
+        let (world, editor) = World::with_journal(&db).await;
+        flushed(&editor, 0, "data").await.unwrap();
+        let copied = store::editor(&mut db.read().await.unwrap(), &world.id).await.unwrap().unwrap();
+        assert_eq!(world.chunks.export_journal(&copied).await.unwrap().unwrap().len(), 1);
+        for _ in 0..SLOTS {
+            editor.snapshot().await.unwrap();
+            flushed(&editor, 0, "more").await.unwrap();
+        }
+        assert!(matches!(world.chunks.export_journal(&copied).await, Err(Error::Unavailable(_))));
+    })
+    .await;
+}
