@@ -1,7 +1,9 @@
 """A node loses its data folder, or a cluster its addresses."""
 
+import re
 import shutil
 import subprocess
+from datetime import UTC, datetime
 
 import pytest
 from checkpoints import status, with_types
@@ -126,7 +128,9 @@ def test_a_restored_database_offers_neither_lost_files_nor_a_deleted_conversion(
     node.stop()
     node.up().cli("recovery", "create", root / "kit", **SECRET)
     wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
-    node.cinder(node.admin_token())("DELETE", f"/volumes/{converted}")
+    node.stop()
+    configure(node, "database", copy_every=0)
+    node.up().cinder(node.admin_token())("DELETE", f"/volumes/{converted}")
     wait_until("the conversion is deleted", lambda: sqlite(node, "SELECT id FROM chunks") == chunks)
 
     new = new_node("new")
@@ -134,3 +138,27 @@ def test_a_restored_database_offers_neither_lost_files_nor_a_deleted_conversion(
     cinder = new.up().cinder(new.admin_token())
     assert status(cinder, "volume", lost) == "error"
     qemu_io(cinder, create(cinder, "volume", **from_image), "read -P 9 0 1M")
+
+
+@pytest.mark.long
+@needs_qemu
+def test_the_newest_database_backup_has_every_chunk_of_an_overwritten_volume(new_node, root):
+    node, new = new_node().up("--devices", 1, "--services", "image,volume"), new_node("new")
+    node.stop()
+    configure(node, "volume.backend.store", driver="object")
+    configure(node, "chunks", free_after=0)
+    cinder = with_types(node.up())
+    volume = create(cinder, "volume", size=1, volume_type="store")
+    qemu_io(cinder, volume, "write -P 1 0 1M")
+    node.stop()
+    node.up().cli("recovery", "create", root / "kit", **SECRET)
+    wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
+    start = datetime.now(UTC)
+    for byte in 2, 3:
+        qemu_io(node.cinder(node.admin_token()), volume, f"write -P {byte} 0 1M")
+        wait_until("the old chunk is deleted", lambda: len(sqlite(node, "SELECT id FROM chunks")) == 1)
+
+    new.cli("recovery", "restore", root / "kit", *take_disks(node, root / "disks"), **SECRET)
+    copies = re.findall(r"\S+Z$", new.cli("identity", "restore", "--copy", "none", check=False).stderr, re.M)
+    qemu_io(new.up().cinder(new.admin_token()), volume, "read -P 3 0 1M")
+    assert sum(datetime.fromisoformat(it) > start for it in copies) == 1, "an extra copy replaces the previous one"

@@ -10,28 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use futures_util::future::join_all;
 use hyper::body::Bytes;
 use kodiak_proxy::store::Store;
 use kodiak_service::Error;
-use kodiak_service::chunks::{Chunks, find_space};
+use kodiak_service::chunks::find_space;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::Database;
 use kodiak_service::elsewhere::Elsewhere;
 use kodiak_service::objects::Objects;
 use kodiak_service::vault::{SEAL, Vault};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tokio::fs::{File, OpenOptions, read_to_string, remove_file, rename, try_exists};
+use tokio::fs::{File, OpenOptions, remove_file, rename, try_exists};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
-use tokio::sync::{Mutex, watch};
-use tokio::time::MissedTickBehavior;
 
 use crate::control_plane::binding::NodeRecord;
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{identity, migration};
 use crate::data;
 use crate::settings::Settings;
+pub use schedule::{State, is_enabled};
 
 /// The container of the cloud's own store, and the folder in one elsewhere.
 pub const PLACE: &str = "control-plane";
@@ -97,18 +94,31 @@ impl Backups {
         format!("{}pieces/{time}.{number:08}", self.folder)
     }
 
+    /// Empty if it is corrupt, which must not prevent further copies.
+    async fn read_head(&self, time: &str, limit: u64) -> Result<Bytes> {
+        match self.objects.get(&self.name(time), 0..limit).await {
+            Err(error) if error.is_corrupt() => Ok(Bytes::new()),
+            bytes => Ok(bytes?),
+        }
+    }
+
     /// The head of a copy; none if it was not sealed with this key, or if an older version has made the copy.
     async fn head(&self, time: &str) -> Result<Option<Head>> {
-        let sealed = self.objects.get(&self.name(time), 0..HEAD).await?;
+        let sealed = self.read_head(time, HEAD).await?;
         let head = self.vault.unseal_bytes(&purpose_of_head(time), &sealed).ok();
         Ok(head.and_then(|head| serde_json::from_slice(&head).ok()))
     }
 
-    /// Keeps a copy of a file, unless the last one is the same, and the newest ones up to a number.
-    async fn add(&self, mut file: File, about: (&str, Option<String>), keep: usize) -> Result<()> {
+    /// Keeps a copy of a file, unless the last one is the same, and the newest ones up to a number. Returns the new copy's time.
+    async fn add(
+        &self,
+        mut file: File,
+        about: (&str, Option<String>),
+        keep: usize,
+    ) -> Result<Option<String>> {
         let (space, openrc) = about;
         let digest = digest(&mut file).await?;
-        let mut known = self.list().await?;
+        let (mut known, mut time) = (self.list().await?, Timestamp::now());
         if let Some(last) = known.last()
             && let Some(head) = self.head(last).await?
         {
@@ -120,10 +130,12 @@ impl Backups {
                 self.folder
             );
             if head.digest == digest {
-                return Ok(());
+                return Ok(None);
             }
+            // A restore takes the last name, also after a clock was ahead.
+            time = time.max(last.parse::<Timestamp>()?.after(Duration::from_micros(1)));
         }
-        let time = Timestamp::now().to_string();
+        let time = time.to_string();
         let pieces = file.metadata().await?.len().div_ceil(PIECE as u64);
         for number in 0..pieces {
             let sealed = self.vault.seal_bytes(&purpose(&time, number, pieces), &next(&mut file).await?)?;
@@ -139,7 +151,8 @@ impl Backups {
                 self.objects.delete(&self.name(&pair[0])).await?;
             }
         }
-        self.tidy(&known[expired..]).await
+        self.tidy(&known[expired..]).await?;
+        Ok(known.pop())
     }
 
     /// Whether the next copy is of the same database. The last copy of a replaced database never expires, and neither
@@ -153,7 +166,7 @@ impl Backups {
 
     /// Whether a copy without a head was made with this key by an older version. See [`Backups::write`].
     async fn is_in_old_format(&self, time: &str) -> Result<bool> {
-        let whole = self.objects.get(&self.name(time), 0..u64::MAX).await?;
+        let whole = self.read_head(time, u64::MAX).await?;
         let mut pieces = whole.chunks(PIECE + SEAL);
         let purpose = purpose(time, 0, pieces.len() as u64);
         Ok(pieces.next().is_some_and(|first| self.vault.unseal_bytes(&purpose, first).is_ok()))
@@ -294,101 +307,6 @@ fn with_end(file: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// What is copied, and with what.
-pub struct State {
-    /// The cloud's own store.
-    pub store: Arc<Store>,
-    /// The state.
-    pub database: Database,
-    /// Its chunks, and the external stores.
-    pub chunks: Chunks,
-    /// Where the administrator's password is, in the data folder of `kodiak up`.
-    pub openrc: Option<PathBuf>,
-    /// The configuration.
-    pub settings: Settings,
-}
-
-impl State {
-    /// Makes copies until `stop` changes, the first ones at once. No store waits for another one.
-    pub async fn keep_copies(self, stop: watch::Receiver<bool>) {
-        let settings = &self.settings;
-        if settings.database.copy_every == 0 || settings.database.url.is_some() {
-            return;
-        }
-        if settings.cluster.folder.is_some() {
-            // It could not be read while this machine is down.
-            tracing::warn!(
-                "the identity database is local to this node and is not backed up: set database.url"
-            );
-            return;
-        }
-        let turn = Mutex::new(());
-        let elsewhere = settings.chunks.stores.keys().map(|name| Some(name.as_str()));
-        let stores = std::iter::once(None).chain(elsewhere);
-        join_all(stores.map(|name| self.keep_copies_in(name, &turn, stop.clone()))).await;
-    }
-
-    async fn keep_copies_in(&self, name: Option<&str>, turn: &Mutex<()>, mut stop: watch::Receiver<bool>) {
-        let mut turns = tokio::time::interval(Duration::from_secs(self.settings.database.copy_every));
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let copied = async {
-                turns.tick().await;
-                self.copy_to(name, turn).await
-            };
-            let copied = tokio::select! {
-                _ = stop.changed() => return,
-                copied = copied => copied,
-            };
-            if let Err(error) = copied {
-                tracing::warn!(
-                    store = name,
-                    error = format!("{error:#}"),
-                    "failed to back up the control plane database"
-                );
-            }
-        }
-    }
-
-    /// Makes a copy in a store elsewhere, or in the cloud's own.
-    async fn copy_to(&self, name: Option<&str>, turn: &Mutex<()>) -> Result<()> {
-        let backups = match name {
-            Some(name) => {
-                // This handle refuses to write to an empty mount point.
-                let objects = self.chunks.external_store(name)?;
-                Backups { objects, ..Backups::elsewhere(name, &self.settings)? }
-            }
-            None => Backups::own(self.store.clone(), &self.settings)?,
-        };
-        let openrc = match &self.openrc {
-            Some(path) => read_to_string(path).await.ok(),
-            None => None,
-        };
-        let file = self.now(turn).await?;
-        // A copy of a replaced database must not pass for one of this database, and push the real ones out.
-        self.chunks.check_database().await?;
-        backups.add(file, (self.chunks.space(), openrc), self.settings.database.copies).await?;
-        let label = name.map(|name| ("store", name.to_owned()));
-        metrics::gauge!("kodiak_state_copied_seconds", &Vec::from_iter(label))
-            .set(Timestamp::now().0 as f64 / 1e6);
-        Ok(())
-    }
-
-    /// The database as it is now, in a file that is gone when it is closed. One after the other.
-    async fn now(&self, turn: &Mutex<()>) -> Result<File> {
-        let _turn = turn.lock().await;
-        let path = beside(&self.settings.database.file, "copy");
-        // One that was left by a process that died.
-        if path.exists() {
-            remove_file(&path).await?;
-        }
-        self.database.copy_to(&path).await.context("cannot copy the database")?;
-        let file = File::open(&path).await?;
-        remove_file(&path).await?;
-        Ok(file)
-    }
-}
-
 /// Puts the copy of this time, or the newest one, in the place of the database of a data folder; its time. Tokens that had ended
 /// since then would be good again, so all end.
 pub async fn restore(
@@ -434,6 +352,7 @@ pub async fn restore(
     Ok(chosen.clone())
 }
 
+mod schedule;
 mod stale;
 #[cfg(test)]
 mod tests;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kodiak_proxy::store::Store;
-use kodiak_service::chunks::Chunks;
+use kodiak_service::chunks::{BackupRequest, Chunks};
 use kodiak_service::db::Database;
 use kodiak_service::log::Log;
 use kodiak_service::queue::Queue;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::control_plane::backup::State;
+use crate::control_plane::backup::{self, State};
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{binding, identity};
 use crate::settings::Settings;
@@ -54,6 +54,7 @@ pub struct Control {
     /// What this process logs.
     pub log: Log,
     tasks: JoinSet<()>,
+    backup_requests: Option<mpsc::Receiver<BackupRequest>>,
 }
 
 impl Control {
@@ -78,8 +79,9 @@ impl Control {
             }
         });
         tasks.spawn(queue.clone().background(stopped.clone()));
-        tasks.spawn(chunks.clone().background(stopped.clone()));
-        Ok(Some(Control { database, queue, chunks, store: store.clone(), log, tasks }))
+        let (sender, backup_requests) = backup::is_enabled(settings).then(|| mpsc::channel(1)).unzip();
+        tasks.spawn(chunks.clone().background_with_backups(sender, stopped.clone()));
+        Ok(Some(Control { database, queue, chunks, store: store.clone(), log, tasks, backup_requests }))
     }
 
     /// Copies the state into the stores, with the administrator's password in a `folder` of `kodiak up`. Copies are sealed with
@@ -98,7 +100,7 @@ impl Control {
                 openrc: folder.map(|folder| folder.join(identity::OPENRC)),
                 settings: settings.clone(),
             };
-            self.tasks.spawn(state.keep_copies(stopped.clone()));
+            self.tasks.spawn(state.keep_copies(self.backup_requests.take(), stopped.clone()));
         }
     }
 

@@ -54,6 +54,8 @@ mod journal;
 mod key;
 mod left;
 mod log;
+#[cfg(test)]
+mod loss_tests;
 mod marks;
 mod mounted;
 mod names;
@@ -99,6 +101,7 @@ pub use pins::Pins;
 pub use random::Random;
 pub use reader::Reader;
 pub use space::{ensure_space, find_space, has_own_chunks};
+pub use sweep::BackupRequest;
 pub use writer::{Gather, Writer, Written};
 
 /// How bytes are kept.

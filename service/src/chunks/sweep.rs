@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Chunks, Parts, store};
+use super::{Chunks, OWN, Parts, store};
 use crate::clock::Timestamp;
-use crate::error::Result;
+use crate::db::{Database, row};
+use crate::error::{Error, Result};
 use crate::objects::Objects;
+use crate::values;
 
 /// How often it is looked whether there is something to free.
 const SWEEP: Duration = Duration::from_secs(60);
@@ -21,19 +23,66 @@ const FIRST_AUDIT: Duration = Duration::from_secs(3600);
 /// Objects that are deleted at once.
 const AT_ONCE: usize = 8;
 
+/// Asks for a backup of the database. The response is false if there was no space for one, which deletions must free.
+pub type BackupRequest = oneshot::Sender<bool>;
+
+/// Keeps the sweeper from deleting chunks that the newest backup of the database uses.
+struct BackupBarrier {
+    requests: mpsc::Sender<BackupRequest>,
+    /// That backup uses no chunk that was freed by this time.
+    covered: Timestamp,
+}
+
+impl BackupBarrier {
+    /// Returns when the chunks that were freed by `before` may be deleted.
+    async fn pass(&mut self, db: &Database, before: Timestamp) -> Result<()> {
+        if self.covered > Timestamp::now() {
+            self.covered = Timestamp::default();
+        }
+        // Under the write lock, no transaction is about to commit an earlier time.
+        let (mut db, now) = (db.write().await?, Timestamp::now());
+        let sql = "SELECT id FROM chunks WHERE freed > $1 AND freed <= $2 AND store = $3 LIMIT 1";
+        let is_needed = row(&mut db, sql, values![self.covered, before, OWN]).await?.is_some();
+        db.commit().await?;
+        if is_needed {
+            let (request, response) = oneshot::channel();
+            // A request that is dropped fails below.
+            let _ = self.requests.send(request).await;
+            if response
+                .await
+                .map_err(|_| Error::Unavailable("The database must be backed up first.".into()))?
+            {
+                self.covered = now;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Chunks {
     /// Frees what was let go, until `stop` changes. Any number of processes may do it side by side.
-    pub fn background(self, mut stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+    pub fn background(self, stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+        self.background_with_backups(None, stop)
+    }
+
+    /// Like [`Chunks::background`], for a database's only process. A chunk of the cloud's own store is deleted only after a
+    /// backup of the database that does not use it. That takes at most one request in each `free_after`.
+    pub fn background_with_backups(
+        self,
+        requests: Option<mpsc::Sender<BackupRequest>>,
+        mut stop: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        let barrier = requests.map(|requests| BackupBarrier { requests, covered: Timestamp::default() });
         // A pass may end at any point, and must not delay a shutdown while it waits for the database.
         Box::pin(async move {
             tokio::select! {
                 _ = stop.changed() => {}
-                () = self.keep_free() => {}
+                () = self.keep_free(barrier) => {}
             }
         })
     }
 
-    async fn keep_free(self) {
+    async fn keep_free(self, mut barrier: Option<BackupBarrier>) {
         let mut turns = tokio::time::interval(SWEEP);
         let mut audits = tokio::time::interval_at(Instant::now() + FIRST_AUDIT, AUDIT);
         loop {
@@ -42,7 +91,7 @@ impl Chunks {
                 _ = turns.tick() => {
                     // Nodes that start together would otherwise all delete the same chunks.
                     turns.reset_after(SWEEP.mul_f64(rand::random_range(0.5..1.0)));
-                    self.sweep(Timestamp::now()).await
+                    self.sweep_with(Timestamp::now(), barrier.as_mut()).await
                 }
             };
             if let Err(error) = done {
@@ -53,11 +102,18 @@ impl Chunks {
 
     /// Frees what is to be freed at a time. A store that does not answer holds up no other one.
     pub async fn sweep(&self, now: Timestamp) -> Result<()> {
+        self.sweep_with(now, None).await
+    }
+
+    async fn sweep_with(&self, now: Timestamp, barrier: Option<&mut BackupBarrier>) -> Result<()> {
         let Parts { db, stores, settings, .. } = &*self.0;
         self.check_database().await?;
         while db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {}
         let before = now.before(Duration::from_secs(settings.free_after));
         let mut done = self.sweep_journals().await;
+        if let Some(barrier) = barrier {
+            barrier.pass(db, before).await?;
+        }
         for (name, objects) in stores {
             done = done.and(self.free((name, &**objects), before).await);
         }

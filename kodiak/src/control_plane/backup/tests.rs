@@ -28,7 +28,7 @@ impl Rig {
 
     async fn add(&self, first: u8, space: &str) -> Result<()> {
         std::fs::write(&self.file, state(first)).unwrap();
-        self.backups.add(File::open(&self.file).await.unwrap(), (space, None), 2).await
+        self.backups.add(File::open(&self.file).await.unwrap(), (space, None), 2).await.map(drop)
     }
 
     /// What comes back of the newest one.
