@@ -290,7 +290,11 @@ impl Host {
         self.configure_lan().await?;
         self.announce_lan().await?;
         // The system's switch restarts without notice.
-        if self.is_system() { self.match_fragments().await } else { Ok(()) }
+        if self.is_system() {
+            self.match_fragments().await?;
+            self.restore_ra_guards().await?;
+        }
+        Ok(())
     }
 
     /// Every step can be repeated, so this also completes the work of a process that was killed. Needs the lock.

@@ -93,6 +93,7 @@ impl Host {
             None => self.configure_private_switch().await?,
         }
         self.match_fragments().await?;
+        self.restore_ra_guards().await?;
         if !self.is_system() {
             self.configure_tunnel().await?;
         }

@@ -29,6 +29,7 @@ mod ovn_version;
 mod ports;
 mod prerequisites;
 mod process;
+mod ra_guard;
 mod sandbox;
 mod settings;
 mod socket;
@@ -49,6 +50,7 @@ pub use crate::lan::Lan;
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
 pub use crate::process::process_start_time;
+pub use crate::ra_guard::RA_GUARD_DSCP;
 pub use crate::sandbox::Sandbox;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 

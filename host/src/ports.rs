@@ -9,8 +9,9 @@ use crate::{Backend, Host, METADATA_ADDRESS, METADATA_MAC, bridge, metadata_port
 
 const METADATA_BACKLOG: u32 = 128;
 
+const CREATE_TAP: &str =
+    r#"ip link show dev "$1" > /dev/null 2>&1 || ip tuntap add dev "$1" mode tap user 0"#;
 const PLUG_TAP: &str = r#"
-    ip link show dev "$1" > /dev/null 2>&1 || ip tuntap add dev "$1" mode tap user 0
     ip link set dev "$1" mtu "$4" up
     exec ovs-vsctl --timeout=60 --may-exist add-port br-int "$1" \
         -- set interface "$1" "external_ids:iface-id=$2" "external_ids:vm-id=$3" external_ids:owner=kodiak"#;
@@ -21,6 +22,7 @@ const PLUG_METADATA: &str = r#"
 /// The record goes last, so that an interrupted removal is found and repeated.
 const UNPLUG: &str = r#"
     ip link delete dev "$1" 2> /dev/null || ! ip link show dev "$1" > /dev/null 2>&1
+    nft delete table netdev "kodiak_$1" 2> /dev/null || true
     exec ovs-vsctl --timeout=60 --if-exists del-port br-int "$1""#;
 const WAIT_UNTIL_INSTALLED: &str =
     r#"exec ovs-vsctl --timeout="$2" wait-until interface "$1" external_ids:ovn-installed=true"#;
@@ -74,8 +76,11 @@ impl Host {
             return bridge::plug(self, tap, mtu).await;
         }
         self.await_ovn_version().await?;
-        self.guard_device(&tap_name(&tap.port)).await?;
-        let arguments = [&tap_name(&tap.port), &quoted(&tap.port), &quoted(&tap.guest), &mtu.to_string()];
+        let device = tap_name(&tap.port);
+        self.namespace()?.script("creating a tap", CREATE_TAP, &[&device]).await?;
+        self.guard_device(&device).await?;
+        self.add_ra_guard(&device).await?;
+        let arguments = [&device, &quoted(&tap.port), &quoted(&tap.guest), &mtu.to_string()];
         self.namespace()?.script("plugging a tap", PLUG_TAP, &arguments.map(String::as_str)).await.map(drop)
     }
 

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::cloud::*;
 use crate::machine;
+use crate::ra_guard::{is_heard, unsecured};
 use crate::traffic::{Guest, allow, fetch, ping, prepare, serve_metadata};
 
 const JOINED: &str = "node-2.example";
@@ -327,4 +328,26 @@ async fn a_host_keeps_its_flows_and_refuses_new_ports_while_its_ovn_is_too_old()
     joined.wait_until_installed(id(&new.port)).await.unwrap();
     new.eventually(&format!("ip address add {}/24 dev eth0", address(&new.port))).await;
     assert_eq!(new.eventually(&fetch(address(&old.port))).await, "hello\n");
+}
+
+#[tokio::test]
+async fn router_advertisements_are_filtered_between_hosts_and_after_a_move() {
+    if !machine::enter("chassis::router_advertisements_are_filtered_between_hosts_and_after_a_move").await {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let _router = wire(folder.path()).await;
+    let hosts = Hosts::start(folder.path(), None, |_| {}).await;
+    let (cloud, _driver) = (&hosts.cloud, hosts.cloud.driver());
+    let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
+    cloud.post(ALICE, "subnets", json!({"network_id": id(&network), "cidr": "fd00::/64"})).await.ok();
+    let near = Guest::boot(cloud, ALICE, &network, json!({})).await;
+    let router = Guest::boot(cloud, ALICE, &network, unsecured()).await;
+    let port = cloud.port(ALICE, &network, json!({})).await.ok();
+    for (round, name, host) in [(0, JOINED, &hosts.joined), (2, CHASSIS, &cloud.host)] {
+        bind(cloud, &port, name, json!({})).await;
+        let moved = Guest::boot_on(cloud, host, port.clone()).await;
+        assert!(!is_heard(&near, &router, round, async || moved.eventually("ip -6 route").await).await);
+        assert!(!is_heard(&moved, &router, round + 1, async || near.eventually("ip -6 route").await).await);
+    }
 }

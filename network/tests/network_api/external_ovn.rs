@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cloud::*;
 use crate::machine::{self, run};
+use crate::ra_guard::{is_heard, unsecured};
 use crate::traffic::{Guest, fetch, prepare, serve_metadata};
 
 const CENTRAL: &str = r#"
@@ -129,6 +130,26 @@ async fn assert_routes_with_the_hosts_mac(
     assert!(seen.contains("{ 0a:") && !seen.contains(port["mac_address"].as_str().unwrap()), "{seen}");
 }
 
+async fn assert_guards_the_wire(cloud: &Cloud, folder: &Path, host: &Host, vlan: &Value, neighbour: u32) {
+    let boot = async |port| Guest::boot_on(cloud, host, cloud.port(ADMIN, vlan, port).await.ok()).await;
+    let sender = boot(json!({"allowed_address_pairs": [{"ip_address": "fd00::5"}]})).await;
+    let router = boot(unsecured()).await;
+    let routes = async || run(folder, &format!("nsenter -t {neighbour} -n ip -6 route")).await;
+    assert!(!is_heard(&sender, &router, 0, &routes).await);
+    // A restart of the switch loses the flow.
+    run(folder, "ovs-ofctl del-flows br-provider ipv6").await;
+    assert!(is_heard(&sender, &router, 1, &routes).await);
+    let (_stop, stopped) = tokio::sync::watch::channel(false);
+    tokio::select! {
+        () = host.supervise(stopped) => unreachable!(),
+        _ = until(async || run(folder, "ovs-ofctl dump-flows br-provider").await, |flows| flows.contains("drop")) => {}
+    }
+    assert!(!is_heard(&sender, &router, 2, &routes).await);
+    for guest in [sender, router] {
+        host.unplug(id(&guest.port)).await.unwrap();
+    }
+}
+
 async fn assert_watches_the_ovn_version(folder: &Path, host: &Host) {
     let (_stop, stopped) = tokio::sync::watch::channel(false);
     let key = "ovs-vsctl --if-exists get open . external_ids:ovn-match-northd-version-system";
@@ -181,6 +202,7 @@ async fn provider_networks_reach_the_wire_through_the_systems_switch() {
     assert_eq!(tagged.eventually(&fetch("198.18.1.1")).await, "outside\n");
     assert_routes_with_the_hosts_mac(cloud, folder, (&router, &vlan), &guest, on_vlan.id().unwrap()).await;
     assert_watches_the_ovn_version(folder, &system).await;
+    assert_guards_the_wire(cloud, folder, &system, &vlan, on_vlan.id().unwrap()).await;
 
     let instance = system.instance();
     system.stop().await.unwrap();

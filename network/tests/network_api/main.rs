@@ -15,6 +15,7 @@ mod machine;
 mod netconf;
 mod openflow;
 mod ovn;
+mod ra_guard;
 mod recovery;
 mod resources;
 mod traffic;

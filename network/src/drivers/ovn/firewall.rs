@@ -3,10 +3,11 @@
 //! OVN silently ignores an ACL that does not parse. So the only ACLs that drop are the fixed ones here, security groups only
 //! allow, and matches are built from numbers, addresses and UUIDs.
 
-use kodiak_host::METADATA_ADDRESS;
+use kodiak_host::{METADATA_ADDRESS, RA_GUARD_DSCP};
+use serde_json::json;
 
 use super::rows::{Row, RowId, Table};
-use crate::model::{Direction, SecurityGroupId, SecurityRule};
+use crate::model::{Direction, Port, SecurityGroupId, SecurityRule};
 
 const SECURED: &str = "secured_ports";
 const DROP_PRIORITY: i64 = 1001;
@@ -33,6 +34,16 @@ pub fn baseline() -> Vec<Row> {
         acl(id, SECURED, direction, action, &condition).under(secured_ports())
     });
     [Row::new(secured_ports()).with("name", SECURED)].into_iter().chain(acls).collect()
+}
+
+/// Marks a port's router advertisements for the hosts to drop, which no ACL can.
+pub fn ra_guard(port: &Port) -> Row {
+    Row::new(Table::Qos.derived(&port.id, ""))
+        .with("direction", "from-lport")
+        .with("priority", i16::MAX)
+        .with("match", format!("inport == \"{}\" && icmp6.type == 134", port.id))
+        .with("action", json!(["map", [["dscp", RA_GUARD_DSCP]]]))
+        .under(Table::Switch.of(&port.network_id))
 }
 
 /// A match cannot name a group that has `-` in its name.

@@ -19,6 +19,7 @@ pub enum Table {
     Route,
     Nat,
     Policy,
+    Qos,
 }
 
 /// The columns that the driver writes, by OVSDB type. It leaves the others alone.
@@ -32,9 +33,22 @@ pub struct Schema {
 }
 
 impl Table {
-    pub const ALL: [Table; 11] = {
+    pub const ALL: [Table; 12] = {
         use Table::*;
-        [Switch, SwitchPort, Dhcp, PortGroup, Acl, Router, RouterPort, GatewayChassis, Route, Nat, Policy]
+        [
+            Switch,
+            SwitchPort,
+            Dhcp,
+            PortGroup,
+            Acl,
+            Router,
+            RouterPort,
+            GatewayChassis,
+            Route,
+            Nat,
+            Policy,
+            Qos,
+        ]
     };
 
     pub fn schema(self) -> Schema {
@@ -61,6 +75,7 @@ impl Table {
             Table::GatewayChassis => child("Gateway_Chassis", &["name", "chassis_name"], &["priority"], &[]),
             Table::Route => child("Logical_Router_Static_Route", &["ip_prefix", "nexthop"], &[], &[]),
             Table::Policy => child("Logical_Router_Policy", &["match", "action"], &["priority"], &[]),
+            Table::Qos => child("QoS", &["direction", "match"], &["priority"], &["action"]),
             Table::Nat => child("NAT", &["type", "external_ip", "logical_ip"], &[], &[]),
         }
     }
@@ -68,7 +83,7 @@ impl Table {
     /// The columns that list other rows.
     pub fn children(self) -> &'static [(&'static str, Table)] {
         match self {
-            Table::Switch => &[("ports", Table::SwitchPort)],
+            Table::Switch => &[("ports", Table::SwitchPort), ("qos_rules", Table::Qos)],
             Table::PortGroup => &[("ports", Table::SwitchPort), ("acls", Table::Acl)],
             Table::Router => &[
                 ("ports", Table::RouterPort),

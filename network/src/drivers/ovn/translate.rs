@@ -65,6 +65,7 @@ fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row>
     }
     let own: String = port.addresses().map(|address| format!(" {address}")).collect();
     let mut addresses = vec![format!("{}{own}", port.mac_address)];
+    let mut rows = Vec::new();
     if port.port_security_enabled {
         let mut allowed: BTreeMap<Mac, String> = [(port.mac_address, own)].into();
         for pair in port.allowed_address_pairs.iter() {
@@ -76,12 +77,15 @@ fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row>
             true => format!("{mac} {}", mac.link_local()),
             false => format!("{mac}{ips}"),
         };
+        // Port security drops all IPv6 of a port that has only IPv4 addresses.
+        if allowed.values().any(|ips| ips.is_empty() || ips.contains(':')) {
+            rows.push(firewall::ra_guard(port));
+        }
         row = row.set("port_security", allowed.into_iter().map(entry)).under(firewall::secured_ports());
         row.parents.extend(port.security_groups.iter().map(|group| Table::PortGroup.of(group)));
     } else {
         addresses.push("unknown".into());
     }
-    let mut rows = Vec::new();
     for (version, column) in [(4, "dhcpv4_options"), (6, "dhcpv6_options")] {
         let is_served = |subnet: &&Subnet| subnet.ip_version == version && dhcp::is_served(subnet);
         let Some(subnet) = subnets(port, segment).find(is_served) else { continue };
