@@ -234,6 +234,26 @@ const DEFAULT_DOMAIN_ADMIN: &[(&str, &str, u16)] = &[
     ("PATCH users/<second>", RESET, 403),
 ];
 
+/// As in Keystone, the ID is an attribute of the user.
+#[tokio::test]
+async fn a_domain_reader_sees_only_the_id_of_a_default_project_in_another_domain() {
+    on_each_cloud(async |cloud| {
+        let mut scene = Scene::new(cloud).await;
+        scene.create("domains", "home", json!({})).await;
+        scene.create("projects", "far", json!({})).await;
+        scene
+            .create("users", "visitor", json!({ "domain_id": "<home>", "default_project_id": "<far>" }))
+            .await;
+        scene.create("users", "auditor", json!({ "domain_id": "<home>", "password": PASSWORD })).await;
+        scene.put("domains/<home>/users/<auditor>/roles/<reader>", "").await;
+        let reader = login(&scene, "<auditor>", "domain", "<home>").await;
+        let shown = scene.send_as(&reader, "GET users/<visitor>", "").await;
+        assert_eq!(shown.body["user"]["default_project_id"], scene.with_ids("<far>"));
+        assert_eq!(scene.send_as(&reader, "GET projects/<far>", "").await.status, StatusCode::FORBIDDEN);
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_domain_manager_runs_the_domain_and_gains_nothing_more() {
     on_each_cloud(async |cloud| {
