@@ -123,7 +123,7 @@ impl Patch {
     }
 
     /// Whether nothing of what it lies over can be seen in a range.
-    fn hides(&self, within: &Range<usize>) -> bool {
+    pub fn hides(&self, within: &Range<usize>) -> bool {
         let mut seen = within.start;
         for (at, piece) in self.near(within).take_while(|_| !self.on_zeros) {
             if at > seen {

@@ -28,7 +28,7 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::changes::{Change, Changes, Patch};
-use super::delta::{self, Place};
+use super::delta::{self, Deltas, Place};
 use super::flush::Stage;
 use super::journal::{Journal, Position};
 use super::left::Left;
@@ -112,6 +112,8 @@ pub(super) struct Disk {
     pub parent: Option<Random>,
     /// Whether a background fold is wanted, however little has changed.
     is_urgent: AtomicBool,
+    /// The position at which background merges continue.
+    pub next_merge: AtomicU64,
     /// Lets the requests that miss the same page share one query.
     looking_up: Turn<()>,
 }
@@ -170,7 +172,7 @@ async fn flush_in_time(disk: Arc<Disk>) {
             disk.journal.retire();
         }
         if is_old
-            && disk.wants_journal()
+            && disk.log.get().is_some()
             && let Err(error) = disk.plan_merges().await
         {
             tracing::warn!(%error, "failed to look up a volume's deltas; will retry");
@@ -260,6 +262,7 @@ impl Disk {
             journal: Journal::new(chunks.clone()),
             parent: None,
             is_urgent: AtomicBool::new(false),
+            next_merge: AtomicU64::new(0),
             looking_up: Turn::new(()),
             chunks,
             id: id.to_owned(),
@@ -441,12 +444,17 @@ impl Disk {
                 None => self.inherited_bytes(position, within).await,
             }
         };
-        let (under, delta) = tokio::try_join!(under, self.read_delta(place))?;
-        if place.delta.is_none() {
-            return Ok(under);
+        if place.deltas.is_empty() {
+            return under.await;
         }
-        let mut bytes = Vec::from(under);
-        delta.cover(within.start, &mut bytes);
+        let (under, deltas) = tokio::join!(under, self.read_deltas(place));
+        let Deltas { patch, loss, .. } = deltas?;
+        let mut bytes = match loss {
+            _ if patch.hides(within) => vec![0; within.len()],
+            Some(error) => return Err(error),
+            None => Vec::from(under?),
+        };
+        patch.cover(within.start, &mut bytes);
         Ok(bytes.into())
     }
 

@@ -1,11 +1,13 @@
 //! The flush of what was changed in place into the store.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::changes::{Patch, Patches};
-use super::delta::{SMALL_FOLD, mirror};
+use super::delta::{self, Deltas, SMALL_FOLD, delta_row, mirror};
 use super::editor::Disk;
 use super::journal::Position;
 use super::left::Left;
@@ -26,10 +28,19 @@ pub(super) struct Stage {
 
 /// What a fold has stored for one position.
 struct Folded {
-    /// The manifest's rows that it replaces.
+    /// The manifest's rows that it replaces. A new chunk takes the first.
     rows: Vec<i64>,
     /// The id of a new chunk, and whether it is uncompressed.
     new: Option<(i64, bool)>,
+}
+
+/// What a fold stores for one position.
+enum Content {
+    Chunk(Bytes),
+    /// With the rows that it replaces.
+    Delta(Bytes, Vec<i64>),
+    /// A background merge has met lost data.
+    Unchanged,
 }
 
 impl Disk {
@@ -106,6 +117,7 @@ impl Disk {
             editor: self.name.clone(),
             says,
             rings,
+            has_deltas: stored.iter().any(|it| it.rows.first().is_some_and(|row| *row < 0)),
             stage: id.clone(),
             stored: stored.iter().filter_map(|it| it.new).collect(),
             positions: stored.into_iter().flat_map(|it| it.rows).collect(),
@@ -138,21 +150,24 @@ impl Disk {
         allows_delta: bool,
     ) -> Result<Folded> {
         let (row, hides_parent) = (store::integer(position)?, self.inherits(position).await?);
-        let mut rows = vec![row, mirror(row)];
+        let rows = vec![row, mirror(row)];
         if patch.is_zeros() && !hides_parent {
             return Ok(Folded { rows, new: None });
         }
         let whole = patch.whole(self.length(position)?);
         let is_partial = whole.is_none();
-        let (bytes, is_delta) = match whole {
-            Some(bytes) => (bytes, false),
+        let content = match whole {
+            Some(bytes) => Content::Chunk(bytes),
             None => self.complete(position, patch, allows_delta).await?,
         };
-        if is_delta {
-            rows.remove(0);
-        } else if !hides_parent && codec::is_zero(&bytes) {
-            return Ok(Folded { rows, new: None });
-        }
+        let (bytes, rows, is_delta) = match content {
+            Content::Chunk(bytes) if !hides_parent && codec::is_zero(&bytes) => {
+                return Ok(Folded { rows, new: None });
+            }
+            Content::Chunk(bytes) => (bytes, rows, false),
+            Content::Delta(bytes, rows) => (bytes, rows, true),
+            Content::Unchanged => return Ok(Folded { rows: Vec::new(), new: None }),
+        };
         let (id, news) =
             store_chunk(&self.chunks, (stage.to_owned(), rows[0]), (bytes.clone(), None)).await?;
         // It is likely to change again. Bulk data, and the chunks under deltas, would only displace the rest.
@@ -162,23 +177,35 @@ impl Disk {
         Ok(Folded { rows, new: news.map(|plain| (id, plain)) })
     }
 
-    /// Adds a patch to what the store has. Returns the bytes to store, and whether they are a delta.
-    async fn complete(&self, position: u64, patch: &Patch, allows_delta: bool) -> Result<(Bytes, bool)> {
+    /// Adds a patch to what the store has.
+    async fn complete(&self, position: u64, patch: &Patch, allows_delta: bool) -> Result<Content> {
         let place = loop {
             let flushes = self.changes.lock().flushes();
             if let Some(place) = self.stored(position, flushes).await? {
                 break place;
             }
         };
-        let mut both = self.read_delta(&place).await?;
+        let Deltas { patch: mut both, unread, loss } = self.read_deltas(&place).await?;
         both.add(patch.clone());
-        if let Some(replaced) = &place.delta {
+        for replaced in &place.deltas[unread..] {
             self.chunks.0.kept.remove(&replaced.id);
         }
-        match allows_delta.then(|| self.as_delta(&both)).flatten() {
-            Some(delta) => Ok((delta, true)),
-            None => Ok((self.merge(position, &place, &both).await?, false)),
+        let levels = unread..place.deltas.len().max(unread + 1);
+        let rows = levels.map(|level| delta_row(position.cast_signed(), level)).collect::<Result<_>>()?;
+        if let Some(delta) = allows_delta.then(|| self.as_delta(&both)).flatten() {
+            return Ok(Content::Delta(delta, rows));
         }
+        let error = match self.merge(position, &place, &both, loss).await {
+            Err(error) if delta::is_loss(&error) => error,
+            merged => return merged.map(Content::Chunk),
+        };
+        let offset = position * self.chunk_size;
+        tracing::error!(?error, manifest = self.id, offset, "a part of a volume is unreadable");
+        if patch.pieces().is_some_and(BTreeMap::is_empty) {
+            return Ok(Content::Unchanged);
+        }
+        let is_supported = !place.deltas.is_empty() || self.chunks.supports_journals().await;
+        delta::encode(&both).filter(|_| is_supported).map(|delta| Content::Delta(delta, rows)).ok_or(error)
     }
 }
 

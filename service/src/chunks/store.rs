@@ -286,6 +286,8 @@ pub(super) struct Splice {
     pub says: String,
     /// The journal rings that `says` names.
     pub rings: Vec<String>,
+    /// Whether the stage has deltas.
+    pub has_deltas: bool,
     /// The manifest that has the new chunks.
     pub stage: String,
     /// Everything that changes; where the stage has nothing are zeros from now on.
@@ -296,15 +298,15 @@ pub(super) struct Splice {
 
 /// Puts chunks in the places of others, which lose a name. There may be thousands, and others wait for it.
 pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
-    let Splice { manifest, editor, says, rings, stage, positions, stored } = splice;
+    let Splice { manifest, editor, says, rings, has_deltas, stage, positions, stored } = splice;
     let sql = "SELECT editor FROM manifests WHERE id = $1 AND until IS NULL";
     let said: Option<String> = row(db, sql, values![manifest]).await?.ok_or_else(lost)?.get("editor")?;
     if said.is_none_or(|said| editors(&said)[0].0 != editor) {
         return Err(lost());
     }
     replace(db, (manifest, stage), positions, stored).await?;
-    if !rings.is_empty() {
-        // An older release would ignore the flushed writes in a journal.
+    if !rings.is_empty() || *has_deltas {
+        // An older release would ignore the flushed writes in a journal or a delta.
         refuse_older_releases(db).await?;
     }
     for ring in rings {
@@ -315,7 +317,7 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
     Ok(())
 }
 
-/// Deletes some rows of a manifest, and moves those of a stage to it.
+/// Deletes some rows of a manifest, and moves those of a stage to it. A chunk's stacked deltas go with it.
 pub(super) async fn replace(
     db: &mut Write,
     (manifest, stage): (&str, &str),
@@ -326,7 +328,8 @@ pub(super) async fn replace(
         .await?
         .ok_or_else(given_up)?;
     let mut old = Vec::new();
-    for (list, values) in some_at_a_time(manifest.bind(), positions) {
+    let positions = [positions, &super::delta::stacked_rows(db, manifest, positions).await?].concat();
+    for (list, values) in some_at_a_time(manifest.bind(), &positions) {
         let sql = format!(
             "DELETE FROM manifest_chunks WHERE manifest = $1 AND position IN ({list}) RETURNING chunk"
         );
