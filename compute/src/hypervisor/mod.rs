@@ -241,12 +241,14 @@ impl Hypervisor {
                 }
             }
             let libvirt = inner.start_and_connect().await?;
-            let opens_volumes = matches!(
-                command,
-                Command::Prepare | Command::Start | Command::SyncDevices | Command::PrepareIncoming
-            );
-            let guest =
-                if opens_volumes && inner.is_real() { inner.volumes.localize(&guest).await? } else { guest };
+            let guest = match command {
+                _ if !inner.is_real() => guest,
+                Command::Prepare | Command::Start | Command::SyncDevices => {
+                    inner.volumes.localize(&guest).await?
+                }
+                Command::PrepareIncoming => inner.volumes.localize_incoming(&guest).await?,
+                _ => guest,
+            };
             Operation { hypervisor: &inner, libvirt, guest: &guest, caller }.execute(&command).await
         });
         task.await.map_err(Error::internal)?

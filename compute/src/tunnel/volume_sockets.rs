@@ -104,14 +104,20 @@ impl VolumeSockets {
 
     /// Serves the sockets of a guest's volumes, and returns the guest with the paths that QEMU must open.
     pub async fn localize(&self, guest: &Guest) -> Result<Guest> {
+        self.serve_all(guest, false).await
+    }
+
+    /// The same for the target of a live migration. The attachments still name another host, from which the volume service
+    /// concludes that the guest uses tunnels. It therefore does, until the sockets are released.
+    pub async fn localize_incoming(&self, guest: &Guest) -> Result<Guest> {
+        self.serve_all(guest, true).await
+    }
+
+    async fn serve_all(&self, guest: &Guest, is_incoming: bool) -> Result<Guest> {
         let mut guest = guest.clone();
         let Some(sockets) = &self.0 else { return Ok(guest) };
         let mut served = sockets.served.lock().await;
         for disk in &mut guest.volumes {
-            // Another server can move a multiattach volume to another node, and only a tunnel follows it.
-            if sockets.has_exports && !disk.shareable && disk.socket.symlink_metadata().is_ok() {
-                continue;
-            }
             let is_only_writer = !disk.shareable && !disk.read_only;
             let saved = Saved {
                 server: guest.id.clone(),
@@ -119,6 +125,11 @@ impl VolumeSockets {
                 epoch: guest.epoch,
                 is_only_writer,
             };
+            // Another server can move a multiattach volume to another node, and only a tunnel follows it.
+            let needs_tunnel = disk.shareable || is_incoming || sockets.folder.join(saved.name()).exists();
+            if sockets.has_exports && !needs_tunnel && disk.socket.symlink_metadata().is_ok() {
+                continue;
+            }
             sockets.save(&saved)?;
             disk.socket = sockets.serve(&mut served, saved)?;
         }

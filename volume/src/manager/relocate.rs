@@ -61,8 +61,8 @@ impl Unit {
         Ok(among::<Volume>(db, "id", &sources).await?.iter().any(|source| source.exported))
     }
 
-    /// Whether each client belongs to the server of `attachment`, or to a server that has no unflushed writes, because its volume
-    /// is multiattach. Any other client could lose writes in a move.
+    /// Whether each client is a server that uses a tunnel: the one that asks for `attachment`, one on another host, or one whose
+    /// volume is multiattach. Any other client could lose unflushed writes in a move.
     pub async fn can_follow(&self, db: &mut Connection, attachment: &Attachment) -> Result<bool> {
         let mut clients: Vec<Attachment> = among(db, "volume_id", &ids(&self.volumes)).await?;
         clients.retain(|it| it.status != AttachStatus::Reserved);
@@ -71,7 +71,9 @@ impl Unit {
             let is_safe = match own[..] {
                 [] => !volume.exported,
                 [only] if !volume.multiattach => {
-                    volume.exported && only.instance_id == attachment.instance_id && !only.is_revoked()
+                    let asks = attachment.status != AttachStatus::Reserved
+                        && only.instance_id == attachment.instance_id;
+                    volume.exported && (asks || only.is_remote_from(&self.pool)) && !only.is_revoked()
                 }
                 _ => volume.exported && volume.multiattach,
             };
@@ -173,8 +175,10 @@ impl Volumes {
         if Peers::of(&mut *self.db.read().await?, seen.host.as_deref()).await?.is_none() {
             return Ok(seen.clone());
         }
-        // The volume's other servers may be idle, and never ask for the move.
-        if let Some(attachment) = attachment.filter(|it| it.by_compute && seen.multiattach) {
+        // The other servers of the volume or its group may be idle, and never ask for the move.
+        if let Some(attachment) =
+            attachment.filter(|it| it.by_compute && (seen.multiattach || seen.group_id.is_some()))
+        {
             self.take_over_attached(attachment).await?;
         }
         let mut db = self.db.write().await?;
@@ -188,8 +192,10 @@ impl Volumes {
             Some(Value::String(_)) => None,
             _ => named.and_then(on_host).or_else(|| on_host(&self.settings.host)),
         };
+        let unit = Unit::of_volume(&mut db, &volume).await?;
         // Compute tunnels a private socket to its hosts, so an export can stay where it is.
-        let stays = volume.exported && by_compute && wants_private_socket(connector);
+        let is_served = volume.exported || !unit.is_unexported() && peers.current.is_up();
+        let stays = is_served && by_compute && wants_private_socket(connector);
         let target = target.filter(|target| target.id != peers.current.id && !stays);
         // Without a name, the client may be on the volume's node and have come through a load balancer.
         if volume.exported && target.is_some_and(|target| by_compute || named == Some(target.machine())) {
@@ -199,7 +205,6 @@ impl Volumes {
             )));
         }
         if let Some(target) = target.filter(|_| !volume.exported) {
-            let unit = Unit::of_volume(&mut db, &volume).await?;
             if !unit.is_idle(&mut db, &self.queue).await? {
                 return Err(Error::Conflict(format!(
                     "Volume {} cannot move to this client's node while it is busy, or while another volume of its \

@@ -2,7 +2,7 @@
 //!
 //! The move loses the unflushed writes in the failed node's log. Compute's tunnels repeat them or have none, and other clients
 //! would not notice. So a gateway starts the move, which also picks a node that the client can reach. Connecting another
-//! server to a multiattach volume starts it too.
+//! server to a multiattach volume or a group starts it too.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -119,7 +119,7 @@ impl Volumes {
             return Ok(volume);
         };
         let unit = Unit::of_volume(&mut db, &volume).await?;
-        if !volume.exported || !unit.can_follow(&mut db, attachment).await? {
+        if unit.is_unexported() || !unit.can_follow(&mut db, attachment).await? {
             return Ok(volume);
         }
         unit.move_to(&mut db, &self.queue, &heir).await?;

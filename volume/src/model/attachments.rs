@@ -67,6 +67,14 @@ impl Attachment {
         connector.is_some_and(|connector| wants_private_socket(&connector))
     }
 
+    /// Whether its connector names another machine than that of a pool.
+    pub fn is_remote_from(&self, pool: &str) -> bool {
+        let connector: Option<Value> =
+            self.connector.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        connector
+            .is_some_and(|it| it["host"].as_str().is_some_and(|host| pool.split('@').next() != Some(host)))
+    }
+
     /// Whether a fence has begun. The attachment can then only be deleted.
     pub fn is_revoked(&self) -> bool {
         self.status == AttachStatus::Detaching

@@ -128,6 +128,9 @@ async fn volume_sockets_come_back_after_a_restart_until_they_are_released() {
             Host::new(kodiak_host::Settings { folder: folder.path().join("host"), ..Default::default() });
         let on_its_node = VolumeSockets::on_control_node(host.clone(), cloud.dial("h1"), folder.path(), true);
         assert_eq!(on_its_node.localize(&guest).await.unwrap(), guest);
+        let arrived = on_its_node.localize_incoming(&guest).await.unwrap();
+        assert!(arrived != guest && on_its_node.localize(&guest).await.unwrap() == arrived);
+        on_its_node.release(&guest.id, &[]).await.unwrap();
         let mut sharing = guest.clone();
         sharing.volumes[0].shareable = true;
         assert_ne!(on_its_node.localize(&sharing).await.unwrap(), sharing);
