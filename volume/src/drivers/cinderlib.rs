@@ -234,7 +234,7 @@ impl Driver for CinderlibDriver {
 
 #[cfg(test)]
 mod tests {
-    use super::super::contract;
+    use super::super::{Clearing, contract};
     use super::*;
 
     #[test]
@@ -280,8 +280,16 @@ mod tests {
         // What was made before a restart is known after it.
         let disk = Disk::Volume("kept".into());
         open().await.unwrap().create(&disk, GIB).await.unwrap();
-        let again = open().await.unwrap();
+        let again = Clearing::new(open().await.unwrap(), &state);
         assert_eq!(again.open(&disk).await.unwrap().size(), GIB);
-        again.delete(&disk).await.unwrap();
+        let (attached, snapshot) = (again.open(&disk).await.unwrap(), Disk::Snapshot("kept".into()));
+        attached.write(0, "kept".into()).await.and(attached.flush().await).unwrap();
+        again.resize(&disk, 2 * GIB).await.unwrap();
+        again.copy(&disk, &snapshot, 2 * GIB).await.unwrap();
+        for (device, size) in [(attached, GIB), (again.open(&snapshot).await.unwrap(), 2 * GIB)] {
+            assert_eq!((device.size(), device.read(0..4).await.unwrap().concat()), (size, b"kept".to_vec()));
+        }
+        contract::delete(&again, &snapshot).await;
+        contract::delete(&again, &disk).await;
     }
 }

@@ -24,7 +24,7 @@ async fn read(driver: &dyn Driver, name: &str, at: u64) -> Vec<u8> {
 }
 
 /// Whoever had it open may need a moment to let go: tasks are tried again.
-async fn delete(driver: &dyn Driver, disk: &Disk) {
+pub async fn delete(driver: &dyn Driver, disk: &Disk) {
     for _ in 0..100 {
         if driver.delete(disk).await.is_ok() {
             return;

@@ -99,10 +99,6 @@ fn replace(
 
 #[async_trait]
 impl Driver for FileDriver {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        Ok(true)
-    }
-
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         let file = self.file(disk);
         let create = move |folder: &Path, wanted: &Wanted| {

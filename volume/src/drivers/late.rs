@@ -35,10 +35,6 @@ impl Late {
 
 #[async_trait]
 impl Driver for Late {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        self.get().await?.zeroes_new_space().await
-    }
-
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         self.get().await?.create(disk, size).await
     }

@@ -296,10 +296,6 @@ pub(super) fn name(disk: &Disk) -> String {
 
 #[async_trait]
 impl Driver for LvmDriver {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        Ok(true)
-    }
-
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         let (group, name) = (self.group.clone(), name(disk));
         self.turns.alone(async move { group.create(&name, size).await }).await

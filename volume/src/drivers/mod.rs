@@ -1,6 +1,7 @@
 //! Where the bytes of volumes are, and how others get at them.
 
 mod cinderlib;
+mod clearing;
 mod commands;
 #[cfg(test)]
 mod contract;
@@ -39,6 +40,7 @@ use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 pub use cinderlib::CinderlibDriver;
+pub use clearing::{Clearing, clear_from};
 pub use device::FileDevice;
 pub use exports::{Exports, Scratch};
 pub use file::FileDriver;
@@ -79,13 +81,11 @@ pub struct Room {
 
 /// Keeps disks. Everything may be called again at any time: whoever called it may have died before they could say that it
 /// was done. What has returned is on stable storage.
+///
+/// Space that `create`, `copy` and `resize` add reads as zeros, or else the driver is wrapped in [`Clearing`]. Writers of images and
+/// backups skip zeros, and LUKS formatting skips a disk that has a header.
 #[async_trait]
 pub trait Driver: Send + Sync + 'static {
-    /// Whether space that `create`, `copy` and `resize` add is known to read as zeros. If not, the caller has to clear it.
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        Ok(false)
-    }
-
     /// Names the storage if every node that reports the same name sees the same disks, and if opening a disk fences the
     /// node that had it open before.
     fn shared_location(&self) -> Option<String> {
@@ -93,8 +93,9 @@ pub trait Driver: Send + Sync + 'static {
     }
 
     /// Settles the disks in the object store that this process has open, and returns their keys in `volume_objects`.
-    async fn settle_open(&self) -> Result<Vec<String>> {
-        Ok(Vec::new())
+    /// Leaves out those that fail or hang.
+    async fn settle_open(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Makes a disk, unless it is there.

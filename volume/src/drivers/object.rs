@@ -8,20 +8,24 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use kodiak_service::chunks::{self, Chunks, Editor, Written};
 use kodiak_service::db::{Connection, Database, execute, row};
 use kodiak_service::nbd::Device;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Disk, Driver, Room};
 
 /// Bytes of a chunk: it is stored anew when a part of it has changed, and a disk of a GiB has four thousand.
 const CHUNK: u64 = 256 << 10;
 const SETTLED_AT_ONCE: usize = 8;
+/// For all disks together. It leaves time to respond before `settle_disks` gives up.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// Disks whose bytes are in the object store.
 pub struct ObjectDriver {
@@ -90,25 +94,26 @@ impl ObjectDriver {
 
 #[async_trait]
 impl Driver for ObjectDriver {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        Ok(true)
-    }
-
     fn shared_location(&self) -> Option<String> {
         Some(format!("object:{}", self.name))
     }
 
-    async fn settle_open(&self) -> Result<Vec<String>> {
+    async fn settle_open(&self) -> Vec<String> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         let open = self.open.lock().await.clone();
         let settling = stream::iter(open).map(|(disk, editor)| async move {
-            let Some(editor) = editor.upgrade() else { return Ok(None) };
-            match editor.settle().await {
-                Err(_) if editor.is_fenced().await => Ok(None),
-                settled => settled.map(|()| Some(self.key(&disk))),
+            let editor = editor.upgrade().filter(|_| Instant::now() < deadline)?;
+            // In a task, so that the timeout does not interrupt a commit.
+            match timeout_at(deadline, tokio::spawn(async move { editor.settle().await })).await {
+                Ok(Ok(Ok(()))) => Some(self.key(&disk)),
+                result => {
+                    tracing::warn!(?result, %disk, "failed to fold a volume for a checkpoint");
+                    None
+                }
             }
         });
-        let settled: Vec<_> = settling.buffer_unordered(SETTLED_AT_ONCE).try_collect().await?;
-        Ok(settled.into_iter().flatten().collect())
+        let settled: Vec<_> = settling.buffer_unordered(SETTLED_AT_ONCE).collect().await;
+        settled.into_iter().flatten().collect()
     }
 
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {

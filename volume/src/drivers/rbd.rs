@@ -208,10 +208,6 @@ impl RbdDriver {
 
 #[async_trait]
 impl Driver for RbdDriver {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        Ok(true)
-    }
-
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         let (pool, name) = (self.0.clone(), disk.to_string());
         self.1.alone(async move { pool.create(&name, size).await }).await

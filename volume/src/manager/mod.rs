@@ -56,7 +56,9 @@ pub use volumes::{Delete, Source, Wanted};
 
 use crate::clients::Glance;
 use crate::deployment::{Deployment, Role};
-use crate::drivers::{CinderlibDriver, Driver, Exports, Late, LvmDriver, ObjectDriver, RbdDriver, nfs};
+use crate::drivers::{
+    CinderlibDriver, Clearing, Driver, Exports, Late, LvmDriver, ObjectDriver, RbdDriver, nfs,
+};
 use crate::model::{GIB, Owned};
 use crate::settings::{BackendSettings, Settings};
 use crate::store::{MIGRATIONS, install_totals};
@@ -248,7 +250,8 @@ async fn late(backend: BackendSettings, host: String, exports: Arc<Exports>) -> 
             Box::new(RbdDriver::open((pool, conf, user), exports.sockets()?).await?)
         }
         BackendSettings::Cinderlib { python, state, options } => {
-            Box::new(CinderlibDriver::open((python, options, state), exports.sockets()?).await?)
+            let driver = CinderlibDriver::open((python, options, state), exports.sockets()?).await?;
+            Box::new(Clearing::new(driver, state))
         }
         _ => return Err(Error::internal("this backend type does not support deferred initialization")),
     })

@@ -10,6 +10,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Record, Select, execute, rows};
 use kodiak_service::log::Log;
 use kodiak_service::nbd::{Client, Device};
+use kodiak_service::objects::Objects;
 use kodiak_service::peer::Peer;
 use kodiak_service::queue::{Event, Queue, QueueSettings, Task};
 use kodiak_service::testing::{MemoryObjects, on_each_database, until};
@@ -79,6 +80,16 @@ impl Cluster {
         self.get(&volume.id).await
     }
 
+    async fn member(&self, node: &Node, group: &str) -> Volume {
+        let volume = self.available(&node.create().await.id).await;
+        let mut db = self.db.write().await.unwrap();
+        execute(&mut db, "UPDATE volumes SET group_id = $1 WHERE id = $2", values![group, volume.id])
+            .await
+            .unwrap();
+        db.commit().await.unwrap();
+        self.get(&volume.id).await
+    }
+
     async fn host_of(&self, volume: &Volume) -> String {
         self.get::<Volume>(&volume.id).await.host.unwrap()
     }
@@ -131,8 +142,10 @@ impl Node {
         (attachment, Client::open(socket.into_split(), &volume.id).await.unwrap())
     }
 
+    /// The server runs on the host of the same name.
     async fn attach_server(&self, volume: &Volume, server: &str) -> Attachment {
-        let (instance, connector) = (Some(server.into()), Some(json!({ "private_socket": true })));
+        let (instance, connector) =
+            (Some(server.into()), Some(json!({ "host": server, "private_socket": true })));
         let attachment = self
             .volumes
             .attach(volume, NewAttachment { instance, connector, by_compute: true, mode: None })
@@ -473,6 +486,74 @@ async fn the_heartbeat_of_an_older_release_holds_journals_back() {
         assert!(!journals().await);
         cluster.expire_heartbeats("old").await;
         assert!(journals().await);
+        node.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_group_moves_with_its_servers_once_none_runs_on_the_failed_node() {
+    on_each_cluster(async |cluster| {
+        cluster.objects.allow_journals();
+        let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let one = a.attach_server(&cluster.member(&a, "remote").await, "one").await;
+        // A request through another node leaves the group where it is.
+        let two = b.attach_server(&cluster.member(&a, "remote").await, "two").await;
+        let (volume, other) = (cluster.member(&a, "mixed").await, cluster.member(&a, "mixed").await);
+        let (local, waiting) = (a.attach_server(&volume, "a").await, a.attach_server(&other, "three").await);
+        let stale = a.resume(&two).await.unwrap();
+        assert!(flushed(&stale, "old!").await);
+        a.tasks.shutdown().await;
+        cluster.expire_heartbeats("a").await;
+        b.watch_silence().await;
+        assert!(flushed(&b.resume(&one).await.unwrap(), "new!").await);
+        assert_eq!(b.resume(&two).await.unwrap().read(0..4).await.unwrap().concat(), b"old!");
+        assert!(!flushed(&stale, "late").await);
+
+        assert!(b.resume(&waiting).await.is_none(), "the node's own guest may have unflushed writes");
+        b.volumes.fence(&local, true).await.unwrap();
+        b.attach_server(&volume, "evacuated").await;
+        assert_eq!(cluster.host_of(&other).await, "b@store#store");
+        assert!(b.resume(&waiting).await.is_some());
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_checkpoint_waits_neither_for_long_jobs_nor_for_broken_disks() {
+    on_each_cluster(async |cluster| {
+        let node = cluster.node("a", Role::All).await;
+        let create = async || cluster.available(&node.create().await.id).await;
+        let (good, stuck, gone, busy) = (create().await, create().await, create().await, create().await);
+        // This store allows no deltas, so a write into a lost chunk cannot fold.
+        let (_, client) = node.attach(&stuck, "a").await;
+        client.write(0, vec![1; 256 << 10].into()).await.unwrap();
+        client.flush().await.unwrap();
+        for name in cluster.objects.names() {
+            cluster.objects.delete(&name).await.unwrap();
+        }
+        assert!(!flushed(&client, "part").await);
+        let backend = node.volumes.backends[0].clone();
+        node.attach(&gone, "a").await;
+        backend.driver.delete(&crate::drivers::Disk::Volume(gone.id.clone())).await.unwrap();
+        backend.exports.stop(&gone.id).await.unwrap();
+        node.attach(&good, "a").await;
+        let detached = create().await;
+        let unfolded = backend.driver.open(&crate::drivers::Disk::Volume(detached.id.clone())).await.unwrap();
+        unfolded.keep_unflushed().await.unwrap();
+        unfolded.write(0, "logged".into()).await.unwrap();
+        drop(unfolded);
+        let held = backend.exports.pause(&busy.id).await.unwrap();
+        let mut snapshots = Vec::new();
+        for _ in 0..9 {
+            snapshots.push(node.snapshot(&busy).await);
+        }
+
+        let settled = crate::settle_disks(&cluster.db, &backend.queue).await.unwrap();
+        assert_eq!(settled, [good, detached].map(|it| format!("store/volume-{}", it.id)).into());
+        assert_eq!(cluster.get::<Snapshot>(&snapshots[0].id).await.status, SnapshotStatus::Creating);
+        drop((held, client));
         node.end().await;
     })
     .await;

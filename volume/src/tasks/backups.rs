@@ -254,7 +254,7 @@ impl MakeBackup {
 impl Task for MakeBackup {
     const NAME: &'static str = "backup.make";
     const STEPS: &'static [BackupStep] = &[BackupStep::Freeze, BackupStep::Store, BackupStep::Thaw];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = BackupStep;
     type Service = Backend;
@@ -393,12 +393,12 @@ pub async fn fill(
 ) -> Result<()> {
     let reader = backend.chunks.read(manifest).await?.with_key(backend.seal(seal)?);
     backend.driver.delete(disk).await?;
-    backend.create_zeroed(disk, size).await?;
+    backend.driver.create(disk, size).await?;
     let written = write_out(reader.read(0..reader.size()), (&*backend.driver.open(disk).await?, true)).await;
     if written.is_err() {
         // What has come so far takes no room from others.
         backend.driver.delete(disk).await?;
-        backend.create_zeroed(disk, size).await?;
+        backend.driver.create(disk, size).await?;
     }
     written
 }
@@ -423,7 +423,7 @@ pub struct CopyBackup {
 impl Task for CopyBackup {
     const NAME: &'static str = "backup.copy";
     const STEPS: &'static [Step] = &[Step::Work];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;

@@ -229,7 +229,7 @@ impl UploadImage {
 impl Task for UploadImage {
     const NAME: &'static str = "volume.upload";
     const STEPS: &'static [Step] = &[Step::Work];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;
@@ -298,7 +298,7 @@ pub struct ReimageVolume {
 impl Task for ReimageVolume {
     const NAME: &'static str = "volume.reimage";
     const STEPS: &'static [Step] = &[Step::Work];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;

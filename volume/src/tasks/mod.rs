@@ -11,7 +11,6 @@ mod images;
 mod late_tests;
 mod logs;
 mod moves;
-mod new_space;
 mod parts;
 mod rekey;
 mod renew_export;
@@ -102,6 +101,8 @@ impl Backend {
         let (topic, queue) = (crate::model::topic(&self.host), self.queue.clone());
         let carrier = Worker::new(&queue, &carriers(&self.host), self.clone(), stop.clone());
         let carrier = carrier.does::<CarryVolume>().at_once(AT_ONCE).run();
+        let settler = Worker::new(&queue, &settle::settle_topic(&self.host), self.clone(), stop.clone());
+        let settler = settler.does::<settle::SettleDisks>().at_once(AT_ONCE).run();
         let worker = Worker::new(&queue, &topic, self, stop);
         let worker = worker.does::<MakeVolumes>().does::<DeleteVolumes>().does::<ExtendVolume>();
         let worker = worker.does::<RevertVolume>().does::<MakeSnapshots>().does::<DeleteSnapshots>();
@@ -109,10 +110,7 @@ impl Backend {
         let worker = worker.does::<UploadImage>().does::<Connect>().does::<Disconnect>().does::<MoveVolume>();
         let worker = worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>();
         let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>().does::<Fence>();
-        tokio::join!(
-            worker.does::<RenewExport>().does::<settle::SettleDisks>().at_once(AT_ONCE).run(),
-            carrier
-        );
+        tokio::join!(worker.does::<RenewExport>().at_once(AT_ONCE).run(), carrier, settler);
     }
 
     /// Copies a disk while nobody writes to it.
@@ -193,8 +191,8 @@ impl Backend {
 
     /// Makes a disk that is encrypted if there is a key. Only one without holds zeros. Nobody uses it yet.
     async fn create(&self, disk: &Disk, (size, key): (u64, Option<&str>)) -> Result<()> {
-        let Some(key) = self.key(key)? else { return self.create_zeroed(disk, size).await };
-        self.create_zeroed(disk, size + luks::HEADER).await?;
+        let Some(key) = self.key(key)? else { return self.driver.create(disk, size).await };
+        self.driver.create(disk, size + luks::HEADER).await?;
         luks::lock(&*self.driver.open(disk).await?, (self.exports.folder(), &key)).await
     }
 
@@ -224,6 +222,8 @@ pub enum Step {
 
 /// Tasks of a back end at once: what they wait for is one disk.
 const AT_ONCE: usize = 8;
+/// The deadline of a task that may write a whole disk.
+const LONGEST: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
 
 /// Of a size in GiB.
 fn bytes(size: i64) -> u64 {

@@ -10,13 +10,10 @@ use kodiak_service::{Error, Result, values};
 use serde::{Deserialize, Serialize};
 
 use super::backups::{ALL, Place, fill, store};
-use super::{Backend, Step, leftover, tell, whole};
+use super::{Backend, LONGEST, Step, leftover, tell, whole};
 use crate::drivers::Disk;
 use crate::model::{Reason, Volume, VolumeStatus, topic};
 use crate::store::leave;
-
-/// How long the bytes may be on their way.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
 /// The topic of those who bring a back end's volumes into the store. They wait for nobody, so two back ends that take volumes
 /// from each other do not wait for ever.

@@ -58,7 +58,7 @@ impl RekeyVolume {
 impl Task for RekeyVolume {
     const NAME: &'static str = "volume.rekey";
     const STEPS: &'static [RekeyStep] = &[RekeyStep::Keep, RekeyStep::Write];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = RekeyStep;
     type Service = Backend;

@@ -77,7 +77,7 @@ pub struct RestoreBackup {
 impl Task for RestoreBackup {
     const NAME: &'static str = "backup.restore";
     const STEPS: &'static [Step] = &[Step::Work];
-    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;

@@ -36,6 +36,7 @@ pub struct MakeSnapshots {
 impl Task for MakeSnapshots {
     const NAME: &'static str = "snapshot.make";
     const STEPS: &'static [Step] = &[Step::Work];
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::backups::fill;
 use super::restores::end_restore;
 use super::{Backend, Picture, Step, bytes, images, moves, settle, settle_group, tell, whole};
-use crate::drivers::Disk;
+use crate::drivers::{Disk, clear_from};
 use crate::model::{Group, GroupStatus, Original, Reason, Snapshot, SnapshotStatus, Volume, VolumeStatus};
 
 /// A volume that is to be made.
@@ -57,6 +57,7 @@ pub struct MakeVolumes {
 impl Task for MakeVolumes {
     const NAME: &'static str = "volume.make";
     const STEPS: &'static [Step] = &[Step::Work];
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;
@@ -71,7 +72,6 @@ impl Task for MakeVolumes {
                     if key.is_some() {
                         backend.driver.resize(&disk, whole(*size, true)).await?;
                     }
-                    backend.clear_beyond(from, &disk).await?;
                 }
                 Some(Origin::Image(image)) => images::fill(backend, id, (*size, image, key)).await?,
                 Some(Origin::Backup(manifest)) => {
@@ -196,7 +196,7 @@ pub struct ExtendVolume {
     pub encrypted: bool,
     /// The request that asked for it.
     pub request: String,
-    /// The disk's size in bytes before the resize. A back end may have rounded it up, and the tenant sees all of it.
+    /// Where the new space begins, if an older release started the job and may have resized the disk without clearing it.
     #[serde(default)]
     pub measured: u64,
 }
@@ -204,7 +204,7 @@ pub struct ExtendVolume {
 /// The steps of [`ExtendVolume`].
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum ExtendStep {
-    /// Records where the new space begins. A repeated resize could no longer tell.
+    /// Does nothing. Jobs of older releases name it.
     Measure,
     /// Resizes the disk and clears the new space.
     Work,
@@ -213,6 +213,7 @@ pub enum ExtendStep {
 impl Task for ExtendVolume {
     const NAME: &'static str = "volume.extend";
     const STEPS: &'static [ExtendStep] = &[ExtendStep::Measure, ExtendStep::Work];
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = ExtendStep;
     type Service = Backend;
@@ -220,12 +221,13 @@ impl Task for ExtendVolume {
     async fn act(&mut self, step: ExtendStep, backend: &Backend) -> Result<()> {
         let disk = Disk::Volume(self.volume.clone());
         match step {
-            ExtendStep::Measure if backend.driver.zeroes_new_space().await? => {}
-            ExtendStep::Measure => self.measured = backend.driver.open(&disk).await?.size(),
+            ExtendStep::Measure => {}
             ExtendStep::Work => {
                 backend.driver.resize(&disk, whole(self.sizes.1, self.encrypted)).await?;
-                let old_end = self.measured.max(whole(self.sizes.0, self.encrypted));
-                backend.clear_new_space(&disk, old_end).await?;
+                if self.measured > 0 {
+                    let old_end = self.measured.max(whole(self.sizes.0, self.encrypted));
+                    clear_from(&*backend.driver.open(&disk).await?, old_end).await?;
+                }
             }
         }
         Ok(())
@@ -280,6 +282,7 @@ pub struct RevertVolume {
 impl Task for RevertVolume {
     const NAME: &'static str = "volume.revert";
     const STEPS: &'static [Step] = &[Step::Work];
+    const DEADLINE: std::time::Duration = super::LONGEST;
 
     type Step = Step;
     type Service = Backend;

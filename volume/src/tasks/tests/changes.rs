@@ -47,10 +47,6 @@ impl Device for CountedDevice {
 
 #[async_trait]
 impl Driver for Counted {
-    async fn zeroes_new_space(&self) -> Result<bool> {
-        self.disks.zeroes_new_space().await
-    }
-
     async fn create(&self, disk: &Disk, size: u64) -> Result<()> {
         self.disks.create(disk, size).await
     }

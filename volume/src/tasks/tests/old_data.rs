@@ -7,12 +7,19 @@ use kodiak_service::queue::Task;
 
 use super::super::late_tests::glance;
 use super::*;
-use crate::drivers::Room;
+use crate::drivers::{Clearing, Room};
 
 const LEFTOVER: &[u8] = b"leftover";
 
 /// Files whose new space has leftovers at some offsets, like an array that does not clear reused blocks.
-struct Recycling(FileDriver);
+/// It cannot shrink a disk. With the flag, it reports a failure after each allocation.
+struct Recycling(FileDriver, bool);
+
+fn recycling(scene: &Scene, fails: bool) -> Box<dyn Driver> {
+    let folder = scene.folder.path();
+    let files = FileDriver::open(&folder.join("disks")).unwrap();
+    Box::new(Clearing::new(Recycling(files, fails), &folder.join("state")))
+}
 
 fn leftover_offsets(size: u64) -> impl Iterator<Item = u64> {
     (4096..size).step_by(256 * MIB)
@@ -28,7 +35,7 @@ impl Recycling {
         for at in leftover_offsets(device.size()).filter(|at| *at >= from) {
             device.write(at, Bytes::from_static(LEFTOVER)).await?;
         }
-        Ok(())
+        if self.1 { Err(Error::internal("the array timed out")) } else { Ok(()) }
     }
 }
 
@@ -47,7 +54,7 @@ impl Driver for Recycling {
 
     async fn resize(&self, disk: &Disk, size: u64) -> Result<()> {
         let before = self.size(disk).await;
-        self.0.resize(disk, size).await?;
+        self.0.resize(disk, size.max(before)).await?;
         self.litter(disk, before).await
     }
 
@@ -79,9 +86,28 @@ pub(super) async fn stored_backup(scene: &Scene, chunks: &Chunks) -> String {
     written.id
 }
 
+fn extension(volume: &str, sizes: (i64, i64)) -> ExtendVolume {
+    ExtendVolume {
+        volume: volume.into(),
+        sizes,
+        used: false,
+        encrypted: false,
+        request: "r".into(),
+        measured: 0,
+    }
+}
+
+/// The GiB that a client sees, none of which has leftovers.
+async fn clean_size(volume: &str, backend: &Backend) -> u64 {
+    let device = backend.open(&Disk::Volume(volume.into()), None).await.unwrap();
+    for at in leftover_offsets(device.size()) {
+        assert_eq!(device.read(at..at + 8).await.unwrap().concat(), [0; 8], "{volume} at {at}");
+    }
+    device.size() / GIB
+}
+
 async fn extend(volume: &str, sizes: (i64, i64), backend: &Backend) {
-    let (volume, request) = (volume.into(), "r".into());
-    let mut task = ExtendVolume { volume, sizes, used: false, encrypted: false, request, measured: 0 };
+    let mut task = extension(volume, sizes);
     for step in ExtendVolume::STEPS {
         task.act(*step, backend).await.unwrap();
     }
@@ -92,9 +118,9 @@ async fn extending_keeps_data_in_space_that_the_back_end_rounded_up() {
     on_each_database(async |db| {
         let scene = Scene::new(db).await;
         let backend = scene.begin(READY).await;
-        let driver = Box::new(Recycling(FileDriver::open(&scene.folder.path().join("disks")).unwrap()));
+        let driver = recycling(&scene, false);
         let (backend, disk) = (Backend { driver, ..backend }, Disk::Volume("rounded".into()));
-        backend.create_zeroed(&disk, 2 * GIB).await.unwrap();
+        backend.driver.create(&disk, 2 * GIB).await.unwrap();
         backend.driver.open(&disk).await.unwrap().write(GIB, Bytes::from_static(b"tenant")).await.unwrap();
 
         extend("rounded", (1, 3), &backend).await;
@@ -110,7 +136,7 @@ async fn no_task_leaves_a_back_ends_old_data_in_a_volume() {
     on_each_database(async |db| {
         let scene = Scene::new(db).await;
         let backend = scene.begin(READY).await;
-        let driver = Box::new(Recycling(FileDriver::open(&scene.folder.path().join("disks")).unwrap()));
+        let driver = recycling(&scene, false);
         let backend = Backend { driver, images: Some(glance("image").await), ..backend };
         let image = Picture { id: "i".into(), format: "raw".into(), bytes: 5, encrypted: false };
         let sources = [
@@ -127,10 +153,7 @@ async fn no_task_leaves_a_back_ends_old_data_in_a_volume() {
         extend("image", (1, 2), &backend).await;
 
         for NewVolume { id, .. } in &make.volumes {
-            let device = backend.driver.open(&Disk::Volume(id.clone())).await.unwrap();
-            for at in leftover_offsets(device.size()) {
-                assert_eq!(device.read(at..at + 8).await.unwrap().concat(), [0; 8], "{id} at {at}");
-            }
+            assert!(clean_size(id, &backend).await > 0);
         }
         let kept =
             ["volume-blank  1", "volume-copy snapshot 1", "volume-image image 2", "volume-restored backup 1"];
@@ -153,4 +176,53 @@ async fn restoring_an_unavailable_backup_leaves_the_volume_as_it_is() {
         assert_eq!(scene.disks()[1], "volume-v volume 0");
     })
     .await;
+}
+
+#[tokio::test]
+async fn space_that_a_failed_task_did_not_clear_stays_hidden() {
+    on_each_database(async |db| {
+        let scene = Scene::new(db).await;
+        let backend = scene.begin(READY).await;
+        let (disk, work) = (|id: &str| Disk::Volume(id.into()), ExtendVolume::STEPS[1]);
+        extend("v", (0, 1), &backend).await;
+        let backend = Backend { driver: recycling(&scene, true), ..backend };
+        assert!(extension("v", (1, 2)).act(work, &backend).await.is_err());
+        extension("v", (1, 2)).undo(work, &backend).await.unwrap();
+        assert!(backend.copy(&disk("v"), &disk("failed-clone"), 3).await.is_err());
+        let manifest = stored_backup(&scene, &backend.chunks).await;
+        assert!(backups::fill(&backend, &disk("failed-restore"), (GIB, &manifest, None)).await.is_err());
+
+        // After a restart.
+        let backend = Backend { driver: recycling(&scene, false), ..backend };
+        assert!(backend.driver.open(&disk("v")).await.unwrap().read(GIB..GIB + 8192).await.is_err());
+        let snapshot = Disk::Snapshot("s".into());
+        backend.copy(&disk("v"), &snapshot, 1).await.unwrap();
+        backend.copy(&snapshot, &disk("larger"), 2).await.unwrap();
+        let mut revert = RevertVolume { volume: "reverted".into(), snapshot: "s".into(), size: 1, key: None };
+        revert.act(Step::Work, &backend).await.unwrap();
+        for (id, size) in
+            [("v", 1), ("failed-clone", 1), ("failed-restore", 0), ("larger", 2), ("reverted", 1)]
+        {
+            assert_eq!(clean_size(id, &backend).await, size, "{id}");
+            extend(id, (1, 3), &backend).await;
+            assert_eq!(clean_size(id, &backend).await, 3, "{id}");
+        }
+        assert!(scene.disks().contains(&"volume-v volume 3".into()));
+
+        // An older release has resized the disk, and stopped before it cleared it.
+        let files = FileDriver::open(&scene.folder.path().join("disks")).unwrap();
+        Recycling(files, false).resize(&disk("v"), 4 * GIB).await.unwrap();
+        ExtendVolume { measured: 3 * GIB, ..extension("v", (3, 4)) }.act(work, &backend).await.unwrap();
+        assert_eq!(clean_size("v", &backend).await, 4);
+    })
+    .await;
+}
+
+#[test]
+fn tasks_that_write_a_whole_disk_have_a_day() {
+    for deadline in
+        [MakeVolumes::DEADLINE, ExtendVolume::DEADLINE, RevertVolume::DEADLINE, MakeSnapshots::DEADLINE]
+    {
+        assert_eq!(deadline.as_secs(), 24 * 3600);
+    }
 }
