@@ -203,6 +203,14 @@ fn a_page_of_a_listing_that_is_split_shows_what_there_is() {
 }
 
 #[test]
+fn an_emptied_prefix_is_not_listed_by_stale_replicas() {
+    for seed in seeds(0..200) {
+        let compare = async |world| shards::compare_stale(world).await.map_err(|error| error.to_string());
+        assert_eq!(run_to_end(seed, Mutation::default(), compare), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_shard_map_is_kept_when_a_minority_has_its_container() {
     for replica in 0..3 {
         let split =

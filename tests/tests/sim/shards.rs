@@ -441,6 +441,38 @@ pub async fn compare(world: Arc<World>) -> Result<usize, String> {
     world.proxy().listing_parts(PATH).await.map_err(wrong)
 }
 
+/// Compares pages with the model while each replica has missed different writes and deletions.
+pub async fn compare_stale(world: Arc<World>) -> Result<(), StoreError> {
+    let store = world.proxy();
+    store.create_container("a", "c", POLICY, Vec::new()).await?;
+    let all = ["a/a", "a/b", "a/c/a", "ab", "b/a", "b/b/a", "b/b/b", "c/a", "c/b", "c/c/"];
+    let mut names = BTreeSet::from(all.map(str::to_owned));
+    for name in all {
+        put(&store, "c", name, 1).await?;
+    }
+    for step in 0..14 {
+        // Long enough for background writes to end.
+        sleep(Duration::from_secs(60)).await;
+        world.isolate(Some(step % 3));
+        let name = all[world.random(|random| random.random_range(0..all.len()))];
+        if names.remove(name) {
+            delete(&store, "c", name).await?;
+        } else if step % 4 == 0 {
+            put(&store, "c", name, 2).await?;
+            names.insert(name.to_owned());
+        }
+        for _ in 0..10 {
+            let query = ListQuery { delimiter: Some("/".into()), ..random_query(&world) };
+            let page = store.list_objects("a", "c", query.clone()).await?;
+            let shown: Vec<&str> = page.entries.iter().map(Entry::name).collect();
+            let (expected, more) = model(&names, &query);
+            assert_eq!(shown, expected, "seed {}, step {step}, {query:?}", world.seed);
+            assert!(page.truncated || !more, "seed {}, step {step}, {query:?}", world.seed);
+        }
+    }
+    Ok(())
+}
+
 /// An interrupted first split has left the container of the shard maps on one replica.
 pub async fn half_created(world: Arc<World>, replica: usize) -> Result<Vec<String>, StoreError> {
     let store = world.proxy();

@@ -57,7 +57,7 @@ pub struct Plan {
 }
 
 pub struct World {
-    seed: u64,
+    pub seed: u64,
     shape: Shape,
     random: Mutex<StdRng>,
     start: Instant,
