@@ -1,4 +1,4 @@
-//! Carries a browser's address from the dashboard to the APIs. It is only recorded, and never used to authorize.
+//! Carries a browser's address from the dashboard to the APIs. It is audited, and policies see it as `aws:SourceIp`.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
