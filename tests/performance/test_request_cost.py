@@ -1,7 +1,7 @@
 """Compares the instructions and allocations of a 4 KiB PUT and GET with counts.json. Needs a release build.
 
-Callgrind counts all threads from the start of one request to the start of the next. The lowest tenth of the requests
-have no background work mixed in, unless other programs starve the server.
+Callgrind counts all threads from the start of one request to the start of the next. Requests during which a background
+worker ran are left out: on a slow machine, these are most. The lowest decile of the rest excludes other periodic work.
 `KODIAK_RECORD=1 make request-cost` records new counts.
 """
 
@@ -17,7 +17,9 @@ import pytest
 
 RECORDED = Path(__file__).with_name("counts.json")
 REQUESTS = 300
+SAMPLES = 20
 TOLERANCE = 0.04
+WORKER = "kodiak_proxy::store::workers::Worker::"
 HANDLER = "<kodiak_proxy::s3::S3Front as kodiak_proxy::http::Front>::handle"
 ALLOCATION = re.compile(r"^cfn=(?:malloc|calloc|realloc|\S*__rust_(?:alloc|alloc_zeroed|realloc))\ncalls=(\d+)", re.M)
 # With PR_GET_AUXV, rustix would find the vDSO, which Valgrind has unmapped.
@@ -28,14 +30,20 @@ CALLGRIND = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--comp
 def measure(programs, folder, operation, *amount):
     load = [programs / "kodiak-bench", "load", "--endpoints=data/endpoints.json", "--object-list=objects"]
     options = ["--size=4KiB", "--concurrency=1", "--warmup=0", "--objects=0", "--op", operation, *amount]
-    subprocess.run([*load, *options], cwd=folder, check=True)
     counts = {"instructions": [], "allocations": []}
-    for dump in folder.glob("dump.*"):
-        text = dump.read_text()
-        counts["instructions"].append(int(re.search(r"^totals: (\d+)", text, re.M)[1]))
-        counts["allocations"].append(sum(map(int, ALLOCATION.findall(text))))
-        dump.unlink()
-    assert len(counts["instructions"]) >= REQUESTS, f"{HANDLER} was not called for each request"
+    for _ in range(10):
+        subprocess.run([*load, *options], cwd=folder, check=True)
+        dumps = list(folder.glob("dump.*"))
+        assert len(dumps) >= REQUESTS, f"{HANDLER} was not called for each request"
+        for dump in dumps:
+            if WORKER not in (text := dump.read_text()):
+                counts["instructions"].append(int(re.search(r"^totals: (\d+)", text, re.M)[1]))
+                counts["allocations"].append(sum(map(int, ALLOCATION.findall(text))))
+            dump.unlink()
+        if len(counts["instructions"]) >= SAMPLES:
+            break
+    else:
+        pytest.fail("the machine is too busy: background work ran during almost every request")
     return {f"{operation} {name}": round(statistics.quantiles(values, n=10)[0]) for name, values in counts.items()}
 
 
@@ -59,5 +67,6 @@ def test_small_requests_cost_what_was_recorded(tmp_path):
     counts = run("put", f"--count={REQUESTS}") | run("get", "--passes=1")
     if os.environ.get("KODIAK_RECORD"):
         RECORDED.write_text(json.dumps(counts, indent=2) + "\n")
+    print(counts)
     assert all(counts.values())
     assert counts == pytest.approx(json.loads(RECORDED.read_text()), rel=TOLERANCE)
