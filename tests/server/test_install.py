@@ -69,6 +69,7 @@ def server(tmp_path_factory):
         print(server.attempt("sudo journalctl -n 60 -u 'kodiak*'; sudo dmesg | grep DENIED || true"))
     finally:
         server.close()
+        print(server.console.read_text(errors="replace")[-4000:])
 
 
 @pytest.fixture(scope="module")
