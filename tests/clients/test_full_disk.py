@@ -373,8 +373,8 @@ def write_to_file(cloud):
     return write(cloud, "file")
 
 
-# While the store is full, what was flushed is in the log, which is on the database's disk but where that is the full one.
-@needs("database")
+# A flush goes to the local log, or to the store's journal if the database is on another disk. Neither is full here.
+@needs()
 def write_to_object(cloud):
     return write(cloud, "object")
 
