@@ -82,3 +82,36 @@ async fn a_reclaimed_tombstone_hides_a_restored_version_but_no_newer_or_recent_o
         assert_eq!(offer(&store, key, Marker(2, 0)).await, wanted, "{key}");
     }
 }
+
+#[tokio::test]
+async fn only_retention_refuses_a_newer_edit_of_the_metadata() {
+    let store = Fixture::with(|_: &mut Store| {}).await.store;
+    let id = Timestamp::from_micros(1, 0);
+    let describe = |(name, lock): (&str, &str), value: &str| Description {
+        headers: vec![
+            ("x-object-meta-value".into(), value.into()),
+            (format!("x-object-sysmeta-s3-lock-{name}"), lock.into()),
+        ],
+        ..Description::default()
+    };
+    let (on, off) = (("legal-hold", "ON"), ("legal-hold", "OFF"));
+    let retained = ("retention", "COMPLIANCE 99999999999999");
+    for (before, after, wanted) in
+        [(on, off, Ok(true)), (on, on, Ok(true)), (retained, off, Err(Outcome::OtherMetadata))]
+    {
+        let held = Incoming::new(&describe(before, "old"), REPLICA, id, None).record;
+        let offer = Offer {
+            key: "k".into(),
+            description: describe(after, "new"),
+            id: VersionId(id),
+            is_null: false,
+            current_since: None,
+            revision: Timestamp::from_micros(2, 0),
+            is_hidden: false,
+            is_comparison: false,
+        };
+        let edited = offer.edit(&store, &held);
+        let is_new = edited.map(|record| record.unwrap().header("x-object-meta-value") == Some("new"));
+        assert_eq!(is_new, wanted, "{before:?} to {after:?}");
+    }
+}

@@ -154,8 +154,11 @@ impl Offer {
         if self.revision <= revision_of(held, self.id) && (is_equal || held.header(REVISION).is_some()) {
             return Ok(None);
         }
+        // One offer can stand for several changes: a legal hold was lifted, the metadata edited, and the hold set again.
+        let mut released = held.clone();
+        ObjectLock { legal_hold: None, ..old }.write_to(&mut released.headers);
         if before.fixed_metadata() != after.fixed_metadata()
-            && store.require_unlocked(held, Bypass::None).is_err()
+            && store.require_unlocked(&released, Bypass::None).is_err()
         {
             return Err(Outcome::OtherMetadata);
         }
