@@ -19,7 +19,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("kodiak-service", &["kodiak-auth", "kodiak-listener"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
-    ("kodiak-volume", &["kodiak-auth", "kodiak-service"]),
+    ("kodiak-volume", &["kodiak-fs", "kodiak-auth", "kodiak-service"]),
     ("kodiak-host", &["kodiak-fs"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
     ("kodiak-compute", &["kodiak-fs", "kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
