@@ -32,6 +32,8 @@ pub struct LvmDriver {
     pub(super) group: Arc<Group>,
     turns: Turns,
     pub(super) kept: Option<KeptSnapshots>,
+    /// The volumes that had unwiped space when the driver was opened.
+    interrupted: Vec<String>,
 }
 
 /// What is done in one.
@@ -42,7 +44,8 @@ pub(super) struct Group {
 }
 
 /// What is asked of volumes.
-const COLUMNS: &str = "lv_name,lv_attr,lv_size,lv_tags,pool_lv,data_percent,metadata_percent,vg_extent_size";
+const COLUMNS: &str =
+    "lv_name,lv_attr,lv_layout,lv_size,lv_tags,pool_lv,data_percent,metadata_percent,vg_extent_size";
 
 /// What `lvs` and `vgs` say, in bytes.
 #[derive(Deserialize)]
@@ -60,6 +63,8 @@ pub(super) struct Volume {
     pub(super) lv_name: String,
     /// One letter for each of several properties: see lvs(8).
     pub(super) lv_attr: String,
+    /// `linear`, unless the volume is thin or was adopted.
+    pub(super) lv_layout: String,
     lv_size: String,
     /// With commas between them.
     pub(super) lv_tags: String,
@@ -86,7 +91,7 @@ struct Sizes {
     vg_tags: String,
 }
 
-fn number(text: &str) -> Result<u64> {
+pub(super) fn number(text: &str) -> Result<u64> {
     text.parse().map_err(|_| Error::internal(format!("expected a number from LVM, got {text:?}")))
 }
 
@@ -97,7 +102,7 @@ async fn say<T: DeserializeOwned>(command: &str, columns: &str, group: &str) -> 
     Ok(first)
 }
 
-fn part() -> String {
+pub(super) fn part() -> String {
     format!("{PART}{}", uuid::Uuid::new_v4())
 }
 
@@ -213,6 +218,9 @@ impl Group {
         let (before, extent) = (number(&volume.lv_size)?, number(&volume.vg_extent_size)?);
         let after = size.next_multiple_of(extent.max(1));
         let mut unwiped = volume.unwiped_from();
+        if after > before && volume.pool_lv.is_empty() && unwiped.is_none() {
+            return self.grow_thick(&volume, before..after).await;
+        }
         if self.pool.is_none() && after > before && unwiped.is_none() {
             self.mark_unwiped(name, before).await?;
             unwiped = Some(before);
@@ -253,7 +261,22 @@ impl LvmDriver {
         for left in volumes.iter().filter(|volume| is_left(&volume.lv_name)) {
             group.remove(&left.lv_name).await?;
         }
-        Ok(LvmDriver { group, turns, kept })
+        let tagged = volumes.into_iter().filter(|volume| volume.unwiped_from().is_some());
+        let interrupted = tagged.map(|volume| volume.lv_name).collect();
+        Ok(LvmDriver { group, turns, kept, interrupted })
+    }
+
+    /// A disk's name, once any space that an interrupted resize left in it is wiped.
+    async fn wiped(&self, disk: &Disk) -> Result<String> {
+        let (group, volume) = (self.group.clone(), name(disk));
+        if self.interrupted.contains(&volume) && group.unwiped_from(&volume).await?.is_some() {
+            let wipe = async move {
+                let Some(from) = group.unwiped_from(&volume).await? else { return Ok(()) };
+                group.finish_wipe(&volume, from).await
+            };
+            self.turns.alone(wipe).await?;
+        }
+        Ok(name(disk))
     }
 
     /// That of a guest, which says that its volume group is there for tests: they do with it what they like.
@@ -302,7 +325,7 @@ impl Driver for LvmDriver {
     }
 
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
-        let (group, from, to) = (self.group.clone(), name(from), name(to));
+        let (group, from, to) = (self.group.clone(), self.wiped(from).await?, name(to));
         self.turns.alone(async move { group.copy(&from, &to, size).await }).await
     }
 
@@ -320,11 +343,11 @@ impl Driver for LvmDriver {
     }
 
     async fn open(&self, disk: &Disk) -> Result<Arc<dyn Device>> {
-        Ok(Arc::new(FileDevice::open(&self.group.device(&name(disk))).await?))
+        Ok(Arc::new(FileDevice::open(&self.group.device(&self.wiped(disk).await?)).await?))
     }
 
     async fn path(&self, disk: &Disk) -> Result<Option<PathBuf>> {
-        Ok(Some(self.group.device(&name(disk))))
+        Ok(Some(self.group.device(&self.wiped(disk).await?)))
     }
 
     fn kept(&self) -> Option<&dyn Kept> {
