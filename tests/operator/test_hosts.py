@@ -100,3 +100,22 @@ def test_a_failed_join_keeps_its_token_and_creates_no_store(control, new_node):
         assert "host join" in host.cli("up", "--listen", FREE_PORT, check=False).stderr
     assert "belongs to a store" in join(control, token).stderr
     assert join(host, token).returncode == 0
+
+
+def test_a_removal_fails_until_every_gateway_has_confirmed_it(control, new_node):
+    for name in ("hv1", "hv2", "hv3"):
+        assert join(new_node(name), token_for(control, name)).returncode == 0
+    gateway = re.findall(r'\[compute\.hosts\]\nlisten = "(.*)"', control.config.read_text())[0]
+    control.kill()
+    failed = control.cli("host", "remove", "hv1", "--timeout", "0", check=False)
+    assert failed.returncode == 1 and gateway in failed.stderr and not failed.stdout
+    assert gateway in control.cli("host", "list").stderr
+    control.up()
+    wait_until("the gateway confirms", lambda: gateway not in control.cli("host", "list").stderr)
+
+    control.stop()
+    control.cli("host", "remove", "hv2", "--timeout", "0")
+
+    control.up().kill()
+    assert control.cli("host", "remove", "hv3", "--timeout", "0", check=False).returncode == 1
+    assert "Removed" in control.cli("host", "remove", "hv3", "--stopped-gateway", gateway).stdout

@@ -28,10 +28,12 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(15);
 /// The metadata key that tells a shelved server's owner what it has lost.
 const NOTE: &str = "kodiak:restore";
-const OF_THE_OLD_SITE: [&str; 6] = [
+const OF_THE_OLD_SITE: [&str; 8] = [
     "DELETE FROM compute_hosts",
     "DELETE FROM compute_services",
     "DELETE FROM compute_gateways",
+    "DELETE FROM compute_gateway_states",
+    "DELETE FROM compute_revocations",
     "DELETE FROM compute_host_identities",
     "DELETE FROM compute_host_tokens",
     "DELETE FROM compute_console_tokens",

@@ -38,6 +38,8 @@ const MAX_STRANGERS_PER_ADDRESS: usize = 256;
 const MAX_PER_HOST: usize = 2048;
 /// At a shutdown, sessions get this long to release their jobs.
 const DRAIN: Duration = Duration::from_secs(5);
+/// How long a shutdown then waits for the database.
+const RECORD_STOP: Duration = Duration::from_secs(2);
 /// The pause after `accept` has failed, which it does without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -89,6 +91,10 @@ impl Gateway {
             }
             drop(self.listener);
             let _ = timeout(DRAIN, async { while connections.join_next().await.is_some() {} }).await;
+            connections.shutdown().await;
+            if let Err(error) = connection::within(RECORD_STOP, upkeep::record_stop(&self.shared)).await {
+                tracing::warn!(%error, "failed to record that the gateway has stopped");
+            }
         })
     }
 
@@ -153,8 +159,9 @@ async fn serve(
         };
         drop(slot);
         tokio::select! {
-            () = speak_http(stream, visit.clone()) => {}
+            biased;
             () = peer.cut.notified() => {}
+            () = speak_http(stream, visit.clone()) => {}
         }
     };
     tokio::select! {
@@ -172,7 +179,12 @@ async fn handshake(shared: &Shared, stream: TcpStream, address: IpAddr) -> Optio
 }
 
 async fn authenticate(shared: &Shared, subject: Result<Subject>, address: IpAddr) -> Result<Arc<Peer>> {
-    let subject = subject?;
+    // Added before the query, so that either the query or the confirming sweep sees a removal.
+    let peer = shared.peers.add(subject?, address).ok_or_else(|| {
+        count_refusal("limit");
+        Error::Unavailable("The gateway has too many connections. See compute.hosts.max_connections.".into())
+    })?;
+    let subject = &peer.subject;
     if subject.kind == Kind::Host {
         let identity = store::identity(&mut *shared.given.db.read().await?, &subject.name).await?;
         if !identity.is_some_and(|identity| identity.has_key(&subject.key_digest)) {
@@ -180,10 +192,7 @@ async fn authenticate(shared: &Shared, subject: Result<Subject>, address: IpAddr
             return Err(routes::revoked(&subject.name));
         }
     }
-    shared.peers.add(subject, address).ok_or_else(|| {
-        count_refusal("limit");
-        Error::Unavailable("The gateway has too many connections. See compute.hosts.max_connections.".into())
-    })
+    Ok(peer)
 }
 
 /// Serves the connection's requests, and then the tunnel that it has become.

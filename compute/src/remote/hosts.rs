@@ -1,17 +1,20 @@
 //! What an operator does with hosts on a control node: invite, list and remove them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Database;
 use kodiak_service::{Error, Result};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::authority::{der, digest};
-use super::{HostToken, store};
+use super::{HostToken, revocations, store};
 use crate::model::host::HostState;
 use crate::store::hosts;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Manages the hosts that join through a gateway. It needs only the database.
 #[derive(Clone)]
@@ -130,13 +133,20 @@ impl Hosts {
     }
 
     /// Revokes the host's certificate and token, and returns how many servers it still has. With servers it needs
-    /// `force`, and then stays listed as a hypervisor that is down.
+    /// `force`, and then stays listed as a hypervisor that is down. Open connections can remain until
+    /// [`Hosts::wait_until_disconnected`] succeeds.
     pub async fn remove(&self, name: &str, force: bool) -> Result<i64> {
+        let is_tracked = self.tracks_removals().await?;
         let mut db = self.db.write().await?;
         let has_joined = store::identity(&mut db, name).await?.is_some();
         let known = if has_joined { hosts::state(&mut db, name).await? } else { None };
-        if !store::revoke(&mut db, name).await? && known.is_none() {
+
+        let is_pending = is_tracked && revocations::pending(&mut db).await?.iter().any(|it| it.host == name);
+        if !store::revoke(&mut db, name).await? && known.is_none() && !is_pending {
             return Err(Error::not_found("joined or invited host", name));
+        }
+        if is_tracked {
+            revocations::request(&mut db, name).await?;
         }
         let servers = known.as_ref().map_or(0, |known| known.host.servers);
         if servers > 0 && !force {
@@ -154,6 +164,57 @@ impl Hosts {
         }
         db.commit().await?;
         Ok(servers)
+    }
+
+    /// False until a control node of this release has migrated the database.
+    async fn tracks_removals(&self) -> Result<bool> {
+        Ok(self.db.has_table("compute_revocations").await?)
+    }
+
+    /// By the name of a removed host, the gateways that may still have its connections.
+    pub async fn unconfirmed_removals(&self) -> Result<BTreeMap<String, BTreeSet<String>>> {
+        let mut by_host = BTreeMap::<_, BTreeSet<_>>::new();
+        if !self.tracks_removals().await? {
+            return Ok(by_host);
+        }
+        for pending in revocations::pending(&mut *self.db.read().await?).await? {
+            by_host.entry(pending.host).or_default().insert(pending.gateway);
+        }
+        Ok(by_host)
+    }
+
+    /// Waits until every gateway has closed a removed host's connections. The error names those that have not confirmed it.
+    pub async fn wait_until_disconnected(&self, name: &str, timeout: Duration) -> Result<()> {
+        if !self.tracks_removals().await? {
+            return Err(Error::Unavailable(format!(
+                "Host {name} cannot open new connections. The gateways run an older release, and cannot confirm \
+                 that its open ones are closed. Restart them with this release."
+            )));
+        }
+        let start = Instant::now();
+        while let Some(gateways) = self.unconfirmed_removals().await?.remove(name) {
+            if start.elapsed() >= timeout {
+                return Err(Error::Unavailable(format!(
+                    "Host {name} cannot open new connections, but may still reach its volumes through these gateways: \
+                     {}. They are down, cannot reach the database, or run an older release. Fix that, or make sure \
+                     that they are stopped and repeat this command with `--stopped-gateway ADDRESS`.",
+                    Vec::from_iter(gateways).join(", ")
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Records the operator's statement that a gateway is not running, so that removals do not wait for it.
+    pub async fn declare_gateway_stopped(&self, address: &str) -> Result<()> {
+        let mut db = self.db.write().await?;
+        if !revocations::is_gateway(&mut db, address).await? {
+            return Err(Error::not_found("gateway", address));
+        }
+        revocations::mark_stopped(&mut db, address).await?;
+        db.commit().await?;
+        Ok(())
     }
 }
 

@@ -15,6 +15,7 @@ mod gateway;
 mod hosts;
 mod peers;
 mod protocol;
+mod revocations;
 mod routes;
 mod settings;
 mod store;

@@ -156,6 +156,7 @@ pub async fn register(db: &mut Write, gateway: &GatewayEntry) -> Result<()> {
     let sql = "INSERT INTO compute_gateways (address, has_conductor, seen_at) VALUES ($1, $2, $3)
         ON CONFLICT (address) DO UPDATE SET has_conductor = $2, seen_at = $3";
     execute(db, sql, values![gateway.address, gateway.has_conductor, now]).await?;
+    super::revocations::mark_running(db, &gateway.address).await?;
     execute(db, "DELETE FROM compute_gateways WHERE seen_at < $1", values![now.before(GATEWAY_EXPIRY)])
         .await?;
     Ok(())

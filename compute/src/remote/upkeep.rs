@@ -17,7 +17,7 @@ use super::gateway::{Shared, server_config};
 use super::peers::Peer;
 use super::protocol::{self, HostKey};
 use super::store::{self, Identity};
-use super::{connection, tls};
+use super::{connection, revocations, tls};
 
 /// How soon the connections of a removed host, and superseded sessions, are cut.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +36,10 @@ pub async fn run(shared: &Shared, stop: &watch::Receiver<bool>) {
     tokio::join!(
         heartbeat::every("gateway heartbeat", heartbeat::INTERVAL, stop.clone(), || register(shared)),
         heartbeat::every("gateway revocations", SWEEP_INTERVAL, stop.clone(), || sweep(shared, &last_sweep)),
+        heartbeat::every("gateway confirmations", SWEEP_INTERVAL, stop.clone(), || confirm(
+            shared,
+            &last_sweep
+        )),
         heartbeat::every("gateway fallback", FALLBACK_INTERVAL, stop.clone(), || ask_others(
             shared,
             &last_sweep
@@ -60,7 +64,7 @@ async fn identities(shared: &Shared) -> Result<Vec<Identity>> {
 }
 
 async fn sweep(shared: &Shared, last_sweep: &Mutex<Instant>) -> Result<()> {
-    // Listed before the query, which is then newer than each peer's authentication.
+    // Listed before the query, which is then newer than each peer's certificate.
     let peers = shared.peers.all();
     let identities = match identities(shared).await {
         Ok(identities) => identities,
@@ -84,6 +88,30 @@ async fn sweep(shared: &Shared, last_sweep: &Mutex<Instant>) -> Result<()> {
         }
     }
     metrics::gauge!("kodiak_compute_gateway_connections").set(peers.len() as f64);
+    Ok(())
+}
+
+/// Confirms removals after a sweep that began later. The periodic sweep is separate, so it never waits for a write.
+async fn confirm(shared: &Shared, last_sweep: &Mutex<Instant>) -> Result<()> {
+    let mut pending = revocations::pending(&mut *shared.given.db.read().await?).await?;
+    pending.retain(|it| it.gateway == shared.own.address);
+    if pending.is_empty() {
+        return Ok(());
+    }
+    sweep(shared, last_sweep).await?;
+    let mut db = shared.given.db.write().await?;
+    for done in &pending {
+        revocations::confirm(&mut db, done).await?;
+    }
+    db.commit().await?;
+    Ok(())
+}
+
+/// Call when every connection is closed.
+pub async fn record_stop(shared: &Shared) -> Result<()> {
+    let mut db = shared.given.db.write().await?;
+    revocations::mark_stopped(&mut db, &shared.own.address).await?;
+    db.commit().await?;
     Ok(())
 }
 

@@ -45,8 +45,13 @@ async fn removal_cuts_the_session_and_the_tunnels_on_every_gateway() {
         gateway.wait_for(Option::is_some).await.unwrap();
 
         assert_eq!(cloud.hosts.remove("h1", false).await.unwrap(), 0);
+        cloud.hosts.wait_until_disconnected("h1", HOUR / 60).await.unwrap();
         for mut tunnel in tunnels {
-            assert!(tunnel.read_to_end(&mut Vec::new()).await.is_err());
+            let _ = tunnel.write_all(b"too late").await;
+            let _ = tunnel.flush().await;
+            let mut received = Vec::new();
+            assert!(tunnel.read_to_end(&mut received).await.is_err());
+            assert!(b"h1\n".starts_with(&received));
         }
         gateway.wait_for(Option::is_none).await.unwrap();
         agent.stop().await;
@@ -161,6 +166,37 @@ async fn only_control_nodes_may_ask_for_revocations() {
                 "certificate",
             );
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_removal_is_incomplete_while_an_isolated_gateway_has_the_tunnel() {
+    on_each_kind(async |settings| {
+        let open = async || Cloud::new(Database::open(&settings).await.unwrap()).await;
+        let (cloud, cut_off) = (open().await, open().await);
+        let (node, hosts) = (cut_off.gateway().await, &cloud.hosts);
+        let mut tunnel = tunnel_with(&node, cloud.enrol("h1").await.tls()).await.unwrap();
+        cut_off.db.close().await;
+        // Its heartbeat has expired. The other gateway runs an older release.
+        let mut db = cloud.db.write().await.unwrap();
+        let sql = "UPDATE compute_gateways SET address = '127.0.0.1:0'";
+        kodiak_service::db::execute(&mut db, sql, kodiak_service::values![]).await.unwrap();
+        db.commit().await.unwrap();
+        cloud.gateway().await.running.stop().await;
+
+        for gateway in [node.address.as_str(), "127.0.0.1:0"] {
+            hosts.remove("h1", false).await.unwrap();
+            assert_fails(hosts.wait_until_disconnected("h1", Duration::ZERO).await, 503, gateway);
+        }
+        assert_eq!(greeting(&mut tunnel).await, "h1");
+        node.running.stop().await;
+        assert!(tunnel.read_u8().await.is_err());
+        assert_fails(hosts.declare_gateway_stopped("typo").await, 404, "typo");
+        hosts.declare_gateway_stopped("127.0.0.1:0").await.unwrap();
+        hosts.declare_gateway_stopped(&node.address).await.unwrap();
+        hosts.wait_until_disconnected("h1", Duration::ZERO).await.unwrap();
+        assert_fails(hosts.remove("h1", false).await, 404, "h1");
     })
     .await;
 }

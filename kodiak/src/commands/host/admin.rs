@@ -27,7 +27,8 @@ The command can be interrupted and repeated. The host stays disabled until:
   openstack compute service set --enable hv1 nova-compute";
 const REMOVE: &str = "Examples:
   kodiak host drain hv1 && kodiak host remove hv1
-  kodiak host remove hv1 --force    for a host that has failed; evacuate its servers afterwards";
+  kodiak host remove hv1 --force    for a host that has failed; evacuate its servers afterwards
+The exit status is 1 unless every gateway confirms that it has closed the host's connections.";
 
 /// Where the control plane's state is.
 #[derive(Args, Debug)]
@@ -116,7 +117,15 @@ pub struct List {
 }
 
 pub fn list(arguments: List) -> Result<()> {
-    let hosts = with_hosts(&arguments.place.settings()?, async |hosts| hosts.list().await)?;
+    let (hosts, unconfirmed) = with_hosts(&arguments.place.settings()?, async |hosts| {
+        Ok((hosts.list().await?, hosts.unconfirmed_removals().await?))
+    })?;
+    for (name, gateways) in unconfirmed {
+        let gateways = Vec::from_iter(gateways).join(", ");
+        complain(format_args!(
+            "Warning: connections of the removed host {name} may still be open on {gateways}."
+        ));
+    }
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&hosts)?);
     } else if hosts.is_empty() {
@@ -152,13 +161,27 @@ pub struct Remove {
     /// Revoke the host although it has servers. Its guests lose their volumes and base images.
     #[arg(long)]
     force: bool,
+    /// Seconds to wait for the gateways to confirm.
+    #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    timeout: u64,
+    /// Do not wait for this gateway. First make sure that it is not running. Can be repeated.
+    #[arg(long, value_name = "ADDRESS")]
+    stopped_gateway: Vec<String>,
 }
 
 pub fn remove(arguments: Remove) -> Result<()> {
-    let Remove { name, place, force } = arguments;
+    let Remove { name, place, force, timeout, stopped_gateway } = arguments;
     let settings = place.settings()?;
     let removed = with_hosts(&settings, async |hosts| hosts.remove(&name, force).await);
-    match audit::report(&settings, "RemoveHost", &format!("{name} force={force}"), removed)? {
+    let servers = audit::report(&settings, "RemoveHost", &format!("{name} force={force}"), removed)?;
+    for address in &stopped_gateway {
+        let declared = with_hosts(&settings, async |hosts| hosts.declare_gateway_stopped(address).await);
+        audit::report(&settings, "DeclareGatewayStopped", address, declared)?;
+    }
+    let timeout = Duration::from_secs(timeout);
+    with_hosts(&settings, async |hosts| hosts.wait_until_disconnected(&name, timeout).await)
+        .with_context(|| format!("the removal of {name}, which has {servers} servers, is incomplete"))?;
+    match servers {
         0 => say!("Removed host {name}. Stop its agent there with `kodiak down`."),
         servers => say!(
             "Revoked host {name}. It still has {servers} servers: evacuate or delete them, and then run \
