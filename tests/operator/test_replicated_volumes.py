@@ -103,6 +103,30 @@ def test_a_backlog_of_large_and_small_writes_survives_the_loss_of_the_local_log(
     run(connection, *(f"read {write}" for write in writes))
 
 
+def test_a_start_waits_for_the_sockets_of_attached_volumes_but_not_for_a_quorum(cluster):
+    node, cinder = cluster.nodes[0], cluster.cinders[0]
+    requests = [{"volume_uuid": create(cinder, "volume", size=1), "connector": {"host": "n1"}} for _ in range(4)]
+    connections = [cinder.create("/attachments", attachment=request)["connection_info"] for request in requests]
+    sockets = [Path(connection["socket"]) for connection in connections]
+    for connection in connections:
+        run(connection, "flush", *records("write", range(1, 20)))
+
+    def restart():
+        node.kill()
+        for socket in sockets:
+            socket.unlink()
+        node.up()
+
+    restart()
+    assert all(map(Path.exists, sockets))
+    for other in cluster.nodes[1:]:
+        other.kill()
+    restart()
+    cluster.nodes[1].up()
+    wait_until("the volumes are exported again", lambda: all(map(Path.exists, sockets)))
+    run(connections[0], *records("read", range(1, 20)))
+
+
 def test_scattered_writes_take_little_space_and_reach_every_copy(cluster):
     first, second, third = cluster.cinders
     volume = create(first, "volume", size=1)

@@ -68,6 +68,7 @@ pub struct Services {
     /// Knows the users: identity in this process, or an external Keystone.
     pub verifier: Arc<dyn Verifier>,
     pub compute: Option<kodiak_compute::Compute>,
+    pub volumes: Option<kodiak_volume::Volumes>,
     identity: Option<identity::Serving>,
     tasks: JoinSet<()>,
 }
@@ -113,7 +114,7 @@ impl Environment<'_> {
         let verifier = external.or(identity.as_ref().map(identity::Serving::verifier));
         let verifier = verifier.context("the services require [identity] or [proxy.keystone]")?;
         let Backend::Full(control) = backend else {
-            return Ok(Services { verifier, compute: None, identity, tasks: JoinSet::new() });
+            return Ok(Services { verifier, compute: None, volumes: None, identity, tasks: JoinSet::new() });
         };
         let insiders = Insiders::new(verifier.clone());
         let admin_project = identity.as_ref().and_then(|identity| identity.admin_project.clone());
@@ -147,7 +148,7 @@ impl Environment<'_> {
         } else {
             start_volume_worker(listeners, &mut wiring).await?;
         }
-        let Wiring { compute, mut tasks, .. } = wiring;
+        let Wiring { compute, volumes, mut tasks, .. } = wiring;
         if has_api {
             if let Some(checkpoints) = Checkpoints::new(self, control)? {
                 tasks
@@ -155,7 +156,7 @@ impl Environment<'_> {
             }
             control.keep_copies((settings, self.folder), &self.store, stopped);
         }
-        Ok(Services { verifier, compute, identity, tasks })
+        Ok(Services { verifier, compute, volumes, identity, tasks })
     }
 }
 

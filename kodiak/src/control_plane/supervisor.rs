@@ -25,6 +25,8 @@ use crate::endpoints::Endpoints;
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the object store's start waits for each later step, such as the migrations.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long it waits for the NBD sockets of attached volumes, which may need a quorum.
+const EXPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a permanent error. The operator may fix the cause in the database, without a restart.
@@ -41,6 +43,7 @@ pub struct Supervisor<'a> {
     verifier: Arc<LateVerifier>,
     endpoints: RefCell<Endpoints>,
     compute: OnceCell<kodiak_compute::Compute>,
+    volumes: RefCell<Option<kodiak_volume::Volumes>>,
 }
 
 /// An attempt that has opened the database. Dropping it stops its tasks.
@@ -55,7 +58,14 @@ impl<'a> Supervisor<'a> {
     /// Starts nothing yet. `state` must hold [`State::Off`] if no role uses the database, else [`State::Starting`].
     pub fn new(environment: Environment<'a>, state: watch::Sender<State>, endpoints: Endpoints) -> Self {
         let verifier = Arc::new(LateVerifier::new(state.subscribe()));
-        Supervisor { environment, state, verifier, endpoints: endpoints.into(), compute: OnceCell::new() }
+        Supervisor {
+            environment,
+            state,
+            verifier,
+            endpoints: endpoints.into(),
+            compute: OnceCell::new(),
+            volumes: RefCell::default(),
+        }
     }
 
     /// What validates Keystone's tokens and keys for the proxy, if the cloud has a Keystone.
@@ -77,15 +87,20 @@ impl<'a> Supervisor<'a> {
         Endpoints { control_plane: self.state.borrow().problem(), ..self.endpoints.borrow().clone() }
     }
 
-    /// Waits until the control plane runs or is known to be unavailable.
+    /// Waits until the control plane runs and has exported the attached volumes, or is known to be unavailable.
     ///
     /// # Errors
     /// When it has failed with a permanent error.
     pub async fn first_attempt(&self) -> Result<()> {
-        match self.state_where(|state| *state != State::Starting).await {
-            State::Failed(reason) => bail!(reason),
-            _ => Ok(()),
+        if let State::Failed(reason) = self.state_where(|state| *state != State::Starting).await {
+            bail!(reason);
         }
+        if let Some(volumes) = self.volumes.take()
+            && !matches!(timeout(EXPORTS_TIMEOUT, volumes.wait_for_exports()).await, Ok(Ok(())))
+        {
+            tracing::warn!("some attached volumes may not be exported yet; continuing in the background");
+        }
+        Ok(())
     }
 
     /// Shuts the guests down. Their images and volumes must still be served.
@@ -141,7 +156,8 @@ impl<'a> Supervisor<'a> {
             let (mut endpoints, stopped) = (self.endpoints.borrow().clone(), attempt.stop.subscribe());
             let starting = self.environment.start(&mut attempt.backend, listeners, &mut endpoints, &stopped);
             match self.watched(STEP_TIMEOUT, starting).await {
-                Ok(services) => {
+                Ok(mut services) => {
+                    self.volumes.replace(services.volumes.take());
                     self.verifier.set(services.verifier.clone());
                     if let Some(compute) = &services.compute {
                         self.compute.get_or_init(|| compute.clone());

@@ -111,6 +111,8 @@ pub struct Parts {
     silence: resume::Silence,
     /// Whether this node is cut off from the object store.
     is_isolated: watch::Sender<bool>,
+    /// Whether this process has tried once to export each attached volume.
+    has_exported: watch::Sender<bool>,
 }
 
 impl Deref for Volumes {
@@ -177,6 +179,7 @@ impl Volumes {
             compute: Arc::default(),
             silence: resume::Silence::default(),
             is_isolated: watch::Sender::new(false),
+            has_exported: watch::Sender::new(false),
             settings,
             db,
             queue,

@@ -36,6 +36,21 @@ impl Volumes {
         Box::pin(self.look_after(stop))
     }
 
+    /// Waits until [`Volumes::background`] has tried to export each attached volume of this node. It has no timeout.
+    pub fn wait_for_exports(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let sql = "SELECT id FROM volumes WHERE exported = 1 AND host = $1 LIMIT 1";
+            for backend in &self.backends {
+                let attached = rows(&mut *self.db.read().await?, sql, values![backend.pool()]).await?;
+                if !attached.is_empty() && self.active_exports().is_some() {
+                    // The sender is in `self`, so the channel cannot close.
+                    let _ = self.has_exported.subscribe().wait_for(|done| *done).await;
+                }
+            }
+            Ok(())
+        })
+    }
+
     async fn look_after(self, mut stop: watch::Receiver<bool>) {
         let mut workers = JoinSet::new();
         for backend in self.backends.clone() {
@@ -90,6 +105,7 @@ impl Volumes {
             if let Err(error) = self.serve_those_used(exports, &mut strange).await {
                 tracing::warn!(%error, "failed to reconcile volume exports");
             }
+            self.has_exported.send_replace(true);
         }
         workers.join_all().await;
         if let Some(exports) = self.active_exports() {
