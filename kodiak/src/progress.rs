@@ -57,6 +57,11 @@ impl Progress {
         self.show(self.printed.get().is_none_or(|last| sample.at - last.at >= LINE_INTERVAL));
     }
 
+    /// Measures the rate from the next report on, because the work so far was skipped.
+    pub fn restart_estimate(&self) {
+        self.first.set(None);
+    }
+
     /// The estimated time to completion, once there has been measurable progress.
     pub fn remaining(&self) -> Option<Duration> {
         estimate(self.first.get()?, self.current.get())
@@ -132,5 +137,16 @@ mod tests {
         assert_eq!(estimate(first, later(500, 20)), None, "no progress");
         assert_eq!(estimate(first, later(600, 1)), None, "too early");
         assert_eq!(estimate(first, later(1000, 20)), None, "complete");
+    }
+
+    #[test]
+    fn skipped_work_does_not_count_towards_the_rate() {
+        let progress = Progress::new("Restoring", 1000);
+        progress.set(1, 1000);
+        progress.restart_estimate();
+        progress.set(800, 1000);
+        let last = progress.current.get();
+        progress.current.set(Sample { done: 900, at: last.at + Duration::from_secs(20), ..last });
+        assert_eq!(progress.remaining(), Some(Duration::from_secs(20)));
     }
 }

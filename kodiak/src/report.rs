@@ -131,7 +131,7 @@ impl Sources {
             disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
-            checkpoint: self.checkpoints.get().and_then(|it| it.state.lock().clone()),
+            checkpoint: self.checkpoints.get().and_then(|it| it.report()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

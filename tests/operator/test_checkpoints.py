@@ -25,10 +25,12 @@ def test_the_kit_restores_a_cloud_in_an_empty_directory(new_node, offsite):
     write_attached(cinder, kept, "write -P 7 1M 4k")
     checkpoint(old)
     listed = old.cli("checkpoint", "list").stdout
+    assert "applied database migration" not in old.log_text().rpartition("control plane running")[2]
     assert lost in listed and kept not in listed
     old.kill()
 
-    assert lost in offsite.restore(new)
+    report = offsite.restore(new)
+    assert lost in report and "uploads a full copy of its data to far/checkpoints" in report
     cinder = new.up().cinder(new.admin_token())
     assert read_image(new, image) == content(1)
     qemu_io(cinder, kept, "read -P 7 1M 4k")
@@ -160,10 +162,12 @@ def test_an_image_that_is_deleted_while_it_travels_arrives(new_node, offsite):
     with ThreadPoolExecutor() as threads:
         writing = threads.submit(checkpoint, old)
         assert offsite.triggered.wait(TIMEOUT)
+        assert "has been running for" in old.cli("status", check=False).stdout
         old.glance(old.admin_token())("DELETE", f"/images/{image}")
         wait_until("the sweeper has run", lambda: not sqlite(old, "SELECT id FROM manifests WHERE mark IS NULL"))
         offsite.resume()
         writing.result()
+    assert "has been running for" not in old.cli("status", check=False).stdout
     offsite.restore(new := new_node("new"))
     assert read_image(new.up(), image) == content(1, 40)
 
@@ -190,6 +194,9 @@ def test_clouds_with_the_same_key_keep_their_own_checkpoints(new_node, offsite):
 def test_refusals_and_damage(new_node, offsite, root):
     old, new = offsite.standalone(new_node("old")), new_node("new")
     damaged = add_image(old, content(1, 1))
+    cinder = with_types(old)
+    volume = create(cinder, "volume", size=1, volume_type="store", imageRef=damaged, name="root")
+    snapshot = create(cinder, "snapshot", volume_id=volume)
     checkpoint(old)
     [chunk], whole = offsite.names("/data/"), add_image(old, content(2, 1))
     checkpoint(old)
@@ -205,10 +212,10 @@ def test_refusals_and_damage(new_node, offsite, root):
     store.up().s3().head_bucket(Bucket="mine")
 
     changes, offsite.kit = root / "changes.toml", root / "other.kit"
-    assert "before [checkpoint]" in offsite.refusal(new)
+    assert "from another cloud, or was written before [checkpoint]" in offsite.refusal(new)
     sections = re.findall(r"(?m)^\[(?:checkpoint|proxy.remote.far)\]\n(?:\w.*\n)+", old.config.read_text())
     changes.write_text("".join(sections))
-    assert "another identity.key" in offsite.refusal(new, "--settings", changes)
+    assert re.search("kit does not match .* another identity.key", offsite.refusal(new, "--settings", changes))
     configure(old, "proxy.remote.far", secret_key="rotated since")
     offsite.kit = root / "outdated.kit"
     old.cli("recovery", "create", offsite.kit, **SECRET)
@@ -216,7 +223,8 @@ def test_refusals_and_damage(new_node, offsite, root):
 
     [other] = offsite.names("/data/") - {chunk}
     offsite.s3.put_object(**BUCKET, Key=chunk, Body=offsite.read(other))
-    assert chunk in offsite.refusal(new, "--settings", changes)
+    error = offsite.refusal(new, "--settings", changes)
+    assert chunk in error and f'part of image {damaged} "", snapshot {snapshot} "", volume {volume} "root".' in error
     assert damaged in offsite.restore(new, "--settings", changes, "--accept-loss")
     assert read_image(new.up(), whole) == content(2, 1)
     assert status(new.glance(new.admin_token()), "image", damaged) == "deactivated"
@@ -230,8 +238,25 @@ def test_the_schedule_and_its_failures_show_in_status_and_metrics(new_node, offs
     offsite.refuse()
     wait_until("the failure shows", lambda: metric(old, "kodiak_checkpoint_failing"))
     assert "checkpoint failed" in advice(old) and summary(old)["health"] == "degraded"
+    assert "Connection refused" in advice(old) and "ca_file" not in advice(old)
     offsite.resume()
     wait_until("it works again", lambda: not metric(old, "kodiak_checkpoint_failing"))
+
+
+@long
+def test_a_versioned_bucket_and_an_untrusted_certificate_are_reported(new_node, offsite):
+    old = offsite.standalone(new_node("old"))
+    assert not old.cli("checkpoint", "create").stderr
+    for state in "Enabled", "Suspended":
+        offsite.s3.put_bucket_versioning(**BUCKET, VersioningConfiguration={"Status": state})
+        for command in "create", "list":
+            assert ("bucket is versioned" in old.cli("checkpoint", command).stderr) == (state == "Enabled")
+    assert "bucket is versioned" in old.log_text()
+
+    private = new_node("private").up("--services", "none", "--devices", 1, "--tls")
+    configure(old, "proxy.remote.far", endpoint=private.endpoints()["s3"]["url"])
+    error = old.cli("checkpoint", "list", check=False).stderr
+    assert "invalid peer certificate" in error and "ca_file" in error
 
 
 @long

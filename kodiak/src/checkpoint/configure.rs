@@ -41,7 +41,8 @@ impl Origin {
         }
         let settings = units::parse(&kit.configuration).context("cannot parse the kit's configuration")?;
         let own = settings.checkpoint.as_ref().context(
-            "the kit was written before [checkpoint] was set. Use a newer kit, or give that section and its remote with --settings",
+            "the kit is from another cloud, or was written before [checkpoint] was set. \
+             Use the newest kit of the cloud to restore, or give that section and its remote with --settings",
         )?;
         own.check(&settings)?;
         let remote = Remote::with_keys(&settings, |path| match kit.files.get(path) {

@@ -35,6 +35,8 @@ use super::snapshot::Scratch;
 use crate::settings::Settings;
 
 pub const FORMAT: u32 = 1;
+pub const VERSIONED: &str = "the checkpoint bucket is versioned, so expired checkpoints keep using space. \
+                             Add a lifecycle rule that expires noncurrent versions, or use an unversioned bucket";
 const ROOT: &str = "kodiak-checkpoints";
 const PIECE: u64 = 4 << 20;
 const MAX_HEAD: u64 = 32 << 20;
@@ -73,6 +75,9 @@ pub struct Head {
     pub uncovered: Uncovered,
     pub replicas: Vec<Replica>,
     pub openrc: Option<String>,
+    /// Whether the bucket had versioning enabled.
+    #[serde(default)]
+    pub is_versioned: bool,
 }
 
 /// Where a bucket is replicated to.
@@ -141,6 +146,11 @@ impl Remote {
         })
     }
 
+    /// Known only after a write.
+    pub fn is_versioned(&self) -> bool {
+        self.objects.is_versioned()
+    }
+
     /// The series that this cloud writes with a database.
     pub fn series(&self, database_id: &str) -> Series {
         let folder = format!("{ROOT}/{}-{}-{}/", self.key, self.store, fingerprint(database_id.as_bytes()));
@@ -175,7 +185,15 @@ impl Remote {
             error => error.to_string(),
         };
         let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-        anyhow::anyhow!("cannot {verb} {}: {:.500}", self.name, code.map_or(text.as_str(), |(code, _)| code))
+        let hint = match text.contains("invalid peer certificate") {
+            true => ". Check the remote's certificate, and set its ca_file for a private CA",
+            false => "",
+        };
+        anyhow::anyhow!(
+            "cannot {verb} {}: {:.500}{hint}",
+            self.name,
+            code.map_or(text.as_str(), |(code, _)| code)
+        )
     }
 }
 

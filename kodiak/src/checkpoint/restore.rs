@@ -213,13 +213,17 @@ impl Restore<'_> {
             let names = index.locate(&page).await?;
             let restore = async |chunk: &ListedChunk| {
                 // A chunk without an object was already lost when the checkpoint was written.
-                if let Some(name) = names.get(&chunk.id())
-                    && !fetch(series, name, &chunks, chunk).await?
-                {
+                let Some(name) = names.get(&chunk.id()) else { return Ok(chunk.max_size()) };
+                if chunks.export(chunk).await?.is_some() {
+                    // An interrupted restore has stored it.
+                    progress.restart_estimate();
+                } else if !fetch(series, name, &chunks, chunk).await? {
                     ensure!(
                         self.accept_loss,
-                        "{}{name} is missing or damaged. Choose another --checkpoint, or add --accept-loss to restore the rest",
-                        series.folder
+                        "{}{name} is missing or damaged. It is part of {}. \
+                         Choose another --checkpoint, or add --accept-loss to restore the rest",
+                        series.folder,
+                        snapshot.users_of(chunk.id()).await?
                     );
                     snapshot.mark_missing(chunk.id()).await?;
                 }
@@ -310,10 +314,6 @@ impl Restore<'_> {
 
 /// Returns false if the remote's object is missing or damaged.
 async fn fetch(series: &Series, name: &str, chunks: &Chunks, chunk: &ListedChunk) -> Result<bool> {
-    // An interrupted restore may have stored it.
-    if chunks.export(chunk).await?.is_some() {
-        return Ok(true);
-    }
     let Some(bytes) = series.get(name, chunk.max_size()).await? else { return Ok(false) };
     chunks.import(chunk, bytes).await.context("cannot store a chunk")
 }

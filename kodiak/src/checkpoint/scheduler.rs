@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kodiak_proxy::store::Store;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::CheckpointSettings;
-use super::remote::{Head, Remote, Series};
+use super::remote::{Head, Remote, Series, VERSIONED};
 use crate::control_plane::control::Control;
 use crate::control_plane::identity::OPENRC;
 use crate::control_plane::objects::Inside;
@@ -47,6 +47,8 @@ pub struct CheckpointState {
     uncovered: usize,
     missing_chunks: u64,
     every_seconds: u64,
+    /// Only in the report of the node that is writing one, so that it ends with a crash.
+    pub running_seconds: Option<u64>,
 }
 
 /// `None` for a time in the future, which comes from a wrong clock.
@@ -69,7 +71,7 @@ impl CheckpointState {
 
     /// For `kodiak status`.
     pub fn line(&self) -> String {
-        match (self.age().map(age), self.uncovered) {
+        let newest = match (self.age().map(age), self.uncovered) {
             (None, _) if self.newest.is_some() => "checkpoint of unknown age".into(),
             (None, _) => "no checkpoint yet".into(),
             (Some(age), 0) => format!("checkpoint {age} old"),
@@ -77,6 +79,10 @@ impl CheckpointState {
                 "checkpoint {age} old, without {}: see `kodiak checkpoint list`",
                 count(uncovered, "resource")
             ),
+        };
+        match self.running_seconds {
+            Some(seconds) => format!("{newest}; one has been running for {}", age(seconds)),
+            None => newest,
         }
     }
 
@@ -119,7 +125,8 @@ pub struct Checkpoints {
     pub(super) chunks: Chunks,
     states: Inside,
     /// As it was last read or written.
-    pub state: parking_lot::Mutex<Option<CheckpointState>>,
+    state: parking_lot::Mutex<Option<CheckpointState>>,
+    running_since: parking_lot::Mutex<Option<Instant>>,
     /// The lease excludes only other nodes.
     turn: tokio::sync::Mutex<()>,
 }
@@ -144,8 +151,15 @@ impl Checkpoints {
             chunks: control.chunks.clone(),
             states: Inside::new(control.store.clone(), "checkpoints"),
             state: Default::default(),
+            running_since: Default::default(),
             turn: Default::default(),
         })))
+    }
+
+    /// For this node's report.
+    pub fn report(&self) -> Option<CheckpointState> {
+        let running_seconds = self.running_since.lock().map(|since| since.elapsed().as_secs());
+        self.state.lock().clone().map(|state| CheckpointState { running_seconds, ..state })
     }
 
     /// Follows the schedule until `stop` is set.
@@ -185,6 +199,7 @@ impl Checkpoints {
             outcome = Box::pin(self.write_and_record(&pins, is_requested)) => outcome,
             lost = pins.keep_alive() => Err(lost.into()),
         };
+        *self.running_since.lock() = None;
         // Otherwise it expires.
         let _ = pins.release().await;
         outcome
@@ -195,6 +210,7 @@ impl Checkpoints {
         if !is_requested && !state.is_due() {
             return Ok(None);
         }
+        *self.running_since.lock() = Some(Instant::now());
         // Runs are in the order of their leases, whatever the nodes' clocks say.
         let now = Timestamp::now();
         state.started = now.max(state.started.max(state.ended).after(Duration::from_millis(1)));
@@ -202,6 +218,9 @@ impl Checkpoints {
         pins.renew().await?;
         let outcome = self.write(pins, state.started, now).await.and_then(|(head, expired)| {
             tracing::info!(checkpoint = %head.run, sent_chunks = head.sent_chunks, "wrote a checkpoint");
+            if head.is_versioned {
+                tracing::warn!("{VERSIONED}");
+            }
             (state.newest, state.uncovered, state.missing_chunks) =
                 (Some(now), head.uncovered.count, head.missing_chunks);
             expired.map(|()| Some(head))

@@ -108,7 +108,7 @@ impl Snapshot {
     pub async fn open(path: &Path) -> Result<Snapshot> {
         let db = Database::open(&settings(path)).await?;
         for (service, migrations) in SERVICES {
-            db.migrate(service, migrations).await?;
+            db.migrate_copy(service, migrations).await?;
         }
         Ok(Snapshot(Sqlite { db, path: path.to_owned() }))
     }
@@ -131,6 +131,30 @@ impl Snapshot {
         let sql = "INSERT OR IGNORE INTO checkpoint_damaged SELECT m.id FROM manifest_chunks
                    JOIN manifests m ON m.id = manifest OR m.parent = manifest WHERE chunk = $1";
         self.0.query(sql, values![chunk]).await.map(drop)
+    }
+
+    /// Names the first few resources that need a chunk.
+    pub async fn users_of(&self, chunk: i64) -> Result<String> {
+        const MAX_NAMED: usize = 5;
+        let sql = "SELECT kind, id, COALESCE(name, '') AS name FROM (
+                       SELECT 'image' AS kind, id, name, manifest FROM images
+                       UNION ALL SELECT 'backup', id, name, manifest FROM volume_backups
+                       UNION ALL SELECT kind, id, name, manifest FROM (
+                           SELECT 'volume' AS kind, id, name, host FROM volumes
+                           UNION ALL SELECT 'snapshot', id, name, host FROM volume_snapshots
+                       ) JOIN volume_objects ON disk = substr(host, instr(host, '#') + 1) || '/' || kind || '-' || id
+                   ) WHERE manifest IN (SELECT m.id FROM manifest_chunks c
+                       JOIN manifests m ON m.id = c.manifest OR m.parent = c.manifest WHERE chunk = $1)
+                   ORDER BY kind, id LIMIT $2";
+        let mut names = Vec::new();
+        for row in self.0.query(sql, values![chunk, MAX_NAMED as i64 + 1]).await? {
+            let [kind, id, name] = ["kind", "id", "name"].map(|column| row.get::<String>(column));
+            names.push(format!("{} {} {:?}", kind?, id?, format!("{:.64}", name?)));
+        }
+        if let Some(last) = names.get_mut(MAX_NAMED) {
+            *last = "and others".into();
+        }
+        Ok(if names.is_empty() { "an internal copy of an image or disk".into() } else { names.join(", ") })
     }
 
     /// The ids of up to 100,000 manifests and volumes that lack data.

@@ -85,6 +85,7 @@ impl Checkpoints {
             // Not every node has a proxy.
             replicas: self.replicas().await.unwrap_or(replicas),
             openrc: self.openrc().await.ok().or(openrc),
+            is_versioned: series.remote.is_versioned(),
         };
         pins.renew().await?;
         series.put(&head_name(run), serde_json::to_vec(&head)?.into()).await?;

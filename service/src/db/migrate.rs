@@ -38,9 +38,14 @@ pub(super) const TABLES: [&str; 2] = [
 const WATCH: Duration = Duration::from_secs(3);
 
 /// Applies the missing migrations. Waits for as long as another node's migration holds the write lock.
-pub async fn run(database: &Database, service: &str, migrations: &[Migration]) -> Result<(), sqlx::Error> {
+pub async fn run(
+    database: &Database,
+    service: &str,
+    migrations: &[Migration],
+    is_logged: bool,
+) -> Result<(), sqlx::Error> {
     loop {
-        match attempt(database, service, migrations).await {
+        match attempt(database, service, migrations, is_logged).await {
             Err(error) if failure::is_lock_timeout(&error) => {
                 tracing::warn!(service, "waiting for a database lock that another session holds");
             }
@@ -50,7 +55,12 @@ pub async fn run(database: &Database, service: &str, migrations: &[Migration]) -
 }
 
 /// All of it is one transaction: a node that comes second waits, and finds it done.
-async fn attempt(database: &Database, service: &str, migrations: &[Migration]) -> Result<(), sqlx::Error> {
+async fn attempt(
+    database: &Database,
+    service: &str,
+    migrations: &[Migration],
+    is_logged: bool,
+) -> Result<(), sqlx::Error> {
     let mut db = database.write().await?;
     for table in TABLES {
         execute(&mut db, table, values![]).await?;
@@ -80,7 +90,9 @@ async fn attempt(database: &Database, service: &str, migrations: &[Migration]) -
             let note = "INSERT INTO additive_migrations (service, version) VALUES ($1, $2)";
             execute(&mut db, note, values![service, migration.version]).await?;
         }
-        tracing::info!(service, version = migration.version, "applied database migration");
+        if is_logged {
+            tracing::info!(service, version = migration.version, "applied database migration");
+        }
     }
     db.commit().await
 }

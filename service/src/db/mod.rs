@@ -278,7 +278,12 @@ impl Database {
 
     /// Brings the tables of a service to their newest version. Several instances may start together: one does it.
     pub fn migrate<'a>(&'a self, service: &'a str, migrations: &'a [Migration]) -> Asked<'a, ()> {
-        Box::pin(migrate::run(self, service, migrations))
+        Box::pin(migrate::run(self, service, migrations, true))
+    }
+
+    /// Like [`Database::migrate`], for a temporary copy. It does not log the migrations, which would look like an upgrade.
+    pub fn migrate_copy<'a>(&'a self, service: &'a str, migrations: &'a [Migration]) -> Asked<'a, ()> {
+        Box::pin(migrate::run(self, service, migrations, false))
     }
 
     /// Writes everything as it is now to a new file that only its owner may read, while others go on. Only of SQLite:

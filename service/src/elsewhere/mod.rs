@@ -7,6 +7,7 @@ mod uplink;
 use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -90,6 +91,7 @@ pub struct Elsewhere {
     uploads: Option<Box<dyn ObjectStore>>,
     /// Whether it lists names in the order of their bytes.
     is_ordered: bool,
+    is_versioned: AtomicBool,
 }
 
 impl Elsewhere {
@@ -97,18 +99,29 @@ impl Elsewhere {
     pub fn open(settings: &StoreSettings) -> Result<Elsewhere> {
         let invalid =
             |error: &dyn fmt::Display| Error::invalid(format!("cannot open external store: {error}"));
+        let is_versioned = AtomicBool::new(false);
         Ok(match settings {
             StoreSettings::S3(settings) => {
                 let options = ClientOptions::new().with_timeout_disabled();
                 let open = |options| s3(settings, options).map_err(|error| invalid(&error));
                 let store = open(options.clone().with_read_timeout(IDLE_TIMEOUT))?;
-                Elsewhere { store, uploads: Some(open(options)?), is_ordered: true }
+                Elsewhere { store, uploads: Some(open(options)?), is_ordered: true, is_versioned }
             }
             StoreSettings::Folder { path } => {
                 let store = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(&error))?;
-                Elsewhere { store: Box::new(store.with_fsync(true)), uploads: None, is_ordered: false }
+                Elsewhere {
+                    store: Box::new(store.with_fsync(true)),
+                    uploads: None,
+                    is_ordered: false,
+                    is_versioned,
+                }
             }
         })
+    }
+
+    /// Whether the last upload got a version ID. Deletions in such a bucket free no space.
+    pub fn is_versioned(&self) -> bool {
+        self.is_versioned.load(Ordering::Relaxed)
     }
 }
 
@@ -152,7 +165,15 @@ fn store_failed(error: object_store::Error) -> Error {
         object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {
             Error::internal(error)
         }
-        error => Error::Unavailable(format!("External store request failed: {error}")),
+        error => {
+            // The client's own text is the same for every failure to connect.
+            let (text, mut root) = (error.to_string(), &error as &dyn std::error::Error);
+            while let Some(source) = root.source() {
+                root = source;
+            }
+            let cause = if text.contains(&root.to_string()) { String::new() } else { format!("{root}: ") };
+            Error::Unavailable(format!("External store request failed: {cause}{text}"))
+        }
     }
 }
 
@@ -164,7 +185,8 @@ impl Objects for Elsewhere {
             Some(store) => UPLINK.upload(size, store.put(&path, bytes.into())).await?,
             None => self.store.put(&path, bytes.into()).await,
         };
-        stored.map_err(store_failed)?;
+        let version = stored.map_err(store_failed)?.version;
+        self.is_versioned.store(version.is_some_and(|id| !id.is_empty() && id != "null"), Ordering::Relaxed);
         Ok(())
     }
 

@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 
-use crate::checkpoint::remote::{Head, Remote, Series};
+use crate::checkpoint::remote::{Head, Remote, Series, VERSIONED};
 use crate::layout::count;
 use crate::local::{self, Request};
-use crate::output::say;
+use crate::output::{complain, say};
 use crate::settings::Settings;
 use crate::transfers::printable;
 use crate::{data, operator};
@@ -109,5 +109,8 @@ fn describe(head: &Head) {
     for it in &head.replicas {
         let replica = format!("{}/{}", it.remote.as_deref().unwrap_or_default(), it.remote_bucket);
         say!("{}", printable(&format!("Bucket {} of {} has a replica in {replica}.", it.bucket, it.account)));
+    }
+    if head.is_versioned {
+        complain(format_args!("Warning: {VERSIONED}."));
     }
 }

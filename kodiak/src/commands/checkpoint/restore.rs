@@ -81,7 +81,8 @@ impl Arguments {
         }
         ensure!(
             !all.is_empty() || others == 0,
-            "{} has only checkpoints of clouds with another identity.key. Use their kit",
+            "the kit does not match the checkpoints in {}: they are encrypted with another identity.key. \
+             Use the recovery kit of the cloud that wrote them",
             remote.name
         );
         ensure!(!runs.is_empty(), "{} has no complete checkpoint", remote.name);
@@ -108,6 +109,11 @@ impl Arguments {
             head.with_context(|| format!("checkpoint {run} is damaged. Choose another with --checkpoint"))?,
         ))
     }
+}
+
+fn warn_of_upload(remote: &Remote, folder: &Path) {
+    say!("\nOnce started, this cloud uploads a full copy of its data to {}.", remote.name);
+    say!("For a rehearsal, first remove [checkpoint] from {}.", folder.join(data::CONFIG).display());
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -162,6 +168,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let restored = restored.context("no checkpoint was chosen")?;
     restore.finish(&restored)?;
+    warn_of_upload(&origin.remote, folder);
     say!("\nRestored checkpoint {}. Next:", restored.checkpoint);
     if is_member {
         say!("  Stop each node that is not restored yet, and run the same command there.");

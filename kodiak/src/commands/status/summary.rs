@@ -120,7 +120,7 @@ impl Summary {
                 .iter()
                 .flat_map(|node| &node.status)
                 .filter_map(|it| it.report.checkpoint.clone())
-                .max_by_key(|it| it.ended),
+                .max_by_key(|it| (it.ended, it.running_seconds)),
             needs_recovery_kit: reminder.is_some(),
             advice: Vec::from_iter(objects.alarm()),
         };
