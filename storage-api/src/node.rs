@@ -293,6 +293,17 @@ pub trait StorageNode: Send + Sync + 'static {
         query: ListQuery,
     ) -> Result<Page, NodeError>;
 
+    /// [`StorageNode::list_rows`] with each common prefix replaced by its first live entry in the query's order.
+    /// A node without support returns the prefixes.
+    async fn list_first_rows(
+        &self,
+        device: DeviceIndex,
+        key: DirectoryKey,
+        query: ListQuery,
+    ) -> Result<Page, NodeError> {
+        self.list_rows(device, key, query).await
+    }
+
     /// The first `limit` items of a queue that are due at `now` (seconds since 1970).
     async fn next_work(
         &self,

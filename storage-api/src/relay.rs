@@ -34,6 +34,7 @@ macro_rules! relay {
             read_directory(key: $crate::DirectoryKey) -> Option<$crate::DirectoryInfo>;
             write_rows(key: $crate::DirectoryKey, rows: Vec<$crate::Row>, durability: $crate::RowDurability) -> ();
             list_rows(key: $crate::DirectoryKey, query: $crate::ListQuery) -> $crate::Page;
+            list_first_rows(key: $crate::DirectoryKey, query: $crate::ListQuery) -> $crate::Page;
             next_work(kind: $crate::WorkKind, now: u64, limit: usize) -> Vec<$crate::WorkItem>;
             finish_work(kind: $crate::WorkKind, ids: Vec<$crate::WorkId>) -> ();
             digests(tree: $crate::Tree, partitions: $crate::Partitions) -> Vec<($crate::Partition, $crate::Digest)>;

@@ -14,7 +14,7 @@ use kodiak_storage_api::{
 };
 
 use crate::account_container::directories::Fence;
-use crate::account_container::listing;
+use crate::account_container::listing::{self, Prefixes};
 use crate::engine::device::Device;
 use crate::engine::group::Request;
 use crate::engine::needle::Forgotten;
@@ -52,6 +52,33 @@ fn due_work(
     // A client that deletes to free space should not wait for it.
     let at_once = kind == WorkKind::Free && device.is_short_of_room();
     work::next(&device.shared, kind, if at_once { u64::MAX } else { now }, limit, after)
+}
+
+impl Node {
+    async fn list_page(
+        &self,
+        index: DeviceIndex,
+        key: DirectoryKey,
+        query: ListQuery,
+        prefixes: Prefixes,
+    ) -> Result<Page, NodeError> {
+        let device = self.at(index)?;
+        device.courtesy.client();
+        if !self.has_directory(index, key, Quorum::Read).await {
+            return Err(Share::no_vote());
+        }
+        let list = move |Device { shared, .. }: &Device| {
+            let page = listing::list(&shared.applier.index, &key, &query, prefixes)?;
+            // After the page was read: rows that were not in it any more are behind bounds that are seen here.
+            let directory = shared.directories.stored(&key)?.map(|stored| stored.directory);
+            query.check(directory.as_ref())?;
+            if directory.is_some_and(|directory| directory.name.contains('/')) {
+                shared.sources.ensure_complete()?;
+            }
+            Ok(page)
+        };
+        device.blocking(list).await
+    }
 }
 
 #[async_trait]
@@ -218,22 +245,16 @@ impl StorageNode for Node {
         key: DirectoryKey,
         query: ListQuery,
     ) -> Result<Page, NodeError> {
-        let device = self.at(index)?;
-        device.courtesy.client();
-        if !self.has_directory(index, key, Quorum::Read).await {
-            return Err(Share::no_vote());
-        }
-        let list = move |Device { shared, .. }: &Device| {
-            let page = listing::list(&shared.applier.index, &key, &query)?;
-            // After the page was read: rows that were not in it any more are behind bounds that are seen here.
-            let directory = shared.directories.stored(&key)?.map(|stored| stored.directory);
-            query.check(directory.as_ref())?;
-            if directory.is_some_and(|directory| directory.name.contains('/')) {
-                shared.sources.ensure_complete()?;
-            }
-            Ok(page)
-        };
-        device.blocking(list).await
+        self.list_page(index, key, query, Prefixes::Names).await
+    }
+
+    async fn list_first_rows(
+        &self,
+        device: DeviceIndex,
+        key: DirectoryKey,
+        query: ListQuery,
+    ) -> Result<Page, NodeError> {
+        self.list_page(device, key, query, Prefixes::FirstRows).await
     }
 
     async fn next_work(

@@ -1,9 +1,9 @@
 //! Pages of listings, merged from a majority of replicas.
 
+mod prefixes;
+
 use std::collections::BTreeMap;
 
-use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::{
     Entry, Home, ListQuery, NodeError, Page, PolicyIndex, Replica, ShardMap, Stats, Timestamp,
 };
@@ -19,12 +19,6 @@ const ATTEMPTS: usize = 8;
 
 /// Rows that are looked at first to find the next prefix, where directories cannot tell it.
 const LOOK: usize = 4;
-
-/// Common prefixes of one page that are checked concurrently.
-const PREFIX_CHECKS: usize = 16;
-
-/// Entries that are merged at a time under a prefix whose replicas disagree.
-const DISPUTED_PAGE: usize = 256;
 
 /// Rows of one step of adding up an account.
 const TOTALS_PAGE: usize = 10_000;
@@ -169,7 +163,9 @@ impl Store {
         let mut next = ListQuery { tombstones: true, ..query.clone() };
         loop {
             next.limit = wanted - page.entries.len();
-            let (merged, more) = merge(self.replica_pages(parts, &next).await?, next.reverse);
+            let mut pages = self.replica_pages(parts, &next).await?;
+            let confirmed = prefixes::roll_up(&mut pages, &next);
+            let (merged, more) = merge(pages, next.reverse);
             let ended = merged.is_empty();
             if let Some(last) = merged.last() {
                 go_on_after(&mut next, last);
@@ -178,7 +174,7 @@ impl Store {
             let room = next.limit;
             let mut live: Vec<Entry> = merged.into_iter().filter(|entry| !dead(entry)).collect();
             if query.delimiter.is_some() {
-                live = self.without_empty_prefixes(parts, &query, live).await?;
+                live = self.without_empty_prefixes(parts, &query, live, confirmed).await?;
             }
             page.truncated = more || live.len() > room;
             live.truncate(room);
@@ -189,13 +185,13 @@ impl Store {
         }
     }
 
-    /// The pages of a read quorum of each part.
+    /// The pages of a read quorum of each part, before [`prefixes::roll_up`].
     async fn replica_pages(&self, parts: &[Part], query: &ListQuery) -> Result<Vec<Page>, NodeError> {
         let mut pages = Vec::new();
         for Part { key, replicas, bounds } in parts {
             let ask = |_, replica: Replica| {
                 let query = ListQuery { bounds: *bounds, ..query.clone() };
-                async move { replica.node.list_rows(replica.device, *key, query).await }
+                async move { replica.node.list_first_rows(replica.device, *key, query).await }
             };
             let answers = match quorum::read(replicas, ask).await {
                 Err(NodeError::Unavailable(why)) => {
@@ -208,47 +204,6 @@ impl Store {
             pages.extend(answers.into_iter().map(|(_, page)| page));
         }
         Ok(pages)
-    }
-
-    /// Drops the common prefixes whose names are all deleted. Even a prefix that every replica reports can be one,
-    /// because each may have missed a different deletion.
-    fn without_empty_prefixes<'a>(
-        &'a self,
-        parts: &'a [Part],
-        query: &'a ListQuery,
-        entries: Vec<Entry>,
-    ) -> BoxFuture<'a, Result<Vec<Entry>, NodeError>> {
-        Box::pin(async move {
-            let prefixes = entries.iter().filter(|entry| matches!(entry, Entry::Prefix(_)));
-            let prefixes: Vec<String> = prefixes.map(|entry| entry.name().to_owned()).collect();
-            let checks = stream::iter(prefixes).map(|prefix| self.has_names(parts, query, prefix));
-            let found: Vec<bool> = checks.buffered(PREFIX_CHECKS).try_collect().await?;
-            let mut found = found.into_iter();
-            let mut entries = entries;
-            entries.retain(|entry| matches!(entry, Entry::Row(_)) || found.next() == Some(true));
-            Ok(entries)
-        })
-    }
-
-    /// Whether a name within the query's bounds begins with `prefix`.
-    async fn has_names(&self, parts: &[Part], query: &ListQuery, prefix: String) -> Result<bool, NodeError> {
-        let mut query = ListQuery { prefix, delimiter: None, limit: 1, tombstones: false, ..query.clone() };
-        let pages = self.replica_pages(parts, &query).await?;
-        let firsts: Vec<&str> = pages.iter().filter_map(|page| Some(page.entries.first()?.name())).collect();
-        let (Some(&lowest), Some(&highest)) = (firsts.iter().min(), firsts.iter().max()) else {
-            return Ok(false);
-        };
-        if lowest == highest && firsts.len() == pages.len() {
-            return Ok(true);
-        }
-        // Skip the tombstones before the first candidate: there can be millions.
-        if query.reverse {
-            query.names.to = Some(format!("{highest}\0"));
-        } else {
-            lowest.clone_into(&mut query.names.from);
-        }
-        query.limit = DISPUTED_PAGE;
-        Ok(!self.list(parts, query).await?.entries.is_empty())
     }
 
     /// Rolls up prefixes here: where rows are on their way from one directory to another, one of them may still

@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 
 use crate::{
     Assignment, Begins, BlockInfo, BlockKey, BlockWrite, Clock, DeviceIndex, Digest, Directory,
-    DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery,
+    DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemCopy, ItemKey, ListQuery,
     NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions, Place, Promise, Row,
     RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, Vote, Votes,
     WorkId, WorkItem, WorkKind,
@@ -474,6 +474,27 @@ impl StorageNode for MemoryNode {
         let device = self.device.lock().await;
         self.vote(&trees, key.place())?;
         device.view.list(&key, &query)
+    }
+
+    async fn list_first_rows(
+        &self,
+        _: DeviceIndex,
+        key: DirectoryKey,
+        query: ListQuery,
+    ) -> Result<Page, NodeError> {
+        let trees = self.trees_of(key).await;
+        let device = self.device.lock().await;
+        self.vote(&trees, key.place())?;
+        let mut page = device.view.list(&key, &query)?;
+        for entry in &mut page.entries {
+            if let Entry::Prefix(prefix) = entry {
+                let prefix = prefix.clone();
+                let first =
+                    ListQuery { prefix, delimiter: None, limit: 1, tombstones: false, ..query.clone() };
+                *entry = device.view.list(&key, &first)?.entries.remove(0);
+            }
+        }
+        Ok(page)
     }
 
     async fn next_work(

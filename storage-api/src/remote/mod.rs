@@ -43,3 +43,5 @@ pub const MAX_CALL: usize = 16 << 20;
 pub const MAX_ANSWER: usize = 64 << 20;
 /// Most entries that a node answers at once.
 pub const MAX_ENTRIES: usize = 10_000;
+/// The payload that makes [`Call::ListRows`] mean [`crate::StorageNode::list_first_rows`]. Older nodes ignore it.
+pub const FIRST_ROWS: &[u8] = b"first-rows";

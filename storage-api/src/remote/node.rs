@@ -408,6 +408,19 @@ impl StorageNode for RemoteNode {
         }
     }
 
+    async fn list_first_rows(
+        &self,
+        device: DeviceIndex,
+        key: DirectoryKey,
+        query: ListQuery,
+    ) -> Result<Page, NodeError> {
+        let payload = vec![Bytes::from_static(super::FIRST_ROWS)];
+        match self.ask(device, Call::ListRows { key, query }, payload).await? {
+            (Reply::Page(page), _) => Ok(page),
+            _ => self.odd(),
+        }
+    }
+
     async fn next_work(
         &self,
         device: DeviceIndex,

@@ -122,11 +122,23 @@ fn shown(prefix: &str, query: &ListQuery) -> bool {
     }
 }
 
+/// How a page represents its common prefixes.
+#[derive(Clone, Copy)]
+pub enum Prefixes {
+    Names,
+    FirstRows,
+}
+
 /// One page.
-pub fn list(index: &Index, key: &DirectoryKey, query: &ListQuery) -> Result<Page, NodeError> {
+pub fn list(
+    index: &Index,
+    key: &DirectoryKey,
+    query: &ListQuery,
+    prefixes: Prefixes,
+) -> Result<Page, NodeError> {
     let directory = directory_key(key);
     let mut live = Scan::new(index, Family::Rows, &directory, query);
-    let mut page = live_page(&mut live, &directory, query)?;
+    let mut page = live_page(&mut live, &directory, query, prefixes)?;
     if query.tombstones {
         let mut dead = Scan::new(index, Family::Tombstones, &directory, query);
         add_tombstones(&mut dead, &directory, &mut page, query)?;
@@ -138,6 +150,7 @@ fn live_page(
     scan: &mut Scan<'_>,
     directory: &[u8; DIRECTORY_KEY],
     query: &ListQuery,
+    prefixes: Prefixes,
 ) -> Result<Page, NodeError> {
     let mut page = Page::default();
     while let Some(name) = scan.name()? {
@@ -148,10 +161,13 @@ fn live_page(
         match rolled_up(name, query) {
             Some(prefix) => {
                 let prefix = prefix.to_owned();
-                scan.skip(directory, &prefix);
                 if shown(&prefix, query) {
-                    page.entries.push(Entry::Prefix(prefix));
+                    page.entries.push(match prefixes {
+                        Prefixes::Names => Entry::Prefix(prefix.clone()),
+                        Prefixes::FirstRows => Entry::Row(scan.row(name.to_owned())?),
+                    });
                 }
+                scan.skip(directory, &prefix);
             }
             None => {
                 let name = name.to_owned();

@@ -1,7 +1,7 @@
 //! From a message to a method of the node.
 
 use bytes::Bytes;
-use kodiak_storage_api::remote::{Call, MAX_ENTRIES, Reply, Request};
+use kodiak_storage_api::remote::{Call, FIRST_ROWS, MAX_ENTRIES, Reply, Request};
 use kodiak_storage_api::{
     BLOCK_SIZE, BlockWrite, DeviceIndex, ItemCopy, ItemKey, NodeError, ObjectKey, ObjectWrite, Promise,
     StorageNode,
@@ -54,7 +54,11 @@ pub(super) async fn perform(server: &Server, request: Request, payload: Vec<Byte
         }
         Call::ListRows { key, mut query } => {
             query.limit = query.limit.min(MAX_ENTRIES);
-            say(node.list_rows(device, key, query).await, Reply::Page)
+            let page = match payload.concat() == FIRST_ROWS {
+                true => node.list_first_rows(device, key, query),
+                false => node.list_rows(device, key, query),
+            };
+            say(page.await, Reply::Page)
         }
         Call::NextWork { kind, now, limit } => {
             say(node.next_work(device, kind, now, limit.min(MAX_ENTRIES)).await, Reply::Work)

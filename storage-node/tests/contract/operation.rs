@@ -116,7 +116,10 @@ impl Operation {
             Operation::WriteRows { key, rows, durability } => {
                 show(node.write_rows(DEVICE, key, rows, durability).await)
             }
-            Operation::ListRows { key, query } => show(node.list_rows(DEVICE, key, query).await),
+            Operation::ListRows { key, query } => {
+                show(node.list_rows(DEVICE, key, query.clone()).await)
+                    + &show(node.list_first_rows(DEVICE, key, query).await)
+            }
             Operation::DrainQueue { kind, now } => show(drain(node, kind, now).await),
             Operation::Digests { tree, partitions } => show(node.digests(DEVICE, tree, partitions).await),
             Operation::Buckets { tree, partition } => show(buckets(node, tree, partition).await),

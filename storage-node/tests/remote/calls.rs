@@ -67,6 +67,9 @@ async fn objects_and_their_rows_are_written_read_and_listed() {
     let page = remote.list_rows(second, container, query).await.expect("listed");
     let names: Vec<&str> = page.entries.iter().map(|entry| entry.name()).collect();
     assert_eq!(names, ["o0", "o1", "o2", "o3"]);
+    let query = ListQuery { limit: 9, delimiter: Some("o".into()), ..ListQuery::default() };
+    let first_rows = remote.list_first_rows(second, container, query).await.expect("listed");
+    assert_eq!(first_rows.entries, page.entries[..1]);
     assert!(
         remote
             .read_object(first, object_key(&ObjectPath::new("a", "c", "no")), true)
