@@ -64,7 +64,17 @@ pub const MIGRATIONS: &[kodiak_service::db::Migration] = store::MIGRATIONS;
 
 /// Migrates the service's tables and registers this host. It starts no daemon.
 pub fn open(settings: Settings, dependencies: Dependencies) -> BoxFuture<'static, Result<Compute>> {
-    Box::pin(Compute::open(settings, dependencies))
+    let volume_host = settings.host.clone();
+    open_with_volume_host(settings, dependencies, volume_host)
+}
+
+/// [`open`] on a node whose volume service has the given host name.
+pub fn open_with_volume_host(
+    settings: Settings,
+    dependencies: Dependencies,
+    volume_host: String,
+) -> BoxFuture<'static, Result<Compute>> {
+    Box::pin(Compute::open(settings, dependencies, volume_host))
 }
 
 /// Every route with its policy rule.

@@ -27,12 +27,17 @@ const JOBS_AT_ONCE: usize = 256;
 
 impl Parts {
     /// The hypervisor of this process. `dial` is bound to the service later.
-    fn open_machine(&self, dial: Arc<LocalDial>) -> Result<Machine> {
+    fn open_machine(&self, dial: Arc<LocalDial>, volume_host: &str) -> Result<Machine> {
         let Settings { hypervisor: settings, hosts, .. } = &self.settings;
         let lookup = metadata::Lookup { db: self.db.clone(), clients: self.clients.clone() };
         let (host, has_peers) = (self.host.clone(), self.node.is_member || hosts.listen.is_some());
+        // A group's failover assumes that every server whose host has another name uses tunnels.
+        let volumes = match self.node.is_member && volume_host != self.settings.host {
+            true => VolumeSockets::on_host(host.clone(), dial.clone(), &settings.folder),
+            false => VolumeSockets::on_control_node(host.clone(), dial.clone(), &settings.folder, has_peers),
+        };
         let dependencies = HypervisorDependencies {
-            volumes: VolumeSockets::on_control_node(host.clone(), dial.clone(), &settings.folder, has_peers),
+            volumes,
             images: Arc::new(self.base_images.clone()),
             snapshots: Arc::new(self.clients.images.clone()),
             metadata: Arc::new(move |network| metadata::router(lookup.clone(), network)),
@@ -46,7 +51,11 @@ impl Parts {
 }
 
 impl Compute {
-    pub(crate) async fn open(settings: Settings, given: Dependencies) -> Result<Compute> {
+    pub(crate) async fn open(
+        settings: Settings,
+        given: Dependencies,
+        volume_host: String,
+    ) -> Result<Compute> {
         settings.check().map_err(Error::Invalid)?;
         given.db.migrate("compute", store::MIGRATIONS).await?;
         let db = given.db.with_own_lock("compute");
@@ -75,7 +84,7 @@ impl Compute {
         let peers = NodeDial::new(parts.db.clone(), parts.vault.clone(), &parts.settings.host);
         let dial = Arc::new(LocalDial::new(Some(Arc::new(peers))));
         if parts.settings.runs(ProcessRole::Compute) {
-            parts.machine = Some(Arc::new(parts.open_machine(dial.clone())?));
+            parts.machine = Some(Arc::new(parts.open_machine(dial.clone(), &volume_host)?));
         }
         let compute = Compute(Arc::new(parts));
         dial.bind(&compute);

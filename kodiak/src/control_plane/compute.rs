@@ -217,7 +217,8 @@ async fn run(own: kodiak_compute::Settings, console_url: String, wiring: &mut Wi
         network_feed: wiring.networks.clone().map(feed),
     };
     let gateway = own.hosts.clone();
-    let compute = kodiak_compute::open(own, dependencies).await?;
+    let volume_host = wiring.settings.volume.as_ref().map_or(&own.host, |volume| &volume.host).clone();
+    let compute = kodiak_compute::open_with_volume_host(own, dependencies, volume_host).await?;
     if let Some(volumes) = wiring.volumes.clone() {
         let watched = volumes.clone();
         compute.find_exports_with(
