@@ -48,6 +48,7 @@ class Server:
         qemu += ["-append", f"{BOOT} systemd.default_timeout_start_sec={TIMEOUT}"]
         qemu += ["-drive", f"file={folder / 'disk'},if=virtio,cache=unsafe"]
         qemu += ["-nic", "tap,ifname=lan,script=no,downscript=no,model=virtio-net-pci"]
+        qemu += ["-monitor", f"unix:{folder / 'monitor'},server,nowait"]
         self.qemu = subprocess.Popen(qemu)
 
     def close(self):
