@@ -118,4 +118,9 @@ def test_a_removal_fails_until_every_gateway_has_confirmed_it(control, new_node)
 
     control.up().kill()
     assert control.cli("host", "remove", "hv3", "--timeout", "0", check=False).returncode == 1
-    assert "Removed" in control.cli("host", "remove", "hv3", "--stopped-gateway", gateway).stdout
+
+    def declare(address):
+        return control.cli("host", "remove", "hv3", "--stopped-gateway", address, check=False)
+
+    assert "hv3 is revoked" in declare("typo").stderr
+    wait_until("the heartbeat is old enough", lambda: "Removed" in declare(gateway).stdout)

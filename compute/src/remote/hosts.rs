@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Database;
-use kodiak_service::{Error, Result};
+use kodiak_service::{Error, Result, heartbeat};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -211,6 +211,13 @@ impl Hosts {
         let mut db = self.db.write().await?;
         if !revocations::is_gateway(&mut db, address).await? {
             return Err(Error::not_found("gateway", address));
+        }
+        let silence = 2 * heartbeat::INTERVAL;
+        if revocations::was_running(&mut db, address, Timestamp::now().before(silence)).await? {
+            return Err(Error::Conflict(format!(
+                "Gateway {address} sent a heartbeat in the last {} seconds. Stop it, wait that long, and try again.",
+                silence.as_secs()
+            )));
         }
         revocations::mark_stopped(&mut db, address).await?;
         db.commit().await?;

@@ -47,6 +47,14 @@ pub async fn is_gateway(db: &mut Connection, address: &str) -> Result<bool> {
     Ok(!rows(db, sql, values![address]).await?.is_empty())
 }
 
+/// Whether it has sent a heartbeat after `since`, and has not stopped afterwards.
+pub async fn was_running(db: &mut Connection, address: &str, since: Timestamp) -> Result<bool> {
+    let sql =
+        "SELECT g.address FROM compute_gateways g LEFT JOIN compute_gateway_states s ON s.address = g.address
+        WHERE g.address = $1 AND g.seen_at > $2 AND (s.stopped_at IS NULL OR s.stopped_at < g.seen_at)";
+    Ok(!rows(db, sql, values![address, since]).await?.is_empty())
+}
+
 pub async fn mark_running(db: &mut Write, gateway: &str) -> Result<()> {
     set_stopped_at(db, gateway, None).await
 }

@@ -193,6 +193,11 @@ async fn a_removal_is_incomplete_while_an_isolated_gateway_has_the_tunnel() {
         node.running.stop().await;
         assert!(tunnel.read_u8().await.is_err());
         assert_fails(hosts.declare_gateway_stopped("typo").await, 404, "typo");
+        assert_fails(hosts.declare_gateway_stopped(&cloud.gateway().await.address).await, 409, "heartbeat");
+        let mut db = cloud.db.write().await.unwrap();
+        let sql = "UPDATE compute_gateways SET seen_at = 0";
+        kodiak_service::db::execute(&mut db, sql, kodiak_service::values![]).await.unwrap();
+        db.commit().await.unwrap();
         hosts.declare_gateway_stopped("127.0.0.1:0").await.unwrap();
         hosts.declare_gateway_stopped(&node.address).await.unwrap();
         hosts.wait_until_disconnected("h1", Duration::ZERO).await.unwrap();

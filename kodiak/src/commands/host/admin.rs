@@ -176,7 +176,9 @@ pub fn remove(arguments: Remove) -> Result<()> {
     let servers = audit::report(&settings, "RemoveHost", &format!("{name} force={force}"), removed)?;
     for address in &stopped_gateway {
         let declared = with_hosts(&settings, async |hosts| hosts.declare_gateway_stopped(address).await);
-        audit::report(&settings, "DeclareGatewayStopped", address, declared)?;
+        audit::report(&settings, "DeclareGatewayStopped", address, declared).with_context(|| {
+            format!("{name} is revoked, but --stopped-gateway was refused (see `kodiak host list`)")
+        })?;
     }
     let timeout = Duration::from_secs(timeout);
     with_hosts(&settings, async |hosts| hosts.wait_until_disconnected(&name, timeout).await)
