@@ -184,6 +184,8 @@ def test_clouds_with_the_same_key_keep_their_own_checkpoints(new_node, offsite):
         checkpoint(node)
     assert before < offsite.names()
     assert "with --checkpoint" in offsite.refusal(other := new_node("other"))
+    refused = other.cli("checkpoint", "restore", offsite.kit, "--listen", "198.51.100.1:80", check=False, **SECRET)
+    assert "not an address of this machine" in refused.stderr
     assert "1 image" in offsite.restore(other, "--dry-run", "--checkpoint", time) and not other.folder.exists()
     theirs = offsite.names() - before
     checkpoint(old)

@@ -187,6 +187,7 @@ impl Remote {
         let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
         let hint = match text.contains("invalid peer certificate") {
             true => ". Check the remote's certificate, and set its ca_file for a private CA",
+            false if text.contains("NoSuchBucket") => ". Create the bucket, or correct checkpoint.bucket",
             false => "",
         };
         anyhow::anyhow!(

@@ -21,7 +21,7 @@ use crate::transfers::printable;
 use crate::{data, operator};
 
 const EXAMPLES: &str = "Examples:
-  kodiak checkpoint restore n1.kit --dry-run
+  kodiak checkpoint restore n1.kit --data /srv/kodiak --dry-run
   kodiak checkpoint restore n1.kit --data /srv/kodiak --listen 10.1.0.1:8080 --device /disks/*
   KODIAK_DATABASE=postgres://… kodiak checkpoint restore n1.kit --data /srv/kodiak
 For a cluster, create it without --database. Then stop each node in turn, and run the last example there.
@@ -119,6 +119,13 @@ fn warn_of_upload(remote: &Remote, folder: &Path) {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (folder, database) = (&arguments.kit.folder(), arguments.database.clone().map(Secret::new));
     arguments.database.as_deref().map(check_url).transpose().context("invalid PostgreSQL URL")?;
+    if let Some(listen) = arguments.listen {
+        // The port may be in use until the restored cloud starts.
+        let mut any_port = listen;
+        any_port.set_port(0);
+        std::net::TcpListener::bind(any_port)
+            .with_context(|| format!("--listen {listen} is not an address of this machine"))?;
+    }
     let origin = &Origin::open(arguments.kit.load()?, arguments.settings.as_deref())?;
     let choose = || {
         operator::runtime()?
