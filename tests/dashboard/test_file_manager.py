@@ -141,9 +141,11 @@ def test_a_retried_move_replaces_only_its_own_copies(ui, user, s3):
 
 
 def test_a_private_acl_is_not_reported_as_private_under_a_public_policy(ui, s3):
-    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/*"}
-    s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Statement": [statement]}))
-    ui.goto("/buckets/files")
+    # Only one account can publish a name, and other tests publish `files`.
+    s3.create_bucket(Bucket="by-rule")
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::by-rule/*"}
+    s3.put_bucket_policy(Bucket="by-rule", Policy=json.dumps({"Statement": [statement]}))
+    ui.goto("/buckets/by-rule")
     ui.choose("Change access")
     ui.send()
     expect(ui.dialog.get_by_role("heading")).to_have_text(["Public"])

@@ -93,10 +93,12 @@ def test_the_schedule_continues_after_a_clock_was_ahead(new_node, offsite):
     for node in old, offsite.node:
         node.up(**faulty(old))
     fault(old, clock=30 * DAY)
+    wait_until("the remote has the new time", lambda: "30days ahead" in advice(offsite.node))
     checkpoint(old)
     assert metric(old, "kodiak_checkpoint_time_seconds") > time.time() + DAY
     offsite.silence()
     fault(old, clock=0)
+    wait_until("the remote has the old time", lambda: "30days ahead" not in advice(offsite.node))
     wait_until("status warns", lambda: "dated in the future" in advice(old))
     image = add_image(old)
     offsite.resume()
