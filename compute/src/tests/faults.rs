@@ -251,8 +251,11 @@ impl Lab {
         }
         let history = cloud.list(ALICE, &format!("/v2.1/servers/{id}/os-instance-actions")).await;
         let failed = history.iter().any(|action| !action["message"].is_null());
+        // Without `os_require_quiesce`, a snapshot succeeds even if its freeze or its thaw fails.
+        let is_optional = |job| case.on_volume && case.name == "createImage" && [1, 3].contains(&job);
         assert!(
-            matches!(fault, Fault::Overtaken(_)) || failed == matches!(fault, Fault::Fails(_)),
+            matches!(fault, Fault::Overtaken(_))
+                || failed == matches!(fault, Fault::Fails(job) if !is_optional(job)),
             "{story}: {history:?}"
         );
         self.check_consistent(&server, &story).await;
