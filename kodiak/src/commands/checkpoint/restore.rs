@@ -116,16 +116,18 @@ fn warn_of_upload(remote: &Remote, folder: &Path) {
     say!("For a rehearsal, first remove [checkpoint] from {}.", folder.join(data::CONFIG).display());
 }
 
+/// Ignores the port, which may be in use until the restored cloud starts.
+fn check_address(listen: SocketAddr) -> Result<()> {
+    let mut any_port = listen;
+    any_port.set_port(0);
+    let bound = std::net::TcpListener::bind(any_port);
+    bound.map(drop).with_context(|| format!("--listen {listen} is not an address of this machine"))
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (folder, database) = (&arguments.kit.folder(), arguments.database.clone().map(Secret::new));
     arguments.database.as_deref().map(check_url).transpose().context("invalid PostgreSQL URL")?;
-    if let Some(listen) = arguments.listen {
-        // The port may be in use until the restored cloud starts.
-        let mut any_port = listen;
-        any_port.set_port(0);
-        std::net::TcpListener::bind(any_port)
-            .with_context(|| format!("--listen {listen} is not an address of this machine"))?;
-    }
+    arguments.listen.map(check_address).transpose()?;
     let origin = &Origin::open(arguments.kit.load()?, arguments.settings.as_deref())?;
     let choose = || {
         operator::runtime()?
