@@ -24,6 +24,8 @@ use crate::report::Report;
 use crate::settings::Settings;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The command has already run, so a hung node should not delay its result for long.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// What to say when a command needs the node, and [`ask`] finds none.
 pub const NOT_RUNNING: &str = "the node is not running, or runs an older release. Start it with `kodiak up`";
 
@@ -114,10 +116,11 @@ pub fn ask_with_findings<T: DeserializeOwned>(
             || owned.any(|path| path.metadata().is_ok_and(|file| file.uid() == user)),
         "user {user}, who owns none of the node's files, responds in its place"
     );
-    stream.set_read_timeout(
-        matches!(request, Request::Status | Request::Contents | Request::Record { .. })
-            .then_some(STATUS_TIMEOUT),
-    )?;
+    stream.set_read_timeout(match request {
+        Request::Status | Request::Contents => Some(STATUS_TIMEOUT),
+        Request::Record { .. } => Some(RECORD_TIMEOUT),
+        _ => None,
+    })?;
     writeln!(stream, "{}", serde_json::to_string(request)?).context(ENDED)?;
     for line in BufReader::new(stream).lines() {
         match serde_json::from_str(&line.context(ENDED)?).context(ENDED)? {
