@@ -79,7 +79,7 @@ async fn choose_type(compute: &Compute, server: &Server, new: &mut NewVolume) ->
     }
     Err(refusal(
         "no volume type is limited to the object store. An administrator must create one whose \
-         volume_backend_name is a backend with the object driver",
+         volume_backend_name is a backend with the object driver. See docs/high-availability.md",
     ))
 }
 
