@@ -186,11 +186,12 @@ def test_memory_does_not_grow_with_the_database(stopped, new_database):
            INSERT INTO answers SELECT i, hex(zeroblob(5000)), i FROM n""",
         rows,
     )
-    stopped.spawn("database", "migrate", "--data", stopped.folder, KODIAK_DATABASE=url)
-    _, status, usage = os.wait4(stopped.process.pid, 0)
-    assert status == 0, stopped.log_tail()
+    # A child inherits its parent's peak memory, so a small process must start the command.
+    command = ["time", "--format=%M", os.environ["KODIAK"], "database", "migrate", "--data", stopped.folder]
+    done = subprocess.run(command, env={"KODIAK_DATABASE": url}, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
     assert psql(url, "SELECT count(*) FROM answers") == str(rows)
-    assert usage.ru_maxrss * 1024 < (stopped.folder / "control.db.migrated").stat().st_size / 2
+    assert int(done.stderr.split()[-1]) * 1024 < (stopped.folder / "control.db.migrated").stat().st_size / 2
 
 
 @pytest.mark.long

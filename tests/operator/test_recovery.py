@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import socket
 import subprocess
 from datetime import UTC, datetime
 
@@ -65,7 +66,7 @@ def test_an_old_kit_and_the_disks_rebuild_a_standalone_node(new_node, root):
 
 
 @pytest.mark.long
-def test_a_whole_cluster_is_rebuilt_at_new_addresses(new_node, root):
+def test_a_whole_cluster_is_rebuilt_at_new_addresses(new_node, root, request):
     old = cluster(new_node, devices=2)
     for node in old:
         node.cli("recovery", "create", root / f"{node.name}.kit", **SECRET)
@@ -75,7 +76,14 @@ def test_a_whole_cluster_is_rebuilt_at_new_addresses(new_node, root):
     # Each node takes the port of another, so every address in the map leads to the wrong node.
     ports = [member["address"].split(":")[1] for member in old[0].status()["members"]]
     addresses = {node.name: f"localhost:{port}" for node, port in zip(old, ports[1:] + ports[:1], strict=True)}
-    disks = [take_disks(node, root / f"{node.name}.disks") for node in old]
+    disks = []
+    for node, port in zip(old, ports, strict=True):
+        disks.append(take_disks(node, root / f"{node.name}.disks"))
+        # A bound socket keeps the kernel from assigning the port, and still lets a node listen on it.
+        reserved = socket.socket()
+        request.addfinalizer(reserved.close)
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", int(port)))
 
     new = [new_node(f"new-{node.name}") for node in old]
     mixed = new[0].cli("recovery", "restore", root / "n1.kit", *disks[1], check=False, **SECRET)
