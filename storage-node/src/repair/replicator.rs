@@ -16,11 +16,14 @@ use super::heal::{Healed, Healer, Slice};
 use super::sequential::{Backfill, is_in_log, warn_of_fallback};
 pub use super::tombstones::reclaim;
 use crate::node::Node;
+use crate::replica::audit;
 
 /// Partitions that are compared by one message.
 pub(super) const PARTITIONS_AT_ONCE: u32 = 1 << 14;
 /// Partitions that are healed at once: their writes share a device's syncs.
 const HEALED_AT_ONCE: usize = 16;
+/// Quarantined fragments that one pass checks individually.
+const MAX_QUARANTINED: usize = 1024;
 
 /// What a pass has found and done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -102,6 +105,26 @@ impl PassJobs {
         }
         self.prefilled.lock().clone_from(missing);
         Ok(healed.inspect_err(warn_of_fallback).unwrap_or_default())
+    }
+
+    async fn repair_quarantined(&self, healer: &Healer, local: &Replica, pass: &mut Pass) {
+        // Each fragment could wait for a timeout while a peer is down.
+        let Some(node) = self.node.as_ref().filter(|_| pass.healed.away == 0) else { return };
+        let repair = async {
+            let device = node.at(local.device)?;
+            let keys =
+                device.blocking(|device| audit::quarantined_fragments(device, MAX_QUARANTINED)).await?;
+            healer.repair_quarantined(local, &keys).await
+        };
+        match repair.await {
+            Ok(healed) => {
+                // The comparison has already counted the fragments that cannot be repaired.
+                let healed = Healed { failed: 0, short: 0, ..healed };
+                self.fragments.count(tally(&healed));
+                pass.healed.add(healed);
+            }
+            Err(error) => failed(pass, &self.fragments, &error),
+        }
     }
 
     /// Asks for a search for lost objects.
@@ -223,6 +246,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             }
         }
     }
+    jobs.repair_quarantined(healer, local, &mut pass).await;
     pass.missing = missing.len() as u64 - pass.filled;
     Ok(pass)
 }

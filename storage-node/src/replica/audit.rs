@@ -92,6 +92,22 @@ pub fn strays(device: &Device) -> Result<Vec<BlockKey>, NodeError> {
     Ok(strays)
 }
 
+/// Lists up to `limit` quarantined fragments.
+pub(crate) fn quarantined_fragments(device: &Device, limit: usize) -> Result<Vec<BlockKey>, NodeError> {
+    let (index, mut keys) = (&device.shared.applier.index, Vec::new());
+    let mut iterator = index.iterate(Family::Quarantine, ReadOptions::default());
+    iterator.seek_to_first();
+    while let Some(value) = iterator.value().filter(|_| keys.len() < limit) {
+        if let ItemKey::Block(key) = decode::<Quarantined>(value)?.key
+            && key.fragment().is_some()
+        {
+            keys.push(key);
+        }
+        iterator.next();
+    }
+    iterator.status().map_err(|error| index.failed(error)).map(|()| keys)
+}
+
 /// Counts the items that have been in quarantine since `before`, in microseconds.
 pub fn quarantined(device: &Device, before: u64) -> Result<u64, NodeError> {
     let (index, mut count) = (&device.shared.applier.index, 0);

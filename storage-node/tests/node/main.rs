@@ -8,6 +8,7 @@ mod degraded;
 mod digests;
 mod faulty;
 mod filling;
+mod fragments;
 mod listings;
 mod lossy;
 mod lost;

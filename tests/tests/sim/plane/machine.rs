@@ -139,6 +139,9 @@ impl Process {
             let _ = replicator::pass(&healer, &local, true, &pass).await;
             if number % RARELY == 0 {
                 self.world.nodes[self.node].audit().await;
+                let blocks = self.world.nodes[self.node].contents().await.blocks.into_iter();
+                let damaged: Vec<_> = blocks.filter(|(.., intact)| !intact).map(|(key, ..)| key).collect();
+                let _ = healer.repair_quarantined(&local, &damaged).await;
                 let _ = replicator::reclaim(&map, &clock, &local, RECLAIM_AGE, (&tombstones, &pace)).await;
             }
         }
