@@ -4,17 +4,16 @@
 //! The digests of blocks leave out which fragment it is, so devices that each hold theirs of the same
 //! blocks are equal. A device that is being backfilled repairs only its own fragments. A handoff returns those it holds.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use kodiak_storage_api::jobs::yielding;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Replica, Tree,
+    BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Replica,
 };
 
 use super::heal::{Healed, Healer, PAGE, ROWS_AT_ONCE, Slice, read_items, scan};
-use super::replicator::heal;
 
 /// For each block, which fragments are there, and on which replica.
 type Found = BTreeMap<BlockKey, BTreeMap<usize, usize>>;
@@ -114,38 +113,6 @@ impl Healer {
         Ok(healed)
     }
 
-    /// Repairs the `quarantined` fragments of a primary, which a comparison of digests can miss.
-    ///
-    /// After a ring change, a primary can also hold the fragment of its previous position. If that one is damaged, it is
-    /// in no digest, and is deleted here once its own primary returns it intact. If the primary's current fragment is
-    /// damaged instead, the previous one makes the digests match, so the partition is repaired regardless.
-    ///
-    /// # Errors
-    /// When the map lacks a key's policy, or the device fails.
-    pub async fn repair_quarantined(
-        &self,
-        local: &Replica,
-        quarantined: &[BlockKey],
-    ) -> Result<Healed, NodeError> {
-        let (mut healed, mut repaired) = (Healed::default(), HashSet::new());
-        for key in quarantined {
-            let Some(fragment) = key.fragment() else { continue };
-            let tree = Tree::Blocks(key.policy);
-            let slice = Slice { tree, partition: self.map.partition_of(tree, key.place)? };
-            let primaries = self.map.replicas(tree, slice.partition)?;
-            let Some(owner) = primaries.get(fragment) else { continue };
-            if owner.is(local) {
-                if repaired.insert(slice) {
-                    healed.add(heal(self, local, slice, &[]).await?);
-                }
-            } else if let Ok((_, data)) = self.fragment(owner, *key).await {
-                self.pace.take(data.len()).await;
-                yielding(|| local.node.delete_blocks(local.device, vec![*key])).await?;
-            }
-        }
-        Ok(healed)
-    }
-
     async fn mend(
         &self,
         codec: &Codec,
@@ -199,7 +166,11 @@ impl Healer {
     }
 
     /// A verified fragment.
-    async fn fragment(&self, from: &Replica, key: BlockKey) -> Result<(BlockInfo, Bytes), NodeError> {
+    pub(super) async fn fragment(
+        &self,
+        from: &Replica,
+        key: BlockKey,
+    ) -> Result<(BlockInfo, Bytes), NodeError> {
         let mut copies = read_items(from, &[ItemKey::Block(key)]).await?;
         let Some(ItemCopy::Block { info, data }) = copies.pop().transpose()?.flatten() else {
             return Err(NodeError::NoBlock);

@@ -12,6 +12,7 @@ mod hand_back;
 pub mod heal;
 pub(crate) mod on_demand;
 mod own_log;
+mod quarantined;
 pub mod replicator;
 mod sequential;
 mod settle;

@@ -13,17 +13,15 @@ use parking_lot::Mutex;
 
 use super::fill;
 use super::heal::{Healed, Healer, Slice};
+use super::quarantined::QuarantineRepair;
 use super::sequential::{Backfill, is_in_log, warn_of_fallback};
 pub use super::tombstones::reclaim;
 use crate::node::Node;
-use crate::replica::audit;
 
 /// Partitions that are compared by one message.
 pub(super) const PARTITIONS_AT_ONCE: u32 = 1 << 14;
 /// Partitions that are healed at once: their writes share a device's syncs.
 const HEALED_AT_ONCE: usize = 16;
-/// Quarantined fragments that one pass checks individually.
-const MAX_QUARANTINED: usize = 1024;
 
 /// What a pass has found and done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -107,24 +105,11 @@ impl PassJobs {
         Ok(healed.inspect_err(warn_of_fallback).unwrap_or_default())
     }
 
-    async fn repair_quarantined(&self, healer: &Healer, local: &Replica, pass: &mut Pass) {
-        // Each fragment could wait for a timeout while a peer is down.
-        let Some(node) = self.node.as_ref().filter(|_| pass.healed.away == 0) else { return };
-        let repair = async {
-            let device = node.at(local.device)?;
-            let keys =
-                device.blocking(|device| audit::quarantined_fragments(device, MAX_QUARANTINED)).await?;
-            healer.repair_quarantined(local, &keys).await
-        };
-        match repair.await {
-            Ok(healed) => {
-                // The comparison has already counted the fragments that cannot be repaired.
-                let healed = Healed { failed: 0, short: 0, ..healed };
-                self.fragments.count(tally(&healed));
-                pass.healed.add(healed);
-            }
-            Err(error) => failed(pass, &self.fragments, &error),
-        }
+    async fn repair_quarantined(&self, repair: QuarantineRepair, healer: &Healer, local: &Replica) -> Healed {
+        let Some(node) = &self.node else { return Healed::default() };
+        let healed = repair.run(healer, local, node).await;
+        self.fragments.count(tally(&healed));
+        healed
     }
 
     /// Asks for a search for lost objects.
@@ -179,7 +164,8 @@ struct Compared {
 /// One pass. With `give`, foreign partitions are given to their primaries. Without it, only items that the primaries
 /// already have are dropped. The caller ends the jobs.
 pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs) -> Result<Pass, NodeError> {
-    let mut pass = Pass { complete: true, ..Pass::default() };
+    let (mut pass, mut quarantine) =
+        (Pass { complete: true, ..Pass::default() }, QuarantineRepair::default());
     jobs.begin(&healer.map)?;
     let missing = local.node.missing(local.device).await?;
     let mut unvouched = fill::unvouched(&healer.map, local, &missing).await?;
@@ -190,14 +176,13 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
         }
         let job = jobs.healing(&healer.map, tree)?;
         for some in healer.map.partitions(tree)?.chunks(PARTITIONS_AT_ONCE) {
-            let compared = some.len() as u64;
             let found = compare(healer, (local, &missing), tree, some.clone()).await?;
             for (replica, partition) in found.involved.iter().filter(|_| jobs.node.is_some()) {
                 // This wakes a replica that skips its passes because it has missed the write.
                 let _ = replica.node.buckets(replica.device, tree, *partition).await;
             }
             // Those that differ are done when they are healed.
-            job.advance(compared - found.differing.len() as u64);
+            job.advance((some.len() - found.differing.len()) as u64);
             pass.partitions += found.partitions;
             pass.healed.away += found.away;
             pass.differing += found.differing.len() as u64 + found.left;
@@ -208,6 +193,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             let mut heals = std::pin::pin!(heals.buffer_unordered(HEALED_AT_ONCE));
             while let Some((partition, healed)) = heals.next().await {
                 job.advance(1);
+                quarantine.attempted.insert(Slice { tree, partition });
                 match healed {
                     Ok(healed) => {
                         if healed.is_whole() {
@@ -246,7 +232,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             }
         }
     }
-    jobs.repair_quarantined(healer, local, &mut pass).await;
+    pass.healed.add(jobs.repair_quarantined(quarantine, healer, local).await);
     pass.missing = missing.len() as u64 - pass.filled;
     Ok(pass)
 }

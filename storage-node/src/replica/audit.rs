@@ -15,7 +15,7 @@ use crate::engine::group::Request;
 use crate::engine::index::{BlockEntry, Family, ObjectEntry, decode, parse_block_key, parse_object_key};
 use crate::engine::needle::{BlockMeta, Kind, Location, ObjectMeta};
 use crate::replica::log_order::locate;
-use crate::replica::quarantine::{Damage, Quarantined};
+use crate::replica::quarantine::{self, Damage, Quarantined};
 use crate::replica::trees::verified;
 
 /// Where an audit continues: in the log, and then in the index.
@@ -92,14 +92,19 @@ pub fn strays(device: &Device) -> Result<Vec<BlockKey>, NodeError> {
     Ok(strays)
 }
 
-/// Lists up to `limit` quarantined fragments.
-pub(crate) fn quarantined_fragments(device: &Device, limit: usize) -> Result<Vec<BlockKey>, NodeError> {
+/// Lists up to `limit` quarantined fragments that follow `after`.
+pub(crate) fn quarantined_fragments(
+    device: &Device,
+    after: Option<BlockKey>,
+    limit: usize,
+) -> Result<Vec<BlockKey>, NodeError> {
     let (index, mut keys) = (&device.shared.applier.index, Vec::new());
     let mut iterator = index.iterate(Family::Quarantine, ReadOptions::default());
-    iterator.seek_to_first();
+    iterator.seek(after.as_ref().map(quarantine::block).unwrap_or_default());
     while let Some(value) = iterator.value().filter(|_| keys.len() < limit) {
         if let ItemKey::Block(key) = decode::<Quarantined>(value)?.key
             && key.fragment().is_some()
+            && Some(key) != after
         {
             keys.push(key);
         }

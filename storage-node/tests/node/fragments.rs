@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kodiak_storage_api::jobs::Jobs;
-use kodiak_storage_api::{Begins, BlockKey, DeviceIndex, NodeError, Protection, StorageNode};
+use kodiak_storage_api::jobs::{JobKind, Jobs, Tally};
+use kodiak_storage_api::{Begins, BlockKey, DataId, DeviceIndex, NodeError, Protection, StorageNode};
 use kodiak_storage_node::repair::{RepairSettings, Repairer};
 use tokio::sync::watch;
 
@@ -14,6 +14,11 @@ use crate::rig::{eventually, locate};
 
 const D1: DeviceIndex = DeviceIndex(0);
 const LEN: u32 = 4096;
+
+fn damage(cluster: &Cluster, node: usize, content: &[u8]) {
+    let (file, offset) = locate(&cluster.folder(node).join("d1"), content);
+    std::fs::File::options().write(true).open(file).unwrap().write_all_at(b"rot", offset).unwrap();
+}
 
 /// A 2+1 block whose first primary holds fragments 0 and 1.
 struct Moved {
@@ -37,12 +42,30 @@ impl Moved {
             primaries.push(node);
         }
         cluster.put_block(block.of_fragment(1), &fragments[1], &primaries[..1]).await;
-        let (file, offset) = locate(&cluster.folder(primaries[0]).join("d1"), &fragments[damaged]);
-        std::fs::File::options().write(true).open(file).unwrap().write_all_at(b"rot", offset).unwrap();
+        damage(&cluster, primaries[0], &fragments[damaged]);
         let audited = cluster.nodes[primaries[0]].audit(D1, Default::default(), 1 << 30).await.unwrap();
         assert_eq!(audited.damaged.len(), 1);
         assert!(cluster.equal(&primaries).await);
         Moved { cluster, block, primaries }
+    }
+
+    /// Starts the repair of the first primary, and returns the result of its first pass over fragments.
+    async fn repair(&self) -> Tally {
+        let (map, clock) = (self.cluster.map.clone(), self.cluster.clock.clone());
+        let (name, node) = (format!("n{}", self.primaries[0]), &self.cluster.nodes[self.primaries[0]]);
+        let (jobs, (_stop, stopped)) = (Jobs::new(clock.clone()), watch::channel(false));
+        let repairer = Repairer::new(
+            RepairSettings::default(),
+            &name,
+            Arc::new(move || map.clone()),
+            clock,
+            jobs.clone(),
+        );
+        repairer.observe(node);
+        repairer.run(node.local_devices(), &stopped);
+        let last = || jobs.statuses().into_iter().find(|job| job.kind == JobKind::Fragments)?.last;
+        eventually("the pass ends", async || last().is_some()).await;
+        last().unwrap().tally
     }
 
     async fn read(&self, fragment: usize) -> Result<Bytes, NodeError> {
@@ -54,18 +77,9 @@ impl Moved {
 async fn damage_is_repaired_although_the_digests_match() {
     for damaged in [0, 1] {
         let moved = Moved::with_damaged(damaged).await;
-        let (map, clock) = (moved.cluster.map.clone(), moved.cluster.clock.clone());
-        let (name, node) = (format!("n{}", moved.primaries[0]), &moved.cluster.nodes[moved.primaries[0]]);
-        let (jobs, (_stop, stopped)) = (Jobs::new(clock.clone()), watch::channel(false));
-        let repairer =
-            Repairer::new(RepairSettings::default(), &name, Arc::new(move || map.clone()), clock, jobs);
-        repairer.observe(node);
-        repairer.run(node.local_devices(), &stopped);
-        eventually("the primary holds only its own fragment", async || {
-            moved.read(0).await == Ok(vec![b'a'; LEN as usize].into())
-                && moved.read(1).await == Err(NodeError::NoBlock)
-        })
-        .await;
+        assert_eq!(moved.repair().await.failed, 0);
+        assert_eq!(moved.read(0).await, Ok(vec![b'a'; LEN as usize].into()));
+        assert_eq!(moved.read(1).await, Err(NodeError::NoBlock));
     }
 }
 
@@ -76,4 +90,39 @@ async fn a_quarantined_fragment_is_kept_while_its_primary_lacks_it() {
     cluster.nodes[moved.primaries[1]].delete_blocks(D1, vec![key]).await.unwrap();
     cluster.healer().repair_quarantined(&cluster.replica(moved.primaries[0]), &[key]).await.unwrap();
     assert!(matches!(moved.read(1).await, Err(NodeError::Corrupt(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_repair_is_counted_although_the_digests_match() {
+    let moved = Moved::with_damaged(0).await;
+    damage(&moved.cluster, moved.primaries[1], &[b'b'; LEN as usize]);
+    assert_eq!(moved.repair().await.failed, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_peer_does_not_delay_the_fragments_of_other_primaries() {
+    for stopped in [1, 2] {
+        let moved = Moved::with_damaged(1).await;
+        moved.cluster.nodes[moved.primaries[stopped]].shutdown();
+        moved.repair().await;
+        assert_eq!(moved.read(1).await == Err(NodeError::NoBlock), stopped == 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unrepairable_fragments_do_not_block_later_ones() {
+    let moved = Moved::with_damaged(1).await;
+    let (cluster, node) = (&moved.cluster, moved.primaries[0]);
+    for number in 0..300_u16 {
+        // These keys sort before the block's.
+        let mut data = DataId([0; 16]);
+        data.0[14..].copy_from_slice(&number.to_be_bytes());
+        let body = format!("unrepairable fragment {number:03}");
+        cluster.put_block(BlockKey { data, ..moved.block }.of_fragment(1), body.as_bytes(), &[node]).await;
+        damage(cluster, node, body.as_bytes());
+    }
+    let audited = cluster.nodes[node].audit(D1, Default::default(), 1 << 30).await.unwrap();
+    assert!(audited.damaged.len() >= 300);
+    moved.repair().await;
+    assert_eq!(moved.read(1).await, Err(NodeError::NoBlock));
 }
