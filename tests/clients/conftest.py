@@ -96,7 +96,7 @@ class Store:
             "OS_IDENTITY_API_VERSION": "3",
         }
 
-    def run(self, *command, check=True, cwd=None):
+    def run(self, *command, check=True, cwd=None, timeout=300):
         """Runs a client; what it printed."""
         done = subprocess.run(
             [str(part) for part in command],
@@ -105,7 +105,7 @@ class Store:
             text=True,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            timeout=300,
+            timeout=timeout,
         )
         if check:
             assert done.returncode == 0, f"{command}: {done.stdout}"

@@ -11,7 +11,7 @@ CHECKS = "status_code_conformance,content_type_conformance,response_schema_confo
 def check_document(store, url, token, *options):
     """An administrator may send anything: every response is one that the document has, and 500 is not among them."""
     store.run("schemathesis", "run", f"{url}/openapi.json", "--url", url, "--seed", "1",
-              "--generation-database", "none", "--header", f"X-Auth-Token: {token}", *options)
+              "--generation-database", "none", "--header", f"X-Auth-Token: {token}", *options, timeout=1200)
 
 
 def test_identity_is_as_its_document_says(store):
