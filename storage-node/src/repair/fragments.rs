@@ -70,13 +70,12 @@ impl Healer {
         let primaries = self.map.replicas(slice.tree, slice.partition)?;
         let mine = primaries.iter().position(|primary| primary.is(local));
         let replicas = [&primaries, others].concat();
-        let Survey { found, away, strays } = Survey::of(&replicas, slice, mine).await;
-        let mut healed = Healed { away: away.len(), ..Healed::default() };
-        let home = strays.into_iter().filter(|(block, fragment, _)| found[block][fragment] == *fragment);
-        let home: Vec<Item> = home.map(|(.., item)| item).collect();
-        for items in home.chunks(ROWS_AT_ONCE) {
-            yielding(|| local.node.forget(local.device, items.to_vec())).await?;
+        let mut survey = Survey::of(&replicas, slice, mine).await;
+        if let Some(mine) = mine {
+            self.drop_strays(&mut survey, &primaries, mine).await?;
         }
+        let Survey { found, away, .. } = survey;
+        let mut healed = Healed { away: away.len(), ..Healed::default() };
         let is_backfilling = local.node.missing(local.device).await?.contains(&(slice.tree, slice.partition));
         for (block, fragments) in found {
             let targets: Vec<usize> = match mine {
@@ -111,6 +110,46 @@ impl Healer {
             }
         }
         Ok(healed)
+    }
+
+    /// Drops the local copies of other primaries' fragments. If a primary's copy is damaged, the local one is kept, and
+    /// becomes the source of repairs.
+    async fn drop_strays(
+        &self,
+        survey: &mut Survey,
+        primaries: &[Replica],
+        mine: usize,
+    ) -> Result<(), NodeError> {
+        let mut redundant = Vec::new();
+        for (block, fragment, item) in survey.strays.drain(..) {
+            let holder = survey.found.entry(block).or_default().entry(fragment).or_insert(mine);
+            let Some(owner) = primaries.get(fragment).filter(|_| *holder == fragment) else { continue };
+            if !survey.away.contains(&fragment) {
+                match self.holds_intact(owner, block.of_fragment(fragment)).await {
+                    Ok(true) => {
+                        redundant.push(item);
+                        continue;
+                    }
+                    Ok(false) => {}
+                    Err(_) => survey.away.push(fragment),
+                }
+            }
+            *holder = mine;
+        }
+        let local = &primaries[mine];
+        for items in redundant.chunks(ROWS_AT_ONCE) {
+            yielding(|| local.node.forget(local.device, items.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a fragment back before its only other copy is deleted: the index also lists fragments with undetected damage.
+    /// An error means that the device did not respond.
+    pub(super) async fn holds_intact(&self, owner: &Replica, key: BlockKey) -> Result<bool, NodeError> {
+        let copy = read_items(owner, &[ItemKey::Block(key)]).await?.pop();
+        let Some(Ok(Some(ItemCopy::Block { info, data }))) = copy else { return Ok(false) };
+        self.pace.take(data.len()).await;
+        Ok(*blake3::hash(&data).as_bytes() == info.digest)
     }
 
     async fn mend(
@@ -166,11 +205,7 @@ impl Healer {
     }
 
     /// A verified fragment.
-    pub(super) async fn fragment(
-        &self,
-        from: &Replica,
-        key: BlockKey,
-    ) -> Result<(BlockInfo, Bytes), NodeError> {
+    async fn fragment(&self, from: &Replica, key: BlockKey) -> Result<(BlockInfo, Bytes), NodeError> {
         let mut copies = read_items(from, &[ItemKey::Block(key)]).await?;
         let Some(ItemCopy::Block { info, data }) = copies.pop().transpose()?.flatten() else {
             return Err(NodeError::NoBlock);

@@ -24,9 +24,13 @@ impl Healer {
             for (key, mut held) in items {
                 let Some(mine) = held.pop().flatten() else { continue };
                 let home = match &key {
-                    ItemKey::Block(block) if block.fragment().is_some() => {
-                        block.fragment().and_then(|fragment| held.get(fragment)).is_some_and(Option::is_some)
-                    }
+                    ItemKey::Block(block) if block.fragment().is_some() => match block
+                        .fragment()
+                        .filter(|fragment| held.get(*fragment).is_some_and(Option::is_some))
+                    {
+                        Some(fragment) => self.holds_intact(&replicas[fragment], *block).await?,
+                        None => false,
+                    },
                     _ => held.iter().flatten().count() == last,
                 };
                 let covered = home && self.covers(&replicas[..last], &key, &held, &mine, local).await?;

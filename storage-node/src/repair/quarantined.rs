@@ -65,13 +65,12 @@ impl QuarantineRepair {
                 self.healed.add(heal(healer, local, slice, &[]).await?);
             }
         } else if !self.unreachable.iter().any(|peer| peer.is(owner)) {
-            match healer.fragment(owner, key).await {
-                Ok((_, data)) => {
-                    healer.pace.take(data.len()).await;
+            match healer.holds_intact(owner, key).await {
+                Ok(true) => {
                     yielding(|| local.node.delete_blocks(local.device, vec![key])).await?;
                 }
                 // The owner repairs and counts its own fragments.
-                Err(NodeError::NoBlock | NodeError::Corrupt(_)) => {}
+                Ok(false) => {}
                 Err(_) => {
                     self.unreachable.push(owner.clone());
                     self.healed.away += 1;

@@ -14,6 +14,8 @@ use crate::rig::{eventually, locate};
 
 const D1: DeviceIndex = DeviceIndex(0);
 const LEN: u32 = 4096;
+/// The node outside the rings.
+const HANDOFF: usize = 3;
 
 fn damage(cluster: &Cluster, node: usize, content: &[u8]) {
     let (file, offset) = locate(&cluster.folder(node).join("d1"), content);
@@ -29,7 +31,7 @@ struct Moved {
 
 impl Moved {
     async fn with_damaged(damaged: usize) -> Moved {
-        let cluster = Cluster::protected(3, Protection::Erasure("2+1".parse().unwrap()));
+        let cluster = Cluster::protected(4, Protection::Erasure("2+1".parse().unwrap()));
         let (block, codec) = (cluster.block(7, 0), cluster.map.codec(POLICY).unwrap().unwrap());
         let body = Bytes::from([[b'a'; LEN as usize], [b'b'; LEN as usize]].concat());
         let fragments = codec.split(&body).unwrap();
@@ -68,6 +70,16 @@ impl Moved {
         last().unwrap().tally
     }
 
+    /// Runs passes on `node` until the second primary holds its fragment intact.
+    async fn wait_for_second_fragment(&self, node: usize) {
+        let (owner, key) = (&self.cluster.nodes[self.primaries[1]], self.block.of_fragment(1));
+        eventually("the second fragment is restored", async || {
+            self.cluster.pass(&[node]).await;
+            owner.read_block(D1, key, 0..LEN).await == Ok(vec![b'b'; LEN as usize].into())
+        })
+        .await;
+    }
+
     async fn read(&self, fragment: usize) -> Result<Bytes, NodeError> {
         self.cluster.nodes[self.primaries[0]].read_block(D1, self.block.of_fragment(fragment), 0..LEN).await
     }
@@ -95,15 +107,39 @@ async fn a_quarantined_fragment_is_kept_while_its_primary_lacks_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_repair_is_counted_although_the_digests_match() {
     let moved = Moved::with_damaged(0).await;
-    damage(&moved.cluster, moved.primaries[1], &[b'b'; LEN as usize]);
+    let node = moved.primaries[2];
+    let parity = moved.cluster.nodes[node].read_block(D1, moved.block.of_fragment(2), 0..LEN).await.unwrap();
+    damage(&moved.cluster, node, &parity);
     assert_eq!(moved.repair().await.failed, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leftover_fragment_replaces_one_with_undetected_damage() {
+    let moved = Moved::with_damaged(0).await;
+    damage(&moved.cluster, moved.primaries[1], &[b'b'; LEN as usize]);
+    moved.repair().await;
+    assert_eq!(moved.read(0).await, Ok(vec![b'a'; LEN as usize].into()));
+    moved.wait_for_second_fragment(moved.primaries[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handoff_keeps_a_fragment_that_is_damaged_on_its_primary() {
+    let moved = Moved::with_damaged(1).await;
+    let (cluster, key, body) = (&moved.cluster, moved.block.of_fragment(1), [b'b'; LEN as usize]);
+    cluster.put_block(key, &body, &[HANDOFF]).await;
+    damage(cluster, moved.primaries[1], &body);
+    let pass = cluster.pass(&[HANDOFF]).await;
+    assert_eq!((pass.handed_back, pass.waiting), (0, 1));
+    moved.wait_for_second_fragment(HANDOFF).await;
+    assert_eq!(cluster.nodes[HANDOFF].read_block(D1, key, 0..LEN).await, Err(NodeError::NoBlock));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_peer_does_not_delay_the_fragments_of_other_primaries() {
     for stopped in [1, 2] {
-        let moved = Moved::with_damaged(1).await;
-        moved.cluster.nodes[moved.primaries[stopped]].shutdown();
+        let mut moved = Moved::with_damaged(1).await;
+        moved.cluster.unmount(moved.primaries[stopped]);
+        moved.cluster.change(|_| {});
         moved.repair().await;
         assert_eq!(moved.read(1).await == Err(NodeError::NoBlock), stopped == 2);
     }
