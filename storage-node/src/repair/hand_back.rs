@@ -20,7 +20,7 @@ impl Healer {
             let mut buckets = BucketSet::default();
             (from..from + BUCKETS_AT_ONCE).for_each(|bucket| buckets.insert(bucket as u8));
             let items = self.items(slice, &replicas, (buckets, usize::MAX)).await?.unwrap_or_default();
-            let (mut rows, mut directories) = (Vec::new(), Vec::new());
+            let (mut rows, mut directories, mut unverified) = (Vec::new(), Vec::new(), Vec::new());
             for (key, mut held) in items {
                 let Some(mine) = held.pop().flatten() else { continue };
                 let home = match &key {
@@ -34,12 +34,18 @@ impl Healer {
                     _ => held.iter().flatten().count() == last,
                 };
                 let covered = home && self.covers(&replicas[..last], &key, &held, &mine, local).await?;
+                let is_superseded = held.iter().flatten().any(|item| item.timestamp > mine.timestamp);
                 match key {
                     _ if !covered => stay += 1,
                     ItemKey::Directory(_) => directories.push(mine),
+                    ItemKey::Block(_) if last == 1 => unverified.push(mine),
+                    ItemKey::Object(_) if last == 1 && !is_superseded => unverified.push(mine),
                     _ => rows.push(mine),
                 }
             }
+            let intact = self.read_back(&replicas[0], &unverified).await?;
+            stay += unverified.len() - intact.len();
+            rows.extend(intact);
             for items in rows.chunks(ROWS_AT_ONCE) {
                 gone += yielding(|| local.node.forget(local.device, items.to_vec())).await?;
             }
@@ -53,6 +59,25 @@ impl Healer {
             stay += left - dropped;
         }
         Ok((gone, stay))
+    }
+
+    /// Returns the items that are intact on the only primary. Its index also lists items with undetected damage.
+    async fn read_back(&self, primary: &Replica, mut items: &[Item]) -> Result<Vec<Item>, NodeError> {
+        let mut intact = Vec::new();
+        while !items.is_empty() {
+            let keys: Vec<_> = items.iter().take(ROWS_AT_ONCE).map(|item| item.key.clone()).collect();
+            // A response is limited in size, so it can cover only the first keys.
+            let copies = read_items(primary, &keys).await?;
+            let (read, rest) = items.split_at(copies.len().clamp(1, keys.len()));
+            for (item, copy) in read.iter().zip(copies) {
+                if let Ok(Some(copy)) = copy {
+                    self.pace.take(copy.size()).await;
+                    intact.push(item.clone());
+                }
+            }
+            items = rest;
+        }
+        Ok(intact)
     }
 
     /// Whether every primary has an item as it is here or newer.

@@ -17,7 +17,7 @@ const LEN: u32 = 4096;
 /// The node outside the rings.
 const HANDOFF: usize = 3;
 
-fn damage(cluster: &Cluster, node: usize, content: &[u8]) {
+pub fn damage(cluster: &Cluster, node: usize, content: &[u8]) {
     let (file, offset) = locate(&cluster.folder(node).join("d1"), content);
     std::fs::File::options().write(true).open(file).unwrap().write_all_at(b"rot", offset).unwrap();
 }

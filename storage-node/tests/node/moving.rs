@@ -12,6 +12,7 @@ use kodiak_storage_node::repair::{RepairSettings, Repairer};
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, POLICY};
+use crate::fragments::damage;
 
 const DEVICE: DeviceIndex = DeviceIndex(0);
 
@@ -108,4 +109,21 @@ async fn containers_are_changed_and_deleted_while_a_second_replica_is_added() {
     }
     let refused: Vec<_> = cluster.directory("a/c", DirectoryChange::Delete, &[1]).await.collect();
     assert_eq!(refused, [Err(NodeError::NotEmpty)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_previous_device_replaces_copies_that_were_damaged_after_the_backfill() {
+    let (mut cluster, _) = filled().await;
+    let block = cluster.block(7, 0);
+    cluster.put_block(block, b"moved block", &[0]).await;
+    let _stop = add_second_node(&mut cluster, 1.0);
+    cluster.pass(&[1]).await;
+    damage(&cluster, 1, b"before");
+    damage(&cluster, 1, b"moved block");
+    cluster.pass(&[0]).await;
+    assert_eq!(cluster.read(0, "a/c/o").await.unwrap().unwrap(), "before");
+    assert_eq!(cluster.nodes[0].read_block(DEVICE, block, 0..11).await.unwrap(), "moved block");
+    assert_eq!(cluster.pass(&[0]).await.handed_back, 2);
+    assert_eq!(cluster.read(1, "a/c/o").await.unwrap().unwrap(), "before");
+    assert_eq!(cluster.nodes[1].read_block(DEVICE, block, 0..11).await.unwrap(), "moved block");
 }
