@@ -170,18 +170,21 @@ def test_revocations_hold_after_a_failover_that_loses_commits(new_node, new_serv
     def check(node, token, method="GET"):
         return identity(node, admin).send(method, "/auth/tokens", headers={"X-Subject-Token": token}).status_code
 
+    def revocations(server):
+        return set(psql(server.url, "SELECT about FROM events WHERE kind = 'token'").split())
+
     standby.start_stale_standby(primary)
     assert check(first, lost, "DELETE") == 204
     wait_until("the second node sees the revocation", lambda: check(second, lost) == 404)
+    recorded = revocations(primary)
     primary.crash()
     wait_until("the standby is refused", lambda: "the server is read-only" in first.log.read_text())
-    revocations = "SELECT count(DISTINCT about) FROM events WHERE kind = 'token'"
-    assert psql(standby.url, revocations) == "0"
+    assert recorded and not revocations(standby)
     standby.promote()
 
     assert seconds_until("the first node writes", lambda: check(first, later, "DELETE") == 204) < BOUND
     wait_until("the second node sees the new revocation", lambda: check(second, later) == 404, BOUND)
-    wait_until("the lost revocation is recorded again", lambda: psql(standby.url, revocations) == "2", BOUND)
+    wait_until("the lost revocation is recorded again", lambda: recorded <= revocations(standby), BOUND)
     second.stop()
     assert [check(second.up(), lost), check(first, lost), check(second, admin)] == [404, 404, 200]
 
