@@ -28,6 +28,8 @@ pub struct Flavor {
     pub ram: u64,
     /// The root disk in GiB. 0 stands for the image's size.
     pub disk: u64,
+    #[serde(default, rename = "OS-FLV-EXT-DATA:ephemeral")]
+    ephemeral_gib: u64,
 }
 
 impl Source {
@@ -110,6 +112,8 @@ pub struct Server {
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(default)]
     fault: Value,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task_state: Option<String>,
 }
 
 impl Server {
@@ -121,6 +125,12 @@ impl Server {
     /// Whether its guest stays unreachable until the user acts.
     pub fn is_stopped(&self) -> bool {
         ["SHUTOFF", "PAUSED", "SUSPENDED", "SHELVED", "SHELVED_OFFLOADED", "ERROR"].contains(&&*self.status)
+    }
+
+    /// Whether an action that starts its guest is in progress. The status changes only when that action ends.
+    pub fn is_starting(&self) -> bool {
+        let task = self.task_state.as_deref();
+        matches!(task, Some("powering-on" | "unpausing" | "resuming" | "unshelving" | "spawning"))
     }
 
     /// Whether it is still being created. The status `ERROR` is an error.
@@ -155,7 +165,9 @@ impl Cloud {
 
     async fn choose_flavor(&self, launch: &Launch) -> Result<Flavor> {
         let (flavors, source) = (self.flavors().await?, &launch.source);
-        let smallest = source.flavor(&flavors).cloned();
+        let mut allowed = flavors.clone();
+        allowed.retain(|flavor| !launch.highly_available || flavor.ephemeral_gib == 0);
+        let smallest = source.flavor(&allowed).cloned();
         let chosen = match &launch.flavor {
             Some(name) => Some(choose("flavor", name, flavors, |it| [&it.id, &it.name])?),
             None => smallest.clone(),

@@ -171,7 +171,7 @@ def test_the_flavor_follows_the_image_and_the_command_is_equivalent(ui, user, sh
     assert len(addresses(user)) == 2
 
 
-def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_browser, shell):
+def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_browser, shell, kodiak):
     own = start_cloud(TEST_DRIVER | {"volume.backend.store": {"driver": "object"}})
     user = own.member()
     user.image("small")
@@ -186,6 +186,21 @@ def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_
     for name in "typed", "clicked":
         user.wait("compute", "servers", name, status="ACTIVE", metadata={"HA_Enabled": "True"})
     assert [it["volume_type"] for it in user.all("block-storage", "volumes")] == ["replicated"] * 2
+    smallest = {"name": "scratch", "ram": 64, "vcpus": 1, "disk": 1, "OS-FLV-EXT-DATA:ephemeral": 1}
+    own.admin.post("compute", "/flavors", flavor=smallest)
+    kodiak("launch", "--ha", "small", "default", **variables(user))
+    assert user.find("compute", "servers", "default")["flavor"]["original_name"] == "m1.tiny"
+
+
+def test_ssh_waits_for_a_server_that_is_starting(user, kodiak):
+    kodiak("launch", "debian", "web", "--no-network", **variables(user))
+    action = f"/servers/{user.find('compute', 'servers', 'web')['id']}/action"
+    for stop, status, start in ("os-stop", "SHUTOFF", "os-start"), ("shelve", "SHELVED_OFFLOADED", "unshelve"):
+        user.post("compute", action, **{stop: None})
+        user.wait("compute", "servers", "web", status=status)
+        kodiak("ssh", "web", fails="is not running", **variables(user))
+        user.post("compute", action, **{start: None})
+        kodiak("ssh", "web", fails="lacks a floating IP", **variables(user))
 
 
 def test_a_launch_outlives_its_tab_unless_it_is_cancelled(cloud, ui, user, log_in, hold):

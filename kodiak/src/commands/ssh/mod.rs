@@ -81,7 +81,7 @@ impl Ssh {
         let cloud = session.cloud();
         let mut server = cloud.find_server(name).await?;
         let started = std::time::Instant::now();
-        while server.is_building()? && started.elapsed() < self.wait {
+        while (server.is_building()? || server.is_starting()) && started.elapsed() < self.wait {
             tokio::time::sleep(POLL_INTERVAL).await;
             server = cloud.server(&server.id).await?;
         }
