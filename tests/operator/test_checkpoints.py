@@ -96,6 +96,7 @@ def test_kills_during_a_checkpoint_and_a_restore(new_node, offsite):
         new.kill()
         offsite.resume()
         assert "has not completed" in refusal(new)
+        assert "has not completed" in new.cli("status", check=False).stderr
     offsite.restore(new)
     new.up()
     assert all(read_image(new, it) == data for it, data in images.items())

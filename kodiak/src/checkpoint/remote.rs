@@ -187,7 +187,9 @@ impl Remote {
         let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
         let hint = match text.contains("invalid peer certificate") {
             true => ". Check the remote's certificate, and set its ca_file for a private CA",
-            false if text.contains("NoSuchBucket") => ". Create the bucket, or correct checkpoint.bucket",
+            false if text.contains("NoSuchBucket") => {
+                ". Correct checkpoint.bucket, or create the bucket to write checkpoints to it"
+            }
             false => "",
         };
         anyhow::anyhow!(

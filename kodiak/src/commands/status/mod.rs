@@ -66,6 +66,7 @@ impl Node {
 /// Runs the command.
 pub fn run(arguments: Status) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
+    crate::checkpoint::restore::check_complete(&folder)?;
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (placement, nodes) = gather(&folder, &settings)?;
     let (shortfall, reminder) = (Shortfall::advice(&folder, &settings)?, reminder(&folder));
