@@ -7,8 +7,11 @@ import os
 import pty
 import random
 import re
+import sqlite3
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 import requests
@@ -192,15 +195,18 @@ def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_
     assert user.find("compute", "servers", "default")["flavor"]["original_name"] == "m1.tiny"
 
 
-def test_ssh_waits_for_a_server_that_is_starting(user, kodiak):
+def test_ssh_waits_for_a_server_that_is_starting(cloud, user, kodiak):
     kodiak("launch", "debian", "web", "--no-network", **variables(user))
-    action = f"/servers/{user.find('compute', 'servers', 'web')['id']}/action"
-    for stop, status, start in ("os-stop", "SHUTOFF", "os-start"), ("shelve", "SHELVED_OFFLOADED", "unshelve"):
-        user.post("compute", action, **{stop: None})
-        user.wait("compute", "servers", "web", status=status)
-        kodiak("ssh", "web", fails="is not running", **variables(user))
-        user.post("compute", action, **{start: None})
-        kodiak("ssh", "web", fails="lacks a floating IP", **variables(user))
+    server = user.find("compute", "servers", "web")["id"]
+    user.post("compute", f"/servers/{server}/action", **{"os-stop": None})
+    user.wait("compute", "servers", "web", status="SHUTOFF")
+    kodiak("ssh", "web", fails="is not running", **variables(user))
+    # A server without a guest starts at once, so the test sets the state itself.
+    with closing(sqlite3.connect(cloud.data / "control.db", timeout=60)) as db, db:
+        db.execute("UPDATE compute_servers SET task_state = 'powering-on' WHERE id = ?", [server])
+    started = time.monotonic()
+    kodiak("ssh", "--wait", "3s", "web", fails="is still starting", **variables(user))
+    assert time.monotonic() - started >= 3
 
 
 def test_a_launch_outlives_its_tab_unless_it_is_cancelled(cloud, ui, user, log_in, hold):

@@ -85,6 +85,7 @@ impl Ssh {
             tokio::time::sleep(POLL_INTERVAL).await;
             server = cloud.server(&server.id).await?;
         }
+        ensure!(!server.is_starting(), "{name} is still starting. Try again, or increase --wait");
         ensure!(!server.is_stopped(), "{name} is not running: its status is {}", server.status);
         if self.allow {
             cloud.allow_ssh(&server.id).await?;
