@@ -149,6 +149,8 @@ def test_a_planted_cookie_that_names_no_session_does_not_block_a_logout(ui):
     with ui.page.expect_response("**/logout") as logout:
         ui.page.locator("[data-logout]").dispatch_event("click")
     assert logout.value.status == 204
+    # Closing the context during this navigation can hang.
+    ui.at("Log in")
 
 
 def test_another_projects_ids_are_refused(cloud, ui):
