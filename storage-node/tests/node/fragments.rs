@@ -10,7 +10,7 @@ use kodiak_storage_node::repair::{RepairSettings, Repairer};
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, POLICY};
-use crate::rig::{eventually, locate};
+use crate::rig::{audit_all, eventually, locate};
 
 const D1: DeviceIndex = DeviceIndex(0);
 const LEN: u32 = 4096;
@@ -45,7 +45,7 @@ impl Moved {
         }
         cluster.put_block(block.of_fragment(1), &fragments[1], &primaries[..1]).await;
         damage(&cluster, primaries[0], &fragments[damaged]);
-        let audited = cluster.nodes[primaries[0]].audit(D1, Default::default(), 1 << 30).await.unwrap();
+        let audited = audit_all(&cluster.nodes[primaries[0]]).await.unwrap();
         assert_eq!(audited.damaged.len(), 1);
         assert!(cluster.equal(&primaries).await);
         Moved { cluster, block, primaries }
@@ -157,7 +157,7 @@ async fn unrepairable_fragments_do_not_block_later_ones() {
         cluster.put_block(BlockKey { data, ..moved.block }.of_fragment(1), body.as_bytes(), &[node]).await;
         damage(cluster, node, body.as_bytes());
     }
-    let audited = cluster.nodes[node].audit(D1, Default::default(), 1 << 30).await.unwrap();
+    let audited = audit_all(&cluster.nodes[node]).await.unwrap();
     assert!(audited.damaged.len() >= 300);
     moved.repair().await;
     assert_eq!(moved.read(1).await, Err(NodeError::NoBlock));

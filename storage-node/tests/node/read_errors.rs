@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kodiak_storage_api::{DeviceIndex, ItemKey, NodeError, ObjectPath, StorageNode};
-use kodiak_storage_node::{AuditCursor, Audited, NodeSettings};
+use kodiak_storage_node::{Audited, NodeSettings};
 use rustix::io::Errno;
 
 use crate::degraded::crashed;
 use crate::faulty::FaultyDisk;
-use crate::rig::{Rig, Spread, block, copy, locate, object_key, put_block, settings};
+use crate::rig::{Rig, Spread, audit_all, block, copy, locate, object_key, put_block, settings};
 
 const D1: DeviceIndex = DeviceIndex(0);
 
@@ -93,7 +93,7 @@ fn body_of(folder: &Path, path: &str) -> (std::path::PathBuf, u64) {
 }
 
 async fn audit(rig: &Rig) -> Result<Audited, NodeError> {
-    rig.node.audit(D1, AuditCursor::default(), u64::MAX).await
+    audit_all(&rig.node).await
 }
 
 #[tokio::test]

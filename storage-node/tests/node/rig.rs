@@ -12,7 +12,7 @@ use kodiak_storage_api::{
     PolicyIndex, RowTarget, Stamp, StorageNode, Timestamp, Version,
 };
 use kodiak_storage_node::disk::{Disk, SystemDisk};
-use kodiak_storage_node::{DeviceSettings, FailedDevice, Node, NodeSettings};
+use kodiak_storage_node::{AuditCursor, Audited, DeviceSettings, FailedDevice, Node, NodeSettings};
 
 pub const POWER: u8 = 4;
 
@@ -240,6 +240,13 @@ pub fn locate(device: &Path, bytes: &[u8]) -> (PathBuf, u64) {
         Some((path, at as u64))
     };
     files(&device.join("volumes")).into_keys().find_map(find).expect("the bytes are stored")
+}
+
+/// Audits the first device, including its latest write.
+pub async fn audit_all(node: &Node) -> Result<Audited, NodeError> {
+    // The writer advances the log's end only after it responds. Its next response shows that it has.
+    node.forget(DeviceIndex(0), Vec::new()).await?;
+    node.audit(DeviceIndex(0), AuditCursor::default(), u64::MAX).await
 }
 
 /// Objects in two containers of a two-device node. Each device's log holds listing entries for both devices.
