@@ -78,7 +78,7 @@ async fn length(object: Result<OpenObject, StoreError>) -> usize {
 /// The size of each version and whether it is the latest. Every page size must give the same, in both directions.
 async fn listed(store: &SharedStore) -> Vec<(u64, bool)> {
     let mut results = Vec::new();
-    for (limit, reverse) in [(100, false), (1, false), (2, false), (100, true), (1, true)] {
+    for (limit, reverse) in [(100, false), (1, false), (2, false), (100, true), (1, true), (3, true)] {
         let (mut query, mut all) = (VersionQuery { limit, reverse, ..VersionQuery::default() }, Vec::new());
         loop {
             let page = store.list_versions(("a", "c"), Versioning::Enabled, &query).await.unwrap();
@@ -289,6 +289,73 @@ async fn a_change_to_a_deleted_key_does_not_list_its_prefix() {
     crashed_erase(&store, &path, written.unwrap().version.unwrap()).await;
     let query = ListQuery { delimiter: Some("/".into()), limit: 10, ..ListQuery::default() };
     assert_eq!(store.list_objects("a", "c", query).await.unwrap().entries, []);
+}
+
+#[tokio::test]
+async fn a_committed_change_to_a_deleted_key_is_listed_before_it_is_applied() {
+    let expected: [&[(u64, bool)]; 5] = [
+        &[(0, true), (0, false), (2, false)],
+        &[(0, true), (0, false), (1, false)],
+        &[(0, true), (2, false), (1, false)],
+        &[(0, true), (2, false), (1, false)],
+        &[(0, true), (0, false), (0, false), (2, false), (1, false)],
+    ];
+    for (case, expected) in expected.into_iter().enumerate() {
+        let store = versioned().await.store;
+        let mut ids = vec![put(&store, 1).await, put(&store, 2).await];
+        for _ in 0..2 {
+            let deletion = store.delete_as(Mode::Keep, &path(), POLICY, Precondition::None).await.unwrap();
+            ids.extend(deletion.version);
+        }
+        if let Some(id) = ids.get(case) {
+            crashed_erase(&store, &path(), *id).await;
+        } else {
+            let key = store.read_key(&path(), POLICY, true).await.unwrap();
+            let (another_marker, _) = store.plan_delete(&key, Mode::Keep).await.unwrap();
+            crash_after_commit(&store, &path(), another_marker).await;
+        }
+        assert_eq!(listed(&store).await, expected, "case {case}");
+    }
+}
+
+#[tokio::test]
+async fn a_reverse_page_that_a_pending_delete_shortens_marks_only_the_newest_marker_as_latest() {
+    let store = versioned().await.store;
+    let later = ObjectPath::new("a", "c", "later");
+    let staged = stage(&store, later.clone(), 2).await;
+    let written = store.commit_as(Mode::Keep, staged, NewObject::default(), Precondition::None).await;
+    put(&store, 1).await;
+    for path in [&later, &path(), &path()] {
+        store.delete_as(Mode::Keep, path, POLICY, Precondition::None).await.unwrap();
+    }
+    crashed_erase(&store, &later, written.unwrap().version.unwrap()).await;
+    assert_eq!(listed(&store).await, [(0, true), (0, false), (1, false), (0, true)]);
+}
+
+#[tokio::test]
+async fn a_marker_does_not_list_a_changing_key_that_the_query_excludes() {
+    for is_deleted in [false, true] {
+        let store = versioned().await.store;
+        let ids = [put(&store, 1).await, put(&store, 2).await, put(&store, 3).await, put(&store, 4).await];
+        if is_deleted {
+            store.delete_as(Mode::Keep, &path(), POLICY, Precondition::None).await.unwrap();
+        }
+        crashed_erase(&store, &path(), ids[3]).await;
+        for reverse in [false, true] {
+            let marker = Some(("k".into(), VersionMarker::Id(ids[1])));
+            let all = VersionQuery { limit: 10, reverse, marker, ..VersionQuery::default() };
+            for (query, lists_key) in [
+                (VersionQuery { prefix: "other/".into(), ..all.clone() }, false),
+                (VersionQuery { delimiter: Some("k".into()), ..all.clone() }, false),
+                (VersionQuery { end_marker: Some("k".into()), ..all.clone() }, false),
+                (all, true),
+            ] {
+                let page = store.list_versions(("a", "c"), Versioning::Enabled, &query).await.unwrap();
+                let has_version = page.entries.iter().any(|entry| matches!(entry, VersionEntry::Version(_)));
+                assert_eq!(has_version, lists_key, "{query:?}, deleted: {is_deleted}");
+            }
+        }
+    }
 }
 
 #[tokio::test]

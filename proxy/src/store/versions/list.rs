@@ -40,6 +40,18 @@ pub struct VersionQuery {
     pub reverse: bool,
 }
 
+impl VersionQuery {
+    /// The key within which the page continues. The client chooses the marker, so the query may not select that key.
+    fn continued_key(&self) -> Option<&str> {
+        let (name, at) = self.marker.as_ref()?;
+        let rest = name.strip_prefix(&self.prefix)?;
+        let is_rolled_up = self.delimiter.as_ref().is_some_and(|it| !it.is_empty() && rest.contains(it));
+        let is_past_end =
+            self.end_marker.as_ref().is_some_and(|end| if self.reverse { name <= end } else { name >= end });
+        (*at != VersionMarker::Name && !is_rolled_up && !is_past_end).then_some(name)
+    }
+}
+
 /// A version as a listing shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VersionRow {
@@ -168,11 +180,10 @@ impl Store {
             self.list_stored(account, container, object_query(query)).await?;
         let end = objects.last().filter(|_| truncated).map(|last| last.name().to_owned());
         let mut heads = HashMap::new();
-        if let Some((name, VersionMarker::Id(_) | VersionMarker::Null)) = &query.marker
-            && !query.reverse
-        {
+        let continued = query.continued_key();
+        if let Some(name) = continued.filter(|_| !query.reverse) {
             // The page goes on within a name, whose own row comes before.
-            let only = ListQuery { prefix: name.clone(), limit: 1, ..ListQuery::default() };
+            let only = ListQuery { prefix: name.to_owned(), limit: 1, ..ListQuery::default() };
             let first = self.list_stored(account, container, only).await?.entries;
             heads.extend(first.iter().filter(|entry| entry.name() == name).filter_map(named));
         }
@@ -189,19 +200,29 @@ impl Store {
             }
             _ => self.list_version_entries(account, container, version_query(query)).await?,
         };
-        // A key whose change is pending needs an entry, also where its own is not on this page.
-        let continued = query
-            .marker
-            .as_ref()
-            .filter(|(name, _)| !query.reverse && heads.get(name) == Some(&Head::Pending));
         let mut entries = merge(objects, versions, query.reverse);
-        if let Some((name, _)) = continued {
-            let row = Row::tombstone(name.clone(), Timestamp::ZERO);
-            entries.splice(..0, own_entry(Entry::Row(row)));
-        }
         mark_latest(&mut entries, &heads, query);
         if let Some(end) = end.as_deref() {
             entries.retain(|entry| if query.reverse { entry.name() >= end } else { entry.name() <= end });
+        }
+        if versioning != Versioning::Never {
+            let page = entries.iter().take(query.limit + 1);
+            let keys = page.filter(|entry| matches!(entry, VersionEntry::Version(_))).map(VersionEntry::name);
+            let deleted = keys.chain(continued).filter(|name| !heads.contains_key(*name));
+            let pending =
+                self.pending_keys((account, container), deleted.map(str::to_owned).collect()).await?;
+            heads.extend(pending.into_iter().map(|name| (name, Head::Pending)));
+            // In reverse, newer delete markers of the last key may be cut off, so only its head tells the latest.
+            if let Some(VersionEntry::Version(last)) = entries.get(query.limit).filter(|_| query.reverse)
+                && last.latest
+            {
+                heads.entry(last.row.name.clone()).or_insert(Head::Pending);
+            }
+        }
+        // A key whose change is pending needs an entry, also where its own is not on this page.
+        if let Some(name) = continued.filter(|name| heads.get(*name) == Some(&Head::Pending)) {
+            let row = Row::tombstone(name.to_owned(), Timestamp::ZERO);
+            entries.splice(..0, own_entry(Entry::Row(row)));
         }
         Ok(Merged { entries, heads, end })
     }

@@ -3,7 +3,7 @@
 //! A listing entry of a journal record says nothing certain: its change may yet be refused. And the entries of a key's
 //! head and of its versions are read at different times. Such keys are read again, one by one, from their heads.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, PolicyIndex, Row, VersionId};
@@ -95,6 +95,31 @@ impl Store {
             query.limit = limit - entries.len();
             stored = self.list_stored(account, container, query.clone()).await?;
         }
+    }
+
+    /// Those of the `deleted` keys whose heads are journal records. Their listing entries are tombstones either way.
+    pub(super) async fn pending_keys(
+        &self,
+        (account, container): (&str, &str),
+        deleted: BTreeSet<String>,
+    ) -> Result<Vec<String>, StoreError> {
+        if deleted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let policy = self.container_record(account, container).await?.policy;
+        let pending = |name: String| async move {
+            let path = ObjectPath::new(account, container, &name);
+            match self.read_key(&path, policy, false).await {
+                Ok(key) => key.pending.then_some(name),
+                // A change to such a key is acknowledged only after it is applied, so the entries lack none of those.
+                Err(error) => {
+                    tracing::debug!(%path, %error, "failed to read the head of a deleted key for a listing");
+                    None
+                }
+            }
+        };
+        let keys: Vec<_> = stream::iter(deleted).map(pending).buffered(AT_ONCE).collect().await;
+        Ok(keys.into_iter().flatten().collect())
     }
 
     /// Lists those keys of a page of versions again whose entries do not agree with their heads.
