@@ -68,6 +68,12 @@ class Server:
     def write(self, path, text):
         self.run(f"printf %s {shlex.quote(text)} | sudo tee {path}")
 
+    def confine_kodiak(self, cpus):
+        """Sets the CPUs of the service and its guests. systemd applies them after its next reload."""
+        folder = "/etc/systemd/system/kodiak.service.d"
+        self.run(f"sudo mkdir -p {folder}")
+        self.write(f"{folder}/cpus.conf", f"[Service]\nAllowedCPUs={cpus}\n")
+
     def copy(self, file: Path):
         check("scp", *self.options, file, f"admin@{ADDRESS}:")
 
