@@ -133,7 +133,7 @@ impl Machine {
     /// Shuts every guest down. From now on no power state is reported, or the guests would be started again.
     pub async fn shut_down_guests(&self) -> Result<()> {
         self.is_shutting_down.store(true, Ordering::SeqCst);
-        self.hypervisor.shut_down_guests().await
+        once_libvirt_is_up(|| self.hypervisor.shut_down_guests()).await
     }
 
     async fn survey(&self, known: Option<u64>, wait: Duration) -> Result<Survey> {
@@ -155,7 +155,7 @@ impl Machine {
     }
 }
 
-/// Repeats a query of the hypervisor while libvirtd is starting.
+/// Repeats a call to the hypervisor while libvirtd is starting.
 pub async fn once_libvirt_is_up<T, F: Future<Output = Result<T>>>(query: impl Fn() -> F) -> Result<T> {
     let started = Instant::now();
     loop {

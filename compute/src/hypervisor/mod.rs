@@ -261,12 +261,20 @@ impl Hypervisor {
 
     /// The machine's resources. It does not start the host.
     pub async fn inventory(&self) -> Result<Inventory> {
-        let inner = &self.0;
-        if inner.version.load(Ordering::Relaxed) == 0
-            && let Some(libvirt) = inner.connect_if_running().await?
-        {
-            inner.version.store(libvirt.version().await?, Ordering::Relaxed);
+        self.0.read_version().await?;
+        self.describe_machine().await
+    }
+
+    /// Like [`Hypervisor::inventory`], but the version is 0 if libvirtd is down. Its supervisor starts after the service.
+    pub(crate) async fn initial_inventory(&self) -> Result<Inventory> {
+        match self.0.read_version().await {
+            Ok(()) | Err(Error::Unavailable(_)) => self.describe_machine().await,
+            Err(error) => Err(error),
         }
+    }
+
+    async fn describe_machine(&self) -> Result<Inventory> {
+        let inner = &self.0;
         let resources = match inner.driver {
             Driver::Qemu | Driver::Kvm => machine_resources(inner.records.root())?,
             Driver::Xen => {
@@ -323,6 +331,15 @@ impl Inner {
             self.host.start().await.map_err(from_host)?;
         }
         self.libvirt.connect().await
+    }
+
+    async fn read_version(&self) -> Result<()> {
+        if self.version.load(Ordering::Relaxed) == 0
+            && let Some(libvirt) = self.connect_if_running().await?
+        {
+            self.version.store(libvirt.version().await?, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     async fn release_volumes(&self, id: &ServerId, keep: &[VolumeDisk]) -> Result<()> {

@@ -47,7 +47,7 @@ impl Compute {
 
     async fn send_heartbeat(&self) -> Result<()> {
         // A failure of the hypervisor must not show the other roles as down.
-        let (report, observed) = match self.local_report().await {
+        let (report, observed) = match self.local_report(false).await {
             Ok(report) => (report, Ok(())),
             Err(error) => (None, Err(error)),
         };
@@ -57,11 +57,15 @@ impl Compute {
         recorded.await.and(observed)
     }
 
-    async fn local_report(&self) -> Result<Option<Report>> {
+    async fn local_report(&self, is_starting: bool) -> Result<Option<Report>> {
         let Some(machine) = &self.machine else { return Ok(None) };
+        let inventory = match is_starting {
+            true => machine.hypervisor.initial_inventory().await?,
+            false => machine.hypervisor.inventory().await?,
+        };
         Ok(Some(Report {
             zone: self.settings.availability_zone.clone(),
-            inventory: machine.hypervisor.inventory().await?,
+            inventory,
             allocation: self.settings.allocation(),
             address: self.host.settings().tunnel_address.map(Into::into),
             network: self.host.backend_name().into(),
@@ -90,7 +94,7 @@ impl Compute {
     /// Takes `compute.host` for this node, and makes `os-services` list the roles that it runs now.
     pub(super) async fn register(&self) -> Result<()> {
         let roles: Vec<Role> = self.services().collect();
-        let (name, report) = (&self.settings.host, self.local_report().await?);
+        let (name, report) = (&self.settings.host, self.local_report(true).await);
         let mut db = self.db.write().await?;
         if !roles.is_empty() && remote::is_enrolled(&mut db, name).await? {
             return Err(Error::Invalid(format!(
@@ -99,9 +103,17 @@ impl Compute {
         }
         let has_servers =
             store::hosts::state(&mut db, name).await?.is_some_and(|state| state.host.servers > 0);
-        for service in store::hosts::services_on(&mut db, name).await? {
+        let services = store::hosts::services_on(&mut db, name).await?;
+        let is_other = |node: &String| self.node.is_member && !node.is_empty() && *node != self.node.name;
+        let is_registered =
+            services.iter().any(|it| it.role == Role::Compute && !it.node.as_ref().is_some_and(is_other));
+        let report = match report {
+            // A Xen host needs the system's libvirtd for its report. Only the first registration fails without it.
+            Err(Error::Unavailable(_)) if is_registered => None,
+            report => report?,
+        };
+        for service in services {
             let is_in_use = has_servers || heartbeat::is_up(service.updated_at);
-            let is_other = |node: &String| self.node.is_member && !node.is_empty() && *node != self.node.name;
             match service.node.filter(is_other) {
                 Some(_) if roles.is_empty() => {}
                 Some(node) if is_in_use => {

@@ -101,6 +101,18 @@ impl Cloud {
         Ok(compute)
     }
 
+    /// Opens the service for a Xen node whose libvirtd does not run.
+    pub async fn open_without_libvirtd(&self, node: &str, mut settings: Settings) -> Result<Compute> {
+        let folder = self.fleet.folder.join(node);
+        let system =
+            kodiak_host::SystemSettings { libvirt_socket: folder.join("none"), ..Default::default() };
+        let host =
+            kodiak_host::Settings { folder: folder.join("host"), system: Some(system), ..Default::default() };
+        (settings.hypervisor.driver, settings.hypervisor.folder) = (Driver::Xen, folder);
+        let host = kodiak_host::Host::new(host);
+        crate::open(settings, Dependencies { host, ..(self.fleet.dependencies)(node) }).await
+    }
+
     /// Starts a control node with one role, under its own name.
     pub async fn add_role(&self, node: &str, role: ProcessRole, settings: Settings) -> Compute {
         self.add_node(node, Settings { host: node.into(), roles: [role].into(), ..settings }).await.unwrap()

@@ -74,6 +74,24 @@ async fn a_name_belongs_to_one_node_or_host() {
 }
 
 #[tokio::test]
+async fn a_registered_xen_node_opens_without_libvirtd() {
+    on_cloud(async |cloud| {
+        let settings = || Settings { host: "n2".into(), ..only(&[ProcessRole::Compute]) };
+        let is_unavailable = async |node| {
+            let opened = cloud.open_without_libvirtd(node, settings()).await;
+            matches!(opened, Err(kodiak_service::Error::Unavailable(_)))
+        };
+        assert!(is_unavailable("n2").await);
+
+        cloud.add_node("n2", settings()).await.unwrap();
+        cloud.stop_node("n2").await;
+        cloud.open_without_libvirtd("n2", settings()).await.unwrap();
+        assert!(is_unavailable("n3").await);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_host_can_be_renamed_only_while_it_has_no_guests() {
     on_hosts(&["h1"], async |cloud| {
         cloud.boot_on("h1", json!({})).await;

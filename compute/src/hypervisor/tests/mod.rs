@@ -9,6 +9,7 @@ mod peers;
 mod real;
 mod real_hardware;
 mod real_migration;
+mod real_outage;
 mod real_sandbox;
 mod xen;
 
