@@ -11,6 +11,7 @@ use kodiak_host::Host;
 use crate::commands::host::folder as joined;
 use crate::endpoints::Endpoints;
 use crate::output::{complain, say};
+use crate::roles::Role;
 use crate::settings::Settings;
 use crate::{data, operator, running};
 
@@ -57,6 +58,13 @@ pub fn run(arguments: Down) -> Result<()> {
     if let Some(host) = host {
         operator::runtime()?.block_on(host.stop()).context("cannot stop libvirt and OVN")?;
     }
+    if !arguments.keep_guests
+        && let Some(exports) = exports_folder(&folder)
+    {
+        // Exports outlive a server that crashed, or that could not shut its guests down.
+        let stopped = operator::runtime()?.block_on(kodiak_volume::stop_idle_exports(&exports));
+        stopped.with_context(|| format!("cannot stop the volume exports in {}", exports.display()))?;
+    }
     match was_running || host_runs {
         true => say!("Kodiak is down."),
         false => say!("Kodiak is not running in {}.", folder.display()),
@@ -72,6 +80,14 @@ fn host_settings(folder: &Path) -> kodiak_host::Settings {
         return joined::load(folder).map_or(default, |settings| settings.host);
     }
     Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host)
+}
+
+/// Where this node exports volumes. Returns the default folder if the configuration is invalid.
+fn exports_folder(folder: &Path) -> Option<PathBuf> {
+    match Settings::load(&folder.join(data::CONFIG)) {
+        Ok(settings) => settings.volume.filter(|_| settings.roles.has(Role::Volume)).map(|own| own.exports),
+        Err(_) => Some(folder.join(kodiak_volume::Settings::default().exports)),
+    }
 }
 
 /// Guests have outlived the server. They need it for their disks while they shut down.

@@ -40,6 +40,8 @@ const END: Duration = Duration::from_secs(10);
 const SETTLE: Duration = Duration::from_secs(30);
 /// How long somebody may still go by a row that has said that a volume is used.
 const WITHDRAWN: Duration = Duration::from_secs(30);
+/// How long `qemu-nbd` may take to notice that its client has exited.
+const DISCONNECT: Duration = Duration::from_secs(2);
 /// How often is looked whether one has ended.
 pub const LOOK: Duration = Duration::from_millis(10);
 
@@ -103,25 +105,14 @@ impl Exports {
     /// Opens the folder. A server that a killed process had stopped goes on.
     pub fn open(folder: &Path, iscsi: Option<IscsiSettings>) -> io::Result<Exports> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let folder = folder.canonicalize()?;
-        let sockets = ShortPath::new(&folder);
-        end_orphans(sockets.path())?;
-        for entry in fs::read_dir(&folder)? {
+        let exports = Exports::new(folder.canonicalize()?, iscsi);
+        end_orphans(exports.sockets.path())?;
+        for entry in fs::read_dir(&exports.folder)? {
             let path = entry?.path();
             if path.to_string_lossy().ends_with(LENT) {
                 fs::remove_file(path)?;
             }
         }
-        let targets = iscsi.map(|iscsi| Targets::new(iscsi, &folder));
-        let exports = Exports {
-            private: Turn::new(PrivateSockets::new(&folder)),
-            folder,
-            sockets,
-            turns: Mutex::default(),
-            withdrawn: Mutex::default(),
-            own: Turn::default(),
-            targets,
-        };
         let running = exports.running()?;
         for volume in &running {
             exports.process(volume)?.into_iter().for_each(go_on);
@@ -135,6 +126,19 @@ impl Exports {
             }
         }
         Ok(exports)
+    }
+
+    /// `folder` must be canonical.
+    fn new(folder: PathBuf, iscsi: Option<IscsiSettings>) -> Exports {
+        Exports {
+            private: Turn::new(PrivateSockets::new(&folder)),
+            sockets: ShortPath::new(&folder),
+            targets: iscsi.map(|iscsi| Targets::new(iscsi, &folder)),
+            turns: Mutex::default(),
+            withdrawn: Mutex::default(),
+            own: Turn::default(),
+            folder,
+        }
     }
 
     /// Where sockets and secrets are: nobody else may enter it.
@@ -378,6 +382,40 @@ impl Exports {
     }
 }
 
+/// Stops each idle `qemu-nbd` that serves from `folder`. Call it only while the volume service is stopped.
+pub async fn stop_idle_exports(folder: &Path) -> Result<()> {
+    let exports = match folder.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        folder => Exports::new(folder.map_err(Error::internal)?, None),
+    };
+    let stop = async |volume: &String| {
+        let Some(pid) = exports.process(volume).map_err(Error::internal)? else { return Ok(()) };
+        // A crash during a snapshot leaves it paused.
+        go_on(pid);
+        if !becomes_true(DISCONNECT, || !exports.is_used(volume)).await {
+            return Ok(());
+        }
+        // Never SIGKILL: a guest on another host may still run, and expects its unflushed writes after reconnecting.
+        let _ = kill_process(pid, Signal::TERM);
+        if !becomes_true(END, || matches!(exports.process(volume), Ok(None))).await {
+            let message = format!("The export of volume {volume} has not exited yet. Try again shortly.");
+            return Err(Error::Unavailable(message));
+        }
+        exports.stop(volume).await
+    };
+    let volumes = exports.running().map_err(Error::internal)?;
+    join_all(volumes.iter().map(stop)).await.into_iter().collect()
+}
+
+async fn becomes_true(limit: Duration, condition: impl Fn() -> bool) -> bool {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(LOOK).await;
+        }
+    };
+    tokio::time::timeout(limit, wait).await.is_ok()
+}
+
 /// Kills servers that a killed process had only just started: they would wait for it for ever, with a disk open.
 fn end_orphans(folder: &Path) -> io::Result<()> {
     let socket = argument("socket", folder);
@@ -471,9 +509,13 @@ mod tests {
         let url = format!("nbd+unix:///v?socket={}", socket.display());
         let client = unshare().args(["qemu-io", "-f", "raw", "-c", "sleep 600000", &url]).spawn().unwrap();
         until(async || exports.is_used("v"), |used| *used).await;
+        stop_idle_exports(folder.path()).await.unwrap();
+        assert!(exports.is_running("v"));
         drop(client);
         until(async || exports.is_used("v"), |used| !used).await;
-        exports.stop("v").await.unwrap();
+        kill_process(exports.process("v").unwrap().unwrap(), Signal::STOP).unwrap();
+        stop_idle_exports(folder.path()).await.unwrap();
+        assert!(!exports.is_running("v"));
     }
 
     #[tokio::test]

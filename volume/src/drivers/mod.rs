@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 pub use cinderlib::CinderlibDriver;
 pub use clearing::{Clearing, clear_from};
 pub use device::FileDevice;
-pub use exports::{Exports, Scratch};
+pub use exports::{Exports, Scratch, stop_idle_exports};
 pub use file::FileDriver;
 pub use late::Late;
 pub use lvm::{LvmDriver, take_usual_group};
