@@ -5,7 +5,7 @@ use std::iter::Peekable;
 
 use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, Row, Timestamp, VersionId};
 
-use super::list_pending::restore_entry_time;
+use super::list_pending::{deleted_keys, restore_entry_time};
 use super::{Versioning, is_marker_row, is_null_row, parse_version, versions_container, versions_prefix};
 use crate::store::{Store, StoreError};
 
@@ -206,12 +206,11 @@ impl Store {
             entries.retain(|entry| if query.reverse { entry.name() >= end } else { entry.name() <= end });
         }
         if versioning != Versioning::Never {
-            let page = entries.iter().take(query.limit + 1);
-            let keys = page.filter(|entry| matches!(entry, VersionEntry::Version(_))).map(VersionEntry::name);
-            let deleted = keys.chain(continued).filter(|name| !heads.contains_key(*name));
-            let pending =
-                self.pending_keys((account, container), deleted.map(str::to_owned).collect()).await?;
-            heads.extend(pending.into_iter().map(|name| (name, Head::Pending)));
+            let page = &entries[..entries.len().min(query.limit + 1)];
+            let changed = self
+                .changed_keys((account, container), versioning, deleted_keys(page, continued, &heads))
+                .await?;
+            heads.extend(changed.into_iter().map(|name| (name, Head::Pending)));
             // In reverse, newer delete markers of the last key may be cut off, so only its head tells the latest.
             if let Some(VersionEntry::Version(last)) = entries.get(query.limit).filter(|_| query.reverse)
                 && last.latest

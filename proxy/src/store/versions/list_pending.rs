@@ -3,19 +3,21 @@
 //! A listing entry of a journal record says nothing certain: its change may yet be refused. And the entries of a key's
 //! head and of its versions are read at different times. Such keys are read again, one by one, from their heads.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, PolicyIndex, Row, VersionId};
 
 use super::journal::{KeyState, restore_time};
 use super::list::{Head, own_entry, version_entry, version_query};
-use super::{VersionEntry, VersionMarker, VersionQuery, is_marker_row, version_path};
+use super::{VersionEntry, VersionMarker, VersionQuery, Versioning, is_marker_row, version_path};
 use crate::store::listing::go_on_after;
 use crate::store::{Store, StoreError};
 
 /// Keys that are read at once.
 const AT_ONCE: usize = 16;
+/// How often a busy key is listed in search of its latest delete marker, before no version is marked as latest.
+const BUSY_ROUNDS: usize = 4;
 
 pub(super) fn restore_entry_time(entry: &mut Entry) {
     if let Entry::Row(row) = entry {
@@ -31,6 +33,35 @@ fn is_pending(entry: &Entry) -> bool {
 fn head_row(key: &KeyState) -> Option<Row> {
     let row = key.head.row(&key.path, key.policy, key.time());
     (!row.deleted).then(|| Row { extra: row.kept().cloned().collect(), ..row })
+}
+
+/// The id of the entry that is marked as latest, among the entries of one key.
+fn latest_id(entries: &[VersionEntry]) -> Option<VersionId> {
+    entries.iter().find_map(|entry| match entry {
+        VersionEntry::Version(version) if version.latest => version.id,
+        _ => None,
+    })
+}
+
+/// Whether the key's current version changed after the delete marker `latest` was written. The marker can then look
+/// like the newest version only because a change has erased the `null` version that it replaces.
+fn is_outdated(latest: Option<VersionId>, key: &KeyState) -> bool {
+    latest.is_some_and(|marker| marker.0 < key.time())
+}
+
+/// The keys of a page that have no listed head, each with the delete marker that appears to be its latest version.
+pub(super) fn deleted_keys(
+    page: &[VersionEntry],
+    continued: Option<&str>,
+    heads: &HashMap<String, Head>,
+) -> BTreeMap<String, Option<VersionId>> {
+    let keys = page.chunk_by(|a, b| a.name() == b.name());
+    let keys = keys.filter(|key| matches!(key[0], VersionEntry::Version(_)));
+    let keys =
+        continued.map(|name| (name, None)).into_iter().chain(keys.map(|key| (key[0].name(), latest_id(key))));
+    keys.filter(|(name, _)| !heads.contains_key(*name))
+        .map(|(name, latest)| (name.to_owned(), latest))
+        .collect()
 }
 
 /// Whether the entries of one key, in the order of `query`, fit the head that was listed with them.
@@ -97,28 +128,31 @@ impl Store {
         }
     }
 
-    /// Those of the `deleted` keys whose heads are journal records. Their listing entries are tombstones either way.
-    pub(super) async fn pending_keys(
+    /// Those of the [`deleted_keys`] that are changing, or may have changed since the heads were listed.
+    pub(super) async fn changed_keys(
         &self,
         (account, container): (&str, &str),
-        deleted: BTreeSet<String>,
+        versioning: Versioning,
+        deleted: BTreeMap<String, Option<VersionId>>,
     ) -> Result<Vec<String>, StoreError> {
         if deleted.is_empty() {
             return Ok(Vec::new());
         }
         let policy = self.container_record(account, container).await?.policy;
-        let pending = |name: String| async move {
+        let changed = |(name, latest): (String, Option<VersionId>)| async move {
             let path = ObjectPath::new(account, container, &name);
             match self.read_key(&path, policy, false).await {
-                Ok(key) => key.pending.then_some(name),
+                Ok(key) => Ok((key.pending || is_outdated(latest, &key)).then_some(name)),
+                // Only here can a write replace a `null` version, and so make an older marker look like the latest.
+                Err(error) if versioning == Versioning::Suspended && latest.is_some() => Err(error),
                 // A change to such a key is acknowledged only after it is applied, so the entries lack none of those.
                 Err(error) => {
                     tracing::debug!(%path, %error, "failed to read the head of a deleted key for a listing");
-                    None
+                    Ok(None)
                 }
             }
         };
-        let keys: Vec<_> = stream::iter(deleted).map(pending).buffered(AT_ONCE).collect().await;
+        let keys: Vec<_> = stream::iter(deleted).map(changed).buffered(AT_ONCE).try_collect().await?;
         Ok(keys.into_iter().flatten().collect())
     }
 
@@ -168,14 +202,31 @@ impl Store {
         query: &VersionQuery,
     ) -> Result<Vec<VersionEntry>, StoreError> {
         let key = self.key_state(path, policy, false).await?;
-        let entries = self.entries_of(&key, query, None).await?;
-        let again = self.read_key(path, policy, false).await?;
+        let mut entries = self.entries_of(&key, query, None).await?;
+        let mut again = self.read_key(path, policy, false).await?;
         if again.is(&key) {
             return Ok(entries);
         }
-        // The key is busy. Versions that are committed after this read of its head are left out.
-        let newest = version_path(path, VersionId(again.time().just_after())).object().to_owned();
-        self.entries_of(&again, query, Some(newest)).await
+        for _ in 0..BUSY_ROUNDS {
+            // The key is busy. Versions that are committed after this read of its head are left out.
+            // A reclaimed tombstone gives no such bound.
+            let time = again.time();
+            let newest = version_path(path, VersionId(time.just_after())).object().to_owned();
+            entries = self.entries_of(&again, query, again.stamp.map(|_| newest)).await?;
+            if again.head.live().is_some() || !is_outdated(latest_id(&entries), &again) {
+                return Ok(entries);
+            }
+            again = self.read_key(path, policy, false).await?;
+            if again.time() == time {
+                return Ok(entries);
+            }
+        }
+        for entry in &mut entries {
+            if let VersionEntry::Version(version) = entry {
+                version.latest = false;
+            }
+        }
+        Ok(entries)
     }
 
     /// With `bound`, only versions whose names sort after it, which are the older ones.
