@@ -1,4 +1,5 @@
 //! Version listings through one proxy while another changes the key between any two of their reads.
+#![cfg(test)]
 
 use std::collections::VecDeque;
 use std::ops::Range;
