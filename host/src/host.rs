@@ -107,6 +107,11 @@ impl Host {
         self.namespace().ok().and_then(|_| fs::read_to_string(self.0.folder.join(INSTANCE_FILE)).ok())
     }
 
+    /// Whether [`Host::stop`] would power off a guest. It never does in system mode.
+    pub fn has_guests(&self) -> bool {
+        !daemons::guests(&self.0.folder).is_empty()
+    }
+
     /// The socket of OVN's northbound database. The path is valid in this process while a `Host` handle exists.
     pub fn northbound_socket(&self) -> PathBuf {
         self.0.folder.socket(NORTHBOUND_SOCKET)

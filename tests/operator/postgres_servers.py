@@ -68,6 +68,10 @@ class Server:
             self._process.send_signal(self._crash_signal)
             self._process.wait(TIMEOUT)
 
+    def recover(self) -> None:
+        """Starts a crashed server again, on the same port."""
+        self._start_postgres()
+
     def _start_postgres(self) -> None:
         options = ["listen_addresses=127.0.0.1", f"port={self.port}", "unix_socket_directories=", "fsync=off"]
         self._start(_program("postgres"), "-D", "data", *(f"--{option}" for option in options))

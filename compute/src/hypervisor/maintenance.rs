@@ -86,6 +86,9 @@ impl Inner {
         }
         self.thaw(id).await?;
         power::shut_down(libvirt, id, SHUTDOWN_TIMEOUT).await?;
+        if libvirt.state(id).await?.is_on() {
+            tracing::warn!(server = %id, "the guest did not shut down in time; powering it off");
+        }
         power::power_off(libvirt, id).await
     }
 

@@ -17,6 +17,8 @@ use crate::{data, operator, running};
 
 /// Guests get time to shut down, requests under way get 10 s, and a checkpoint follows.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// Covers a database restart or failover, without holding up the machine's shutdown for long.
+const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(45);
 
 const EXAMPLES: &str = "Examples:
   kodiak down --data /srv/kodiak
@@ -41,8 +43,16 @@ pub fn run(arguments: Down) -> Result<()> {
     let host_settings = host_settings(&folder);
     let host = (!arguments.keep_guests && folder.exists()).then(|| Host::new(host_settings.clone()));
     let host_runs = host.as_ref().is_some_and(|host| host.instance().is_some());
+    let has_guests = host.as_ref().is_some_and(Host::has_guests);
+    if has_guests && !joined::is_host(&folder) {
+        // A server that is still starting cannot shut its guests down yet.
+        drop(running::lock_unless_serving(&folder)?);
+    }
     if host_runs && data::lock(&folder)?.is_some() {
         restart(&folder)?;
+    }
+    if has_guests && data::lock(&folder)?.is_none() {
+        wait_for_control_plane(&folder);
     }
     let idle = if folder.exists() { data::lock(&folder)?.map(Some) } else { Some(None) };
     if idle.is_some() && joined::is_host(&folder) {
@@ -56,6 +66,11 @@ pub fn run(arguments: Down) -> Result<()> {
         None => Some(stop_server(&folder, host_runs.then_some(host_settings.folder.as_path()))?),
     };
     if let Some(host) = host {
+        if was_running && host.has_guests() {
+            complain(format_args!(
+                "Warning: some guests are still running, and are powered off without a shutdown."
+            ));
+        }
         operator::runtime()?.block_on(host.stop()).context("cannot stop libvirt and OVN")?;
     }
     if !arguments.keep_guests
@@ -100,6 +115,32 @@ fn restart(folder: &Path) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Why the running server or host agent has no control plane.
+fn control_plane_problem(folder: &Path) -> Option<String> {
+    match joined::is_host(folder) {
+        true => joined::Status::load(folder)?.gateway.is_none().then(|| "unreachable".to_owned()),
+        false => running::endpoints(folder)?.control_plane,
+    }
+}
+
+/// Guests need the control plane for their images and volumes while they shut down.
+fn wait_for_control_plane(folder: &Path) {
+    let Some(problem) = control_plane_problem(folder) else { return };
+    complain(format_args!(
+        "Control plane {problem}\nWaiting up to {} s for it, so that guests can shut down cleanly. \
+         Ctrl-C leaves Kodiak and the guests running.",
+        CONTROL_PLANE_TIMEOUT.as_secs()
+    ));
+    let begun = Instant::now();
+    while begun.elapsed() < CONTROL_PLANE_TIMEOUT {
+        if control_plane_problem(folder).is_none() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    complain(format_args!("Warning: continuing without the control plane. Guests can lose unsynced data."));
 }
 
 /// With a `host_folder`, the server shuts its guests down first.
