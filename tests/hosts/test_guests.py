@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 from datacenter import until
-from harness import TIMEOUT
+from harness import KODIAK, TIMEOUT
 
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
@@ -148,6 +148,24 @@ def test_a_resize_leaves_a_disabled_host(cloud, tenant, web):
     assert cloud.host_of(web.id) is not source
     assert read(web.ready()) == ["resize", "resize"]
     assert int(web.ssh("cat /sys/block/vda/size")) * 512 == 2 << 30
+
+
+def test_down_on_a_host_waits_for_the_control_node(cloud, tenant, web):
+    host = cloud.host_of(web.id)
+    # Without periodic writeback, only a clean shutdown saves the file.
+    web.ssh("echo 0 >/proc/sys/vm/dirty_writeback_centisecs && echo kept >/root/unsynced")
+    cloud.crash()
+    until(lambda: "no connection" in host.kodiak("up", "-d"), "the end of the host's session")
+    command = ["nsenter", f"--net=/run/netns/{host.name}", KODIAK, "down", "--data", host.data]
+    down = subprocess.Popen(command, text=True, stderr=subprocess.PIPE)
+    has_waited = any("Ctrl-C" in line for line in down.stderr)
+    cloud.up()
+    status = down.wait(TIMEOUT)
+    host.up()
+    cloud.wait_for_hosts()
+    tenant.wait(web.id)
+    assert (has_waited, status, down.stderr.read()) == (True, 0, "")
+    assert web.ready().ssh("cat /root/unsynced") == "kept"
 
 
 def test_draining_empties_a_host(cloud, web):
