@@ -256,6 +256,8 @@ pub(crate) fn guests(folder: &Folder) -> Vec<Process> {
     let files = fs::read_dir(folder.join("live/libvirt/qemu/run")).into_iter().flatten().flatten();
     files
         .filter(|file| file.path().extension().is_some_and(|extension| extension == "pid"))
+        // This file is libvirtd's own.
+        .filter(|file| file.file_name() != "driver.pid")
         .filter_map(|file| Process::find(fs::read_to_string(file.path()).ok()?.trim().parse().ok()?))
         // libvirt's pid files hold a bare pid. Only this host's processes have its folder, or a part of it, mounted.
         .filter(|process| {
