@@ -14,7 +14,7 @@ use kodiak_storage_api::{DELETED, DirectoryChange, DirectoryInfo, DirectoryWrite
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
-use super::{Store, StoreError, quorum};
+use super::{Store, StoreError, missing_record};
 
 #[cfg(doc)]
 use super::ReaperSettings;
@@ -145,7 +145,8 @@ impl Store {
             let write = DirectoryWrite { key, name: account.to_owned(), timestamp, change };
             async move { replica.node.write_directory(replica.device, write).await }
         };
-        let marked = || async { Ok(quorum::write(self.map().account_replicas(key), write).await?) };
+        let marked =
+            || async { Ok(missing_record::write(self.map().account_replicas(key), key, write).await?) };
         match self.by_newest_map(marked).await {
             Ok(_) => Ok(()),
             Err(StoreError::NoContainer) => Err(StoreError::NoAccount),

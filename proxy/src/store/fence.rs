@@ -8,7 +8,7 @@
 use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, DirectoryWrite, Replica, Timestamp};
 
 use super::directories::{CHANGE_ATTEMPTS, merge};
-use super::{Store, StoreError, Weakness, quorum};
+use super::{Store, StoreError, Weakness, missing_record};
 
 /// Its value is always empty, so only its timestamp is stored.
 const HEADER: &str = "x-container-sysmeta-fence";
@@ -104,7 +104,7 @@ impl Store {
         };
         let write_all = || async {
             let replicas = self.map().container_replicas(key);
-            Ok(quorum::write(replicas, write).await?)
+            Ok(missing_record::write(replicas, key, write).await?)
         };
         let responses = self.by_newest_map(write_all).await?;
         let merged = merge(responses.into_iter().map(|(info, _)| info));

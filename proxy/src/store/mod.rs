@@ -27,6 +27,7 @@ mod lifecycle;
 mod listing;
 mod locks;
 mod md5;
+mod missing_record;
 mod names;
 mod nearest;
 mod object_lock;

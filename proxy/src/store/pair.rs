@@ -3,9 +3,9 @@
 //! A write needs both, but a replica that is being backfilled rejects entries until it has the record that they belong
 //! to. Waiting for repair to copy it would fail writes while a store grows from one replica.
 
-use kodiak_storage_api::{
-    DirectoryChange, DirectoryKey, DirectoryWrite, NodeError, Replica, Row, RowDurability, Share,
-};
+use kodiak_storage_api::{DirectoryKey, NodeError, Replica, Row, RowDurability, Share};
+
+use super::missing_record;
 
 /// The other replica, if there are exactly two.
 pub(super) fn partner(replicas: &[Replica], index: usize) -> Option<Replica> {
@@ -27,9 +27,6 @@ pub(super) async fn write_row(
     }
     let found = partner.node.read_directory(partner.device, key).await?;
     let record = found.map(|info| info.directory).filter(|record| record.exists());
-    let record = record.ok_or_else(Share::no_vote)?;
-    let (name, timestamp) = (record.name.clone(), record.created.max(record.deleted));
-    let copy = DirectoryWrite { key, name, timestamp, change: DirectoryChange::Merge(Box::new(record)) };
-    replica.node.write_directory(replica.device, copy).await?;
+    missing_record::copy(record.ok_or_else(Share::no_vote)?, &replica, key).await?;
     write(row).await
 }

@@ -432,3 +432,36 @@ async fn a_key_that_is_created_during_a_rewrap_opens_with_the_new_root_key() {
         assert_eq!(keys.iter().filter(|key| key.active).count(), 2, "seed {seed}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_missed_the_creation_completes_a_quorum() {
+    for request in 0..4 {
+        let cluster = Cluster::new(request, &[(ACL, ".r:*")]).await;
+        cluster.nodes[2].wipe().await;
+        cluster.nodes[0].lose_directories().await;
+        sleep(Duration::from_secs(1)).await;
+        let (store, headers) = (&cluster.two, owned(&[("x-meta", "1")]));
+        let result = match request {
+            0 => put(store, Mode::Replace, &ObjectPath::new(ACCOUNT, BUCKET, "o"), POLICY).await,
+            1 => store.update_container(ACCOUNT, BUCKET, headers).await,
+            2 => store.update_account(ACCOUNT, headers).await,
+            _ => store.create_bucket(ACCOUNT, "other", POLICY, headers).await.map(drop),
+        };
+        assert_eq!(result, Ok(()), "request {request}");
+        assert_eq!(cluster.header(ACL).await.as_deref(), Some(".r:*"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_missed_the_deletion_does_not_restore_the_bucket() {
+    let cluster = Cluster::new(1, &[]).await;
+    let name = format!("{ACCOUNT}/{BUCKET}");
+    let (key, timestamp) = (cluster.one.map().container(&name), cluster.one.clock().now());
+    let deletion = DirectoryWrite { key, name, timestamp, change: DirectoryChange::Delete };
+    cluster.nodes[2].write_directory(DeviceIndex(0), deletion).await.unwrap();
+    cluster.nodes[0].lose_directories().await;
+    put(&cluster.two, Mode::Replace, &ObjectPath::new(ACCOUNT, BUCKET, "o"), POLICY).await.unwrap_err();
+    cluster.two.update_container(ACCOUNT, BUCKET, owned(&[(ACL, ".r:*")])).await.unwrap_err();
+    let held = cluster.nodes[2].read_directory(DeviceIndex(0), key).await.unwrap().unwrap();
+    assert!(!held.directory.exists());
+}

@@ -4,7 +4,7 @@ use kodiak_storage_api::{
     Directory, DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Mode, NodeError, Replica, Tree,
 };
 
-use crate::store::{Store, StoreError, Weakness, quorum};
+use crate::store::{Store, StoreError, Weakness, missing_record, quorum};
 
 /// Times a record is changed again because another change has a newer time.
 pub(in crate::store) const CHANGE_ATTEMPTS: usize = 8;
@@ -31,7 +31,7 @@ impl Store {
                 Tree::Accounts => map.account_replicas(key),
                 _ => map.container_replicas(key),
             };
-            let answers = match quorum::write(replicas, write).await {
+            let answers = match missing_record::write(replicas, key, write).await {
                 Err(NodeError::OldMap) => {
                     self.newer_map(&map).await?;
                     continue;

@@ -3,7 +3,7 @@
 use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, NodeError, Replica, Row};
 
 use super::as_account;
-use crate::store::{Store, StoreError, pair, quorum};
+use crate::store::{Store, StoreError, missing_record, pair, quorum};
 
 /// Times a container's row is written again because the container has changed meanwhile.
 const SHOW_ATTEMPTS: usize = 4;
@@ -127,7 +127,7 @@ impl Store {
                     }
                 }
             };
-            Ok(quorum::write(replicas.clone(), write).await?)
+            Ok(missing_record::write(replicas.clone(), key, write).await?)
         };
         let written = self.by_newest_map(write_all).await;
         written.map(drop).map_err(as_account)

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::super::error::worst;
 use super::{ATTEMPTS, GRACE, Proposal, Register};
-use crate::store::{StoreError, Weakness, handoff, pair, quorum};
+use crate::store::{StoreError, Weakness, handoff, missing_record, pair, quorum};
 
 /// How long to wait for a replica that stores the listing entry with the object, before the entry is written separately.
 const PAIRED_WAIT: Duration = Duration::from_millis(20);
@@ -294,6 +294,7 @@ impl Register<'_> {
         };
         let mut asked: FuturesUnordered<_> = (0..replicas.len()).filter(wanted).map(write).collect();
         let (mut gone, mut moved, mut errors) = (0, 0, Vec::new());
+        let mut is_repaired = false;
         while stored < needed || vouched < votes {
             match asked.next().await {
                 Some(Ok(Ok(()))) => (stored, vouched) = (stored + 1, vouched + 1),
@@ -305,7 +306,15 @@ impl Register<'_> {
                 Some(Ok(Err(NodeError::Moved))) => moved += 1,
                 Some(Ok(Err(error))) => errors.push(error),
                 Some(Err(broken)) => errors.push(NodeError::Unavailable(broken.to_string())),
-                None => break,
+                None if gone == 0 || is_repaired || errors.contains(&NodeError::OldMap) => break,
+                None => {
+                    is_repaired = Box::pin(missing_record::repair(replicas, directory)).await;
+                    if !is_repaired {
+                        break;
+                    }
+                    (stored, vouched, gone, moved, errors) = (had, had, 0, 0, Vec::new());
+                    asked = (0..replicas.len()).filter(wanted).map(write).collect();
+                }
             }
             if gone + moved + needed > replicas.len() {
                 return Err(if moved > 0 { NodeError::Moved } else { NodeError::NoDirectory });

@@ -31,7 +31,7 @@ pub use keep::Whose;
 
 use super::commit::new_record;
 use super::register::{Draft, Register};
-use super::{NewObject, Store, StoreError, Weakness, quorum};
+use super::{NewObject, Store, StoreError, Weakness, missing_record};
 
 /// Account of Kodiak's own with the maps, and beginning of the names of the accounts with the shards.
 const ACCOUNT: &str = "\0shards";
@@ -267,7 +267,7 @@ impl Store {
                 }
             };
             async move {
-                match quorum::write(part.replicas, write).await {
+                match missing_record::write(part.replicas, part.key, write).await {
                     Ok(_) => Ok(()),
                     Err(NodeError::NoDirectory) if home != Home::Container => {
                         Err(NodeError::Unavailable("a shard of the listing is missing".into()))
