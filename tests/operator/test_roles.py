@@ -164,6 +164,8 @@ def test_a_join_gets_the_control_plane_from_a_node_that_has_it(new_node, new_dat
     # Tokens list the nodes by name, so the storage-only nodes are asked first.
     first = new_node("z").init("--replicas", 1, "--part-power", 4, KODIAK_DATABASE=new_database()).up()
     storage = [new_node(name).join(first, "--roles", "storage").up() for name in ("a", "b")]
+    # The last node votes only once it is active, which waits for the other's backfill.
+    wait_until("all nodes vote", lambda: {member["state"] for member in first.status()["members"]} == {"active"})
     assert "[identity]" in new_node("c").join(storage[0]).config.read_text()
 
     first.stop()
