@@ -2,7 +2,9 @@
 
 import re
 import shutil
+import sqlite3
 import subprocess
+from contextlib import closing
 
 import pytest
 from database_clouds import IMAGE, add_image, read_image, refusal, set_url, sqlite, user_names
@@ -22,6 +24,17 @@ def stop_with_backup(node):
     node.up()
     wait_until("the database is backed up", lambda: metric(node, "kodiak_state_copied_seconds"))
     node.stop()
+
+
+def test_after_a_clean_stop_the_database_file_has_every_commit(new_node):
+    node = new_node().up()
+    # While another connection is open, SQLite keeps the log when the server's connections close.
+    with closing(sqlite3.connect(node.folder / "control.db")) as other:
+        assert other.execute("SELECT id FROM images").fetchall() == []
+        image = add_image(node)
+        node.stop()
+        shutil.copy(node.folder / "control.db", node.folder / "copy.db")
+    assert sqlite(node, "SELECT id FROM images", file="copy.db") == [(image,)]
 
 
 def test_a_missing_database_is_noticed_and_restored(new_node):

@@ -7,12 +7,13 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use kodiak_service::chunks::{Chunks, ListedChunk};
 use kodiak_service::db::{Database, DatabaseSettings, Migration, Row, Value, execute, rows};
 use kodiak_service::nbd::Device;
 use kodiak_service::values;
 
+use crate::control_plane::control::truncate_wal;
 use crate::layout::count;
 
 const SERVICES: [(&str, &[Migration]); 5] = [
@@ -77,9 +78,7 @@ impl Sqlite {
 
     /// Afterwards the file is complete without its write-ahead log.
     pub async fn close(self) -> Result<PathBuf> {
-        for row in self.query("PRAGMA wal_checkpoint(TRUNCATE)", values![]).await? {
-            ensure!(!row.get::<bool>("busy")?, "{} is still in use", self.path.display());
-        }
+        truncate_wal(&self.db).await.with_context(|| format!("cannot close {}", self.path.display()))?;
         self.db.close().await;
         Ok(self.path)
     }

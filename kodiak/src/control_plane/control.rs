@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kodiak_proxy::store::Store;
 use kodiak_service::chunks::{BackupRequest, Chunks};
-use kodiak_service::db::Database;
+use kodiak_service::db::{Database, rows};
 use kodiak_service::log::Log;
 use kodiak_service::queue::Queue;
+use kodiak_service::values;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -19,6 +20,16 @@ use crate::settings::Settings;
 
 /// The container of the chunks.
 pub const CHUNKS: &str = "chunks";
+
+/// Moves every commit from SQLite's write-ahead log into the database file, which can then be copied or moved alone.
+///
+/// Closing is not enough: only the last connection does this, and the process may exit first.
+pub async fn truncate_wal(database: &Database) -> Result<()> {
+    for row in rows(&mut *database.read().await?, "PRAGMA wal_checkpoint(TRUNCATE)", values![]).await? {
+        ensure!(!row.get::<bool>("busy")?, "the database is still in use");
+    }
+    Ok(())
+}
 
 /// Opens this cloud's database for a process that needs neither the queue nor chunks.
 pub async fn open_database(settings: &Settings, store: &Arc<Store>) -> Result<Database> {

@@ -15,6 +15,7 @@ use kodiak_service::values;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::control_plane::control;
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::{Backend, Environment, Services};
 use crate::control_plane::state::State;
@@ -141,7 +142,12 @@ impl<'a> Supervisor<'a> {
         };
         tokio::select! {
             () = serve => {}
-            never = self.monitor(database, probe) => match never {},
+            never = self.monitor(database.clone(), probe) => match never {},
+        }
+        if self.environment.settings.database.url.is_none()
+            && let Err(error) = control::truncate_wal(&database).await
+        {
+            tracing::warn!("the database file still needs its -wal file: {error:#}");
         }
     }
 
