@@ -121,21 +121,21 @@ fn check_space(contents: &Contents, policy: &Policy, replicas: usize) -> Result<
 pub fn report(folder: &Path) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (current, nodes) = status::gather(folder, &settings)?;
-    let later = if settings.cluster.folder.is_some() { forecast(folder, &settings)? } else { None };
+    let placement = if settings.cluster.folder.is_some() { forecast(folder, &settings)? } else { current };
     if settings.cluster.folder.is_some() {
         say!("{}\nWhen that has ended, with the nodes that have started:", watch_hint(folder));
     }
-    for layout in status::layouts(&later.unwrap_or(current), &nodes) {
+    for layout in status::layouts(&placement, &nodes) {
         say!("{layout}");
     }
     Ok(())
 }
 
-/// The rings after the pending moves, if there are any.
-fn forecast(folder: &Path, settings: &Settings) -> Result<Option<Placement>> {
+/// The rings after the pending moves, or the newest rings if the last move has just been made.
+fn forecast(folder: &Path, settings: &Settings) -> Result<Placement> {
     let mut operator = Operator::open(folder)?;
     operator.refresh()?;
     let step = |map: &_| change::apply(map, &Change::Settle, seconds()).ok().flatten();
     let last = std::iter::successors(step(operator.map()), step).take(MAX_STEPS).last();
-    last.map(|map| Ok(map.placement(serve::key(settings)?)?)).transpose()
+    Ok(last.as_ref().unwrap_or(operator.map().as_ref()).placement(serve::key(settings)?)?)
 }
