@@ -13,6 +13,8 @@ TIMEOUT = 900
 #: QEMU emulates AMD's SVM, which is enough for KVM. A richer model boots much more slowly.
 CPU = "qemu64,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq"
 BOOT = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off cryptomgr.notests no_timer_check nowatchdog"
+# With two emulated CPUs, the kernel can crash in KVM or while it patches its own code. So the second starts offline.
+BOOT += " maxcpus=1 tsc=reliable"
 SSH = ["-F", "none", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null"]
 SSH += ["-oLogLevel=ERROR", "-oConnectTimeout=60", "-oServerAliveInterval=30"]
 
@@ -67,12 +69,6 @@ class Server:
 
     def write(self, path, text):
         self.run(f"printf %s {shlex.quote(text)} | sudo tee {path}")
-
-    def confine_kodiak(self, cpus):
-        """Sets the CPUs of the service and its guests. systemd applies them after its next reload."""
-        folder = "/etc/systemd/system/kodiak.service.d"
-        self.run(f"sudo mkdir -p {folder}")
-        self.write(f"{folder}/cpus.conf", f"[Service]\nAllowedCPUs={cpus}\n")
 
     def copy(self, file: Path):
         check("scp", *self.options, file, f"admin@{ADDRESS}:")

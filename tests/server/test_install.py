@@ -65,8 +65,6 @@ def server(tmp_path_factory):
     server = Server(Path(os.environ["KODIAK_SERVER_IMAGE"]), tmp_path_factory.mktemp("server"))
     try:
         wait_until("the server has booted", server.boot_id)
-        # QEMU's FPU code changes the first CPU's SVM flags without a lock, so a guest there can crash the kernel.
-        server.confine_kodiak(cpus="1")
         yield server
         print(server.attempt("sudo journalctl -n 60 -u 'kodiak*'; sudo dmesg | grep DENIED || true"))
     finally:
@@ -252,8 +250,8 @@ def test_kvm_accepts_several_queues_and_hyper_v_features(server, cloud, boot):
         hosts = cloud.call("GET", "compute", "/v2.1/os-hypervisors/detail")["hypervisors"]
         return any(host["vcpus"] == 2 and host["service"]["host"] == "local" for host in hosts)
 
-    server.confine_kodiak(cpus="0-1")
-    server.run("sudo systemctl daemon-reload; sudo systemctl restart kodiak")
+    server.write("/sys/devices/system/cpu/cpu1/online", "1")
+    server.run("sudo systemctl restart kodiak")
     wait_until("the host reports both CPUs", counts_both_cpus)
     created, _ = boot("windows", vcpus=2, properties=[("os_type", "windows")], availability_zone="nova")
     arguments = server.run(f"pgrep --list-full --full '^/usr/bin/qemu.*guest={created}'")
