@@ -138,11 +138,16 @@ def test_a_full_store_takes_every_kind_of_delete(new_node):
 
 
 @contextlib.contextmanager
-def small_disk(folder, size):
+def small_disk(folder, size, kind="tmpfs"):
     folder.mkdir()
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "tmpfs", folder]).returncode:
-        pytest.skip("cannot mount a tmpfs")
+    source, options = "tmpfs", f"size={size}"
+    if kind == "ext4":
+        source, options = folder.with_suffix(".img"), "loop"
+        subprocess.run(["/sbin/mkfs.ext4", "-q", "-m0", "-b4096", source, size], check=True)
+    if subprocess.run(["mount", "-t", kind, "-o", options, source, folder]).returncode:
+        pytest.skip(f"cannot mount {kind}")
     try:
+        folder.chmod(0o700)
         yield folder
     finally:
         subprocess.run(["umount", "--lazy", folder], check=True)
@@ -164,9 +169,10 @@ def test_a_disk_that_fills_during_its_backfill_can_be_removed(new_node, root, re
 
 
 @pytest.mark.long
-def test_a_node_starts_and_deletes_on_a_file_system_that_another_program_has_filled(new_node):
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
+def test_a_node_starts_and_deletes_on_a_file_system_that_another_program_has_filled(new_node, kind):
     node = new_node()
-    with small_disk(node.folder, "200m"):
+    with small_disk(node.folder, "200m", kind):
         objects = fill(node.up())
         node.stop()
         with contextlib.suppress(OSError), (node.folder / "filler").open("wb", buffering=0) as filler:

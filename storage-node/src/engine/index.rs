@@ -177,7 +177,9 @@ impl Index {
     /// Opens the database in `folder`, making it if it is not there.
     pub fn open(folder: &Path, memory: &IndexMemory) -> Result<Index, rocksdb::Error> {
         // Only a checkpoint flushes. When a failed device is closed, its path may lead to another disk.
-        let mut options = Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        // Preallocation would take all the space that the ballast frees on a full file system.
+        let mut options = Options::default()
+            .get_options_from_string("avoid_flush_during_shutdown=true;allow_fallocate=false")?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
