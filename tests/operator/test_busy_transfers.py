@@ -14,6 +14,11 @@ def stall_downloads(node, count):
     return [client("GET", "/filled/large", stream=True) for _ in range(count)]
 
 
+def length_and_match(response):
+    data = response.raw.read(8 << 20)
+    return len(data), CONTENT.startswith(data)
+
+
 def test_a_cluster_serves_more_blocks_than_it_sends_to_a_peer_at_once(new_node):
     first = new_node().init("--devices", 2, "--erasure", "3+1", "--part-power", 4).up()
     new_node("n2").join(first, "--devices", 2).up()
@@ -23,7 +28,8 @@ def test_a_cluster_serves_more_blocks_than_it_sends_to_a_peer_at_once(new_node):
     stalled = stall_downloads(first, 80)
     assert_stored(first, fill(first, "other", count=8))
     with ThreadPoolExecutor(len(stalled)) as pool:
-        assert all(pool.map(lambda response: response.raw.read(8 << 20) == CONTENT[: 8 << 20], stalled))
+        results = set(pool.map(length_and_match, stalled))
+    assert results == {(8 << 20, True)}
 
 
 def test_a_stalled_download_does_not_hold_up_a_ring_change(new_node, root):

@@ -29,6 +29,8 @@ use super::{
 const MAX_IDLE: usize = 16;
 /// They are closed after this long without use, before the server does it.
 const IDLE: Duration = Duration::from_secs(20);
+/// The longest wait for a block connection, in connect deadlines.
+const BLOCK_CONNECT_DEADLINES: u32 = 5;
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -154,9 +156,19 @@ impl Link {
             self.party.view().admit(&identity.node, &identity.certificate)?;
             Ok((stream, version))
         };
-        let deadline = self.connect_deadline;
-        let connected = timeout(deadline, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(format!("connection timed out after {deadline:?}")));
+        let mut connect = std::pin::pin!(connect);
+        let mut deadlines = 0;
+        let connected = loop {
+            if let Ok(connected) = timeout(self.connect_deadline, &mut connect).await {
+                break connected;
+            }
+            deadlines += 1;
+            // Block connections open in bursts while both nodes are busiest, and a failure can end a download.
+            let may_be_busy = carries == Carries::Blocks && self.breaker.is_closed();
+            if !may_be_busy || deadlines == BLOCK_CONNECT_DEADLINES {
+                break Err(format!("connection timed out after {:?}", self.connect_deadline * deadlines));
+            }
+        };
         connected.map_err(|error| {
             let error = format!("cannot connect to node {} at {address}: {error}", self.peer);
             self.breaker.failed(Instant::now(), error.clone());

@@ -27,7 +27,7 @@ use crate::{
 /// Bounds of the calls to one peer. The default counts are [`grown`] on a large machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Longest time for TCP and TLS. Default 1 s.
+    /// Longest time for TCP and TLS. Default 1 s. A block connection gets five times as long unless the peer is down.
     pub connect_deadline: Duration,
     /// Longest time for a message. Default 5 s.
     pub message_deadline: Duration,

@@ -310,6 +310,24 @@ async fn a_peer_that_accepts_and_says_nothing_opens_the_breaker() {
 }
 
 #[tokio::test]
+async fn a_block_connection_waits_longer_unless_the_peer_is_down() {
+    let machines = Machines::with(ServerSettings::default(), Settings::default(), None, |node| node).await;
+    let remote = &machines.remote;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("an address");
+    remote.moved(&silent.local_addr().expect("bound").to_string());
+    let device = remote.device("d1").expect("a name");
+    let failure = async || remote.write_block(device, block_write()).await.unwrap_err().to_string();
+    tokio::time::pause();
+    while remote.health() != Health::Down {
+        let why = failure().await;
+        assert!(why.contains("connection timed out after 5s"), "{why}");
+    }
+    tokio::time::advance(Duration::from_secs(5)).await;
+    let why = failure().await;
+    assert!(why.contains("connection timed out after 1s"), "{why}");
+}
+
+#[tokio::test]
 async fn a_call_that_nobody_waits_for_does_not_keep_others_from_connecting() {
     let machines = Machines::start().await;
     let (remote, key) = (machines.remote.clone(), directory_key("nobody"));
