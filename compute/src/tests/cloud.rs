@@ -192,8 +192,7 @@ impl Cloud {
         let mut cloud =
             Cloud { compute, stopped, image, network, fleet, urls, http, stop, tasks, _folder: folder };
         cloud.open_gateway().await;
-        (cloud.image, cloud.network) =
-            (cloud.new_image(json!({})).await, cloud.new_network(ALICE, "10.1.0.0/24").await);
+        (cloud.image, cloud.network) = (cloud.new_image(json!({})).await, cloud.main_network().await);
         cloud
     }
 
@@ -263,9 +262,19 @@ impl Cloud {
     }
 
     pub async fn new_network(&self, token: &str, cidr: &str) -> String {
+        self.network_with(token, json!({ "cidr": cidr })).await
+    }
+
+    /// Ports get random addresses from the pool, so a test that names an address takes one below it.
+    async fn main_network(&self) -> String {
+        let pool = json!({ "start": "10.1.0.100", "end": "10.1.0.254" });
+        self.network_with(ALICE, json!({ "cidr": "10.1.0.0/24", "allocation_pools": [pool] })).await
+    }
+
+    async fn network_with(&self, token: &str, subnet: Value) -> String {
         let id = self.post(token, "/v2.0/networks", json!({ "network": { "name": "net" } })).await.id();
-        let subnet = json!({ "subnet": { "network_id": id, "cidr": cidr, "ip_version": 4 } });
-        self.post(token, "/v2.0/subnets", subnet).await.ok();
+        let subnet = merged(json!({ "network_id": id, "ip_version": 4 }), subnet);
+        self.post(token, "/v2.0/subnets", json!({ "subnet": subnet })).await.ok();
         id
     }
 

@@ -128,10 +128,11 @@ async fn privileged_attributes_need_an_administrator_or_the_networks_owner() {
             ("subnetpools", json!({"prefixes": ["10.0.0.0/8"], "shared": true})),
             ("subnetpools", json!({"prefixes": ["10.0.0.0/8"], "is_default": true})),
             ("subnets", json!({"network_id": external, "cidr": "10.9.0.0/24"})),
+            // Named addresses come before the random ones, which could take them.
             ("floatingips", json!({"floating_network_id": external, "floating_ip_address": "203.0.113.5"})),
+            ("routers", json!({"external_gateway_info": {"network_id": external, "external_fixed_ips": [{"ip_address": "203.0.113.6"}]}})),
             ("ports", json!({"network_id": external})),
             ("routers", json!({"external_gateway_info": {"network_id": external, "enable_snat": false}})),
-            ("routers", json!({"external_gateway_info": {"network_id": external, "external_fixed_ips": [{"ip_address": "203.0.113.6"}]}})),
         ] {
             cloud.post(ALICE, path, body.clone()).await.fails("403");
             cloud.post(ADMIN, path, body).await.ok();

@@ -151,7 +151,10 @@ async fn a_reserved_address_follows_the_guest_that_announces_it() {
         let network = cloud.tenant(ALICE, "10.1.0.0/24").await.network;
         let pairs = json!({"allowed_address_pairs": [{"ip_address": VIRTUAL}]});
         // One pair is older than the reservation, and one is newer.
-        let first = Guest::boot(cloud, ALICE, &network, pairs.clone()).await;
+        let mut first = pairs.clone();
+        // A random address could be the one that is reserved next.
+        first["fixed_ips"] = json!([{"ip_address": "10.1.0.5"}]);
+        let first = Guest::boot(cloud, ALICE, &network, first).await;
         let reserved =
             cloud.port(ALICE, &network, json!({"fixed_ips": [{"ip_address": VIRTUAL}]})).await.ok();
         let (second, peer) = (boot(cloud, &network, json!({})).await, boot(cloud, &network, json!({})).await);

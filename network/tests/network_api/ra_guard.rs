@@ -46,8 +46,13 @@ pub async fn is_heard(
 async fn only_ports_without_port_security_advertise() {
     with_guests(async |cloud| {
         let network = cloud.post(ADMIN, "networks", json!({"shared": true})).await.ok();
-        for cidr in ["10.1.0.0/24", "fd00::/64"] {
-            cloud.post(ADMIN, "subnets", json!({"network_id": id(&network), "cidr": cidr})).await.ok();
+        // The pool leaves out the address that the sender takes later.
+        let pools = json!([{"start": "10.1.0.2", "end": "10.1.0.99"}]);
+        for mut subnet in
+            [json!({"cidr": "10.1.0.0/24", "allocation_pools": pools}), json!({"cidr": "fd00::/64"})]
+        {
+            subnet["network_id"] = id(&network).into();
+            cloud.post(ADMIN, "subnets", subnet).await.ok();
         }
         let sender = Guest::boot(cloud, ALICE, &network, json!({})).await;
         let receiver = Guest::boot(cloud, BOB, &network, json!({})).await;
