@@ -49,7 +49,7 @@ build: packages ## Build kodiak and kodiak-bench in the release profile
 	@scripts/build
 
 server:
-	@echo "Building kodiak. The first build takes about 22 minutes on two cores; later builds reuse it."
+	@echo "Building kodiak. The first build takes 20 to 40 minutes on two cores; later builds reuse it."
 	@scripts/packages $(BUILD_PACKAGES)
 	@scripts/build --bin kodiak
 
