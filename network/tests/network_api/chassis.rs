@@ -75,7 +75,7 @@ async fn bind(cloud: &Cloud, port: &Value, host: &str, profile: Value) {
 }
 
 /// Moves a guest from the joined host to the control node, and leaves its old device plugged.
-async fn migrate(cloud: &Cloud, source: &Guest<'_>, peer: &str) {
+async fn migrate(cloud: &Cloud, joined: &Host, source: &Guest<'_>, peer: &str) {
     let port = &source.port;
     let target = Guest::plug(cloud, &cloud.host, port.clone()).await;
     target.eventually(&format!("ip address add {}/24 dev eth0", address(port))).await;
@@ -93,6 +93,7 @@ async fn migrate(cloud: &Cloud, source: &Guest<'_>, peer: &str) {
     target.eventually(&ping(peer)).await;
 
     bind(cloud, port, CHASSIS, json!({})).await;
+    cloud.revalidated(joined).await;
     target.eventually(&ping(peer)).await;
     source.cannot(&ping(peer)).await;
     bind(cloud, port, JOINED, json!({})).await;
@@ -134,7 +135,7 @@ async fn guests_on_two_hosts_talk_and_follow_their_bindings() {
 
     let own_group = json!({"id": near.port["security_groups"][0]});
     allow(cloud, &own_group, json!({})).await;
-    migrate(cloud, &far, address(&near.port)).await;
+    migrate(cloud, &joined, &far, address(&near.port)).await;
 
     for daemon in ["slirp4netns-tunnel", "ovs-vswitchd"] {
         let kill = format!(

@@ -77,5 +77,14 @@ impl Cloud {
     pub async fn installed(&self) {
         self.applied().await;
         self.run("ovn-nbctl --timeout=100 --wait=hv sync").await;
+        self.revalidated(&self.host).await;
+    }
+
+    /// Waits until the host's datapath has no stale cached flows. `--wait=hv` covers only the OpenFlow tables.
+    pub async fn revalidated(&self, host: &Host) {
+        // The first pass may have started before the change.
+        let script = "for pass in 1 2; do ovs-appctl --timeout=100 revalidator/wait; done";
+        let output = self.shell_on(host, script).output().await.unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
     }
 }

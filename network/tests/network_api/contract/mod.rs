@@ -201,7 +201,8 @@ impl<B: Backend> Suite<'_, B> {
         let response = cloud.put(ADMIN, "ports", &client.port, options).await;
         if self.advertised("extra_dhcp_opt", response).await.is_some() {
             self.backend.settle(cloud).await;
-            assert!(client.can(LEASE).await.contains(" file boot "));
+            let lease = client.can(LEASE).await;
+            assert!(lease.contains(" file boot "), "{lease}");
         }
     }
 
@@ -278,6 +279,7 @@ impl<B: Backend> Suite<'_, B> {
         let web =
             json!({"protocol": "tcp", "port_range_min": 80, "port_range_max": 80, "remote_group_id": remote});
         let web = allow(web).await;
+        backend.settle(cloud).await;
         client.can(&http).await;
         client.cannot(&icmp).await;
         cloud.delete(ADMIN, "security-group-rules", &web).await.ok();
