@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_tests::{Endpoints, program};
 
 /// How long a guest may take to boot and its store to become healthy, on a busy machine without KVM.
-const PATIENCE: Duration = Duration::from_secs(180);
+const PATIENCE: Duration = Duration::from_secs(600);
 /// Where the store listens inside of the guest.
 const INSIDE: &str = "guest:8080";
 /// Bytes of the disk.
@@ -66,7 +66,8 @@ impl Machine {
         let outside = format!("127.0.0.1:{port}");
         let mode = if syncs == Syncs::Skipped { "nosync" } else { "" };
         let qemu = Command::new("qemu-system-x86_64")
-            .args(["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", "768"])
+            .args(["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m"])
+            .arg(std::fs::read_to_string(folder.join("memory"))?)
             .args(["-nodefaults", "-display", "none", "-no-reboot", "-serial"])
             .arg(format!("file:{}", console.display()))
             .arg("-kernel")
