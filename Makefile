@@ -139,8 +139,8 @@ operator: dev ## Test installation, growth, roles and database failures (the pac
 	@scripts/packages $(OPERATOR_PACKAGES) $(INSTALL_PACKAGES) $(SERVER_PACKAGES)
 	@scripts/postgres scripts/pytest -n 2 --dist loadfile tests/operator
 
-server-test: dev ## Install the package on an emulated Debian server with systemd and KVM (needs root)
-	@scripts/packages qemu-system-x86 qemu-utils iproute2 openssh-client dpkg-dev
+server-test: server ## Install the package on an emulated Debian server with systemd and KVM (needs root)
+	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev
 	@tests/server/run tests/server
 
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
@@ -184,7 +184,7 @@ soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
 clients: dev ## Run all tests with real clients
-	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user
+	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user restic
 	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
 applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
