@@ -13,10 +13,8 @@ TIMEOUT = 900
 #: QEMU emulates AMD's SVM, which is enough for KVM. A richer model boots much more slowly.
 CPU = "qemu64,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq"
 BOOT = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off cryptomgr.notests no_timer_check nowatchdog"
-# Only one test needs the second CPU.
+# With two emulated CPUs, the kernel can crash in KVM or while it patches its own code. So the second starts offline.
 BOOT += " maxcpus=1 tsc=reliable"
-#: With a thread for each emulated CPU, the kernel can crash in KVM or while it patches its own code.
-ACCELERATOR = "tcg,thread=single,tb-size=1024"
 SSH = ["-F", "none", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null"]
 SSH += ["-oLogLevel=ERROR", "-oConnectTimeout=60", "-oServerAliveInterval=30"]
 
@@ -46,7 +44,7 @@ class Server:
         check("ip", "address", "add", f"{CLIENT}/24", "dev", "lan")
         check("ip", "link", "set", "lan", "up")
         check("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image / "disk", folder / "disk")
-        qemu = ["qemu-system-x86_64", "-accel", ACCELERATOR, "-machine", "q35", "-cpu", CPU, "-m", "4096"]
+        qemu = ["qemu-system-x86_64", "-accel", "tcg,tb-size=1024", "-machine", "q35", "-cpu", CPU, "-m", "4096"]
         qemu += ["-nodefaults", "-display", "none", "-serial", f"file:{self.console}", "-device", "virtio-rng-pci"]
         qemu += ["-smp", "2", "-kernel", image / "kernel", "-initrd", image / "initrd"]
         qemu += ["-append", f"{BOOT} systemd.default_timeout_start_sec={TIMEOUT}"]
