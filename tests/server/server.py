@@ -1,5 +1,6 @@
 """An emulated Debian server with nested KVM. The test process is another computer on its LAN."""
 
+import contextlib
 import os
 import shlex
 import subprocess
@@ -69,6 +70,18 @@ class Server:
 
     def write(self, path, text):
         self.run(f"printf %s {shlex.quote(text)} | sudo tee {path}")
+
+    def enable_second_cpu(self):
+        """Runs both emulated CPUs on one core.
+
+        When any CPU restores its FPU state, QEMU 7.2 changes the first CPU's SVM flags without a lock.
+        From another core, that can undo a concurrent change and crash the server's kernel.
+        """
+        core = max(os.sched_getaffinity(0))
+        for thread in os.listdir(f"/proc/{self.qemu.pid}/task"):
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), {core})
+        self.write("/sys/devices/system/cpu/cpu1/online", "1")
 
     def copy(self, file: Path):
         check("scp", *self.options, file, f"admin@{ADDRESS}:")

@@ -250,7 +250,7 @@ def test_kvm_accepts_several_queues_and_hyper_v_features(server, cloud, boot):
         hosts = cloud.call("GET", "compute", "/v2.1/os-hypervisors/detail")["hypervisors"]
         return any(host["vcpus"] == 2 and host["service"]["host"] == "local" for host in hosts)
 
-    server.write("/sys/devices/system/cpu/cpu1/online", "1")
+    server.enable_second_cpu()
     server.run("sudo systemctl restart kodiak")
     wait_until("the host reports both CPUs", counts_both_cpus)
     created, _ = boot("windows", vcpus=2, properties=[("os_type", "windows")], availability_zone="nova")
