@@ -1,4 +1,4 @@
-"""The manual's links resolve, its indexes list every page, and its metrics are those of the source."""
+"""The manual has valid links, complete indexes, short guides, and the metrics of the source."""
 
 import re
 from collections import Counter
@@ -6,6 +6,21 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
+
+#: Bytes that a guide may have.
+GUIDE_LIMIT = 12 * 1024
+#: Pages for look-up, which are as long as their subject.
+REFERENCE = {
+    "benchmarks.md",
+    "compatibility.md",
+    "configuration.md",
+    "metrics.md",
+    "permissions-identity.md",
+    "permissions-images.md",
+    "s3-operations.md",
+}
+#: Guides that are older than the limit, with their sizes. They may not grow. Do not add to this list.
+OVERSIZED = {"compute.md": 12_678}
 
 
 def prose(page):
@@ -40,6 +55,18 @@ def test_every_link_resolves():
 def test_every_page_is_in_an_index():
     listed = {file for index in DOCS.rglob("README.md") for file, _ in links(index)}
     assert set(DOCS.rglob("*.md")) - listed - {DOCS / "README.md"} == set()
+
+
+def test_every_guide_is_short():
+    sizes = {page.name: page.stat().st_size for page in DOCS.glob("*.md")}
+    assert {*REFERENCE, *OVERSIZED} <= sizes.keys(), "remove the pages that no longer exist from the exemptions"
+
+    guides = {name: size for name, size in sizes.items() if name not in REFERENCE}
+    too_long = {name: size for name, size in guides.items() if size > OVERSIZED.get(name, GUIDE_LIMIT)}
+    assert not too_long, "split these guides by subject, and do not compress their sentences"
+
+    split = [name for name in OVERSIZED if sizes[name] <= GUIDE_LIMIT]
+    assert not split, "these guides are within the limit now: remove them from OVERSIZED"
 
 
 def test_the_reference_has_exactly_the_metrics_of_the_source():
