@@ -156,4 +156,6 @@ def test_the_lans_router_does_not_lead_to_the_machines_other_subnets(cloud, gues
     for first in FIRST, "198.18.1.90":
         cloud.kodiak("lan", "enable", interface, f"{first}-198.18.1.102")
         until(lambda first=first: source(NEIGHBOUR) == first, f"the guest to use {first}")
-    assert [source(address) for address in (INTERNET, allowed, closed, denied)] == [first, first, "", ""]
+    assert [source(address) for address in (INTERNET, allowed)] == [first, first]
+    # Unlike `source`, this fails if ssh does.
+    assert [guest.ssh(f"nc -w 5 {address} 8765 </dev/null || true") for address in (closed, denied)] == ["", ""]

@@ -78,13 +78,17 @@ def test_a_guest_has_its_console_log_and_metadata(cloud, tenant, web):
 def test_guests_on_different_hosts_talk_until_a_security_group_says_otherwise(cloud, tenant, web):
     peer = cloud.boot_on(another_host(cloud, web), tenant, "peer").ready()
 
-    def reaches_peer():
+    def ping_status():
         # A full-sized packet also checks the MTU of the tunnel.
-        return web.run(f"ping -c 1 -W 3 -s $(($(cat /sys/class/net/eth0/mtu) - 28)) {peer.fixed_ip}").returncode == 0
+        return web.run(f"ping -c 1 -W 3 -s $(($(cat /sys/class/net/eth0/mtu) - 28)) {peer.fixed_ip}").returncode
+
+    def reaches_peer():
+        return ping_status() == 0
 
     until(reaches_peer, "a ping between the hosts")
     tenant.api.compute.remove_security_group_from_server(peer.id, "open")
-    until(lambda: not reaches_peer(), "the security group to stop the ping")
+    # 1 is the status of a ping without a reply. A failure of ssh has 255.
+    until(lambda: ping_status() == 1, "the security group to stop the ping")
     tenant.api.compute.add_security_group_to_server(peer.id, "open")
     until(reaches_peer, "the ping to be allowed again")
     tenant.api.compute.delete_server(peer.id)

@@ -91,6 +91,6 @@ class Server:
         return self.attempt("cat /proc/sys/kernel/random/boot_id")
 
     def reboot(self):
-        before = self.boot_id()
+        before = self.run("cat /proc/sys/kernel/random/boot_id")
         self.attempt("sudo systemctl reboot")
         wait_until("the server has rebooted", lambda: self.boot_id() not in (None, before))

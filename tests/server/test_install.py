@@ -166,7 +166,7 @@ def test_the_guest_has_the_fast_path_and_its_own_cgroup(server, guest):
     inside = f"sudo nsenter --net --target $(sudo cut -d' ' -f1 {DATA}/host/pids/namespace | head -1)"
     assert " master ovs-system " in server.run(f"{inside} ip -o link | grep ': tap'")
     assert "/kodiak.service/guest-" in server.run(f"cat /proc/{pid}/cgroup")
-    assert server.attempt(f"sudo test -e /proc/{pid}/root{DATA}/kodiak.toml") is None
+    server.run(f"sudo test -d /proc/{pid}/root/usr; sudo test ! -e /proc/{pid}/root{DATA}/kodiak.toml")
     report = json.loads(server.run("sudo kodiak doctor --json"))
     assert report["asked_node"] and report["kvm"] and report["notes"] == []
     assert {"a test guest starts", "LAN"} <= {check["name"] for check in report["checks"]}
@@ -260,5 +260,6 @@ def test_kvm_accepts_several_queues_and_hyper_v_features(server, cloud, boot):
 
 def test_removal_ends_every_process_and_keeps_the_data(server, guest):
     server.run("sudo apt-get purge kodiak")
-    assert server.attempt("pgrep --list-name --uid kodiak") is None
+    # pgrep exits with 1 if nothing matches. Any other failure, also of ssh, fails the test.
+    assert server.run("pgrep --list-name --uid kodiak || test $? = 1") == ""
     server.run(f"sudo test -s {DATA}/kodiak.toml")
