@@ -2,25 +2,17 @@
 
 import json
 
-import boto3
-import pytest
-import requests
+from framework import Api
 
 
-def client(machine, keys):
-    return boto3.client("s3", endpoint_url=machine.endpoints["s3"]["url"], aws_access_key_id=keys["access_key"],
-                        aws_secret_access_key=keys["secret_key"], region_name=keys["region"])
-
-
-@pytest.mark.machines(3)
-def test_a_policy_change_holds_on_every_node(cluster):
-    keys = cluster.machines[0].endpoints["s3"]
-    clients = [client(machine, keys) for machine in cluster.machines]
+def test_a_policy_change_holds_on_every_node(new_cluster):
+    cluster = new_cluster(3, devices=2)
+    clients = [node.s3() for node in cluster]
     clients[0].create_bucket(Bucket="shared")
     clients[0].put_object(Bucket="shared", Key="k", Body=b"x")
 
     def statuses():
-        return {requests.get(f"{machine.endpoints['s3']['url']}/shared/k").status_code for machine in cluster.machines}
+        return {Api(node.endpoints()["s3"]["url"]).send("GET", "/shared/k").status_code for node in cluster}
 
     def policy(effect):
         rule = {"Effect": effect, "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::shared/*"}

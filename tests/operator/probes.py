@@ -14,7 +14,7 @@ from nodes import Api, Node
 
 def health(node: Node, path: str) -> requests.Response:
     """Requests a path of the metrics listener."""
-    return Api(node.endpoints()["metrics"].removesuffix("/metrics")).send("GET", path)
+    return node.health(path)
 
 
 def s3_client(node: Node, access_key: str, secret_key: str) -> Any:

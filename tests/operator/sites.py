@@ -5,7 +5,6 @@ import json
 import os
 import random
 import shutil
-import socket
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -20,7 +19,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from nodes import Api, wait_until
+from framework import Api, ReservedPort, wait_until
 from probes import iam_client
 from stores import configure
 
@@ -51,10 +50,8 @@ class Store:
     """An S3 endpoint whose port stays reserved across restarts."""
 
     def __init__(self):
-        self.reservation = socket.socket()
-        self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.reservation.bind(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
+        self.port = ReservedPort()
+        self.address = self.port.address
         self.url = f"http://{self.address}"
 
     def client(self, keys):
@@ -148,9 +145,7 @@ class Site(Store):
         return cls(node.up("--services", "none", "--devices", devices))
 
     def start(self):
-        if self.node.is_running:
-            self.node.stop()
-        self.node.up()
+        self.node.restart()
         return self
 
     def connect(self, other, keys=None, **settings):

@@ -6,7 +6,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from nodes import Api
+from framework import Cluster, Node
 from probes import health
 
 DAY = 86400
@@ -14,11 +14,9 @@ SEED = 7
 #: The largest is stored in blocks, and the others inside their records.
 SIZES = (0, 100, 20_000, 300_000)
 
-
-def swift(node):
-    login = node.endpoints()["swift"]
-    headers = Api(login["auth_url"], {"X-Auth-User": login["user"], "X-Auth-Key": login["key"]})("GET").headers
-    return Api(headers["X-Storage-Url"], {"X-Auth-Token": headers["X-Auth-Token"]})
+# Older tests call these methods as functions.
+configure = Node.configure
+swift = Node.swift
 
 
 def fill(node, container="filled", policy="Policy-0", count=40):
@@ -45,15 +43,6 @@ def refusal(node, *arguments):
     return done.stderr
 
 
-def configure(node, section, **keys):
-    """Sets keys in one section of kodiak.toml."""
-    parts, heading = re.split(r"^(?=\[)", node.config.read_text(), flags=re.M), f"[{section}]\n"
-    old = next((part for part in parts if part.startswith(heading)), heading)
-    lines = [line for line in old.splitlines() if line.split(" = ")[0] not in keys]
-    lines += [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
-    node.config.write_text("".join(part for part in parts if part != old) + "\n".join([*lines, ""]))
-
-
 def faulty(node):
     """The environment in which `fault` affects the node."""
     library, folder = node.folder.with_name("faults.so"), node.folder.with_suffix(".faults")
@@ -73,16 +62,14 @@ def fault(node, **faults):
 
 
 def cluster(new_node, count=3, devices=1, sections=()):
-    """Running nodes with three replicas and quick repair."""
-    nodes = []
-    for number in range(1, count + 1):
-        node, options = new_node(f"n{number}"), ("--devices", devices, "--zone", number)
-        node.join(nodes[0], *options) if nodes else node.init("--part-power", 5, *options)
-        for section, keys in [("storage", {"allocate_step": 1 << 20}), ("storage.repair", {"interval": 1}), *sections]:
-            configure(node, section, **keys)
-        nodes.append(node.up(**faulty(node)))
-    nodes[0].cli("cluster", "watch")
-    return nodes
+    """Running nodes with three replicas and quick repair, which `fault` can affect."""
+    members = Cluster(new_node, devices=devices, settings=dict(sections))
+    for _ in range(count):
+        node = members.add()
+        node.up(**faulty(node))
+
+    members.wait_until_settled()
+    return members.nodes
 
 
 def summary(node):

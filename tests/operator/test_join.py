@@ -99,6 +99,6 @@ def test_a_failed_first_start_does_not_cost_the_majority(new_node, new_database)
             assert_failed_start_costs_nothing(first, second, broken, f"({section}.listen)")
         broken = config.replace("[image]\n", f"[image]\nnbd = {address}\n")
         assert_failed_start_costs_nothing(first, second, broken, "(image.nbd)")
-    assert_failed_start_costs_nothing(first, second, config.replace("/operator_", "/missing_"), "does not exist")
+    assert_failed_start_costs_nothing(first, second, config.replace("/kodiak_test_", "/missing_"), "does not exist")
     second.up()
     assert [member["state"] for member in first.status()["members"]] == ["active", "active"]

@@ -98,7 +98,7 @@ def test_a_version_that_arrives_after_a_newer_one_keeps_its_content_and_place(ne
 
 
 def test_a_silent_target_blocks_nothing_and_the_backlog_shows(near, far, buckets):
-    with Relay(*far.reservation.getsockname()) as relay:
+    with Relay("127.0.0.1", far.port.number) as relay:
         near.connect(far, endpoint=f"http://127.0.0.1:{relay.port}").replicate()
         near.catch_up()
         relay.silence()
