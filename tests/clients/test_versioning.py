@@ -1,11 +1,14 @@
 """Versions of objects, by boto3 and by python-swiftclient."""
 
+import re
 import time
+from itertools import count
 
 import pytest
 import requests
 from botocore.exceptions import ClientError
 from conftest import until
+from framework import Api, wait_until
 
 
 def failure(call, **arguments):
@@ -28,6 +31,40 @@ def versioned(s3, bucket):
     """A bucket that keeps versions."""
     set_versioning(s3, bucket, "Enabled")
     return bucket
+
+
+@pytest.fixture
+def wait_for_freed_blocks(store, s3, bucket):
+    """Waits until each device has deleted the blocks that earlier writes replaced, and so any that a version needs."""
+    scratch = f"{bucket}-gc"
+    s3.create_bucket(Bucket=scratch)
+    keys = map(str, count())
+
+    def read_jobs():
+        """For each device: the passes that its job has finished, and whether one is running."""
+        text = Api(store.endpoints["metrics"])("GET").text
+        series = r'^kodiak_job_%s\{job="free",device="(\w+)"\} (\d+)$'
+        passes = dict(re.findall(series % "passes_total", text, re.MULTILINE))
+        running = dict(re.findall(series % "running", text, re.MULTILINE))
+        assert passes, text
+        return {device: (int(passes[device]), int(running[device])) for device in passes}
+
+    def wait():
+        # A pass that is already running may have missed the test's last write.
+        needed = {device: passes + running + 1 for device, (passes, running) in read_jobs().items()}
+
+        def devices_behind():
+            behind = {device: running for device, (passes, running) in read_jobs().items() if passes < needed[device]}
+            if not all(behind.values()):
+                # A job with an empty queue reports no pass, so give the idle ones blocks to delete.
+                key = next(keys)
+                s3.put_object(Bucket=scratch, Key=key, Body=bytes(300_000))
+                s3.delete_object(Bucket=scratch, Key=key)
+            return list(behind)
+
+        wait_until("every device has deleted its replaced blocks", devices_behind, accept=lambda behind: not behind)
+
+    return wait
 
 
 def put(s3, bucket, key, body, **arguments):
@@ -55,12 +92,11 @@ def test_a_bucket_says_whether_it_keeps_versions(s3, bucket):
 
 
 @pytest.mark.parametrize("size", [10, 300_000, 9_000_001])
-def test_every_version_is_read_as_it_was_written(s3, versioned, size):
+def test_every_version_is_read_as_it_was_written(s3, versioned, size, wait_for_freed_blocks):
     bodies = [bytes([n]) * size for n in range(3)]
     ids = [put(s3, versioned, "k", body, Metadata={"n": str(n)}) for n, body in enumerate(bodies)]
     assert len(set(ids)) == 3
-    # Longer than replaced blocks are left alone.
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     for n, (id, body) in enumerate(zip(ids, bodies)):
         got = s3.get_object(Bucket=versioned, Key="k", VersionId=id)
         assert (got["Body"].read(), got["VersionId"], got["Metadata"]) == (body, id, {"n": str(n)})
@@ -109,18 +145,18 @@ def test_the_deletion_of_the_current_version_brings_back_the_one_before(s3, vers
 
 
 @pytest.mark.parametrize("size", [10, 5_000_000])
-def test_an_object_from_before_is_the_null_version(s3, bucket, size):
+def test_an_object_from_before_is_the_null_version(s3, bucket, size, wait_for_freed_blocks):
     old, new = b"o" * size, b"n" * size
     s3.put_object(Bucket=bucket, Key="k", Body=old)
     set_versioning(s3, bucket, "Enabled")
     assert s3.head_object(Bucket=bucket, Key="k")["VersionId"] == "null"
     assert listed(s3, bucket) == [("k", "null", True, False)]
     id = put(s3, bucket, "k", new)
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert listed(s3, bucket) == sorted([("k", id, True, False), ("k", "null", False, False)])
     assert (read(s3, bucket, "k"), read(s3, bucket, "k", "null")) == (new, old)
     s3.delete_object(Bucket=bucket, Key="k", VersionId=id)
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert read(s3, bucket, "k") == old
     assert s3.head_object(Bucket=bucket, Key="k")["VersionId"] == "null"
     s3.delete_object(Bucket=bucket, Key="k", VersionId="null")
@@ -128,13 +164,13 @@ def test_an_object_from_before_is_the_null_version(s3, bucket, size):
 
 
 @pytest.mark.parametrize("size", [10, 5_000_000])
-def test_a_suspended_bucket_has_one_null_version(s3, versioned, size):
+def test_a_suspended_bucket_has_one_null_version(s3, versioned, size, wait_for_freed_blocks):
     bodies = [bytes([n]) * size for n in range(4)]
     id = put(s3, versioned, "k", bodies[0])
     set_versioning(s3, versioned, "Suspended")
     assert put(s3, versioned, "k", bodies[1]) == "null"
     assert put(s3, versioned, "k", bodies[2]) == "null"
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert listed(s3, versioned) == sorted([("k", "null", True, False), ("k", id, False, False)])
     assert (read(s3, versioned, "k"), read(s3, versioned, "k", id)) == (bodies[2], bodies[0])
     # Enabled again: null stays, until a suspended bucket replaces it wherever it is.
@@ -150,7 +186,7 @@ def test_a_suspended_bucket_has_one_null_version(s3, versioned, size):
     expected = [("k", "null", True, True), ("k", id, False, False), ("k", later, False, False)]
     assert listed(s3, versioned) == sorted(expected)
     s3.delete_object(Bucket=versioned, Key="k", VersionId="null")
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert (read(s3, versioned, "k"), read(s3, versioned, "k", id)) == (bodies[3], bodies[0])
 
 
@@ -213,7 +249,7 @@ def test_a_version_can_be_copied(s3, versioned):
     assert code(s3.copy_object, Bucket=versioned, Key="x", CopySource=source) == "InvalidRequest"
 
 
-def test_multipart_uploads_become_versions(s3, versioned):
+def test_multipart_uploads_become_versions(s3, versioned, wait_for_freed_blocks):
     ids, bodies = [], []
     for n in range(2):
         parts = [bytes([n]) * (5 << 20), bytes([n + 9]) * 1000]
@@ -226,12 +262,12 @@ def test_multipart_uploads_become_versions(s3, versioned):
         assert again["VersionId"] == done["VersionId"]
         ids.append(done["VersionId"])
         bodies.append(b"".join(parts))
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert [read(s3, versioned, "m", id) for id in ids] == bodies
     assert read(s3, versioned, "m") == bodies[1]
     assert listed(s3, versioned) == sorted([("m", ids[1], True, False), ("m", ids[0], False, False)])
     s3.delete_object(Bucket=versioned, Key="m", VersionId=ids[1])
-    time.sleep(3.5)
+    wait_for_freed_blocks()
     assert read(s3, versioned, "m") == bodies[0]
 
 
@@ -268,7 +304,8 @@ def test_what_is_no_version_is_refused(s3, versioned):
 
 def test_hidden_names_are_neither_shown_nor_named(s3, swift, versioned):
     put(s3, versioned, "k", b"1")
-    assert all(not b["Name"].startswith("\0") for b in s3.list_buckets()["Buckets"])
+    names = [b["Name"] for b in s3.list_buckets()["Buckets"]]
+    assert versioned in names and not any(name.startswith("\0") for name in names)
     for parameters in ({}, {"prefix": "\0versions"}, {"marker": "\0"}):
         assert all(not c["name"].startswith("\0") for c in swift.get_account(**parameters)[1])
     url, token = swift.get_auth()
