@@ -13,16 +13,18 @@ import re
 import subprocess
 from pathlib import Path
 from string import Template
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urlencode, urljoin, urlsplit
 
 import pytest
-from botocore.auth import S3SigV4Auth
+from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 HERE = Path(__file__).parent
 TIMEOUT = 180
 SERVICES = ["identity", "image", "volume", "network", "compute"]
+ISSUER = "localhost/pods"
+API_VERSIONS = {"iam": "2010-05-08", "sts": "2011-06-15"}
 
 
 def snapshot(name):
@@ -175,6 +177,56 @@ def test_s3_routes(endpoints):
     replay("routes-s3.txt", s3["url"], authorize)
 
 
+def test_minio_routes(endpoints):
+    replay("routes-minio.txt", endpoints["s3"]["url"], lambda method, url, headers, body: headers)
+
+
+@pytest.fixture
+def store_with_issuer(tmp_path):
+    """The S3 endpoint of a node that allows an OpenID Connect issuer."""
+    kodiak("up", "--data", tmp_path, "--listen", "127.0.0.1:0", "--devices", 1, "--services", "none", "-d")
+    kodiak("down", "--data", tmp_path)
+
+    with (tmp_path / "kodiak.toml").open("a") as config:
+        config.write(f'\n[proxy.issuer.pods]\nurl = "https://{ISSUER}"\n')
+
+    kodiak("up", "--data", tmp_path, "-d")
+    try:
+        yield json.loads((tmp_path / "endpoints.json").read_text())["s3"]
+    finally:
+        kodiak("down", "--data", tmp_path)
+
+
+def call_action(s3, service, action, parameters):
+    body = urlencode({"Action": action, "Version": API_VERSIONS[service], **parameters})
+    signed = AWSRequest("POST", f"{s3['url']}/", {"Content-Type": "application/x-www-form-urlencoded"}, body.encode())
+    SigV4Auth(Credentials(s3["access_key"], s3["secret_key"]), service, s3["region"]).add_auth(signed)
+
+    status, _, text = request("POST", signed.url, dict(signed.headers), body)
+    return status, text
+
+
+def test_iam_and_sts_actions(store_with_issuer):
+    policy = {"Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}}
+    variables = {"issuer": ISSUER, "policy": json.dumps(policy)}
+
+    for line in snapshot("actions-iam.txt"):
+        call, expected = line.split(" -> ")
+        service, action, *pairs = call.split()
+        parameters = dict(Template(pair).substitute(variables).split("=", 1) for pair in pairs)
+        expected_status, _, marker = Template(expected).substitute(variables).partition(" ")
+
+        status, text = call_action(store_with_issuer, service, action, parameters)
+        assert status == int(expected_status) and marker in text, f"{line}: got {status} {text}"
+
+        if account := re.search(r"<Account>(\d+)<", text):
+            trust = {"Effect": "Allow", "Principal": {"AWS": account[1]}, "Action": "sts:AssumeRole"}
+            variables["account"] = account[1]
+            variables["trust"] = json.dumps({"Statement": trust})
+        if key := re.search(r"<AccessKeyId>(.+?)<", text):
+            variables["access_key"] = key[1]
+
+
 def test_metrics_routes(endpoints):
     replay("routes-metrics.txt", endpoints["metrics"], lambda method, url, headers, body: headers)
 
@@ -187,4 +239,6 @@ def test_dashboard_routes(endpoints):
     body = json.dumps({"auth": {"identity": {"methods": ["password"], "password": password}, "scope": scope}})
     _, login, _ = request("POST", f"{identity['auth_url']}/auth/tokens", {"Content-Type": "application/json"}, body)
     token = login["X-Subject-Token"]
-    replay("routes-dashboard.txt", endpoints["dashboard"], lambda method, url, headers, body: headers, token=token)
+    base = endpoints["dashboard"]
+    origin = base.rstrip("/")
+    replay("routes-dashboard.txt", base, lambda method, url, headers, body: headers, token=token, origin=origin)
