@@ -6,7 +6,6 @@ import random
 import re
 import signal
 import subprocess
-import sys
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,14 +13,11 @@ from types import SimpleNamespace
 
 import pytest
 from conftest import DATABASE, SEED
+from framework import TIMEOUT, Api, log_in, psql, wait_until, wait_until_available
 from load import S3, Load
 from machines import KODIAK, NETWORK, Machine, sh
 
 ROOT = Path(__file__).parents[2]
-sys.path.append(str(ROOT / "tests/operator"))
-
-from nodes import TIMEOUT, Api, log_in, psql, wait_until, wait_until_available  # noqa: E402
-
 PASSWORD = "Throw-away-test-password-1"
 MIB = 1 << 20
 
@@ -187,6 +183,13 @@ def check(stored, first, host):
     assert Api(f"http://{host}:8088")("GET", "/").headers["Content-Type"].startswith("text/html")
 
 
+def check_monitoring(address):
+    """A load balancer and Prometheus reach the node on the port that the guide names."""
+    listener = Api(f"http://{address}:8082")
+    assert listener("GET", "/readyz/node").text == "ok\n"
+    assert "kodiak_device_available_bytes" in listener("GET", "/metrics").text
+
+
 def test_guide_grows_a_node_into_a_cluster_that_survives_it(site):
     site.run("n1", "kodiak up -d")
     first = site.endpoints("n1")
@@ -208,6 +211,8 @@ def test_guide_grows_a_node_into_a_cluster_that_survives_it(site):
             site.run(step.node, step.script)
             if (failed := retries_once_all_have_progressed() - before) and not step.restarts:
                 failed_requests[step.script] = failed
+        for address in site.addresses.values():
+            check_monitoring(address)
         site.kill("n1")
         load.go_on(100)
     for node in "n2", "n3":
