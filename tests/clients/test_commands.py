@@ -48,6 +48,7 @@ def test_up_waits_for_a_killed_server_to_release_its_folder(data):
 def test_doctor_exits_with_its_verdict():
     done = attempt("doctor", "--json")
     report = json.loads(done.stdout)
+    assert report["checks"]
     assert report["ok"] == all(check["ok"] for check in report["checks"]) == (done.returncode == 0)
     assert all(check["ok"] or (check["problem"] and check["fix"]) for check in report["checks"])
     assert "ovn-central" in attempt("doctor").stdout

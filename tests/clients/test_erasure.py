@@ -130,8 +130,9 @@ def test_as_many_damaged_fragments_as_there_is_parity_are_rebuilt_and_one_more_i
         got = swift.get_object("coded", "damaged", headers={"Range": "bytes=10-20"})[1]
         assert got == content[10:21]
     assert flip(data, content[2 * FRAGMENT:][:64]) == 1
-    with pytest.raises(Exception):
+    with pytest.raises(swiftclient.ClientException) as caught:
         swift.get_object("coded", "damaged")
+    assert caught.value.http_status == 500
     # What needs none of them is answered still.
     got = swift.get_object("coded", "damaged", headers={"Range": f"bytes={3 * FRAGMENT}-"})[1]
     assert got == content[3 * FRAGMENT:]

@@ -197,6 +197,7 @@ class Load:
         for worker in self.workers:
             if worker.error:
                 raise worker.error
+            assert not worker.is_alive(), f"client {worker.number} is stuck in a request"
         for worker in self.workers:
             worker.check_all()
         slowest = max(worker.slowest for worker in self.workers)

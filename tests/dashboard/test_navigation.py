@@ -37,7 +37,9 @@ def test_each_tab_stays_in_its_project(cloud, ui, user, tmp_path):
 
 def test_every_link_and_form_names_the_project(cloud, log_in):
     ui = log_in(cloud.admin)
-    for link in ui.page.locator(".sidebar a").all():
+    links = ui.page.locator(".sidebar a").all()
+    assert links
+    for link in links:
         page = ui.page.request.get(cloud.url + link.get_attribute("href")).text()
         assert re.findall(rf'="/(?!p/{cloud.admin.project_id}/|assets/|login")[^"]*"', page) == [
             f'="/p/{cloud.admin.project_id}"'

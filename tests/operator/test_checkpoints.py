@@ -168,7 +168,8 @@ def test_an_image_that_is_deleted_while_it_travels_arrives(new_node, offsite):
         wait_until("the sweeper has run", lambda: not sqlite(old, "SELECT id FROM manifests WHERE mark IS NULL"))
         offsite.resume()
         writing.result()
-    assert "has been running for" not in old.cli("status", check=False).stdout
+    after = old.cli("status", check=False)
+    assert after.stdout and "has been running for" not in after.stdout, after
     offsite.restore(new := new_node("new"))
     assert read_image(new.up(), image) == content(1, 40)
 

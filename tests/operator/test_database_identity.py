@@ -174,7 +174,8 @@ def test_members_start_together_on_a_new_database_once_they_have_a_quorum(new_no
 
     records = [node.folder / "database.id" for node in nodes]
     wait_until("every node has recorded the ID", lambda: all(record.exists() for record in records))
-    assert all(psql(url, "SELECT name FROM chunk_space") in record.read_text() for record in records)
+    database_id = psql(url, "SELECT name FROM chunk_space")
+    assert database_id and all(database_id in record.read_text() for record in records)
     assert all(node.is_running for node in nodes)
 
     # Without a quorum, the node's own record decides.

@@ -228,7 +228,7 @@ def test_status_and_watch_wait_for_the_fragments_that_a_returning_disk_has_misse
     (root / "away").rename(node.folder / "d1")
     configure(node, "storage.repair", rate=1)
     assert "Wait for the repair" in advice(node.up()) and summary(node)["health"] == "degraded"
-    assert node.cli("cluster", "watch", "--timeout", 1, check=False).returncode
+    assert node.cli("cluster", "watch", "--timeout", 1, check=False).returncode == 2
     node.stop()
     configure(node, "storage.repair", rate=1 << 30)
     node.up().cli("cluster", "watch")

@@ -118,6 +118,7 @@ def test_a_cloud_works_with_one_node_for_each_role(new_node, new_database):
     assert admin.statuses(proxy) == (200, 200)
     keystone = Api(api.endpoints()["identity_url"], {"X-Auth-Token": admin.token})
     [swift] = [entry for entry in keystone("GET", "/auth/catalog").json()["catalog"] if entry["name"] == "swift"]
+    assert swift["endpoints"]
     assert all(endpoint["url"].startswith(proxy.endpoints()["s3"]["url"]) for endpoint in swift["endpoints"])
 
     glance, cinder = api.glance(admin.token), api.cinder(admin.token)
