@@ -1,33 +1,56 @@
-"""Captures single-node and cluster fixtures with the release binary named by KODIAK. Run under scripts/postgres."""
+"""Captures the fixtures of a release with its binary, which KODIAK names. Run under scripts/postgres."""
 
 import argparse
 import re
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
-from dataset import cloud, history, identity, images, protected, s3, settings, swift, volumes
+from dataset import (
+    audit,
+    cloud,
+    history,
+    iam,
+    identity,
+    images,
+    object_volumes,
+    protected,
+    s3,
+    settings,
+    site,
+    swift,
+    transfers,
+    volumes,
+)
 from harness import postgres
 from harness.client import Api, Client, signing_clock
 from harness.fixture import FIXTURES, Fixture
 from harness.nodes import Deployment, Node
 from harness.system import Clock, MissingFacility, enter_private_network, require, scratch_folder, wait_until
 
+BACKUPS_ON = "copy_every = 3600"
+BACKUPS_OFF = "copy_every = 0"
+
 
 def capture_single(fixture: Fixture) -> None:
     with new_deployment("n1") as deployment:
-        node = deployment.first
-        node.start("--listen=127.0.0.1:0", "--tls")
-        node.wait_until_ready()
-        node.stop()
-        configure(node)
-        configure_compute(node)
-        deployment.start()
+        start_standalone(deployment)
         records = populate(deployment)
         deployment.close()
         fixture.save(deployment, records)
+
+
+def capture_erasure(fixture: Fixture) -> None:
+    with new_deployment("n1") as deployment:
+        start_standalone(deployment, "--devices=6", "--erasure=4+2")
+        node = deployment.first
+        node.cli("cluster", "policy", "add", swift.ERASURE_POLICY, "--erasure=2+1")
+        swift.populate_erasure_coded(Client(node, credentials(node)))
+        records = populate(deployment)
+        deployment.close()
+        fixture.save(deployment, {"erasure": "4+2", **records})
 
 
 def capture_cluster(fixture: Fixture) -> None:
@@ -45,8 +68,22 @@ def capture_cluster(fixture: Fixture) -> None:
 @contextmanager
 def new_deployment(*names: str) -> Iterator[Deployment]:
     clock = Clock(int(time.time()))
-    with scratch_folder() as root, signing_clock(clock), closing(Deployment(root, names, clock, [cloud.HOST])) as it:
-        yield it
+    with (
+        scratch_folder() as root,
+        signing_clock(clock),
+        closing(Deployment(root, names, clock, [cloud.HOST], [site.NAME])) as deployment,
+    ):
+        yield deployment
+
+
+def start_standalone(deployment: Deployment, *options: str) -> None:
+    node = deployment.first
+    node.start("--listen=127.0.0.1:0", "--tls", *options)
+    node.wait_until_ready()
+    node.stop()
+    configure(node)
+    configure_compute(node)
+    deployment.start()
 
 
 def form_cluster(deployment: Deployment, database: str) -> None:
@@ -76,6 +113,8 @@ def form_cluster(deployment: Deployment, database: str) -> None:
 def configure(node: Node) -> None:
     """Adds what the data set needs, and otherwise keeps the configuration that the release wrote."""
     config = re.sub(r"(?m)^listing_rows = .*", f"listing_rows = {swift.SPLIT_THRESHOLD}", node.config.read_text())
+    # Database backups are encrypted and do not compress, so only the last start makes one.
+    config = config.replace(BACKUPS_ON, BACKUPS_OFF)
     # A node that joins gets these sections from the first.
     node.config.write_text(config if "[proxy.webhook" in config else config + settings.CONFIG)
 
@@ -87,23 +126,76 @@ def configure_compute(node: Node) -> None:
     node.config.write_text(config.replace("[compute.hosts]\n", f'[compute.hosts]\nlisten = "{cloud.GATEWAY}"\n'))
 
 
-def credentials(node: Node) -> dict[str, str]:
+def restart_with(deployment: Deployment, edit: Callable[[str], str]) -> Client:
+    """Restarts all nodes with an edited configuration, and returns a client for the new ports."""
+    for node in deployment.nodes.values():
+        node.stop()
+        node.config.write_text(edit(node.config.read_text()))
+    deployment.start()
+    return Client(deployment.first, credentials(deployment.first))
+
+
+def store_credentials(node: Node) -> dict[str, str]:
     endpoints = node.endpoints()
     return {
         "user": endpoints["swift"]["user"],
         "key": endpoints["swift"]["key"],
         "access_key": endpoints["s3"]["access_key"],
-        "admin_password": endpoints["identity"]["password"],
     }
 
 
+def credentials(node: Node) -> dict[str, str]:
+    return {**store_credentials(node), "admin_password": node.endpoints()["identity"]["password"]}
+
+
 def populate(deployment: Deployment) -> dict[str, Any]:
+    """Leaves the first node killed."""
+    records = populate_services(deployment)
+    first = deployment.first
+    is_cluster = len(deployment.nodes) > 1
+
+    remote_node = deployment.sites[site.NAME]
+    site.create(remote_node)
+    records["site"] = store_credentials(remote_node)
+    remote = Client(remote_node, records["site"])
+    remote.s3.create_bucket(Bucket=site.CHECKPOINT_BUCKET)
+
+    # A standalone node gets its object backend only now, so that the earlier volumes are in files.
+    sections = site.remote_config(remote_node) + iam.CONFIG + audit.CONFIG
+    sections += "" if is_cluster else object_volumes.CONFIG
+    client = restart_with(deployment, lambda config: config + sections)
+    records["iam"] = iam.populate(client, first)
+    records["object_volumes"] = object_volumes.populate(client, first, has_journals=is_cluster)
+
+    client = restart_with(deployment, lambda config: config.replace(BACKUPS_OFF, BACKUPS_ON) + site.CHECKPOINT_CONFIG)
+    [records["checkpoint"]] = re.findall(r"Checkpoint (\S+)", first.cli("checkpoint", "create"))
+    if not is_cluster:
+        wait_until("the database has a backup", lambda: "kodiak_state_copied_seconds " in metrics(first))
+
+    records["transfers"] = transfers.populate(client, first, remote, remote_node)
+    transfers.assert_unfinished(client)
+    records["audit"] = audit.populate(client, first)
+
+    # Late, because the release must stop before its lifecycle rule is due.
+    records["settings"] = settings.populate(client, grantee(records["identity"]))
+
+    # A clean stop would merge the volume's writes and empty the audit spool.
+    volume_ids = records["object_volumes"]
+    volume_ids["attachment"] = object_volumes.write_unmerged(client, volume_ids["journaled"])
+    client.s3.create_bucket(Bucket=audit.SPOOLED_BUCKET)
+    first.kill()
+    audit.assert_spooled(first)
+    object_volumes.leave_one_copy(first, has_journals=is_cluster)
+    return records
+
+
+def populate_services(deployment: Deployment) -> dict[str, Any]:
+    """Stores the data that needs no remote site and no further configuration."""
     records: dict[str, Any] = {"credentials": credentials(deployment.first)}
     client = Client(deployment.first, records["credentials"])
     records["identity"] = ids = identity.populate(client)
     records["s3"] = s3.populate(client)
-    grantee = f"{ids['project']}:{ids['users']['writer']}"
-    records["swift"] = swift.populate(client, grantee)
+    records["swift"] = swift.populate(client, grantee(ids))
     wait_until("the listing is split", lambda: any(map(has_split_a_listing, deployment.nodes.values())))
     records["images"] = images.populate(client)
     records["volumes"] = volumes.populate(client, records["images"]["active"])
@@ -113,14 +205,19 @@ def populate(deployment: Deployment) -> dict[str, Any]:
     network = records["networks"]["network"]["id"]
     records["servers"] = cloud.populate_servers(client, deployment, records["images"]["active"], network)
     records["authority"] = (deployment.first.folder / "tls/ca.crt").read_text()
-    # Last, because the release must stop before its lifecycle rule is due.
-    records["settings"] = settings.populate(client, grantee)
     return records
 
 
+def grantee(ids: dict[str, Any]) -> str:
+    return f"{ids['project']}:{ids['users']['writer']}"
+
+
+def metrics(node: Node) -> str:
+    return Api(node.endpoints()["metrics"])("GET").text
+
+
 def has_split_a_listing(node: Node) -> bool:
-    metrics = Api(node.endpoints()["metrics"])("GET").text
-    return re.search(r"(?m)^kodiak_listing_splits_total [1-9]", metrics) is not None
+    return re.search(r"(?m)^kodiak_listing_splits_total [1-9]", metrics(node)) is not None
 
 
 def main() -> None:
@@ -133,6 +230,7 @@ def main() -> None:
         require("tar", "pg_dump", "qemu-io", "qemu-img", "qemu-nbd")
         enter_private_network()
         capture_cluster(Fixture(folder / "cluster"))
+        capture_erasure(Fixture(folder / "erasure"))
         capture_single(Fixture(folder / "single"))
     except MissingFacility as error:
         parser.error(f"missing: {error}")

@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 from harness.client import Client, signing_clock
 from harness.fixture import Fixture
-from harness.system import MissingFacility, enter_private_network
+from harness.system import MissingFacility, enter_private_network, require
 from harness.webhook import receive_events
+
+#: `make compatibility` runs the first scenario of these fixtures, and must take at most a minute on two cores.
+GATE_FIXTURES = {"54fd64a-single", "e5b74ca-single", "0fd5afce-single"}
 
 
 @dataclass(frozen=True)
@@ -29,7 +32,7 @@ class Scenario:
 
     @property
     def is_in_gate(self):
-        return self == Scenario(self.fixture)
+        return self == Scenario(self.fixture) and self.fixture.name in GATE_FIXTURES
 
     @property
     def copy(self):
@@ -49,6 +52,10 @@ MARKERS = {
     "once": ("run in one scenario per fixture", lambda scenario: scenario == Scenario(scenario.fixture)),
     "first_node": ("send requests only to the first node", lambda scenario: scenario.via == "n1"),
     "cluster": ("run only on cluster fixtures", lambda scenario: scenario.fixture.is_cluster),
+    "erasure_policy": (
+        "run only on fixtures that have an added erasure-coded policy",
+        lambda scenario: scenario.fixture.is_cluster or "erasure" in scenario.fixture.manifest,
+    ),
     "stores": (
         "run only on fixtures whose manifest has these keys",
         lambda scenario, *keys: all(key in scenario.fixture.manifest for key in keys),
@@ -148,7 +155,8 @@ class Runner:
                 shutil.rmtree(index)
         if scenario.grown:
             node = self.deployment.first
-            node.cli("device", "add", "d4", node.folder / "d4")
+            device = f"d{len(node.devices()) + 1}"
+            node.cli("device", "add", device, node.folder / device)
             node.cli("cluster", "convert", "--cluster-listen", "127.0.0.1:0")
             self.deployment.start()
             self.deployment.wait_until_settled()
@@ -168,13 +176,36 @@ def deployment(runner, scenario):
         pytest.skip(f"missing: {error}")
     yield runner.deployment
     # pytest shows this output only for failed tests.
-    for name, node in (runner.deployment.nodes | runner.deployment.hosts).items():
+    print_logs(runner.deployment)
+
+
+@pytest.fixture
+def stopped(runner, scenario):
+    """A copy of the fixture for this test alone. The current build has never run on it."""
+    try:
+        copy = runner.unstarted(scenario)
+    except MissingFacility as error:
+        pytest.skip(f"missing: {error}")
+    yield copy
+    print_logs(copy)
+
+
+def print_logs(deployment):
+    for name, node in (deployment.nodes | deployment.hosts | deployment.sites).items():
         print(f"--- log of {name}\n{node.log_tail()}")
 
 
 @pytest.fixture
 def client(runner, deployment):
     return runner.client
+
+
+@pytest.fixture
+def qemu():
+    try:
+        require("qemu-io", "qemu-nbd")
+    except MissingFacility as error:
+        pytest.skip(f"missing: {error}")
 
 
 @pytest.fixture

@@ -15,14 +15,6 @@ pytestmark = pytest.mark.once
 
 
 @pytest.fixture
-def stopped(runner, scenario):
-    try:
-        return runner.unstarted(scenario)
-    except MissingFacility as error:
-        pytest.skip(f"missing: {error}")
-
-
-@pytest.fixture
 def empty_database():
     try:
         with postgres.scratch_database() as url:

@@ -73,14 +73,14 @@ def test_both_ends_of_the_split_listing_accept_writes(client):
     assert client.swift("GET", "/split").text.splitlines() == swift.SPLIT_NAMES
 
 
-@pytest.mark.cluster
+@pytest.mark.erasure_policy
 def test_erasure_coded_objects(client):
     assert client.swift("HEAD", "/coded").headers["X-Storage-Policy"] == swift.ERASURE_POLICY
     for name, body in swift.ERASURE_OBJECTS.items():
         assert_same_bytes(client.swift("GET", f"/coded/{name}").content, body)
 
 
-@pytest.mark.cluster
+@pytest.mark.erasure_policy
 @pytest.mark.once
 def test_new_erasure_coded_object(client):
     body = content("new", 500 * KIB)

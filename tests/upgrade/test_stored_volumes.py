@@ -4,17 +4,12 @@ import pytest
 from dataset import KIB, MIB
 from dataset.volumes import ENCRYPTED_EXTENT, FIELDS, extents_at
 from harness import block
-from harness.system import MissingFacility, require
 
 pytestmark = pytest.mark.first_node
 
 
 @pytest.fixture
-def cinder(client):
-    try:
-        require("qemu-io", "qemu-nbd")
-    except MissingFacility as error:
-        pytest.skip(f"missing: {error}")
+def cinder(client, qemu):
     return client.cinder()
 
 

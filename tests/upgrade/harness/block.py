@@ -34,15 +34,28 @@ def assert_contains(cinder: Api, volume_id: str, extents: Iterable[Extent]) -> N
     _qemu_io(cinder, volume_id, "read", extents)
 
 
+def attach(cinder: Api, volume_id: str) -> Any:
+    return cinder.create("/attachments", attachment={"volume_uuid": volume_id, "connector": {"host": "test"}})
+
+
+def detach(cinder: Api, volume_id: str, attachment_id: str) -> None:
+    cinder("DELETE", f"/attachments/{attachment_id}")
+    _wait_until_available(cinder, "volume", volume_id)
+
+
+def transfer(attachment: Any, verb: str, extents: Iterable[Extent]) -> None:
+    """`write` flushes each extent, and `read` fails if any byte differs."""
+    url = "nbd+unix:///{export}?socket={socket}".format_map(attachment["connection_info"])
+    commands = [f"--cmd={verb} -q -P {byte} {offset} {length}" for offset, length, byte in extents]
+    run("qemu-io", "--format=raw", *commands, url)
+
+
 def _qemu_io(cinder: Api, volume_id: str, verb: str, extents: Iterable[Extent]) -> None:
-    attachment = cinder.create("/attachments", attachment={"volume_uuid": volume_id, "connector": {"host": "test"}})
+    attachment = attach(cinder, volume_id)
     try:
-        url = "nbd+unix:///{export}?socket={socket}".format_map(attachment["connection_info"])
-        commands = [f"--cmd={verb} -q -P {byte} {offset} {length}" for offset, length, byte in extents]
-        run("qemu-io", "--format=raw", *commands, url)
+        transfer(attachment, verb, extents)
     finally:
-        cinder("DELETE", f"/attachments/{attachment['id']}")
-        _wait_until_available(cinder, "volume", volume_id)
+        detach(cinder, volume_id, attachment["id"])
 
 
 def _wait_until_available(cinder: Api, kind: str, resource_id: str) -> None:

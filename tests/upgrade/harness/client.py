@@ -1,5 +1,6 @@
 """Clients for the public APIs of one node."""
 
+import json
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -9,7 +10,10 @@ from functools import cached_property
 from typing import Any
 from unittest import mock
 
+import botocore.auth  # type: ignore[import-untyped]
+import botocore.awsrequest  # type: ignore[import-untyped]
 import botocore.config  # type: ignore[import-untyped]
+import botocore.credentials  # type: ignore[import-untyped]
 import botocore.session  # type: ignore[import-untyped]
 import requests
 import urllib3
@@ -67,28 +71,49 @@ class Client:
         self._credentials = credentials
         self._endpoints = node.endpoints()
         self._tokens: dict[str, str] = {}
+        self._config = node.config
+
+    @cached_property
+    def identity(self) -> Api:
         if "identity" in self._endpoints:
-            self.identity = Api(self._endpoints["identity"]["auth_url"])
-        else:
-            # Only the node that has the administrator's password lists identity in endpoints.json.
-            config = tomllib.loads(node.config.read_text())
-            self.identity = Api(f"{'https' if 'tls' in config else 'http'}://{config['identity']['listen']}/v3")
+            return Api(self._endpoints["identity"]["auth_url"])
+        # Only the node that has the administrator's password lists identity in endpoints.json.
+        config = tomllib.loads(self._config.read_text())
+        return Api(f"{'https' if 'tls' in config else 'http'}://{config['identity']['listen']}/v3")
 
     @cached_property
     def s3(self) -> Any:
         return self.s3_as(self._credentials["access_key"], self._credentials["key"])
 
-    def s3_as(self, access: str, secret: str) -> Any:
+    @cached_property
+    def iam(self) -> Any:
+        return self.aws("iam", self._credentials["access_key"], self._credentials["key"])
+
+    def s3_as(self, access: str, secret: str, token: str | None = None) -> Any:
+        return self.aws("s3", access, secret, token)
+
+    def aws(self, service: str, access: str, secret: str, token: str | None = None) -> Any:
         config = botocore.config.Config(proxies={}, read_timeout=TIMEOUT, retries={"max_attempts": 0})
         return BOTOCORE.create_client(
-            "s3",
+            service,
             endpoint_url=self._endpoints["s3"]["url"],
             region_name=self._endpoints["s3"]["region"],
             aws_access_key_id=access,
             aws_secret_access_key=secret,
+            aws_session_token=token,
             config=config,
             verify=False,
         )
+
+    def post_signed(self, path: str, body: Mapping[str, Any]) -> Any:
+        """Calls one of Kodiak's own JSON routes on the S3 port."""
+        s3 = self._endpoints["s3"]
+        data = json.dumps(body).encode()
+        keys = botocore.credentials.Credentials(self._credentials["access_key"], self._credentials["key"])
+
+        request = botocore.awsrequest.AWSRequest("POST", s3["url"] + path, data=data)
+        botocore.auth.S3SigV4Auth(keys, "s3", s3["region"]).add_auth(request)
+        return Api(s3["url"], dict(request.headers))("POST", path, data=data).json()
 
     @cached_property
     def swift(self) -> Api:

@@ -10,6 +10,9 @@ from typing import Any
 
 from .system import TIMEOUT, Clock, run, wait_until
 
+#: The passphrase of every recovery kit.
+PASSPHRASE = "throw-away-kit-passphrase"
+
 
 class Node:
     """A data folder and the process that serves it, using the binary named by KODIAK."""
@@ -20,7 +23,7 @@ class Node:
         self.config = folder / "kodiak.toml"
         self._log = folder.with_suffix(".log")
         self._binary = os.environ["KODIAK"]
-        self._environment = {"PATH": os.environ["PATH"], **clock.environment}
+        self._environment = {"PATH": os.environ["PATH"], "KODIAK_PASSPHRASE": PASSPHRASE, **clock.environment}
         self._process: subprocess.Popen[bytes] | None = None
 
     def cli(self, *arguments: str) -> str:
@@ -59,8 +62,23 @@ class Node:
         if status != 0:
             raise RuntimeError(f"{self.folder.name} exited with status {status}:\n{self.log_tail()}")
 
+    def kill(self) -> None:
+        """Ends the node as a crash would, so that it merges and archives nothing."""
+        self._check_running()
+        process, self._process = self._process, None
+        assert process is not None
+        process.kill()
+        process.wait(TIMEOUT)
+
+        # These describe the dead process, by its ports, its ID and its folder.
+        for name in ("endpoints.json", "process.json"):
+            (self.folder / name).unlink()
+
     def endpoints(self) -> Any:
         return json.loads((self.folder / "endpoints.json").read_bytes())
+
+    def devices(self) -> list[Path]:
+        return sorted(file.parent for file in self.folder.glob("*/identity"))
 
     def log_text(self) -> str:
         return self._log.read_text(errors="replace") if self._log.exists() else ""
@@ -84,12 +102,15 @@ class Host(Node):
 
 
 class Deployment:
-    """Nodes and hosts whose data folders are side by side in `root`. The caller starts the hosts."""
+    """Nodes, hosts and remote sites whose data folders are side by side in `root`. The caller starts the last two."""
 
-    def __init__(self, root: Path, names: Collection[str], clock: Clock, hosts: Collection[str] = ()) -> None:
+    def __init__(
+        self, root: Path, names: Collection[str], clock: Clock, hosts: Collection[str] = (), sites: Collection[str] = ()
+    ) -> None:
         self.root = root
         self.nodes = {name: Node(root / name, clock) for name in names}
         self.hosts = {name: Host(root / name, clock) for name in hosts}
+        self.sites = {name: Node(root / name, clock) for name in sites}
         self.first = next(iter(self.nodes.values()))
 
     def start(self) -> None:
@@ -116,5 +137,5 @@ class Deployment:
     def close(self) -> None:
         """Stops every node, even if one of them fails to stop."""
         with ExitStack() as stack:
-            for node in (*self.nodes.values(), *self.hosts.values()):
+            for node in (*self.sites.values(), *self.nodes.values(), *self.hosts.values()):
                 stack.callback(node.stop)
