@@ -11,8 +11,8 @@ from harness.fixture import Fixture
 from harness.system import MissingFacility, enter_private_network, require
 from harness.webhook import receive_events
 
-#: `make compatibility` runs the first scenario of these fixtures, and must take at most a minute on two cores.
-GATE_FIXTURES = {"54fd64a-single", "e5b74ca-single", "0fd5afce-single"}
+#: The only fixture on which `make compatibility` also runs the tests marked `once`, which are the slow ones.
+GATE_FIXTURE = "0fd5afce-single"
 
 
 @dataclass(frozen=True)
@@ -30,9 +30,11 @@ class Scenario:
         variant = "reindexed" if self.reindexed else f"{self.down}-down" if self.down else self.via
         return f"{self.fixture.name}-{'grown' if self.grown else variant}"
 
-    @property
-    def is_in_gate(self):
-        return self == Scenario(self.fixture) and self.fixture.name in GATE_FIXTURES
+    def is_in_gate(self, test):
+        """The gate must take at most a minute on two cores."""
+        if self != Scenario(self.fixture) or self.fixture.folder.name != "single":
+            return False
+        return self.fixture.name == GATE_FIXTURE or test.get_closest_marker("once") is None
 
     @property
     def copy(self):
@@ -78,7 +80,8 @@ def pytest_generate_tests(metafunc):
     marks = [mark for mark in metafunc.definition.iter_markers() if mark.name in MARKERS]
     scenarios = [it for it in SCENARIOS if all(MARKERS[mark.name][1](it, *mark.args) for mark in marks)]
     assert scenarios, "no fixture matches this test"
-    cases = [pytest.param(it, id=str(it), marks=() if it.is_in_gate else pytest.mark.long) for it in scenarios]
+    test = metafunc.definition
+    cases = [pytest.param(it, id=str(it), marks=() if it.is_in_gate(test) else pytest.mark.long) for it in scenarios]
     metafunc.parametrize("scenario", cases)
 
 

@@ -11,7 +11,7 @@ from harness import postgres
 from harness.client import Client
 from harness.system import MissingFacility, wait_until
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.long]
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from harness.client import Client
 from harness.fixture import DATABASE_PLACEHOLDER, ROOT_PLACEHOLDER, replace_in_configs
 from harness.nodes import Deployment
 
-pytestmark = [pytest.mark.once, pytest.mark.stores("checkpoint"), pytest.mark.usefixtures("qemu")]
+pytestmark = [pytest.mark.once, pytest.mark.long, pytest.mark.stores("checkpoint"), pytest.mark.usefixtures("qemu")]
 
 
 def assert_objects(client, manifest):
