@@ -58,6 +58,7 @@ def test_stored_and_new_events_are_delivered(client, runner):
 
 
 @pytest.mark.once
+@pytest.mark.long
 def test_a_stored_rule_expires_stored_versions(client, manifest):
     s3, kept = client.s3, [manifest["settings"]["kept_version"]]
     wait_until("the versions have expired", lambda: versions(s3, "expiring", "report")["versions"] == kept)
