@@ -11,8 +11,10 @@ from harness.fixture import Fixture
 from harness.system import MissingFacility, enter_private_network, require
 from harness.webhook import receive_events
 
-#: The only fixture on which `make compatibility` also runs the tests marked `once`, which are the slow ones.
+#: The only fixture on which `make compatibility` runs every test that is not marked `long`.
 GATE_FIXTURE = "0fd5afce-single"
+#: On the older `single` fixtures it runs only these files, without the tests marked `once`.
+GATE_FILES = {"test_stored_s3.py", "test_stored_identity.py", "test_stored_images.py"}
 
 
 @dataclass(frozen=True)
@@ -34,7 +36,8 @@ class Scenario:
         """The gate must take at most a minute on two cores."""
         if self != Scenario(self.fixture) or self.fixture.folder.name != "single":
             return False
-        return self.fixture.name == GATE_FIXTURE or test.get_closest_marker("once") is None
+        is_cheap = test.path.name in GATE_FILES and test.get_closest_marker("once") is None
+        return self.fixture.name == GATE_FIXTURE or is_cheap
 
     @property
     def copy(self):
