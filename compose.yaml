@@ -1,7 +1,7 @@
 # echo "KODIAK_SECRET_KEY=$(openssl rand -hex 20)" >> .env && docker compose up --wait
 services:
   kodiak:
-    image: kodiak:0.3.0
+    image: kodiak:0.4.0
     build: .
     pull_policy: never
     environment:

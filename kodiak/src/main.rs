@@ -3,60 +3,17 @@
 // They panic where nobody reads: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod account;
-mod admin;
-mod audit;
-mod bootstrap;
-mod checkpoint;
-mod clock;
 mod cloud_client;
 mod commands;
-mod control_plane;
-mod data;
-mod diagnosis;
-mod endpoints;
-mod https;
-mod key_file;
-mod layout;
-mod listeners;
-mod local;
-mod memory;
-mod metrics;
-mod object_plane;
-mod operator;
-mod output;
-mod process;
-mod progress;
 mod prompt;
-mod public_name;
-mod recovery;
-mod report;
-mod roles;
-mod running;
-mod s3_client;
-mod serve;
-mod settings;
-mod systemd;
-mod transfers;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use kodiak_node::{bootstrap, output, process};
 use std::sync::LazyLock;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Whether this process plays a build of the next version, which calls itself later and speaks one more version to other
-/// nodes. For the tests of rolling upgrades only.
-static AHEAD: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KODIAK_PLAYS_AHEAD").is_some());
-
-/// What this build calls itself.
-fn version() -> &'static str {
-    if *AHEAD { concat!(env!("CARGO_PKG_VERSION"), "+ahead") } else { env!("CARGO_PKG_VERSION") }
-}
 
 /// The version and the commit that it was built from.
 static LONG_VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} ({})", version(), env!("KODIAK_BUILD_COMMIT")));
+    LazyLock::new(|| format!("{} ({})", process::version(), env!("KODIAK_BUILD_COMMIT")));
 
 const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
@@ -94,7 +51,7 @@ enum Command {
     /// Write a recovery kit, or rebuild a node from one and its disks.
     #[command(subcommand)]
     Recovery(commands::recovery::RecoveryCommand),
-    /// Write checkpoints of the whole cloud to another site, and restore one there.
+    /// Write checkpoints of the services' state to another site, and restore one there.
     #[command(subcommand)]
     Checkpoint(commands::checkpoint::CheckpointCommand),
     /// Resume expiry after the system clock has jumped.

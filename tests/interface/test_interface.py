@@ -1,7 +1,7 @@
 """No released command, flag or route disappears.
 
 The text files in this folder list the interface of all releases. The program may offer more than they list.
-Add lines for a new release, as CONTRIBUTING.md describes; never remove one. kodiak/src/settings/reference/ checks
+Add lines for a new release, as CONTRIBUTING.md describes; never remove one. node/src/config/settings/reference/ checks
 configuration.txt.
 """
 

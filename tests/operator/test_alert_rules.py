@@ -14,9 +14,9 @@ RULE_TESTS = RULES.with_name("alerts_test.yml")
 DASHBOARD = CHECKOUT / "packaging/grafana/kodiak.json"
 #: A node exports these only after a fault or a background job. The value is the file that records them.
 LATE_METRICS = {
-    "kodiak_checkpoint_failing": "kodiak/src/checkpoint/scheduler.rs",
-    "kodiak_checkpoint_interval_seconds": "kodiak/src/checkpoint/scheduler.rs",
-    "kodiak_checkpoint_time_seconds": "kodiak/src/checkpoint/scheduler.rs",
+    "kodiak_checkpoint_failing": "node/src/checkpoint/scheduler.rs",
+    "kodiak_checkpoint_interval_seconds": "node/src/checkpoint/scheduler.rs",
+    "kodiak_checkpoint_time_seconds": "node/src/checkpoint/scheduler.rs",
     "kodiak_compute_servers_awaiting_recovery": "compute/src/manager/recovery.rs",
     "kodiak_peer_clock_refused_total": "storage-api/src/remote/party.rs",
     "kodiak_audit_damaged_total": "storage-node/src/repair/audit.rs",

@@ -21,10 +21,8 @@ def test_entries_keep_their_fields(deployment, manifest):
             assert {name: found[entry["id"]][name] for name in entry} == entry
 
 
-def test_an_entry_in_the_spool_reaches_the_trail(deployment, scenario, request):
+def test_an_entry_in_the_spool_reaches_the_trail(deployment, scenario):
     if scenario.grown:
-        reason = "`kodiak cluster convert` leaves the spool in a folder that a cluster member does not read"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
         assert not list(deployment.first.folder.glob("audit/*.jsonl"))
 
     terms = ["action=CreateBucket", SPOOLED_BUCKET]

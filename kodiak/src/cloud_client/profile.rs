@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use kodiak_node::config::data;
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::data;
 
 /// The cloud's name in the files that Kodiak writes.
 const DEFAULT_CLOUD: &str = "kodiak";

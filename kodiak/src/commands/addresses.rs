@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-
-use crate::control_plane::descriptor::SERVICES;
-use crate::settings::units;
+use kodiak_node::config::settings::units;
+use kodiak_node::control_plane::descriptor::SERVICES;
 
 /// The addresses that were given, by service name.
 #[derive(Clone, Debug, Default)]

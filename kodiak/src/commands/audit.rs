@@ -4,10 +4,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::Method;
 use kodiak_listener::audit::Entry;
+use kodiak_node::output::{complain, say};
+use kodiak_node::s3_client::Target;
 use serde::Deserialize;
-
-use crate::output::{complain, say};
-use crate::s3_client::Target;
 
 const PAGE: usize = 1000;
 

@@ -5,10 +5,9 @@ mod rewind;
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use hyper::Method;
+use kodiak_node::output::say;
+use kodiak_node::s3_client::Target;
 use serde::{Deserialize, Serialize};
-
-use crate::output::say;
-use crate::s3_client::Target;
 
 /// See `kodiak bucket --help`.
 #[derive(Subcommand, Debug)]

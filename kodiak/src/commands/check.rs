@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::local::{self, NOT_RUNNING, Request};
+use kodiak_node::output::say;
 use kodiak_proxy::store::{Finding, Inspection};
 use serde_json::json;
-
-use crate::data;
-use crate::local::{self, NOT_RUNNING, Request};
-use crate::output::say;
-use crate::settings::Settings;
 
 const EXAMPLES: &str = "Examples:
   kodiak check --data /srv/kodiak

@@ -4,11 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
-
-use crate::data;
-use crate::local::{self, NOT_RUNNING, Request};
-use crate::output::say;
-use crate::settings::Settings;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::local::{self, NOT_RUNNING, Request};
+use kodiak_node::output::say;
 
 /// See `kodiak clock --help`.
 #[derive(Subcommand, Debug)]

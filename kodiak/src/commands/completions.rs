@@ -3,8 +3,7 @@
 use anyhow::{Context, Result};
 use clap::Args;
 use clap_complete::Shell;
-
-use crate::output::say;
+use kodiak_node::output::say;
 
 const EXAMPLES: &str = "Examples:
   kodiak completions bash > ~/.local/share/bash-completion/completions/kodiak

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
-
-use crate::data;
-use crate::layout::Shortfall;
-use crate::output::{complain, say};
-use crate::settings::Settings;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::layout::Shortfall;
+use kodiak_node::output::{complain, say};
 
 const CHECK: &str = "Example: kodiak config check /etc/kodiak/kodiak.toml
 Lists every problem that would stop the node from starting, and exits with 1 if there is one. Conditions that

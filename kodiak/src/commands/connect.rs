@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use kodiak_host::Host;
-
-use crate::settings::Settings;
-use crate::{data, operator};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::operator;
 
 /// A security group drops packets silently, so a blocked port shows as a timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);

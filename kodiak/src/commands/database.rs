@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use kodiak_auth::Secret;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::migration::Migration;
+use kodiak_node::control_plane::{binding, control};
+use kodiak_node::object_plane::open;
+use kodiak_node::operator;
+use kodiak_node::output::say;
 use kodiak_service::db::transfer::Nul;
-
-use crate::control_plane::migration::Migration;
-use crate::control_plane::{binding, control};
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{data, operator, serve};
 
 /// See `kodiak database --help`.
 #[derive(Subcommand, Debug)]
@@ -130,7 +131,7 @@ fn adopt(node: &Stopped) -> Result<()> {
 fn prune(node: &Stopped, delete: bool) -> Result<()> {
     let settings = &node.settings;
     require_services(node)?;
-    let objects = serve::offline(settings, async |store| {
+    let objects = open::offline(settings, async |store| {
         let (database, _) = binding::open(settings, &store).await?;
         let chunks = control::open_chunks(settings, &store, database.clone()).await?;
         let objects = if delete { chunks.audit().await } else { chunks.count_unlisted().await };

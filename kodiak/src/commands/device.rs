@@ -9,20 +9,20 @@ use clap::{Args, Subcommand};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{Change, ChangeError, ClusterMap, Home, Member, Refusal};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::layout::disks;
+use kodiak_node::local::{self, Request};
+use kodiak_node::object_plane::devices::{self, DeviceChange, configuration};
+use kodiak_node::object_plane::last_copy::{Departure, FORCE};
+use kodiak_node::object_plane::{ring_files, standalone};
+use kodiak_node::operator::Operator;
+use kodiak_node::output::{complain, say};
+use kodiak_node::progress::Progress;
 use kodiak_storage_node::DeviceSettings;
 
 use crate::commands::cluster::watch::wait_for_cluster;
 use crate::commands::node::watch_hint;
-use crate::data;
-use crate::layout::disks;
-use crate::local::{self, Request};
-use crate::object_plane::devices::{self, DeviceChange, configuration};
-use crate::object_plane::last_copy::{Departure, FORCE};
-use crate::object_plane::{member, ring_files, standalone};
-use crate::operator::Operator;
-use crate::output::{complain, say};
-use crate::progress::Progress;
-use crate::settings::Settings;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
 Run this on the node that has the device. Data moves to it in the background, and is served meanwhile.";
@@ -270,7 +270,7 @@ fn replace_stopped(folder: &Path, settings: &Settings, new: &Slot, force: bool) 
     let (_lock, disks, name) = (lock_stopped(folder)?, standalone::disks(settings)?, &new.device);
     if !force {
         ensure!(
-            member::slots(settings).iter().any(|slot| slot.device == *name && disks.problem(slot).is_some()),
+            data::slots(settings).iter().any(|slot| slot.device == *name && disks.problem(slot).is_some()),
             "device {name} may still work. Start the node, and run this command again"
         );
         Departure::of_device(&settings.cluster.node, name).check_from_command(settings, FORCE)?;
@@ -393,7 +393,7 @@ fn reset(arguments: Named) -> Result<()> {
     }
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let mut disks = standalone::disks(&settings)?;
-    let slot = member::slots(&settings).into_iter().find(|slot| slot.device == arguments.name);
+    let slot = data::slots(&settings).into_iter().find(|slot| slot.device == arguments.name);
     let slot = slot.with_context(|| format!("this node has no device {}", arguments.name))?;
     standalone::check_erasable(&settings, &slot)?;
     disks.reset(&slot)?;

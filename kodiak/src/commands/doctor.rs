@@ -7,15 +7,15 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use kodiak_compute::HostClient;
 use kodiak_host::{Check, Host, Role};
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::host_folder;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::compute;
+use kodiak_node::diagnosis::{self, Findings};
+use kodiak_node::operator;
+use kodiak_node::output::say;
 use serde::Serialize;
-
-use crate::commands::host::folder;
-use crate::control_plane::compute;
-use crate::diagnosis::{self, Findings};
-use crate::endpoints::shell_word;
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{data, operator};
 
 const EXAMPLES: &str = "Example: kodiak doctor
 A running node does the checks itself. It starts libvirt, the network daemons and a test guest for them.
@@ -75,9 +75,9 @@ fn configuration(file: &Path, error: &anyhow::Error) -> Option<Check> {
 pub fn run(arguments: Doctor) -> Result<()> {
     let data = data::resolve(&arguments.data.unwrap_or_else(default_folder));
     let (mut joined, mut unreadable) = (None, None);
-    let host_folder = if folder::is_host(&data) {
-        let role = Role::Joined(HostClient::open(&data.join(folder::CREDENTIALS))?.name().into());
-        Some(joined.insert(Host::with_role(folder::load(&data)?.host, role)).settings().folder.clone())
+    let host_folder = if host_folder::is_host(&data) {
+        let role = Role::Joined(HostClient::open(&data.join(host_folder::CREDENTIALS))?.name().into());
+        Some(joined.insert(Host::with_role(host_folder::load(&data)?.host, role)).settings().folder.clone())
     } else {
         let file = data.join(data::CONFIG);
         let loaded = Settings::load(&file).inspect_err(|error| unreadable = configuration(&file, error));

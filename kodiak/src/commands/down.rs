@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use kodiak_host::Host;
-
-use crate::commands::host::folder as joined;
-use crate::endpoints::Endpoints;
-use crate::output::{complain, say};
-use crate::roles::Role;
-use crate::settings::Settings;
-use crate::{data, operator, running};
+use kodiak_node::config::endpoints::Endpoints;
+use kodiak_node::config::host_folder as joined;
+use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::config::{data, running};
+use kodiak_node::operator;
+use kodiak_node::output::{complain, say};
 
 /// Guests get time to shut down, requests under way get 10 s, and a checkpoint follows.
 const PATIENCE: Duration = Duration::from_secs(180);

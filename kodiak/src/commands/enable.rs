@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-
-use crate::control_plane::descriptor::{Descriptor, NewService, SERVICES, member_address, port_or_free};
-use crate::data;
-use crate::output::say;
-use crate::settings::Settings;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::descriptor::{
+    Descriptor, NewService, SERVICES, member_address, port_or_free,
+};
+use kodiak_node::output::say;
 
 const EXAMPLES: &str = "Example: kodiak enable network compute --data /srv/kodiak
 This appends a section with default settings to kodiak.toml for each service. They run after the next start.";
@@ -53,7 +54,7 @@ pub fn run(arguments: Enable) -> Result<()> {
         SERVICES.iter().filter(|service| arguments.services.iter().any(|name| name == service.name))
     {
         let name = service.name;
-        if (service.address)(&settings).is_some() {
+        if service.address(&settings).is_some() {
             report.push(format!("{name} is already enabled."));
             continue;
         }
@@ -70,7 +71,9 @@ pub fn run(arguments: Enable) -> Result<()> {
         report.push(format!("Enabled {name} on {listen}. {note}").trim_end().to_owned());
     }
     if text != before {
-        crate::settings::units::parse(&text).context("cannot extend the configuration")?.check()?;
+        kodiak_node::config::settings::units::parse(&text)
+            .context("cannot extend the configuration")?
+            .check()?;
         data::write_secret(&file, text.as_bytes())?;
         report.push(format!(
             "Restart to apply: kodiak down --keep-guests --data {0} && kodiak up -d --data {0}",

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-
-use crate::output::say;
-use crate::{data, https, operator, running};
+use kodiak_node::config::{data, running};
+use kodiak_node::output::say;
+use kodiak_node::{https, operator};
 
 const EXAMPLES: &str = "Examples:
   kodiak health           a readiness probe

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use kodiak_auth::Secret;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::backup::{self, Backups};
+use kodiak_node::control_plane::{binding, identity};
+use kodiak_node::object_plane::open;
+use kodiak_node::output::say;
+use kodiak_node::{audit, operator};
 use kodiak_volume::BackendSettings;
-
-use crate::control_plane::backup::Backups;
-use crate::control_plane::{backup, binding, identity};
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{audit, data, operator, serve};
 
 /// See `kodiak identity --help`.
 #[derive(Subcommand, Debug)]
@@ -88,7 +89,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
     let restored = match from {
         Some(name) => operator::runtime()?
             .block_on(async { backup::restore(Backups::elsewhere(&name, &settings)?, place, copy).await }),
-        None => serve::offline_backfilled(&settings, async |store| {
+        None => open::offline_backfilled(&settings, async |store| {
             backup::restore(Backups::own(store, &settings)?, place, copy).await
         }),
     }?;

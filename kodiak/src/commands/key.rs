@@ -5,15 +5,14 @@ mod explain;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use hyper::Method;
+use kodiak_node::config::settings::units;
+use kodiak_node::output::say;
+use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::{KEYS_ROUTE, KeyLimits, LimitedKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-use crate::output::say;
-use crate::s3_client::Target;
-use crate::settings::units;
 
 const CREATE: &str = "Examples:
   kodiak key create --bucket backups --name restic --expires 90d

@@ -6,12 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use hyper::Method;
+use kodiak_node::config::data;
+use kodiak_node::output::say;
+use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::KEYRING_ROUTE;
 use kodiak_proxy::store::KeyVersion;
-
-use crate::data;
-use crate::output::say;
-use crate::s3_client::Target;
 
 const BACK_UP: &str = "Back up the keyring with `kodiak keyring export FILE`.";
 

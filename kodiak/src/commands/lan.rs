@@ -12,14 +12,14 @@ use clap::{Args, Subcommand};
 use ipnet::Ipv4Net;
 use kodiak_host::{Host, Lan};
 use kodiak_network::Dependencies;
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::host_folder;
+use kodiak_node::config::settings::{Settings, host};
+use kodiak_node::control_plane::binding;
+use kodiak_node::output::say;
+use kodiak_node::{operator, process};
 use kodiak_service::queue::{Queue, QueueSettings};
-
-use crate::commands::host::folder;
-use crate::control_plane::{binding, compute};
-use crate::endpoints::shell_word;
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{data, operator, process};
 
 const ENABLE: &str = "Examples:
   sudo kodiak lan enable br0 192.168.1.200-192.168.1.239
@@ -101,11 +101,14 @@ impl Place {
     fn open(&self) -> Result<Node> {
         let packaged = || data::packaged_folder().filter(|_| is_root());
         let folder = data::resolve(&self.data.clone().or_else(packaged).unwrap_or_else(data::default_folder));
-        ensure!(!folder::is_host(&folder), "this is a hypervisor host: run `kodiak lan` on its control node");
+        ensure!(
+            !host_folder::is_host(&folder),
+            "this is a hypervisor host: run `kodiak lan` on its control node"
+        );
         let is_new = matches!(folder.join(data::CONFIG).try_exists(), Ok(false));
         ensure!(!is_new, "{} has no node: start Kodiak first, or pass --data", folder.display());
         let settings = Settings::load(&folder.join(data::CONFIG))?;
-        let host = Host::with_role(settings.host.clone(), compute::host_role(&settings));
+        let host = Host::with_role(settings.host.clone(), host::host_role(&settings));
         Ok(Node { folder, settings, host })
     }
 }
@@ -149,7 +152,7 @@ impl Node {
         } else {
             let (action, interface) =
                 lan.map_or(("DisableLan", String::new()), |lan| ("EnableLan", lan.interface.to_owned()));
-            crate::audit::report(&self.settings, action, &interface, self.store(lan).await)?;
+            kodiak_node::audit::report(&self.settings, action, &interface, self.store(lan).await)?;
         }
         if std::env::var_os(CHILD).is_some() {
             return Ok(());

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, Server};
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::operator;
+use kodiak_node::output::{complain, say};
+use kodiak_node::progress::Progress;
 use serde_json::json;
 
 use crate::cloud_client::{CloudOptions, Session, read_file, read_text};
-use crate::endpoints::shell_word;
-use crate::operator;
-use crate::output::{complain, say};
-use crate::progress::Progress;
 
 /// The keys that ssh offers without being told, the preferred one first.
 const DEFAULT_KEYS: [&str; 5] = ["id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk"];

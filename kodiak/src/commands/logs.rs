@@ -6,8 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-
-use crate::data;
+use kodiak_node::config::data;
 
 /// The log of `kodiak up -d`, in the data directory.
 pub const FILE: &str = "kodiak.log";

@@ -7,8 +7,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
-
-use crate::output::say;
+use kodiak_node::output::say;
 
 /// See `kodiak manpages --help`.
 #[derive(Args, Debug)]
@@ -33,7 +32,7 @@ pub fn run(arguments: Manpages, command: Command) -> Result<()> {
 
 fn write_pages(command: &Command, directory: &Path) -> Result<usize> {
     // A header with an empty date would shift the fields after it, so the quotes are explicit.
-    let source = format!("Kodiak {}", crate::version());
+    let source = format!("Kodiak {}", kodiak_node::process::version());
     let page = Man::new(command.clone()).date("\"\"").source(source).manual("Kodiak Manual");
     let path = directory.join(page.get_filename());
     let mut text = Vec::new();

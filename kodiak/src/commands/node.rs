@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
-
-use crate::data;
-use crate::endpoints::shell_word;
-use crate::object_plane::last_copy::{Departure, FORCE};
-use crate::operator::Operator;
-use crate::output::say;
-use crate::settings::Settings;
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::last_copy::{Departure, FORCE};
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 
 const DRAIN: &str = "Example: kodiak node drain n2 --data /srv/kodiak
 Sets the weight of the node's devices to 0. When `kodiak cluster watch` has finished,

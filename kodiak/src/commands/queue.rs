@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::binding;
+use kodiak_node::output::say;
+use kodiak_node::{audit, operator};
 use kodiak_service::db::Database;
 use kodiak_service::queue::{DeadLetter, Queue, QueueSettings};
 use serde_json::{Value, json};
-
-use crate::control_plane::binding;
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{audit, data, operator};
 
 const LIST: &str = "Examples:
   kodiak queue list --data /srv/kodiak

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-
-use crate::control_plane::backup::{self, Backups};
-use crate::endpoints::shell_word;
-use crate::output::{complain, say};
-use crate::recovery::kit::{self, Kit};
-use crate::recovery::restore;
-use crate::settings::Settings;
-use crate::{data, serve};
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::backup::{self, Backups};
+use kodiak_node::object_plane::open;
+use kodiak_node::output::{complain, say};
+use kodiak_node::recovery::kit::{self, Kit};
+use kodiak_node::recovery::restore;
 
 const MIN_PASSPHRASE: usize = 8;
 
@@ -181,7 +181,7 @@ fn restore_database(folder: &Path, settings: &Settings) -> Result<()> {
         }
     }
     super::identity::mark_empty_backends(settings)?;
-    let restored = serve::offline_backfilled(settings, async |store| {
+    let restored = open::offline_backfilled(settings, async |store| {
         backup::restore(Backups::own(store, settings)?, (settings, folder), None).await
     });
     let time = restored.context(

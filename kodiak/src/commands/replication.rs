@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
+use kodiak_node::output::{complain, say};
+use kodiak_node::transfers::{Client, Kind, Report, printable};
 use serde::de::IgnoredAny;
 use serde_json::json;
-
-use crate::output::{complain, say};
-use crate::transfers::{Client, Kind, Report, printable};
 
 const RETRY_WAIT: Duration = Duration::from_secs(45);
 const REMEDY: &str =

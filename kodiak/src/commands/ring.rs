@@ -5,10 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use kodiak_node::output::say;
 use kodiak_ring::{NewDevice, Partition, RingBuilder};
 use serde_json::{Value, json};
-
-use crate::output::say;
 
 const CREATE: &str = "Example: kodiak ring create object.ring --part-power 14 --replicas 3";
 const ADD: &str =

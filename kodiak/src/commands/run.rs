@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use clap::Args;
-
-use crate::bootstrap::Bootstrap;
-use crate::data;
-use crate::running::{self, Registration};
-use crate::settings::Settings;
+use kodiak_node::bootstrap::Bootstrap;
+use kodiak_node::config::data;
+use kodiak_node::config::running::{self, Registration};
+use kodiak_node::config::settings::Settings;
 
 /// See `kodiak run --help`.
 #[derive(Args, Debug)]
@@ -36,7 +35,7 @@ pub fn run(arguments: Run) -> Result<()> {
     // Read under the lock, since its last holder may have changed the file.
     let settings = Settings::load(&arguments.config)?;
     Bootstrap::warn_if_set("with `kodiak run`: use `kodiak up`");
-    crate::serve::serve(settings, None, &Bootstrap::default(), |endpoints| {
+    kodiak_node::serve::serve(settings, None, &Bootstrap::default(), &mut |endpoints| {
         for error in registrations.iter().filter_map(|registration| registration.publish(endpoints).err()) {
             tracing::debug!("{error:#}");
         }

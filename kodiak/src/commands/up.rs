@@ -1,5 +1,6 @@
 //! `kodiak up`: a store on this machine.
 
+mod describe;
 mod ignored;
 mod screen;
 
@@ -14,19 +15,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use kodiak_node::bootstrap::{Bootstrap, is_in_image};
+use kodiak_node::config::endpoints::Endpoints;
+use kodiak_node::config::running::{self, Registration};
+use kodiak_node::config::settings::{Settings, units};
+use kodiak_node::config::{data, host_folder, public_name};
+use kodiak_node::control_plane::descriptor::SERVICES;
+use kodiak_node::first_start::{self, FirstStart, Shape};
+use kodiak_node::layout::initial::StorageOptions;
+use kodiak_node::output::{complain, say, tell};
+use kodiak_node::{layout, serve};
 
-use crate::bootstrap::{Bootstrap, is_in_image};
 use crate::commands::addresses::Addresses;
 use crate::commands::host;
-use crate::control_plane::descriptor::SERVICES;
-use crate::data::{self, Shape};
-use crate::endpoints::Endpoints;
-use crate::layout::initial::StorageOptions;
-use crate::object_plane::member;
-use crate::output::{complain, say, tell};
-use crate::running::{self, Registration};
-use crate::settings::{Settings, units};
-use crate::{layout, public_name, serve};
 
 const EXAMPLES: &str = "Examples:
   kodiak up                                        in the foreground, in ~/.local/share/kodiak
@@ -113,12 +114,12 @@ impl Up {
             listen,
             metrics: self.metrics.unwrap_or(at(listen.port().wrapping_add(1))),
             identity: self.identity.unwrap_or(at(data::identity_port(listen))),
-            services: self.services.clone(),
+            services: self.services.0.clone(),
             enabled: self.enabled.clone(),
         };
         if is_in_image() {
             shape.metrics = self.metrics.unwrap_or(at(listen.port().wrapping_add(2)));
-            shape.services.0.entry("dashboard").or_insert(at(IMAGE_DASHBOARD));
+            shape.services.entry("dashboard").or_insert(at(IMAGE_DASHBOARD));
             shape.enabled.get_or_insert_with(|| vec!["dashboard".into()]);
         }
         shape
@@ -182,20 +183,40 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
         data::make_folder(&folder)?;
     }
     let folder = folder.canonicalize().with_context(|| format!("cannot use {}", folder.display()))?;
-    if host::folder::is_host(&folder) {
+    if host_folder::is_host(&folder) {
         return up_host(&folder, &arguments);
     }
     let Some(lock) = running::lock_unless_serving(&folder)? else {
         return already(&folder, &arguments, bootstrap);
     };
-    crate::checkpoint::restore::check_complete(&folder)?;
-    if let Some(notes) = data::create(&folder, &shape)? {
+    kodiak_node::checkpoint::restore::check_complete(&folder)?;
+
+    let first_start = FirstStart::begin(&folder, &shape)?;
+    let served = create_and_serve(folder, lock, &shape, &arguments, bootstrap);
+    match first_start.filter(|_| served.is_err()).map(FirstStart::undo) {
+        Some(Ok(true)) => complain(format_args!(
+            "The first start failed, so the empty store was removed. The next start creates a new one."
+        )),
+        Some(Err(error)) => complain(format_args!("Warning: cannot undo the failed first start: {error:#}")),
+        Some(Ok(false)) | None => {}
+    }
+    served
+}
+
+fn create_and_serve(
+    folder: PathBuf,
+    lock: data::Lock,
+    shape: &Shape,
+    arguments: &Up,
+    bootstrap: &Bootstrap,
+) -> Result<()> {
+    if let Some(notes) = first_start::create(&folder, shape)? {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
         let devices = layout::count(shape.storage.device_count(), "device");
         tell!("Created a store in {} with {devices}. {notes}", folder.display());
         tell!("{}", layout::of_new_store(&settings)?);
         if shape.storage.protection().1 > 1 {
-            layout::disks::warn_if_shared(&member::slots(&settings));
+            layout::disks::warn_if_shared(&data::slots(&settings));
         }
         if is_in_image() {
             // The container's own address is rarely reachable from a browser.
@@ -209,7 +230,7 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
         public_name::save(&folder, name)?;
     }
     if arguments.tls {
-        crate::https::enable(&folder)?;
+        kodiak_node::https::enable(&folder)?;
     }
     let mut settings = Settings::load(&folder.join(data::CONFIG))?;
     arguments.warn_about_ignored(&settings, None, &folder)?;
@@ -220,17 +241,17 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
     }
     if arguments.detach {
         drop(registration);
-        return detach(&folder, &arguments, bootstrap);
+        return detach(&folder, arguments, bootstrap);
     }
     let mut announced = false;
-    serve::serve(settings, Some(&folder), bootstrap, |endpoints| {
+    serve::serve(settings, Some(&folder), bootstrap, &mut |endpoints| {
         match registration.publish(endpoints) {
             // A node must start on a full disk, or nothing could be deleted.
             Err(error) if is_full(&folder) => tracing::warn!("{error:#}"),
             published => published?,
         }
         if !std::mem::replace(&mut announced, true) {
-            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder, &arguments, bootstrap));
+            tell!("Kodiak is up.\n\n{}", describe(endpoints, &folder, arguments, bootstrap));
         }
         Ok(())
     })
@@ -238,13 +259,13 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
 
 fn describe(endpoints: &Endpoints, folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> String {
     let text = if bootstrap.hides_secrets() {
-        endpoints.describe_without_secrets(folder)
+        describe::without_secrets(endpoints, folder)
     } else if arguments.all || !std::io::stdout().is_terminal() {
-        endpoints.describe()
+        describe::full(endpoints)
     } else {
         screen::short(endpoints, folder)
     };
-    text + &crate::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
+    text + &kodiak_node::recovery::kit::reminder(folder).map(|text| format!("\n\n{text}")).unwrap_or_default()
 }
 
 fn up_host(folder: &Path, arguments: &Up) -> Result<()> {

@@ -1,13 +1,14 @@
 //! The table of who may import whom, and the licences of what we link, held by `cargo metadata`.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 20] = [
+const ALLOWED: [(&str, &[&str]); 22] = [
     ("kodiak-fs", &[]),
     ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
@@ -26,7 +27,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("kodiak-launch", &[]),
     ("kodiak-dashboard", &["kodiak-auth", "kodiak-launch", "kodiak-listener", "kodiak-service"]),
     (
-        "kodiak",
+        "kodiak-node",
         &[
             "kodiak-auth",
             "kodiak-cluster",
@@ -47,6 +48,28 @@ const ALLOWED: [(&str, &[&str]); 20] = [
         ],
     ),
     (
+        "kodiak",
+        &[
+            "kodiak-auth",
+            "kodiak-cluster",
+            "kodiak-compute",
+            "kodiak-dashboard",
+            "kodiak-host",
+            "kodiak-identity",
+            "kodiak-image",
+            "kodiak-launch",
+            "kodiak-listener",
+            "kodiak-network",
+            "kodiak-node",
+            "kodiak-proxy",
+            "kodiak-ring",
+            "kodiak-service",
+            "kodiak-storage-api",
+            "kodiak-storage-node",
+            "kodiak-volume",
+        ],
+    ),
+    (
         "kodiak-tests",
         &[
             "kodiak-auth",
@@ -58,6 +81,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
             "kodiak-storage-node",
         ],
     ),
+    ("kodiak-features", &["kodiak-compute", "kodiak-node", "kodiak-tests"]),
     ("kodiak-bench", &["kodiak-proxy", "kodiak-ring", "kodiak-storage-api", "kodiak-storage-node"]),
 ];
 
@@ -80,6 +104,52 @@ fn crates_import_only_what_they_may() -> Result<()> {
         assert!(ours.iter().all(|used| allowed.contains(used)), "{name} imports {ours:?}");
     }
     Ok(())
+}
+
+#[test]
+fn the_configuration_is_the_bottom_layer_of_the_node_crate() -> Result<()> {
+    let mut pending = vec![PathBuf::from("../node/src/config")];
+    let mut imported = BTreeSet::new();
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            for entry in std::fs::read_dir(path)? {
+                pending.push(entry?.path());
+            }
+            continue;
+        }
+        let source = std::fs::read_to_string(path)?;
+        for rest in source.split("crate::").skip(1) {
+            imported
+                .insert(rest.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect::<String>());
+        }
+    }
+    assert_eq!(Vec::from_iter(imported), ["config", "output"]);
+    Ok(())
+}
+
+#[test]
+fn checking_one_crate_selects_the_features_of_the_workspace() -> Result<()> {
+    let workspace = features("--workspace")?;
+    let selected = features("--package=kodiak-features")?;
+
+    let different: Vec<&String> = selected.difference(&workspace).collect();
+    assert!(selected.len() > 100, "{selected:?}");
+    assert!(
+        different.is_empty(),
+        "add dependencies to tests/features/Cargo.toml: {different:#?} lack features"
+    );
+    Ok(())
+}
+
+/// Each package that the selection compiles for its tests, with its enabled features.
+fn features(selection: &str) -> Result<BTreeSet<String>> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--locked", "--prefix=none", "--format={p} {f}", selection])
+        .output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let tree = String::from_utf8(output.stdout)?;
+    Ok(tree.lines().map(|line| line.trim_end_matches("(*)").trim().to_owned()).collect())
 }
 
 #[test]

@@ -6,15 +6,14 @@ use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use hyper::Method;
+use kodiak_node::config::settings::units;
+use kodiak_node::output::{complain, say};
+use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::REWIND_ROUTE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-use crate::output::{complain, say};
-use crate::s3_client::Target;
-use crate::settings::units;
 
 /// A step lasts as long as the copy of its largest object.
 const STEP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

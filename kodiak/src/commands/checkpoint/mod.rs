@@ -1,4 +1,4 @@
-//! `kodiak checkpoint`: the whole cloud at another site.
+//! `kodiak checkpoint`: the services' state at another site.
 
 mod restore;
 
@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-
-use crate::checkpoint::remote::{Head, Remote, Series, VERSIONED};
-use crate::layout::count;
-use crate::local::{self, Request};
-use crate::output::{complain, say};
-use crate::settings::Settings;
-use crate::transfers::printable;
-use crate::{data, operator};
+use kodiak_node::checkpoint::remote::{Head, Remote, Series, VERSIONED};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::layout::count;
+use kodiak_node::local::{self, Request};
+use kodiak_node::operator;
+use kodiak_node::output::{complain, say};
+use kodiak_node::transfers::printable;
 
 /// See `kodiak checkpoint --help`.
 #[derive(Subcommand, Debug)]

@@ -6,19 +6,20 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use kodiak_auth::Secret;
+use kodiak_node::checkpoint::configure::Origin;
+use kodiak_node::checkpoint::remote::{Head, Remote, Replica, Series};
+use kodiak_node::checkpoint::restore::{MARKER, Restore, check_empty, check_target};
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::units;
+use kodiak_node::layout::initial::StorageOptions;
+use kodiak_node::output::say;
+use kodiak_node::transfers::printable;
+use kodiak_node::{first_start, operator};
 use kodiak_service::db::check_url;
 
-use crate::checkpoint::configure::Origin;
-use crate::checkpoint::remote::{Head, Remote, Replica, Series};
-use crate::checkpoint::restore::{MARKER, Restore, check_empty, check_target};
 use crate::commands::{recovery, up};
-use crate::endpoints::shell_word;
-use crate::layout::initial::StorageOptions;
-use crate::output::say;
-use crate::roles::Role;
-use crate::settings::units;
-use crate::transfers::printable;
-use crate::{data, operator};
 
 const EXAMPLES: &str = "Examples:
   kodiak checkpoint restore n1.kit --data /srv/kodiak --dry-run
@@ -158,7 +159,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mark = || data::write_secret(&folder.join(MARKER), options.as_bytes());
     if !folder.join(data::CONFIG).exists() {
         mark()?;
-        data::create(folder, &up::store_only(arguments.listen, arguments.storage.clone()))?;
+        first_start::create(folder, &up::store_only(arguments.listen, arguments.storage.clone()))?;
     } else if chosen.is_some() && !folder.join(MARKER).exists() {
         check_empty(folder)?;
     }

@@ -17,13 +17,13 @@ use kodiak_cluster::disk::Slot;
 use kodiak_cluster::home::Conversion;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::{ClusterId, ClusterMap, Home, KeyDigest, Member, MemberDevice, MemberState};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::{Settings, units};
+use kodiak_node::control_plane::volume;
+use kodiak_node::object_plane::{member, standalone};
+use kodiak_node::output::{complain, say};
 
 use super::FOLDER;
-use crate::control_plane::volume;
-use crate::data;
-use crate::object_plane::{member, standalone};
-use crate::output::{complain, say};
-use crate::settings::{Settings, units};
 pub(super) use rings::Rings;
 
 pub const EXAMPLES: &str = "Example:
@@ -106,7 +106,7 @@ fn create_cluster(
     mut rings: Rings,
     arguments: &Convert,
 ) -> Result<Arc<ClusterMap>> {
-    let (cluster, slots) = (ClusterId::random(), member::slots(settings));
+    let (cluster, slots) = (ClusterId::random(), data::slots(settings));
     home.make()?;
     let disks = standalone::hand_over_disks(settings, &mut home.disks(cluster, &arguments.node)?)?;
     let capacity = member::weights(&slots)?.into_iter().sum();
@@ -117,7 +117,7 @@ fn create_cluster(
     };
     let member = Member {
         name: arguments.node.clone(),
-        clock: crate::serve::CLOCK,
+        clock: kodiak_node::object_plane::open::CLOCK,
         address: arguments.cluster_listen,
         region: arguments.region,
         zone: arguments.zone,

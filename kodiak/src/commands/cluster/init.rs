@@ -11,16 +11,17 @@ use kodiak_cluster::map::check_name;
 use kodiak_cluster::{
     ClusterId, Founding, Home, KeyDigest, Member, MemberDevice, MemberState, Mode, Policy, RingFile,
 };
+use kodiak_node::config::settings::Settings;
+use kodiak_node::config::{data, key_file};
+use kodiak_node::control_plane::descriptor::{NewService, SERVICES};
+use kodiak_node::layout;
+use kodiak_node::object_plane::member;
+use kodiak_node::object_plane::shared::SharedIdentity;
+use kodiak_node::output::say;
 use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{ErasureCode, Protection};
 
 use super::{FOLDER, MachineArguments, seconds};
-use crate::control_plane::descriptor::{NewService, SERVICES};
-use crate::object_plane::member;
-use crate::object_plane::shared::SharedIdentity;
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{data, key_file, layout};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster init --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081 --devices 4

@@ -10,12 +10,13 @@ use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::message::{CallError, Welcome};
 use kodiak_cluster::{Change, Credentials, Home, JoinToken, NodeKey, Request, Response, call, message, tls};
+use kodiak_node::config::roles::{Role, Roles};
+use kodiak_node::config::{data, key_file};
+use kodiak_node::object_plane::shared::Shared;
+use kodiak_node::operator;
+use kodiak_node::output::say;
 
 use super::{FOLDER, MachineArguments};
-use crate::object_plane::shared::Shared;
-use crate::output::say;
-use crate::roles::{Role, Roles};
-use crate::{data, key_file, operator};
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster join --data /srv/kodiak --node n2 --listen 10.0.0.2:8080 --cluster-listen 10.0.0.2:8081 \\
@@ -171,7 +172,7 @@ fn join(arguments: Join) -> Result<Roles> {
     data::write_settings(&folder, &settings)?;
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
-    crate::layout::disks::warn_if_shared(&machine.slots());
+    kodiak_node::layout::disks::warn_if_shared(&machine.slots());
     for note in notes {
         say!("{note}");
     }

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_cluster::disk::Slot;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::{ClusterSettings, Settings, units};
+use kodiak_node::layout::initial;
 use kodiak_storage_node::{DeviceSettings, IndexSettings};
 
 use super::FOLDER;
-use crate::data;
-use crate::layout::initial;
-use crate::settings::{ClusterSettings, Settings, units};
 
 /// The flags as they were typed. Host names are resolved later, so that `join` can mark its folder first.
 #[derive(Args, Debug)]

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use kodiak_cluster::{Change, ClusterMap, NewPolicy, Policy, PolicyUpdate};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 use kodiak_storage_api::{ErasureCode, Mode, Protection};
 use serde_json::{Value, json};
 
 use super::convert::Rings;
 use super::protect;
-use crate::data;
-use crate::operator::Operator;
-use crate::output::say;
-use crate::settings::Settings;
 
 const LIST: &str = "Examples:
   kodiak cluster policy list --data /srv/kodiak
@@ -180,10 +180,10 @@ fn describe(map: &Listing, index: usize) -> Result<String> {
     let policy = &map.policies[index];
     let kept = match policy.protection {
         Protection::Replicated if replicas(policy)? < usize::from(policy.replicas) => {
-            let current = crate::layout::count(replicas(policy)?, "replica");
+            let current = kodiak_node::layout::count(replicas(policy)?, "replica");
             format!("{current} ({} once there are enough devices)", policy.replicas)
         }
-        Protection::Replicated => crate::layout::count(policy.replicas.into(), "replica"),
+        Protection::Replicated => kodiak_node::layout::count(policy.replicas.into(), "replica"),
         Protection::Erasure(code) => format!("erasure code {code}"),
     };
     let mark = match marks(map, index) {

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 use kodiak_cluster::Change;
-
-use crate::data;
-use crate::operator::Operator;
-use crate::output::say;
+use kodiak_node::config::data;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster increase-part-power 12 --data /srv/kodiak
 Safe to run under load. More partitions let later rebalances distribute data more evenly.";

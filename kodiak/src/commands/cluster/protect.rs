@@ -7,25 +7,26 @@ use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use kodiak_cluster::change::{self, ReplicaCount};
 use kodiak_cluster::{Change, NewPolicy};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::health;
+use kodiak_node::local::{self, Contents, Request};
+use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::object_plane::placement;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::{complain, say};
 use kodiak_storage_api::{Placement, Policy, Protection};
 
 use super::{policy, replicas, seconds};
 use crate::commands::device::change_running;
 use crate::commands::node::watch_hint;
-use crate::commands::status;
-use crate::local::{self, Contents, Request};
-use crate::object_plane::devices::DeviceChange;
-use crate::operator::Operator;
-use crate::output::{complain, say};
-use crate::settings::Settings;
-use crate::{data, serve};
 
 /// A bound on the ring changes that a forecast follows.
 const MAX_STEPS: usize = 64;
 
 pub fn add_policy(folder: &Path, new: NewPolicy, force: bool) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
-    let (before, name) = (serve::placement(&settings)?, new.name.clone());
+    let (before, name) = (placement::placement(&settings)?, new.name.clone());
     let needed = new.protection.equivalent_replicas(new.replicas.into());
     let contents = local::ask::<Contents>(&settings, &Request::Contents)?;
     let nodes = BTreeSet::from_iter(before.containers.devices().map(|device| &device.node)).len();
@@ -78,7 +79,7 @@ pub fn check_raise(
     is_selected: impl Fn(&Policy) -> bool,
 ) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
-    let (placement, nodes) = status::gather(folder, &settings)?;
+    let (placement, nodes) = health::gather(folder, &settings)?;
     let raised = placement
         .objects
         .iter()
@@ -87,7 +88,7 @@ pub fn check_raise(
         return Ok(());
     };
     ensure!(
-        !nodes.iter().any(status::Node::has_lost_records),
+        !nodes.iter().any(health::Node::has_lost_records),
         "a device has lost log records, and new replicas would hide that. Follow `kodiak status` first"
     );
     let storing = BTreeSet::from_iter(policy.ring.devices().map(|device| &device.node)).len();
@@ -120,12 +121,12 @@ fn check_space(contents: &Contents, policy: &Policy, replicas: usize) -> Result<
 /// Prints what each policy survives and holds, once the cluster has made its pending moves.
 pub fn report(folder: &Path) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
-    let (current, nodes) = status::gather(folder, &settings)?;
+    let (current, nodes) = health::gather(folder, &settings)?;
     let placement = if settings.cluster.folder.is_some() { forecast(folder, &settings)? } else { current };
     if settings.cluster.folder.is_some() {
         say!("{}\nWhen that has ended, with the nodes that have started:", watch_hint(folder));
     }
-    for layout in status::layouts(&placement, &nodes) {
+    for layout in health::layouts(&placement, &nodes) {
         say!("{layout}");
     }
     Ok(())
@@ -137,5 +138,5 @@ fn forecast(folder: &Path, settings: &Settings) -> Result<Placement> {
     operator.refresh()?;
     let step = |map: &_| change::apply(map, &Change::Settle, seconds()).ok().flatten();
     let last = std::iter::successors(step(operator.map()), step).take(MAX_STEPS).last();
-    Ok(last.as_ref().unwrap_or(operator.map().as_ref()).placement(serve::key(settings)?)?)
+    Ok(last.as_ref().unwrap_or(operator.map().as_ref()).placement(placement::key(settings)?)?)
 }

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 use kodiak_cluster::Change;
+use kodiak_node::config::data;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 
 use crate::commands::node::watch_hint;
-use crate::data;
-use crate::operator::Operator;
-use crate::output::say;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster rebalance --data /srv/kodiak
 Partitions move automatically after a topology change. This corrects the last few percent of imbalance.";

@@ -7,14 +7,14 @@ use clap::Args;
 use kodiak_cluster::change::ReplicaCount;
 use kodiak_cluster::message::CallError;
 use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::operator::{self, Operator};
+use kodiak_node::output::say;
 
 use super::protect;
 use crate::commands::device::change_running;
-use crate::data;
-use crate::object_plane::devices::DeviceChange;
-use crate::operator::{self, Operator};
-use crate::output::say;
-use crate::settings::Settings;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster set-replicas 3 --data /srv/kodiak
@@ -46,7 +46,10 @@ pub fn run(arguments: SetReplicas) -> Result<()> {
     let SetReplicas { replicas, policy: policies, force, .. } = arguments;
     // The first policy follows the strongest one.
     let first =
-        crate::serve::placement(&Settings::load(&folder.join(data::CONFIG))?)?.objects.swap_remove(0).name;
+        kodiak_node::object_plane::placement::placement(&Settings::load(&folder.join(data::CONFIG))?)?
+            .objects
+            .swap_remove(0)
+            .name;
     protect::check_raise(&folder, replicas.into(), force, |policy| {
         policies.is_empty()
             || policies.iter().chain([&first]).any(|name| name.eq_ignore_ascii_case(&policy.name))
@@ -61,7 +64,7 @@ pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
     if settings.cluster.folder.is_none() {
         ensure!(
             change_running(folder, &settings, DeviceChange::SetReplicas(count))?,
-            crate::local::NOT_RUNNING
+            kodiak_node::local::NOT_RUNNING
         );
         return Ok(());
     }
@@ -78,7 +81,7 @@ pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
     for (name, file, wanted) in map.rings() {
         match file.ring()?.replicas() {
             current if current < usize::from(wanted) => say!("  {name} ring: {current} -> {wanted} replicas"),
-            current => say!("  {name} ring: {}", crate::layout::count(current, "replica")),
+            current => say!("  {name} ring: {}", kodiak_node::layout::count(current, "replica")),
         }
     }
     if let Some(note) = shortage(map, usize::from(count.replicas)) {
@@ -125,7 +128,7 @@ fn shortage(map: &ClusterMap, replicas: usize) -> Option<String> {
     } else if !waiting.is_empty() {
         Some(format!("The new replicas wait for {waiting}. Run `kodiak up -d` there."))
     } else if devices < replicas {
-        let replicas = crate::layout::count(devices, "replica");
+        let replicas = kodiak_node::layout::count(devices, "replica");
         Some(format!("The rings stop at {replicas}, one per device, until more devices are added."))
     } else {
         Some(format!("Some replicas share a node until the cluster has {replicas} nodes. It has {nodes}."))

@@ -4,21 +4,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_node::config::running;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::health::dispersion::partitions_without_quorum;
+use kodiak_node::object_plane::readiness::{DeviceHealth, Readiness};
+use kodiak_node::object_plane::{placement, standalone};
+use kodiak_node::{https, operator};
 use kodiak_storage_node::DeviceSettings;
 use serde_json::{Value, json};
 
-use super::dispersion::{describe_lost_quorum, partitions_without_quorum};
+use super::dispersion::describe_lost_quorum;
 use super::status::gib;
-use crate::object_plane::readiness::{DeviceHealth, Readiness};
-use crate::object_plane::standalone;
-use crate::settings::Settings;
-use crate::{https, operator, running, serve};
 
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status as JSON and as text.
 pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value, String)> {
-    let placement = serve::placement(settings)?;
+    let placement = placement::placement(settings)?;
     let running = running::endpoints(folder);
     let mut text = match &running {
         Some(endpoints) => {
@@ -28,8 +30,11 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
         None => "down".to_owned(),
     };
     let ring = &placement.objects.first().context("no object ring")?.ring;
-    text +=
-        &format!("\n{}, {} partitions", crate::layout::count(ring.replicas(), "replica"), ring.partitions());
+    text += &format!(
+        "\n{}, {} partitions",
+        kodiak_node::layout::count(ring.replicas(), "replica"),
+        ring.partitions()
+    );
     let metrics = running.as_ref().and_then(|endpoints| endpoints.metrics.as_deref());
     let local = running.as_ref().and_then(|endpoints| endpoints.local_metrics());
     let readiness = local.map(|url| fetch_readiness(settings, &url)).transpose().unwrap_or_else(|error| {

@@ -7,14 +7,16 @@ use anyhow::Result;
 use clap::Args;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{ClusterMap, Member, MemberState, change};
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::health::dispersion::partitions_without_quorum;
+use kodiak_node::object_plane::placement;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::dispersion::{describe_lost_quorum, partitions_without_quorum};
-use crate::operator::Operator;
-use crate::output::say;
-use crate::settings::Settings;
-use crate::{data, serve};
+use super::dispersion::describe_lost_quorum;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster status --data /srv/kodiak
@@ -96,7 +98,7 @@ fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
         text += &format!(
             "\n{name} ring: {} of {}, {} partitions, balance {:.2}%, dispersion {:.2}%",
             ring.replicas(),
-            crate::layout::count(wanted.into(), "replica"),
+            kodiak_node::layout::count(wanted.into(), "replica"),
             ring.partitions(),
             ring.balance(),
             dispersion.percent()
@@ -133,7 +135,7 @@ fn unavailable_partitions(
         let working = status.devices.iter().filter(|device| !device.failed);
         usable.extend(working.map(|device| (status.name.as_str(), device.name.as_str())));
     }
-    let placement = map.placement(serve::key(settings)?)?;
+    let placement = map.placement(placement::key(settings)?)?;
     Ok(partitions_without_quorum(&placement, |node, device| usable.contains(&(node, device))))
 }
 

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use clap::Args;
 use kodiak_cluster::{Change, JoinToken};
+use kodiak_node::config::data;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
 use serde_json::json;
 
 use super::seconds;
-use crate::data;
-use crate::operator::Operator;
-use crate::output::say;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster token --data /srv/kodiak

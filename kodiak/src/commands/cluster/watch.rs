@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::{complain, say};
+use kodiak_node::progress::Progress;
+use kodiak_node::report::{Losses, Report};
 use serde::Serialize;
 use serde_json::json;
-
-use crate::data;
-use crate::operator::Operator;
-use crate::output::{complain, say};
-use crate::progress::Progress;
-use crate::report::{Losses, Report};
-use crate::settings::Settings;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster watch --data /srv/kodiak

@@ -4,14 +4,14 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use kodiak_compute::ProcessRole;
+use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::descriptor;
 
 use super::Findings;
-use crate::control_plane::descriptor;
-use crate::roles::Role;
-use crate::settings::Settings;
 
 pub(super) fn check(settings: &Settings, findings: &mut Findings) {
-    findings.record(crate::https::check(settings));
+    findings.record(kodiak_node::https::check(settings));
     let all = addresses(settings);
     for (index, (key, address)) in all.iter().enumerate() {
         if let Some((first, taken)) = all[..index].iter().find(|(_, other)| collide(*address, *other)) {

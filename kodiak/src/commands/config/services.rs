@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use kodiak_compute::ProcessRole;
+use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::{issuers, remote_stores, webhooks};
 use kodiak_service::keystone::Keystone;
 use kodiak_service::vault::Vault;
 
 use super::Findings;
-use crate::object_plane::{issuers, remote_stores, webhooks};
-use crate::roles::Role;
-use crate::settings::Settings;
 
 pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     check_proxy(settings, findings);
@@ -69,7 +69,7 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     }
     if let Some(dashboard) = &settings.dashboard {
         findings.record(dashboard.check().map_err(anyhow::Error::msg));
-        findings.record(crate::control_plane::dashboard::sso_providers(settings));
+        findings.record(kodiak_node::control_plane::dashboard::sso_providers(settings));
     } else if !settings.sso.is_empty() {
         findings.warnings.push("[sso] has no effect on this node, which has no [dashboard]".into());
     }

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::Home;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::{member, placement, standalone};
 use kodiak_proxy::store::Placement;
 use kodiak_storage_node::FailedDevice;
 
 use super::Findings;
-use crate::object_plane::{member, standalone};
-use crate::settings::Settings;
-use crate::{data, serve};
 
 pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     check_distinct(settings, findings);
     check_index(settings, findings);
-    let Some(placement) = findings.record(serve::placement(settings)) else { return };
+    let Some(placement) = findings.record(placement::placement(settings)) else { return };
     check_rings(settings, &placement, findings);
     let Some(unavailable) = findings.record(unavailable_disks(settings)) else { return };
     let describe =
@@ -96,7 +96,7 @@ fn unavailable_disks(settings: &Settings) -> Result<Vec<FailedDevice>> {
     map.member(node).with_context(|| format!("{node} is no longer a cluster member"))?;
     let disks = Home::new(folder).disks(map.cluster, node)?;
     let mut unavailable = Vec::new();
-    for slot in member::slots(settings) {
+    for slot in data::slots(settings) {
         ensure!(
             disks.devices().any(|name| name == slot.device),
             "device {} is not initialized: remove it from storage.devices and run `kodiak device add`",

@@ -6,16 +6,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use kodiak_compute::{DrainEvent, DrainOptions, HostStatus, HostSummary, Hosts, drain_host};
+use kodiak_node::config::settings::Settings;
+use kodiak_node::config::{data, host_folder};
+use kodiak_node::control_plane::binding;
+use kodiak_node::output::{complain, say};
+use kodiak_node::{audit, operator};
 use kodiak_service::db::Database;
 use kodiak_service::queue::Queue;
 use serde_json::json;
 use tokio::sync::watch;
-
-use super::folder;
-use crate::control_plane::binding;
-use crate::output::{complain, say};
-use crate::settings::Settings;
-use crate::{audit, data, operator};
 
 const TOKEN: &str = "Examples:
   kodiak host token hv1
@@ -45,7 +44,7 @@ impl Place {
     fn settings(self) -> Result<Settings> {
         let data = self.data.unwrap_or_else(data::default_folder);
         ensure!(
-            self.config.is_some() || !folder::is_host(&data),
+            self.config.is_some() || !host_folder::is_host(&data),
             "{} belongs to a hypervisor host: run this command on a control node",
             data.display()
         );

@@ -10,13 +10,13 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use kodiak_compute::{Driver, HostAgent, HostClient, HostSettings};
 use kodiak_host::Host;
+use kodiak_node::config::data;
+use kodiak_node::config::host_folder::{self, Status};
+use kodiak_node::output::say;
+use kodiak_node::{diagnosis, process, systemd};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-
-use super::folder::{self, Status};
-use crate::output::say;
-use crate::{data, diagnosis, process, systemd};
 
 const RUN: &str = "Example: kodiak host run --data /var/lib/kodiak
 `kodiak up` does the same in a host's data directory, and `kodiak up -d` does it in the background.
@@ -41,8 +41,8 @@ pub struct Run {
 
 pub fn run(arguments: Run) -> Result<()> {
     let data = data::resolve(&arguments.data.unwrap_or_else(data::default_folder));
-    folder::require_host(&data)?;
-    let Some(lock) = folder::lock(&data)? else {
+    host_folder::require_host(&data)?;
+    let Some(lock) = host_folder::lock(&data)? else {
         bail!("another process is using {0}: stop it with `kodiak down --data {0}`", data.display());
     };
     serve(&data, lock)
@@ -50,7 +50,7 @@ pub fn run(arguments: Run) -> Result<()> {
 
 /// Starts the agent, or says that it runs.
 pub fn up(data: &Path, in_background: bool) -> Result<()> {
-    let Some(lock) = folder::lock(data)? else {
+    let Some(lock) = host_folder::lock(data)? else {
         let busy =
             || format!("another process is starting, stopping or changing the host in {}", data.display());
         say!("{}", Status::load(data).with_context(busy)?.describe());
@@ -66,9 +66,10 @@ pub fn up(data: &Path, in_background: bool) -> Result<()> {
 fn serve(data: &Path, _lock: data::Lock) -> Result<()> {
     process::log();
     process::raise_file_limit();
-    let (settings, client) = (folder::load(data)?, HostClient::open(&data.join(folder::CREDENTIALS))?);
-    folder::check(&settings, client.name())
-        .with_context(|| format!("invalid {}", data.join(folder::CONFIG).display()))?;
+    let (settings, client) =
+        (host_folder::load(data)?, HostClient::open(&data.join(host_folder::CREDENTIALS))?);
+    host_folder::check(&settings, client.name())
+        .with_context(|| format!("invalid {}", data.join(host_folder::CONFIG).display()))?;
     take_shutdown_request(data, &settings);
     let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
     let served = runtime.block_on(serve_until_signal(data, settings, client));
@@ -173,8 +174,8 @@ pub struct ShowStatus {
 
 pub fn status(arguments: ShowStatus) -> Result<()> {
     let data = arguments.data.unwrap_or_else(data::default_folder);
-    folder::require_host(&data)?;
-    let client = HostClient::open(&data.join(folder::CREDENTIALS))?;
+    host_folder::require_host(&data)?;
+    let client = HostClient::open(&data.join(host_folder::CREDENTIALS))?;
     let (name, expires) = (client.name(), client.certificate_expires());
     let is_locked = data::lock(&data)?.is_none();
     let status = Status::load(&data).filter(|_| is_locked);

@@ -9,11 +9,11 @@ use clap::Args;
 use kodiak_auth::Secret;
 use kodiak_compute::{Driver, HostClient, HostSettings, HostToken, join_host};
 use kodiak_host::Backend;
+use kodiak_node::config::data;
+use kodiak_node::config::host_folder::{self, CONFIG, CREDENTIALS, JOINING};
+use kodiak_node::operator;
+use kodiak_node::output::say;
 use toml::{Table, Value};
-
-use super::folder::{self, CONFIG, CREDENTIALS, JOINING};
-use crate::output::say;
-use crate::{data, operator};
 
 const EXAMPLES: &str = "Examples:
   KODIAK_TOKEN=kodiakhost1-… kodiak host join --data /var/lib/kodiak
@@ -99,7 +99,7 @@ impl Join {
         }
         let mut resolved = settings.clone();
         resolved.resolve_paths(data);
-        folder::check(&resolved, &token.name).context("invalid host settings")?;
+        host_folder::check(&resolved, &token.name).context("invalid host settings")?;
         Ok(settings)
     }
 
@@ -163,7 +163,7 @@ pub fn run(arguments: Join) -> Result<()> {
     let busy = || {
         format!("another process is using {shown}: stop it with `kodiak down --keep-guests --data {shown}`")
     };
-    let _lock = folder::lock(&data)?.with_context(busy)?;
+    let _lock = host_folder::lock(&data)?.with_context(busy)?;
     let known = HostClient::open(&data.join(CREDENTIALS)).ok().map(|client| client.name().to_owned());
     if let Some(known) = known.filter(|known| known != name) {
         bail!(

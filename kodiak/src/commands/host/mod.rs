@@ -2,7 +2,6 @@
 
 mod admin;
 pub mod agent;
-pub mod folder;
 mod join;
 
 use anyhow::Result;

@@ -6,10 +6,9 @@ mod users;
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
+use kodiak_node::output::complain;
+use kodiak_node::transfers::{Client, Kind, Report, State};
 use serde_json::json;
-
-use crate::output::complain;
-use crate::transfers::{Client, Kind, Report, State};
 
 const REMEDY: &str = "Fix the cause and run `kodiak import start` again. If `finish` lists only keys that you can give up, add --force";
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use kodiak_node::output::{complain, say, with_causes};
+use kodiak_node::transfers::{Client, Problem, Totals, printable};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::start::Job;
-use crate::output::{complain, say, with_causes};
-use crate::transfers::{Client, Problem, Totals, printable};
 
 /// Further unreadable versions of a bucket are only counted.
 const MAX_NAMED: usize = 10_000;

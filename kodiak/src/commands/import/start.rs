@@ -3,11 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
+use kodiak_node::output::{complain, with_causes};
+use kodiak_node::transfers::{Client, Kind, Report, State, printable};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use crate::output::{complain, with_causes};
-use crate::transfers::{Client, Kind, Report, State, printable};
 
 const EXAMPLES: &str = "Examples:
   kodiak import start minio --dry-run       what cannot be carried over from [proxy.remote.minio]

@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::Method;
+use kodiak_node::output::say;
+use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::IMPORT_USERS_ROUTE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::output::say;
-use crate::s3_client::Target;
 
 /// Packed or unpacked. It leaves space for the rest of a request.
 const MAX_BYTES: usize = 7 << 20;

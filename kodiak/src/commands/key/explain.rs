@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::Method;
+use kodiak_node::output::say;
 use kodiak_proxy::s3::EXPLAIN_ROUTE;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Common;
-use crate::output::say;
 
 pub const HELP: &str = "Examples:
   kodiak key explain user/app s3:GetObject photos/a.jpg

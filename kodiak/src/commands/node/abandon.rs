@@ -12,11 +12,10 @@ use clap::Args;
 use kodiak_cluster::change::{self, Standings};
 use kodiak_cluster::message::MapBytes;
 use kodiak_cluster::{ChangeError, ClusterMap, Home, Request, Response};
-
-use crate::data;
-use crate::operator::Operator;
-use crate::output::{complain, say};
-use crate::settings::Settings;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::{complain, say};
 
 pub const EXAMPLES: &str = "Example: kodiak node abandon n2 --force --data /srv/kodiak
 Use this when `kodiak node remove --force` fails with \"no quorum\", as in a cluster of two that has lost one node.

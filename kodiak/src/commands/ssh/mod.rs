@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_launch::{Login, POLL_INTERVAL};
+use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::operator;
 
 use crate::cloud_client::{CloudOptions, Session};
-use crate::endpoints::shell_word;
-use crate::operator;
 use route::Route;
 
 /// Passes the route to the `ProxyCommand`, which then needs no password. Arguments would show the token in `ps`.

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use kodiak_host::Stream;
 use kodiak_launch::{Error, Login};
+use kodiak_node::output::complain;
 use reqwest::{Client, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
 use crate::cloud_client::send;
 use crate::commands::connect::{copy, copy_to_stdout};
-use crate::output::complain;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

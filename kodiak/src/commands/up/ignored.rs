@@ -6,14 +6,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::{Endpoints, shell_word};
+use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::descriptor::SERVICES;
+use kodiak_node::object_plane::placement;
 use kodiak_storage_api::Protection;
 
 use super::Up;
-use crate::control_plane::descriptor::SERVICES;
-use crate::endpoints::{Endpoints, shell_word};
-use crate::roles::Role;
-use crate::settings::Settings;
-use crate::{data, serve};
 
 /// The options of the first start, where they differ from the existing store.
 pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<String>> {
@@ -26,7 +27,8 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
         ));
     }
     if let Some(wanted) = arguments.storage.replicas {
-        let replicas = serve::placement(settings)?.objects.first().map_or(0, |policy| policy.ring.replicas());
+        let replicas =
+            placement::placement(settings)?.objects.first().map_or(0, |policy| policy.ring.replicas());
         if usize::from(wanted) != replicas {
             warnings.push(format!(
                 "--replicas {wanted} has no effect after the first start: the replica count is {replicas}. \
@@ -47,7 +49,7 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
         ));
     }
     if let Some(code) = arguments.storage.erasure
-        && serve::placement(settings)?
+        && placement::placement(settings)?
             .objects
             .first()
             .is_none_or(|it| it.protection != Protection::Erasure(code))
@@ -64,7 +66,7 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
     if let Some(wanted) = &arguments.enabled {
         let has = |name: &str| wanted.iter().any(|wanted| wanted == name);
         if has("none") == settings.identity.is_some()
-            || SERVICES.iter().any(|it| has(it.name) != (it.address)(settings).is_some())
+            || SERVICES.iter().any(|it| has(it.name) != it.address(settings).is_some())
         {
             warnings
                 .push("--services has no effect after the first start. See `kodiak enable --help`".into());
@@ -119,7 +121,7 @@ fn configured(option: &str, settings: &Settings) -> Result<Option<SocketAddr>, S
         "identity" => (Role::Api, "api", settings.identity.as_ref().map(|identity| identity.listen)),
         _ => {
             let service = SERVICES.iter().find(|service| service.name == option);
-            (Role::Api, "api", service.and_then(|service| (service.address)(settings)).map(|own| own.listen))
+            (Role::Api, "api", service.and_then(|service| service.address(settings)).map(|own| own.listen))
         }
     };
     match address {

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
-use crate::control_plane::{compute, dashboard};
-use crate::data;
-use crate::endpoints::{Endpoints, S3, readable_ca, shell_word};
+use kodiak_node::config::data;
+use kodiak_node::config::endpoints::{Endpoints, S3, shell_word};
+use kodiak_node::control_plane::{compute, dashboard};
+
+use super::describe::readable_ca;
 
 /// For an operator who cannot read the node's credentials. With `sudo`, the server would get the wrong ssh key.
 const LAUNCH_WITH_OWN_LOGIN: &str = "

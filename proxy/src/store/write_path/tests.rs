@@ -4,16 +4,17 @@ use std::path::{Path, PathBuf};
 const LOW_LEVEL: &str = "archive assemble assemble_as commit commit_as delete_archived delete_as delete_null \
                          delete_null_with delete_object delete_version delete_version_with expire_current \
                          expire_marker expire_noncurrent forget link_interrupted restore unlink \
-                         update_object upload";
+                         update_object upload assemble_in_mode commit_in_mode delete_in_mode \
+                         restore_version update_metadata";
 /// The code that changes users' objects, from the workspace's root.
 const HANDLERS: [&str; 4] =
-    ["proxy/src/s3", "proxy/src/swift", "proxy/src/large", "kodiak/src/control_plane/containers.rs"];
+    ["proxy/src/s3", "proxy/src/swift", "proxy/src/large", "node/src/control_plane/containers.rs"];
 const ALLOWED: [(&str, &str); 3] = [
     // Incomplete uploads and their parts are objects of hidden accounts.
     ("proxy/src/s3/multipart", "commit delete_object forget update_object upload"),
     ("proxy/src/s3/lifecycle/expire.rs", "delete_object update_object"),
     // After `Write::prepare`.
-    ("proxy/src/s3/multipart/complete.rs", "assemble_as link_interrupted"),
+    ("proxy/src/s3/multipart/complete.rs", "assemble_in_mode link_interrupted"),
 ];
 
 fn files(path: PathBuf) -> Vec<PathBuf> {

@@ -3,13 +3,13 @@
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context, Result, bail};
+use kodiak_node::config::settings::services::Address;
+use kodiak_node::config::settings::{Settings, units};
+use kodiak_node::control_plane::{descriptor, volume};
 use toml_edit::{DocumentMut, Item, Table, Value};
 
 use super::Convert;
 use crate::commands::cluster::FOLDER;
-use crate::control_plane::descriptor::{self, Address};
-use crate::control_plane::volume;
-use crate::settings::{Settings, units};
 
 /// Keys of `[cluster]` whose content moves to the cluster map.
 const MOVED_TO_MAP: [&str; 6] =

@@ -2,10 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::{Member, Policy, RingFile};
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::ring_files;
 use kodiak_ring::{NewDevice, RingBuilder};
-
-use crate::object_plane::ring_files;
-use crate::settings::Settings;
 
 /// The account ring, the container ring, then the object rings.
 pub struct Rings(Vec<RingBuilder>);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use kodiak_auth::Secret;
 use kodiak_cluster::Change;
+use kodiak_node::operator::{self, Operator};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -16,7 +17,6 @@ use tokio::time::timeout;
 
 use super::channel::{Channel, Side};
 use crate::commands::cluster::token;
-use crate::operator::{self, Operator};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A response may wait for two changes of the cluster map.
@@ -107,7 +107,7 @@ impl Discovery {
             ensure!(peers == self.peers, "it has another list of peers: {}", self.peers.join(", "));
             return Ok(Response::Empty);
         }
-        ensure!(crate::running::endpoints(&self.folder).is_some(), "it is starting");
+        ensure!(kodiak_node::config::running::endpoints(&self.folder).is_some(), "it is starting");
         let mut operator = Operator::open(&self.folder)?;
         if let Some(member) = operator.map().member(&from) {
             ensure!(

@@ -19,15 +19,16 @@ use clap::Args;
 use kodiak_auth::Secret;
 use kodiak_cluster::disk::IDENTITY;
 use kodiak_cluster::map::check_name;
+use kodiak_node::bootstrap::formation::{MARKER, REPLICAS};
+use kodiak_node::bootstrap::{Bootstrap, variables};
+use kodiak_node::config::settings::{Settings, units};
+use kodiak_node::config::{data, public_name};
+use kodiak_node::output::complain;
+use kodiak_node::{first_start, operator};
 use tokio::signal::unix::{SignalKind, signal};
 use toml_edit::{Item, value};
 
 use super::{FOLDER, MachineArguments, init, join};
-use crate::bootstrap::formation::{MARKER, REPLICAS};
-use crate::bootstrap::{Bootstrap, variables};
-use crate::output::complain;
-use crate::settings::{Settings, units};
-use crate::{data, operator, public_name};
 use discovery::{Discovery, Response};
 
 pub const EXAMPLES: &str = "Example:
@@ -131,7 +132,7 @@ pub fn run(arguments: Start) -> Result<()> {
 }
 
 fn lock(folder: &Path) -> Result<data::Lock> {
-    crate::running::lock_unless_serving(folder)?
+    kodiak_node::config::running::lock_unless_serving(folder)?
         .with_context(|| format!("another process is using {}", folder.display()))
 }
 
@@ -151,7 +152,7 @@ fn discard_attempt(folder: &Path) -> Result<()> {
             }
         }
     }
-    data::check_unused(folder)?;
+    first_start::check_unused(folder)?;
     ensure!(
         !folder.join(data::PLACEMENT_KEY).exists(),
         "{} has a placement key, but no {}. Restore that file, or see `kodiak recovery`",

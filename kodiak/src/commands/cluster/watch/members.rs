@@ -3,11 +3,11 @@
 use anyhow::Result;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{ClusterMap, Epoch, Member, Refusal, change};
+use kodiak_node::config::settings::Settings;
+use kodiak_node::operator::Operator;
 use kodiak_storage_api::Holding;
 
 use super::Observation;
-use crate::operator::Operator;
-use crate::settings::Settings;
 
 /// What a member has reported.
 struct Report {

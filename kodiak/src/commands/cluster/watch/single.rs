@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use kodiak_node::config::running;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::local;
 use kodiak_ring::RingBuilder;
 
 use super::Observation;
 use crate::commands::cluster::standalone::fetch_readiness;
-use crate::settings::Settings;
-use crate::{local, running};
 
 const RINGS_CHANGED: &str = "the ring files have changed. Restart the node to apply them";
 

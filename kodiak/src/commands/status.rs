@@ -1,0 +1,58 @@
+//! `kodiak status`: the health of the store on one screen.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::health::{Health, MAX_USED_PERCENT, Summary, Transfers, gather};
+use kodiak_node::layout::Shortfall;
+use kodiak_node::output::say;
+use kodiak_node::recovery::kit::reminder;
+
+const EXAMPLES: &str = "Examples:
+  kodiak status --data /srv/kodiak
+  kodiak status --json
+
+Exit codes:
+  0  healthy, or unprotected: everything works, but one failed disk would lose data
+  1  the command failed
+  2  degraded: something is being repaired, or needs attention
+  3  critical: some data is unavailable or lost";
+
+/// See `kodiak status --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Status {
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// A disk that is fuller than this needs attention.
+    #[arg(long, value_name = "PERCENT", default_value_t = MAX_USED_PERCENT, value_parser = clap::value_parser!(u64).range(..=100))]
+    max_used: u64,
+}
+
+/// Runs the command.
+pub fn run(arguments: Status) -> Result<()> {
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    kodiak_node::checkpoint::restore::check_complete(&folder)?;
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (placement, nodes) = gather(&folder, &settings)?;
+    let (shortfall, reminder) = (Shortfall::advice(&folder, &settings)?, reminder(&folder));
+    let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used)
+        .with_transfers(|| Transfers::gather(&folder, &settings));
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&summary)?)
+    } else {
+        say!("{summary}")
+    }
+    match summary.health {
+        Health::Healthy | Health::Unprotected => Ok(()),
+        Health::Degraded => std::process::exit(2),
+        Health::Critical => std::process::exit(3),
+    }
+}

@@ -1,0 +1,95 @@
+//! Wires the dashboard, and the admin API that shares its listener.
+
+use anyhow::{Context, Result, ensure};
+use axum::routing::any_service;
+use kodiak_dashboard::{Node, SsoProvider, Upstream};
+use kodiak_service::serve;
+
+use crate::admin;
+use crate::config::endpoints::Endpoints;
+use crate::config::public_name;
+use crate::config::settings::Settings;
+use crate::control_plane::descriptor::Descriptor;
+use crate::control_plane::wiring::{Bound, Wiring};
+
+/// The web dashboard.
+pub const SERVICE: Descriptor = Descriptor {
+    name: "dashboard",
+    help: "Listen address for the web dashboard. Default on first start: the --listen IP, port 8088",
+    port: 8088,
+    catalog: &[],
+    set_listen: |settings, listen| settings.dashboard.iter_mut().for_each(|own| own.listen = listen),
+    enable: |settings, new| {
+        settings.dashboard = Some(kodiak_dashboard::Settings { listen: new.listen, ..Default::default() });
+        Ok(None)
+    },
+    hint,
+    start: |bound, wiring| Box::pin(start(bound, wiring)),
+};
+
+fn hint(url: &str, endpoints: &Endpoints) -> String {
+    match &endpoints.identity {
+        Some(login) => {
+            format!("Dashboard  {url}\n  Log in as {} with the password {}", login.user, login.password)
+        }
+        None => format!("Dashboard  {url}\n  Log in with a Keystone user name and password"),
+    }
+}
+
+/// Joins each `[sso.NAME]` with its `[identity.openid.NAME]`. Nothing is contacted yet.
+pub fn sso_providers(settings: &Settings) -> Result<Vec<SsoProvider>> {
+    let mut providers = Vec::new();
+    for (name, sso) in &settings.sso {
+        ensure!(
+            settings.proxy.keystone.is_none(),
+            "remove [sso.{name}]: it does not work with [proxy.keystone]"
+        );
+        let openid = settings.identity.as_ref().and_then(|identity| identity.openid.get(name));
+        let openid =
+            openid.with_context(|| format!("[sso.{name}] requires [identity.openid.{name}]: add it"))?;
+        let client = kodiak_service::client::client(openid.ca_file.as_deref())
+            .with_context(|| format!("cannot set up sso.{name}"))?;
+        let provider = SsoProvider::new(name, sso.clone(), &openid.issuer, &openid.audience, client);
+        providers.push(provider.map_err(anyhow::Error::msg)?);
+    }
+    Ok(providers)
+}
+
+async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let mut own =
+        wiring.settings.dashboard.clone().context("the configuration has no section [dashboard]")?;
+    own.listen = bound.listener.local_addr()?;
+    let (identity, ca_file) = match (&wiring.settings.proxy.keystone, wiring.local_urls.get("identity")) {
+        (Some(external), _) => (external.url.trim_end_matches('/').to_owned(), external.ca_file.clone()),
+        (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
+    };
+    let local = public_name::local(own.listen);
+    let admin = format!("{}://{local}{}", wiring.settings.scheme(), admin::PREFIX);
+    let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
+    let server = own.server.clone();
+    let mut node = Node::default();
+    node.sso = sso_providers(wiring.settings)?;
+    node.https_client.clone_from(&wiring.https_client);
+    if let (Some(identity), None) = (wiring.identity.clone(), &wiring.keystone) {
+        node.renew_token = Some(Box::new(move |token| {
+            let identity = identity.clone();
+            Box::pin(async move { identity.renew(token.expose()).await.ok().map(kodiak_auth::Secret::new) })
+        }));
+    }
+    for bound in wiring.endpoints.listen.values() {
+        let published = public_name::published(wiring.settings, *bound);
+        node.listeners.push((published, public_name::local(*bound).to_string()));
+    }
+    // A `public_url` for consoles names a reverse proxy that passes WebSockets. The dashboard's may not.
+    let has_own_url = wiring.settings.compute.as_ref().is_some_and(|own| own.console.public_url.is_some());
+    if let (Some(compute), Some(url), false) =
+        (&wiring.compute, wiring.endpoints.services.get("console"), has_own_url)
+    {
+        node.console = Some((url.clone(), compute.console_router(wiring.stopped.clone())));
+    }
+    let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
+    let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
+    let stop = wiring.stopped.clone();
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    Ok(())
+}

@@ -1,0 +1,23 @@
+//! Wiring of the control plane: the database, the job queue and the OpenStack services.
+
+pub mod backup;
+pub mod binding;
+mod catalog_urls;
+pub mod compute;
+pub(crate) mod containers;
+pub mod control;
+pub mod dashboard;
+pub mod descriptor;
+pub mod identity;
+pub(crate) mod image;
+pub(crate) mod insiders;
+pub(crate) mod listeners;
+pub mod migration;
+pub(crate) mod network;
+pub(crate) mod objects;
+pub(crate) mod services;
+pub(crate) mod state;
+pub(crate) mod supervisor;
+pub(crate) mod verifier;
+pub mod volume;
+pub(crate) mod wiring;

@@ -1,0 +1,142 @@
+//! Wires the volume service: its listener, and what it works with.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use kodiak_service::serve;
+use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
+
+use crate::config::settings::Settings;
+use crate::control_plane::containers::Accounts;
+use crate::control_plane::control::Control;
+use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
+use crate::control_plane::wiring::{Bound, Wiring};
+use crate::control_plane::{compute, image};
+use crate::object_plane::users::admin_account;
+use crate::operator;
+
+/// The capacity of a cluster's default back end, in GiB.
+pub const SHARED_CAPACITY: u64 = 10_240;
+
+/// Cinder.
+pub const SERVICE: Descriptor = Descriptor {
+    name: "volume",
+    help: "Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0 \
+           on first start, volumes are stored as files even if an LVM volume group is available",
+    port: 8776,
+    catalog: &[
+        Entry { kind: "block-storage", name: "cinder", path: "/v3" },
+        // For clients that know it by this name, and want the project in the path.
+        Entry { kind: "volumev3", name: "cinderv3", path: "/v3/$(project_id)s" },
+    ],
+    set_listen: |settings, listen| settings.volume.iter_mut().for_each(|own| own.listen = listen),
+    enable,
+    hint: |url, _| format!("Volumes  {url}\n  openstack volume create --size 1 data"),
+    start: |bound, wiring| Box::pin(start(Role::All, bound, wiring)),
+};
+
+/// What the configuration of a new cloud says of volumes, and the same for a person. They are kept by LVM if this machine has a
+/// volume group for that. A cloud on free ports is there for a while, as those of tests are, and leaves the machine's disks alone.
+fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_>) -> Result<Option<String>> {
+    let mut settings = kodiak_volume::Settings { listen, ..Default::default() };
+    if all.cluster.folder.is_some() {
+        let host = all.cluster.node.clone();
+        all.volume = Some(kodiak_volume::Settings { host, ..cluster_wide(&settings) });
+        return Ok(Some("Volumes are stored in the object store.".into()));
+    }
+    let data = data.canonicalize().with_context(|| format!("cannot use {}", data.display()))?;
+    let is_to_stay = listen.port() != 0;
+    let take = async { if is_to_stay { kodiak_volume::take_usual_group(&data).await } else { Ok(None) } };
+    let told = match operator::runtime()?.block_on(take) {
+        Ok(None) => "Volumes are stored as files in the data directory.".into(),
+        Ok(Some((group, pool))) => {
+            let thin = pool.as_ref().map_or("no thin pool".into(), |pool| format!("thin pool {pool}"));
+            let told = format!("Volumes are stored in LVM volume group {group}, with {thin}.");
+            settings.backends = [("lvm".into(), BackendSettings::Lvm { group, pool })].into();
+            told
+        }
+        Err(error) => {
+            let why = error.source().map_or_else(|| error.to_string(), ToString::to_string);
+            format!("Volumes are stored as files because the LVM volume group cannot be used ({why}).")
+        }
+    };
+    all.volume = Some(settings);
+    Ok(Some(told))
+}
+
+fn is_shared(backend: &BackendSettings) -> bool {
+    matches!(backend, BackendSettings::Object { .. })
+}
+
+/// The name for a back end in the object store, if there is none yet.
+fn missing_name(own: &kodiak_volume::Settings) -> Option<&'static str> {
+    let name = if own.backends.contains_key("store") { "cluster-store" } else { "store" };
+    (!own.backends.values().any(is_shared)).then_some(name)
+}
+
+/// The name of the `object` back end that other members will have and this node lacks.
+pub fn missing_shared_backend(settings: &Settings) -> Option<&'static str> {
+    missing_name(settings.volume.as_ref()?)
+}
+
+/// What another member can copy of a node's settings: no local storage, and at least one back end in the object store.
+pub fn cluster_wide(own: &kodiak_volume::Settings) -> kodiak_volume::Settings {
+    let mut backends: BTreeMap<String, BackendSettings> = own.backends.clone();
+    backends.retain(|_, backend| is_shared(backend));
+    backends.extend(
+        missing_name(own)
+            .map(|name| (name.to_owned(), BackendSettings::Object { capacity: SHARED_CAPACITY })),
+    );
+    let kodiak_volume::Settings { host, exports, .. } = Default::default();
+    kodiak_volume::Settings { host, exports, backends, iscsi: None, ..own.clone() }
+}
+
+/// Starts the API and the scheduler, without back ends.
+pub async fn start_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    start(Role::Api, bound, wiring).await
+}
+
+/// Starts the back ends, without a listener.
+pub async fn start_worker(wiring: &mut Wiring<'_>) -> Result<()> {
+    let volumes = open(Role::Worker, wiring).await?;
+    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
+    Ok(())
+}
+
+async fn start(role: Role, bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
+    let volumes = open(role, wiring).await?;
+    let server = section(wiring.settings)?.server.clone();
+    let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
+    Ok(())
+}
+
+fn section(settings: &Settings) -> Result<&kodiak_volume::Settings> {
+    settings.volume.as_ref().context("the configuration has no section [volume]")
+}
+
+async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
+    let own = section(wiring.settings)?.clone();
+    let Control { database, queue, chunks, log, store, .. } = wiring.control;
+    let (db, queue, chunks, log) = (database.clone(), queue.clone(), chunks.clone(), log.clone());
+    let admin = wiring.admin_project.clone().zip(admin_account(wiring.settings));
+    let containers = Arc::new(Accounts { store: store.clone(), admin });
+    let mut images = wiring.peer(&image::SERVICE)?.map(Glance::from);
+    if let (Some(client), Some(service)) = (&mut images, wiring.images.clone()) {
+        client.find_manifests_with(move |image| {
+            let service = service.clone();
+            Box::pin(async move { service.manifest(&image).await })
+        });
+    }
+    let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
+    let deployment = Deployment::new(role, wiring.settings.database.url.is_some());
+    let volumes = kodiak_volume::open_as(deployment, own, dependencies).await?;
+    if let Some(compute) = wiring.peer(&compute::SERVICE)? {
+        volumes.send_events_to(compute);
+    }
+    wiring.volumes = Some(volumes.clone());
+    Ok(volumes)
+}

@@ -1,0 +1,156 @@
+//! Tells the operator what a store's layout survives and holds, and where it falls short.
+
+pub mod disks;
+pub mod initial;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+
+use anyhow::Result;
+use bytesize::ByteSize;
+use kodiak_ring::Device;
+use kodiak_storage_api::{Placement, Policy, Protection, Tolerance};
+use serde::Serialize;
+
+use crate::config::data;
+use crate::config::endpoints::shell_word;
+use crate::config::settings::Settings;
+use crate::local::{self, Contents, Request};
+use crate::object_plane::{member, placement};
+
+/// One storage policy, with every device working.
+#[derive(Serialize)]
+pub struct PolicyLayout {
+    name: String,
+    protection: String,
+    survives: Tolerance,
+    usable_bytes: u64,
+    /// The further devices that an erasure code needs before it stores blocks.
+    pub missing_devices: usize,
+    #[serde(skip)]
+    is_pair: bool,
+    #[serde(skip)]
+    is_limited_by_metadata: bool,
+}
+
+/// `1 disk` or `2 disks`.
+pub fn count(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// By policy index. `size` is a device's share of its file system.
+pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<PolicyLayout> {
+    let describe = |policy: &Policy| {
+        let (replicas, survives) = (policy.ring.replicas(), placement.tolerance(policy));
+        let (protection, missing_devices) = match policy.protection {
+            Protection::Replicated => (count(replicas, "replica"), 0),
+            Protection::Erasure(code) => {
+                (format!("erasure code {code}"), code.fragments().saturating_sub(replicas))
+            }
+        };
+        PolicyLayout {
+            name: policy.name.clone(),
+            protection,
+            survives,
+            is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if survives.disks + code.data() < replicas),
+            usable_bytes: if missing_devices == 0 { policy.capacity(&size) } else { 0 },
+            missing_devices,
+            is_pair: replicas == 2 && placement.containers.replicas() > 1,
+        }
+    };
+    placement.objects.iter().map(describe).collect()
+}
+
+/// The policy of a store that has just been created on this node.
+pub fn of_new_store(settings: &Settings) -> Result<PolicyLayout> {
+    let slots = data::slots(settings);
+    let size = |device: &Device| disks::size(&slots, &device.name);
+    Ok(policies(&placement::placement(settings)?, size).swap_remove(0))
+}
+
+impl fmt::Display for PolicyLayout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}) ", self.name, self.protection)?;
+        if self.missing_devices > 0 {
+            let devices = count(self.missing_devices, "more device");
+            return write!(f, "needs {devices} before it stores objects over 16 KiB. Add nodes or devices.");
+        }
+        match (self.survives.disks, self.survives.nodes) {
+            (0, _) if self.is_pair => {
+                f.write_str("keeps its data if 1 disk fails, but is unavailable until it is replaced")?
+            }
+            (0, _) => f.write_str("survives no failure")?,
+            (disks, 0) => write!(f, "survives the loss of any {}, but not of a node", count(disks, "disk"))?,
+            (disks, nodes) => write!(
+                f,
+                "survives the loss of any {} or any {}",
+                count(disks, "disk"),
+                count(nodes, "node")
+            )?,
+        }
+        if self.is_limited_by_metadata {
+            f.write_str(". That is less than its parity, because metadata needs a majority of its replicas")?;
+        }
+        write!(f, ". Usable capacity: {}.", ByteSize(self.usable_bytes))
+    }
+}
+
+/// Metadata or internal objects that survive less than the strongest policy.
+pub struct Shortfall {
+    strongest: String,
+    /// The arguments of the `kodiak cluster set-replicas` that fixes it.
+    replicas: usize,
+    policies: Vec<String>,
+}
+
+impl Shortfall {
+    /// `internal` has the indexes of the policies with internal objects. Replicas that a cluster is still adding count.
+    fn find(settings: &Settings, internal: &BTreeSet<usize>) -> Result<Option<Shortfall>> {
+        let Placement { accounts, containers, objects, .. } = placement::placement(settings)?;
+        let (listings, replicas): (usize, Vec<usize>) = match &settings.cluster.folder {
+            None => (
+                accounts.replicas().min(containers.replicas()),
+                objects.iter().map(|it| it.ring.replicas()).collect(),
+            ),
+            Some(home) => {
+                let map = member::stored_map(home, &settings.cluster.node)?;
+                (map.directory_replicas.into(), map.policies.iter().map(|it| it.replicas.into()).collect())
+            }
+        };
+        let policies = || objects.iter().zip(replicas.iter().copied());
+        let strengths =
+            policies().map(|(it, replicas)| (it.protection.equivalent_replicas(replicas), replicas, it));
+        let Some((needed, own, strongest)) = strengths.max_by_key(|(needed, ..)| *needed) else {
+            return Ok(None);
+        };
+        let weak = internal.iter().filter_map(|index| policies().nth(*index));
+        let weak =
+            weak.filter(|(it, replicas)| it.protection == Protection::Replicated && *replicas < needed);
+        let weak: Vec<String> = weak.map(|(it, _)| it.name.clone()).collect();
+        // Naming the strongest policy with its own count raises only accounts and containers.
+        let (replicas, policies) = match strongest.protection {
+            _ if !weak.is_empty() => (needed, weak),
+            _ if listings >= needed => return Ok(None),
+            Protection::Replicated => (own, vec![strongest.name.clone()]),
+            Protection::Erasure(_) => (needed, vec![strongest.name.clone()]),
+        };
+        Ok(Some(Shortfall { strongest: strongest.name.clone(), replicas, policies }))
+    }
+
+    /// The problem and its remedy, if the store has one. Only a running node knows all policies with internal objects.
+    pub fn advice(folder: &Path, settings: &Settings) -> Result<Option<String>> {
+        let has_several = placement::placement(settings)?.objects.len() > 1;
+        let contents =
+            has_several.then(|| local::ask::<Contents>(settings, &Request::Contents).ok()?).flatten();
+        let internal = contents.map_or([0].into(), |contents| contents.internal_policies);
+        Ok(Shortfall::find(settings, &internal)?.map(|Shortfall { strongest, replicas, policies }| {
+            format!(
+                "Buckets, listings or internal data survive fewer failures than policy {strongest}. With the node \
+                 running, run: kodiak cluster set-replicas {replicas} --policy {} --data {}",
+                policies.join(" --policy "),
+                shell_word(folder)
+            )
+        }))
+    }
+}

@@ -1,0 +1,224 @@
+//! `/metrics` for Prometheus, and what only this program knows.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use kodiak_cluster::Membership;
+use kodiak_listener::{Connection, Limits, Listener, WhenFull};
+use kodiak_storage_api::jobs::Jobs;
+use kodiak_storage_node::Node;
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use serde_json::json;
+use tokio::sync::watch;
+
+use crate::checkpoint::scheduler::Checkpoints;
+use crate::clock::Timekeeper;
+use crate::config::roles::{Role, Roles};
+use crate::control_plane::state::State;
+use crate::object_plane::devices::Inventory;
+use crate::object_plane::losses::LossWatch;
+use crate::object_plane::readiness::Probe;
+
+/// Upper bounds of the latency histograms, seconds.
+pub const LATENCIES: [f64; 14] =
+    [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0];
+/// Upper bounds of the histogram of writes in a group.
+const GROUPS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
+/// How often histograms are gathered in.
+const UPKEEP: Duration = Duration::from_secs(5);
+/// Time for a request's head.
+const HEAD: Duration = Duration::from_secs(10);
+const LIMITS: Limits = Limits {
+    max_connections: 1024,
+    when_full: WhenFull::Refuse,
+    send_timeout: Some(Duration::from_secs(60)),
+    drain: Duration::ZERO,
+};
+
+/// Makes the process's metrics available.
+pub fn install() -> Result<PrometheusHandle> {
+    builder()?.install_recorder().context("cannot install the metrics recorder")
+}
+
+/// A recorder's configuration, with the buckets of the histograms.
+pub fn builder() -> Result<PrometheusBuilder> {
+    Ok(PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &LATENCIES)?
+        .set_buckets_for_metric(Matcher::Suffix("_group_size".into()), &GROUPS)?)
+}
+
+/// What the metrics listener reports on.
+pub struct Sources {
+    pub recorder: PrometheusHandle,
+    pub node: Arc<Node>,
+    pub jobs: Arc<Jobs>,
+    pub probe: Probe,
+    pub roles: Roles,
+    pub control_plane: watch::Receiver<State>,
+    /// Set from the end of the start to the beginning of the shutdown.
+    pub is_serving: AtomicBool,
+    pub time: Arc<Timekeeper>,
+    pub losses: LossWatch,
+    pub inventory: parking_lot::Mutex<Inventory>,
+    pub membership: Option<Arc<Membership>>,
+    /// Set once the control plane runs, if this node writes checkpoints.
+    pub checkpoints: std::sync::OnceLock<Arc<Checkpoints>>,
+}
+
+/// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
+pub async fn serve(listener: Listener, sources: Arc<Sources>) {
+    let upkeep = sources.recorder.clone();
+    tokio::spawn(async move {
+        let mut ticks = tokio::time::interval(UPKEEP);
+        loop {
+            ticks.tick().await;
+            upkeep.run_upkeep();
+        }
+    });
+    // Health checks are served while the other listeners drain.
+    let (_running, never) = watch::channel(false);
+    listener.run(LIMITS, never, move |accepted| connection(accepted, sources.clone())).await;
+}
+
+async fn connection(accepted: Connection, sources: Arc<Sources>) {
+    let service = service_fn(move |request| {
+        let sources = sources.clone();
+        async move { Ok::<_, Infallible>(answer(request, &sources).await) }
+    });
+    let connection = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD)
+        .serve_connection(TokioIo::new(accepted.stream), service);
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "metrics connection ended");
+    }
+}
+
+async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<Bytes>> {
+    const TEXT: &str = "text/plain; version=0.0.4";
+    const JSON: &str = "application/json";
+    let ((status, text), kind) = match request.uri().path() {
+        "/metrics" => {
+            devices(&sources.node);
+            background(&sources.jobs);
+            let losses = sources.losses.losses();
+            metrics::gauge!("kodiak_objects_lost").set(losses.lost as f64);
+            metrics::gauge!("kodiak_objects_damaged").set(losses.damaged as f64);
+            ((200, without_removed_devices(sources, sources.recorder.render())), TEXT)
+        }
+        "/healthz" => (health(sources), TEXT),
+        "/readyz" => (readiness(sources).await, JSON),
+        "/readyz/node" => {
+            (why_no_traffic(sources).map_or((200, "ok\n".into()), |why| (503, format!("{why}\n"))), TEXT)
+        }
+        "/readyz/control-plane" => {
+            let state = sources.control_plane.borrow().clone();
+            ((if state == State::Running { 200 } else { 503 }, format!("{}\n", json!(state))), JSON)
+        }
+        _ => (
+            (404, "see /metrics, /healthz, /readyz, /readyz/node and /readyz/control-plane\n".to_owned()),
+            TEXT,
+        ),
+    };
+    let mut response = Response::new(Full::new(Bytes::from(text)));
+    *response.status_mut() = hyper::StatusCode::from_u16(status).unwrap_or_default();
+    let kind = hyper::header::HeaderValue::from_static(kind);
+    response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
+    response
+}
+
+/// 503 means that the node needs the operator. A database outage is not the node's fault, and a restart would not help.
+fn health(sources: &Sources) -> (u16, String) {
+    if let Some(failed) = sources.node.status().iter().find(|device| device.failed) {
+        return (503, format!("device {} has failed and is not accepting writes\n", failed.name));
+    }
+    match &*sources.control_plane.borrow() {
+        State::Failed(reason) => (503, format!("the control plane has failed: {reason}\n")),
+        State::Unavailable(reason) => {
+            (200, format!("degraded: the control plane is unavailable: {reason}\n"))
+        }
+        State::Off | State::Starting | State::Running => (200, "ok\n".to_owned()),
+    }
+}
+
+/// A database outage must not make a load balancer drop every proxy, so it counts only where no objects are served.
+async fn readiness(sources: &Sources) -> (u16, String) {
+    let mut readiness = sources.probe.check().await;
+    let control_plane = sources.control_plane.borrow().clone();
+    let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
+    readiness.ready &=
+        sources.is_serving.load(Ordering::Relaxed) && (serves_objects || control_plane == State::Running);
+    let mut body = json!(readiness);
+    body["control_plane"] = json!(control_plane);
+    (if readiness.ready { 200 } else { 503 }, format!("{body}\n"))
+}
+
+/// Why another node would serve clients better. It calls nothing, so a few dead nodes cannot fail all others.
+pub fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
+    if !sources.is_serving.load(Ordering::Relaxed) {
+        return Some("the node is starting or stopping");
+    }
+    let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
+    if !serves_objects && *sources.control_plane.borrow() != State::Running {
+        return Some("the control plane is not running");
+    }
+    let Some(membership) = &sources.membership else {
+        return sources.node.status().iter().all(|device| device.failed).then_some("every device has failed");
+    };
+    let map = membership.map();
+    let is_heard =
+        |name: &str| name == membership.name() || membership.hears(name) || sources.time.hears(name);
+    let heard = map.active().filter(|member| is_heard(&member.name)).count();
+    (2 * heard < map.active().count()).then_some("the node is cut off from most storage nodes")
+}
+
+/// The recorder never forgets a series, so a removed device would keep its alerts firing.
+fn without_removed_devices(sources: &Sources, text: String) -> String {
+    let (inventory, present) = (sources.inventory.lock(), sources.node.status());
+    let removed = inventory.removed.iter().filter(|name| present.iter().all(|device| device.name != **name));
+    removed
+        .map(|name| format!("device=\"{name}\""))
+        .fold(text, |text, label| text.split_inclusive('\n').filter(|line| !line.contains(&label)).collect())
+}
+
+fn devices(node: &Node) {
+    for device in node.status() {
+        let label = [("device", device.name)];
+        metrics::gauge!("kodiak_device_available_bytes", &label).set(device.available as f64);
+        metrics::gauge!("kodiak_device_size_bytes", &label).set(device.total as f64);
+        metrics::gauge!("kodiak_device_missing_partitions", &label).set(device.missing as f64);
+        metrics::gauge!("kodiak_device_failed", &label).set(f64::from(u8::from(device.failed)));
+    }
+}
+
+fn background(jobs: &Jobs) {
+    for status in jobs.statuses() {
+        let label = [("job", status.kind.name().to_owned()), ("device", status.device)];
+        metrics::counter!("kodiak_job_passes_total", &label).absolute(status.passes);
+        metrics::counter!("kodiak_job_changed_total", &label).absolute(status.total.changed);
+        metrics::counter!("kodiak_job_failed_total", &label).absolute(status.total.failed);
+        metrics::counter!("kodiak_job_waiting_total", &label).absolute(status.total.waiting);
+        metrics::gauge!("kodiak_job_rate_limit", &label).set(status.rate as f64);
+        metrics::gauge!("kodiak_job_running", &label).set(f64::from(u8::from(status.running.is_some())));
+        let running = status.running.as_ref();
+        let (done, of) = running.map_or((0, 0), |running| (running.done, running.of.unwrap_or(0)));
+        metrics::gauge!("kodiak_job_pass_done", &label).set(done as f64);
+        metrics::gauge!("kodiak_job_pass_of", &label).set(of as f64);
+        let begun = running.map_or(0, |running| running.begun);
+        metrics::gauge!("kodiak_job_pass_begun_timestamp", &label).set(begun as f64);
+        if let Some(last) = status.last {
+            metrics::gauge!("kodiak_job_last_pass_milliseconds", &label).set(last.millis as f64);
+            metrics::gauge!("kodiak_job_last_pass_ended_timestamp", &label).set(last.ended as f64);
+            metrics::gauge!("kodiak_job_last_pass_failed", &label)
+                .set(f64::from(u8::from(last.error.is_some())));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Adds storage policies and replicas to a running standalone node.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use kodiak_cluster::NewPolicy;
+use kodiak_cluster::change::ReplicaCount;
+use kodiak_ring::{NewDevice, RingBuilder};
+use kodiak_storage_api::{Placement, Policy, Protection, check_policy_name};
+use toml_edit::{Item, value};
+
+use super::{Current, Devices};
+use crate::config::data;
+use crate::config::settings::{Settings, units};
+use crate::object_plane::placement::placement;
+use crate::object_plane::ring_files::{self, RingFile};
+
+/// The limits of a cluster, which this node may become.
+const MAX_POLICIES: usize = 32;
+const MAX_REPLICAS: usize = 16;
+
+impl Devices<'_> {
+    /// Raises the metadata's replicas first, so that the policy is never without them.
+    pub(super) async fn add_policy(
+        &self,
+        current: &mut Current,
+        folder: PathBuf,
+        new: NewPolicy,
+    ) -> Result<usize> {
+        let (own, asked) = (folder.clone(), new.clone());
+        let file = current.with(move |settings| new_ring(&own, settings, &asked)).await?;
+        let needed = new.protection.equivalent_replicas(file.ring.replicas() as usize);
+        if let waiting @ 1.. = self.grow(current, needed, [0].into()).await? {
+            return Ok(waiting);
+        }
+        current.settings = current.with(move |settings| configure(&folder, settings, &new, &file)).await?;
+        self.mirror.follow(&current.settings);
+        self.change_rings(current, |_| Ok(Vec::new())).await.map(|_| 0)
+    }
+
+    pub(super) async fn set_replicas(&self, current: &mut Current, count: ReplicaCount) -> Result<usize> {
+        let mut selected = selected(&current.placement, &count)?;
+        selected.insert(0);
+        self.grow(current, count.replicas.into(), selected).await
+    }
+
+    /// Takes the account ring, the container ring and the replicated `policies` one step towards `replicas`.
+    async fn grow(
+        &self,
+        current: &mut Current,
+        replicas: usize,
+        mut policies: BTreeSet<usize>,
+    ) -> Result<usize> {
+        ensure!(self.member.is_none(), "this node is a cluster member");
+        if let waiting @ 1.. = self.backfilling()? {
+            return Ok(waiting);
+        }
+        if let Some(name) = self.sources.node.stalled_devices().first() {
+            anyhow::bail!(super::stalled_error(name));
+        }
+        policies.retain(|index| current.placement.objects[*index].protection == Protection::Replicated);
+        let has_grown = self
+            .change_rings(current, move |settings| ring_files::grown(settings, replicas, &policies))
+            .await?;
+        Ok(if has_grown { self.backfilling()?.max(1) } else { 0 })
+    }
+}
+
+fn selected(placement: &Placement, count: &ReplicaCount) -> Result<BTreeSet<usize>> {
+    let (policies, replicas) = (&placement.objects, usize::from(count.replicas));
+    if count.policies.is_empty() {
+        let replicated =
+            policies.iter().filter(|it| it.protection == Protection::Replicated).map(|it| it.ring.replicas());
+        let fewest = replicated.fold(placement.containers.replicas(), usize::min);
+        ensure!(fewest <= replicas, "the store has {fewest} replicas, and cannot be reduced to {replicas}");
+        return Ok((0..policies.len()).collect());
+    }
+    let find = |name: &String| {
+        let index = policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = index.with_context(|| {
+            format!("there is no policy {name:?}; `kodiak cluster policy list` lists them")
+        })?;
+        let (policy, has) = (&policies[index], policies[index].ring.replicas());
+        if policy.protection == Protection::Replicated {
+            ensure!(has <= replicas, "policy {name} has {has} replicas, and cannot be reduced to {replicas}");
+        } else {
+            let raises_first =
+                policies[0].protection == Protection::Replicated && policies[0].ring.replicas() < replicas;
+            ensure!(
+                policy.equivalent_replicas() == replicas && !raises_first,
+                "policy {name} is erasure-coded, so it has no replica count"
+            );
+        }
+        Ok(index)
+    };
+    count.policies.iter().map(find).collect()
+}
+
+/// Checks the policy, and builds its ring from the devices of the first. Changes nothing.
+fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy) -> Result<RingFile> {
+    let (name, names) = (&new.name, &settings.proxy.swift.policies);
+    check_policy_name(name).map_err(anyhow::Error::msg)?;
+    ensure!(
+        !names.iter().any(|it| it.eq_ignore_ascii_case(name)),
+        "a policy named {name} already exists: choose another name"
+    );
+    ensure!(names.len() < MAX_POLICIES, "the limit of {MAX_POLICIES} policies has been reached");
+    let is_unchanged = Settings::load(&folder.join(data::CONFIG))?.proxy.swift.policies == *names;
+    ensure!(is_unchanged, "the policies in kodiak.toml have changed. Restart the node to apply them first");
+    let replicas =
+        if let Protection::Erasure(code) = new.protection { code.fragments() } else { new.replicas.into() };
+    ensure!(
+        replicas > 0 && usize::from(new.replicas) <= MAX_REPLICAS,
+        "a policy must have 1 to {MAX_REPLICAS} replicas"
+    );
+    let first = placement(settings)?.objects.swap_remove(0).ring;
+    let devices = first.devices().filter(|device| device.weight > 0.0).count();
+    ensure!(
+        replicas <= devices,
+        "policy {name} needs {replicas} devices, but this node has {devices}. See `kodiak device add`"
+    );
+    let mut ring = RingBuilder::new(
+        new.part_power.unwrap_or(first.part_power()),
+        replicas as f64,
+        0,
+        names.len() as u64 + 2,
+    )?;
+    for device in first.devices() {
+        ring.add_device(
+            NewDevice::new(device.region, device.zone, &device.node, &device.name).weight(device.weight),
+        )?;
+    }
+    ring.rebalance(0)?;
+    Policy { mode: new.mode, ..Policy::new(ring.ring()?, new.protection) }.check()?;
+    let mut paths =
+        (names.len()..usize::MAX).map(|number| folder.join(format!("rings/object-{number}.ring")));
+    Ok(RingFile { path: paths.find(|path| !path.exists()).context("no ring file name is free")?, ring })
+}
+
+/// Saves the ring, and then adds the policy to `kodiak.toml`. Returns `running` with the policy.
+fn configure(folder: &Path, running: &Settings, new: &NewPolicy, file: &RingFile) -> Result<Settings> {
+    let extend = |mut settings: Settings, ring: &Path| {
+        let (cluster, index) = (&mut settings.cluster, settings.proxy.swift.policies.len());
+        cluster.protection.resize(index, Default::default());
+        cluster.protection.push(new.protection);
+        cluster.mode.resize(index, Default::default());
+        cluster.mode.push(new.mode);
+        cluster.object_rings.push(ring.to_owned());
+        cluster.default_policy = new.default.then(|| new.name.clone()).or(cluster.default_policy.take());
+        settings.proxy.swift.policies.push(new.name.clone());
+        settings
+    };
+    // Parsed again, to keep the paths as they were written.
+    let written = units::parse(&std::fs::read_to_string(folder.join(data::CONFIG))?)?;
+    let Settings { cluster, proxy, .. } = extend(written, file.path.strip_prefix(folder)?);
+    let keys = [
+        ("object_rings", item(&cluster.object_rings)?),
+        ("protection", item(&cluster.protection)?),
+        ("mode", item(&cluster.mode)?),
+    ];
+    let names = item(&proxy.swift.policies)?;
+    data::make_folder(&folder.join("rings"))?;
+    file.save()?;
+    data::edit_settings(folder, |document| {
+        for (key, item) in
+            keys.into_iter().chain(cluster.default_policy.map(|name| ("default_policy", value(name))))
+        {
+            // The key of an array of tables has no space before an equals sign.
+            document["cluster"].as_table_like_mut().map(|table| table.remove(key));
+            document["cluster"][key] = item;
+        }
+        document["proxy"]["swift"]["policies"] = names;
+    })?;
+    Ok(extend(running.clone(), &file.path))
+}
+
+fn item(list: &impl serde::Serialize) -> Result<Item> {
+    Ok(toml::Value::try_from(list)?.to_string().parse()?)
+}

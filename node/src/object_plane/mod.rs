@@ -1,0 +1,24 @@
+//! Wiring of the object plane: devices, cluster membership, remote storage nodes, readiness and users.
+
+pub(crate) mod assignments;
+pub(crate) mod bucket_names;
+pub mod devices;
+mod fenced;
+pub mod issuers;
+pub(crate) mod jobs;
+pub mod last_copy;
+pub(crate) mod losses;
+pub mod member;
+pub mod open;
+pub mod placement;
+pub(crate) mod proxy;
+pub mod readiness;
+pub(crate) mod remote;
+pub mod remote_stores;
+pub mod ring_files;
+pub mod shared;
+pub mod standalone;
+pub(crate) mod standalone_rings;
+mod template;
+pub(crate) mod users;
+pub mod webhooks;

@@ -1,0 +1,55 @@
+//! Reads the rings and the placement key that a configuration names.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use kodiak_proxy::store::Placement;
+use kodiak_ring::{PlacementKey, PolicyIndex, Ring};
+use kodiak_storage_api::Policy;
+
+use crate::config::settings::Settings;
+use crate::object_plane::member;
+
+/// Reads the rings and the placement key.
+pub fn placement(settings: &Settings) -> Result<Placement> {
+    let cluster = &settings.cluster;
+    if let Some(folder) = &cluster.folder {
+        let map = member::stored_map(folder, &cluster.node)?;
+        return Ok(map.placement(key(settings)?)?);
+    }
+    let ring =
+        |path: &Path| Ring::load(path).with_context(|| format!("cannot use the ring {}", path.display()));
+    let named = |path: &Option<PathBuf>, name: &str| {
+        ring(path.as_ref().with_context(|| format!("cluster.{name} is missing in the configuration"))?)
+    };
+    Ok(Placement {
+        key: key(settings)?,
+        accounts: named(&cluster.account_ring, "account_ring")?,
+        containers: named(&cluster.container_ring, "container_ring")?,
+        objects: (cluster.object_rings.iter().zip(&settings.proxy.swift.policies).enumerate())
+            .map(|(index, (path, name))| {
+                let protection = cluster.protection.get(index).copied().unwrap_or_default();
+                let mode = cluster.mode.get(index).copied().unwrap_or_default();
+                let policy = Policy { name: name.clone(), mode, ..Policy::new(ring(path)?, protection) };
+                policy.check().with_context(|| format!("invalid policy for ring {}", path.display()))?;
+                Ok(policy)
+            })
+            .collect::<Result<_>>()?,
+        default_policy: PolicyIndex(settings.default_policy()?),
+    })
+}
+
+/// Reads the placement key.
+pub fn key(settings: &Settings) -> Result<PlacementKey> {
+    key_bytes(settings).map(PlacementKey::new)
+}
+
+/// All members have the same, and nobody else knows it.
+pub fn key_bytes(settings: &Settings) -> Result<[u8; 32]> {
+    let path = &settings.cluster.placement_key;
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let mut key = [0; 32];
+    hex::decode_to_slice(text.trim(), &mut key)
+        .with_context(|| format!("{} must contain exactly 64 hex digits", path.display()))?;
+    Ok(key)
+}

@@ -1,0 +1,100 @@
+//! The proxy role: the Swift and S3 front ends and their listener.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use async_trait::async_trait;
+use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
+use kodiak_listener::Listener;
+use kodiak_proxy::s3::{HealthCheck, S3Front};
+use kodiak_proxy::server::{self, Fronts, ServerSettings};
+use kodiak_proxy::store::Store;
+use kodiak_proxy::swift::SwiftFront;
+use kodiak_service::context::Verifier;
+use tokio::sync::watch;
+
+use crate::config::endpoints::{S3, Swift};
+use crate::config::public_name::published;
+use crate::config::settings::Settings;
+use crate::metrics::{Sources, why_no_traffic};
+use crate::object_plane::issuers;
+use crate::object_plane::placement::key_bytes;
+use crate::object_plane::users::{Users, admin_account};
+
+/// A proxy that is ready to accept connections.
+pub struct Proxy {
+    listener: Listener,
+    swift: Arc<SwiftFront>,
+    s3: Arc<S3Front>,
+    server: ServerSettings,
+}
+
+impl Proxy {
+    /// It serves the users of the configuration, and those that `keystone` knows.
+    pub fn new(
+        settings: &Settings,
+        listener: Listener,
+        store: &Arc<Store>,
+        keystone: Option<Arc<dyn Verifier>>,
+        sources: Arc<Sources>,
+    ) -> Result<Proxy> {
+        let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
+        let life = TokenLife(Duration::from_secs(proxy.token_life));
+        let users = Arc::new(Users {
+            fixed: FixedUsers::new(&settings.users, life, &ClusterSecret::new(key))
+                .with_clock(crate::clock::now),
+            keystone,
+            roles: proxy.roles.clone(),
+            admin_account: admin_account(settings),
+            projects: Default::default(),
+        });
+        let swift = SwiftFront::new(store.clone(), users.clone(), proxy.swift.clone());
+        let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
+        s3.enable_limited_keys(&key);
+        s3.trust_issuers(Arc::new(issuers::build(&proxy.issuers)?));
+        s3.serve_websites(proxy.website.front());
+        s3.serve_website_hosts(proxy.website.hosts.clone());
+        s3.serve_health(sources);
+        if !proxy.s3.check_region {
+            s3.accept_any_region();
+        }
+        Ok(Proxy { listener, swift, s3, server: proxy.server.clone() })
+    }
+
+    /// Serves until `stopped` changes, then drains the connections.
+    pub async fn serve(self, stopped: watch::Receiver<bool>) {
+        server::serve_on(self.listener, Fronts { swift: self.swift, s3: self.s3 }, self.server, stopped)
+            .await;
+    }
+}
+
+/// The front that imports read this store's buckets through. A node without the proxy role gets one without users.
+pub fn transfer_front(proxy: Option<&Proxy>, settings: &Settings, store: &Arc<Store>) -> Arc<S3Front> {
+    proxy.map(|proxy| proxy.s3.clone()).unwrap_or_else(|| {
+        let users = FixedUsers::new(&[], TokenLife(Duration::ZERO), &ClusterSecret::new(rand::random()));
+        S3Front::new(store.clone(), Arc::new(users), settings.proxy.s3.front())
+    })
+}
+
+#[async_trait]
+impl HealthCheck for Sources {
+    fn node_problem(&self) -> Option<&'static str> {
+        why_no_traffic(self)
+    }
+
+    async fn has_quorum(&self) -> bool {
+        self.probe.check().await.ready
+    }
+}
+
+/// How the first configured user reaches the proxy on `listener`.
+pub fn logins(settings: &Settings, listener: &Listener) -> Result<(Swift, S3)> {
+    let user = settings.users.first().context("the configuration has no [[user]] entry")?;
+    let url = format!("{}://{}", settings.proxy_scheme(), published(settings, listener.local_addr()?));
+    let name = format!("{}:{}", user.account, user.name);
+    let key = user.key.expose().to_owned();
+    let swift = Swift { auth_url: format!("{url}/auth/v1.0"), user: name.clone(), key: key.clone() };
+    let access_key = user.access_key.clone().unwrap_or(name);
+    Ok((swift, S3 { url, access_key, secret_key: key, region: settings.proxy.s3.region.clone() }))
+}

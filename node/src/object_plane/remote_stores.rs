@@ -1,0 +1,98 @@
+//! The S3 stores that buckets can be imported from or replicated to.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use async_trait::async_trait;
+use http_body_util::BodyExt;
+use hyper::{Request, Response};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kodiak_proxy::http::ResponseBody;
+use kodiak_proxy::s3::{Remote, Transport};
+use kodiak_proxy::store::StoreError;
+use reqwest::Url;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::config::settings::RemoteSettings;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter than servers usually keep an idle connection, because a write on a closed one is not repeated at once.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_IDLE: usize = 128;
+/// Each item of user metadata is a header, and hyper's default is 100.
+const MAX_HEADERS: usize = 1024;
+
+impl RemoteSettings {
+    fn roots(&self, url: &Url) -> Result<RootCertStore> {
+        let mut roots = RootCertStore::empty();
+        if let Some(file) = &self.ca_file {
+            let certificates =
+                CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            roots.add_parsable_certificates(
+                certificates.with_context(|| format!("cannot read {}", file.display()))?,
+            );
+            ensure!(!roots.is_empty(), "{} has no PEM certificate", file.display());
+        } else if url.scheme() == "https" {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            ensure!(!roots.is_empty(), "the system has no CA certificates: install them or name a file");
+        }
+        Ok(roots)
+    }
+
+    fn build(&self, name: &str) -> Result<Remote> {
+        let url = self.url(name)?;
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(self.roots(&url).with_context(|| format!("proxy.remote.{name}.ca_file"))?)
+            .with_no_client_auth();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        tcp.set_keepalive(Some(IDLE_TIMEOUT));
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(MAX_IDLE)
+            .http1_max_headers(MAX_HEADERS)
+            .build(HttpsConnector::from((tcp, tls)));
+        let transport = Arc::new(Http { client, origin: url.origin().ascii_serialization() });
+        let remote = Remote::new(url.authority(), &self.access_key, self.secret_key.clone(), transport);
+        Ok(remote
+            .in_region(&self.region)
+            .for_accounts(self.accounts.clone())
+            .with_max_backlog(self.max_backlog))
+    }
+}
+
+/// Builds the remotes of a configuration. Nothing is contacted yet.
+pub fn build(sections: &BTreeMap<String, RemoteSettings>) -> Result<BTreeMap<String, Remote>> {
+    sections.iter().map(|(name, settings)| Ok((name.clone(), settings.build(name)?))).collect()
+}
+
+/// Uses hyper directly, because reqwest would turn the key `a/../b` into `b`.
+struct Http {
+    client: Client<HttpsConnector<HttpConnector>, ResponseBody>,
+    origin: String,
+}
+
+fn root_cause(error: impl Into<anyhow::Error>) -> String {
+    error.into().root_cause().to_string()
+}
+
+#[async_trait]
+impl Transport for Http {
+    async fn send(&self, mut request: Request<ResponseBody>) -> Result<Response<ResponseBody>, String> {
+        *request.uri_mut() = format!("{}{}", self.origin, request.uri()).parse().map_err(root_cause)?;
+        let response = self.client.request(request).await.map_err(root_cause)?;
+        Ok(response
+            .map(|body| body.map_err(|error| StoreError::Unavailable(root_cause(error))).boxed_unsync()))
+    }
+}

@@ -1,0 +1,157 @@
+//! Adds devices to the ring files of a standalone node, and removes them.
+//!
+//! Each function computes all new rings before its caller saves any. A node starts with any mix of old and new
+//! files, and a repeated command changes only the files that are still old.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use kodiak_cluster::disk::Slot;
+use kodiak_ring::{Device, NewDevice, RingBuilder};
+
+use crate::config::data;
+use crate::config::settings::Settings;
+use crate::object_plane::member;
+
+/// A ring and where it is stored.
+pub struct RingFile {
+    pub path: PathBuf,
+    pub ring: RingBuilder,
+}
+
+impl RingFile {
+    /// Replaces the file atomically.
+    pub fn save(&self) -> Result<()> {
+        self.ring.save(&self.path).with_context(|| format!("cannot write the ring {}", self.path.display()))
+    }
+
+    fn device(&self, name: &str) -> Option<&Device> {
+        self.ring.devices().map(|(device, _)| device).find(|device| device.name == name)
+    }
+
+    fn rebalance(&mut self) -> Result<()> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the system clock is before 1970")?;
+        let hours = u32::try_from(now.as_secs() / 3600).unwrap_or(u32::MAX);
+        let rebalanced = self.ring.rebalance(hours);
+        rebalanced.map(drop).with_context(|| format!("cannot rebalance {}", self.path.display()))
+    }
+}
+
+/// The account ring, the container ring, then the object rings.
+///
+/// # Errors
+/// Also when a ring has a removal or a replica count that no rebalance has applied yet.
+pub fn load(settings: &Settings) -> Result<Vec<RingFile>> {
+    let cluster = &settings.cluster;
+    let accounts =
+        cluster.account_ring.as_ref().context("cluster.account_ring is missing in the configuration")?;
+    let containers =
+        cluster.container_ring.as_ref().context("cluster.container_ring is missing in the configuration")?;
+    let load = |path: &PathBuf| {
+        let shown = path.display();
+        let ring = RingBuilder::load(path).with_context(|| format!("cannot use the ring {shown}"))?;
+        let assigned: usize = ring.loads().iter().map(|load| load.partitions).sum();
+        let is_applied = assigned as f64 == (ring.replicas() * ring.partitions() as f64).round()
+            && ring.devices().all(|(_, leaves)| !leaves);
+        ensure!(
+            is_applied,
+            "{shown} has changes that are not applied: run `kodiak ring rebalance {shown}` first"
+        );
+        Ok(RingFile { path: path.clone(), ring })
+    };
+    [accounts, containers].into_iter().chain(&cluster.object_rings).map(load).collect()
+}
+
+/// The rings that lack the new device, rebalanced with it. It gets the same weight per byte as the ring's others.
+pub fn with_device(settings: &Settings, new: &Slot) -> Result<Vec<RingFile>> {
+    let mut slots = data::slots(settings);
+    slots.retain(|slot| slot.device != new.device);
+    slots.push(new.clone());
+    let sizes = member::weights(&slots)?;
+    let size =
+        |name: &str| slots.iter().position(|slot| slot.device == name).map_or(0.0, |at| sizes[at] as f64);
+    let mut files = load(settings)?;
+    files.retain(|file| file.device(&new.device).is_none());
+    for file in &mut files {
+        let others: Vec<&Device> =
+            file.ring.devices().map(|(it, _)| it).filter(|it| it.weight > 0.0).collect();
+        let first =
+            others.first().with_context(|| format!("no device in {} has a weight", file.path.display()))?;
+        let weight: f64 = others.iter().map(|device| device.weight).sum();
+        let capacity: f64 = others.iter().map(|device| size(&device.name)).sum();
+        let device = NewDevice::new(first.region, first.zone, &settings.cluster.node, &new.device);
+        file.ring.add_device(device.weight(weight * size(&new.device) / capacity))?;
+        file.rebalance()?;
+    }
+    Ok(files)
+}
+
+/// The rings of accounts, containers and `policies` that have fewer than `replicas`, grown by one step.
+pub fn grown(settings: &Settings, replicas: usize, policies: &BTreeSet<usize>) -> Result<Vec<RingFile>> {
+    let mut changed = Vec::new();
+    for (position, mut file) in load(settings)?.into_iter().enumerate() {
+        let current = file.ring.replicas() as usize;
+        if current < replicas && position.checked_sub(2).is_none_or(|index| policies.contains(&index)) {
+            let devices = file.ring.devices().filter(|(device, _)| device.weight > 0.0).count();
+            ensure!(
+                replicas <= devices,
+                "{replicas} replicas need {replicas} devices, but {} has {devices}",
+                file.path.display()
+            );
+            // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
+            file.ring.set_replicas(replicas.min(2 * current) as f64)?;
+            file.rebalance()?;
+            changed.push(file);
+        }
+    }
+    Ok(changed)
+}
+
+/// The rings that have the device, rebalanced without it.
+pub fn without_device(settings: &Settings, name: &str) -> Result<Vec<RingFile>> {
+    let mut changed = Vec::new();
+    for mut file in load(settings)? {
+        let Some(id) = file.device(name).map(|device| device.id) else { continue };
+        file.ring.remove_device(id)?;
+        file.rebalance().with_context(|| {
+            format!(
+                "cannot remove device {name}: mount a new disk and run `kodiak device reset {name}` instead"
+            )
+        })?;
+        changed.push(file);
+    }
+    Ok(changed)
+}
+
+/// The rings in which the device has a weight or partitions, rebalanced without its weight.
+pub fn drained(settings: &Settings, name: &str) -> Result<Vec<RingFile>> {
+    let partitions = |file: &RingFile| {
+        let mut loads = file.ring.devices().zip(file.ring.loads());
+        loads.find(|((device, _), _)| device.name == name).map_or(0, |(_, load)| load.partitions)
+    };
+    let mut changed = Vec::new();
+    for mut file in load(settings)? {
+        let (before, replicas) = (partitions(&file), file.ring.replicas());
+        let Some(id) = file.device(name).filter(|it| before > 0 || it.weight > 0.0).map(|it| it.id) else {
+            continue;
+        };
+        let others = file.ring.devices().filter(|(it, _)| it.id != id && it.weight > 0.0).count();
+        ensure!(
+            others as f64 >= replicas,
+            "cannot remove device {name}: the replica count is {replicas}. Add another device first"
+        );
+        file.ring.set_weight(id, 0.0)?;
+        // The caller has waited for the previous moves.
+        file.ring.forget_moves();
+        file.rebalance()?;
+        ensure!(
+            partitions(&file) < before.max(1),
+            "{} cannot move any partition off {name}",
+            file.path.display()
+        );
+        changed.push(file);
+    }
+    Ok(changed)
+}

@@ -1,0 +1,60 @@
+//! Process-wide setup of the server: logging, resource limits and exit.
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kodiak_service::log::Log;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+/// What is logged if nobody says otherwise.
+const LOGGED: &str = "info,kodiak::access=off";
+
+static SKIPS_EXIT_HANDLERS: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process plays a build of the next version, which calls itself later and speaks one more version to other
+/// nodes. For the tests of rolling upgrades only.
+pub(crate) static AHEAD: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KODIAK_PLAYS_AHEAD").is_some());
+
+/// What this build calls itself.
+pub fn version() -> &'static str {
+    if *AHEAD { concat!(env!("CARGO_PKG_VERSION"), "+ahead") } else { env!("CARGO_PKG_VERSION") }
+}
+
+/// RocksDB's exit handler joins its threads, and would wait for a hung disk forever.
+pub fn skip_exit_handlers() {
+    SKIPS_EXIT_HANDLERS.store(true, Ordering::Relaxed);
+}
+
+/// The result of `main`. After [`skip_exit_handlers`], it ends the process instead.
+#[expect(unsafe_code, reason = "the standard library has no `_exit`")]
+pub fn finish(code: u8) -> ExitCode {
+    if SKIPS_EXIT_HANDLERS.load(Ordering::Relaxed) {
+        // SAFETY: `_exit` has no preconditions.
+        unsafe { libc::_exit(code.into()) }
+    }
+    code.into()
+}
+
+/// Logs to standard error what `KODIAK_LOG` says, as `info,kodiak_volume=debug`. Each request is a line of `kodiak::access`.
+pub fn log() -> Log {
+    let wanted = std::env::var("KODIAK_LOG").ok().and_then(|text| Log::new(&text).ok());
+    let log = wanted.or_else(|| Log::new(LOGGED).ok()).unwrap_or_default();
+    // If standard error is closed, reporting the failed write there would panic.
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let lines = if std::io::stderr().is_terminal() { lines } else { lines.with_ansi(false) };
+    // This fails only if a subscriber is already installed.
+    let _ = tracing_subscriber::registry().with(lines).with(log.clone()).try_init();
+    log
+}
+
+/// Ten thousand connections need as many file descriptors.
+pub fn raise_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, "failed to raise the open file limit");
+    }
+}

@@ -1,0 +1,123 @@
+//! The file `node-state` on each device. It holds no secrets.
+//!
+//! It is a [`NodeState`] in postcard's encoding, followed by the SHA-256 of the format's name, those bytes and the
+//! placement key.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use kodiak_cluster::Home;
+use kodiak_storage_api::{Clock, Timestamp};
+use kodiak_storage_node::Node;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::config::settings::Settings;
+use crate::object_plane::{placement, standalone};
+
+const FILE: &str = "node-state";
+
+/// What a node needs, beyond its kit, to find the data on its disks.
+#[derive(Serialize, Deserialize)]
+pub struct NodeState {
+    /// The newest copy counts.
+    pub written: Timestamp,
+    pub devices: Vec<String>,
+    /// The list of disks, unless the node keeps none.
+    pub disks: Option<Vec<u8>>,
+    /// A member's cluster map and its vote on the next one.
+    pub register: Option<Vec<u8>>,
+    /// A standalone node's account, container and object rings.
+    pub rings: Vec<Vec<u8>>,
+    /// The settings that belong to those rings, as TOML.
+    pub policies: String,
+}
+
+fn checksum(content: &[u8], key: &[u8; 32]) -> [u8; 32] {
+    Sha256::new_with_prefix("kodiak node state 1").chain_update(content).chain_update(key).finalize().into()
+}
+
+/// The file that lists a node's disks.
+pub fn disk_list(settings: &Settings) -> Result<PathBuf> {
+    match settings.cluster.folder {
+        Some(_) => Ok(settings.state_file("devices.json")),
+        None => Ok(standalone::device_list(settings)?.1),
+    }
+}
+
+impl NodeState {
+    /// `None` if the device has no intact copy for this placement key.
+    pub fn read(device: &Path, key: &[u8; 32]) -> Option<NodeState> {
+        let file = std::fs::read(device.join(FILE)).ok()?;
+        let (content, _) =
+            file.split_last_chunk().filter(|(content, stored)| checksum(content, key) == **stored)?;
+        postcard::from_bytes(content).ok()
+    }
+}
+
+/// Copies the node's state to its devices.
+pub struct Mirror {
+    settings: Mutex<Settings>,
+    key: [u8; 32],
+    node: Arc<Node>,
+    clock: Arc<Clock>,
+    saving: Mutex<()>,
+}
+
+impl Mirror {
+    pub fn new(settings: &Settings, node: Arc<Node>, clock: Arc<Clock>) -> Result<Mirror> {
+        Ok(Mirror {
+            key: placement::key_bytes(settings)?,
+            settings: Mutex::new(settings.clone()),
+            node,
+            clock,
+            saving: Mutex::default(),
+        })
+    }
+
+    /// Includes the storage policies that were added since the start.
+    pub fn follow(&self, settings: &Settings) {
+        *self.settings.lock() = settings.clone();
+    }
+
+    /// Call it after a change of the files, before the change takes effect. Blocks, and logs failures.
+    pub fn save(&self) {
+        let _saving = self.saving.lock();
+        match self.collect().and_then(|state| Ok(postcard::to_stdvec(&state)?)) {
+            Ok(content) => {
+                self.node.copy_to_devices(FILE, &[&content[..], &checksum(&content, &self.key)].concat())
+            }
+            Err(error) => tracing::warn!("failed to copy the node's state to its devices: {error:#}"),
+        }
+    }
+
+    fn collect(&self) -> Result<NodeState> {
+        let settings = self.settings.lock().clone();
+        let Settings { cluster, proxy, .. } = &settings;
+        let rings = cluster.account_ring.iter().chain(&cluster.container_ring).chain(&cluster.object_rings);
+        let policies = [
+            ("policies", toml::Value::try_from(&proxy.swift.policies)?),
+            ("protection", toml::Value::try_from(&cluster.protection)?),
+            ("mode", toml::Value::try_from(&cluster.mode)?),
+        ];
+        let default = cluster.default_policy.as_deref().map(|name| ("default_policy", name.into()));
+        Ok(NodeState {
+            written: self.clock.now(),
+            devices: self.node.local_devices().into_iter().map(|device| device.name).collect(),
+            disks: std::fs::read(disk_list(&settings)?).ok(),
+            register: cluster
+                .folder
+                .as_ref()
+                .map(|home| std::fs::read(Home::new(home).register()))
+                .transpose()?,
+            rings: rings.filter(|_| cluster.folder.is_none()).map(std::fs::read).collect::<Result<_, _>>()?,
+            policies: policies
+                .into_iter()
+                .chain(default)
+                .map(|(key, value)| format!("{key} = {value}\n"))
+                .collect(),
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! How commands call the administrative routes of a running server's S3 listener.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use hyper::{Method, Request, Uri};
+use kodiak_auth::Secret;
+use kodiak_proxy::s3::AdminClient;
+
+use crate::config::settings::Settings;
+use crate::config::{data, running};
+use crate::{https, operator};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The server that a command talks to.
+#[derive(Args, Debug)]
+pub struct Target {
+    /// Data directory of the running server. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// S3 URL to use instead of a data directory. Reads `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`,
+    /// `AWS_DEFAULT_REGION` and `AWS_CA_BUNDLE`.
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<Uri>,
+    #[arg(skip = TIMEOUT)]
+    timeout: Duration,
+}
+
+impl Target {
+    /// The server of a data directory.
+    pub fn local(folder: &Path, timeout: Duration) -> Target {
+        Target { data: Some(folder.to_owned()), endpoint: None, timeout }
+    }
+
+    fn folder(&self) -> PathBuf {
+        self.data.clone().unwrap_or_else(data::default_folder)
+    }
+
+    /// Finds the server's address and credentials, without contacting it.
+    pub fn client(&self) -> Result<AdminClient> {
+        if let Some(endpoint) = &self.endpoint {
+            return from_environment(endpoint.clone());
+        }
+        let folder = self.folder();
+        let endpoints = running::endpoints(&folder).with_context(|| {
+            format!(
+                "no server is running in {}: start it with `kodiak up`, or pass --endpoint",
+                folder.display()
+            )
+        })?;
+        let s3 = endpoints.s3.clone().with_context(|| {
+            format!(
+                "the node in {} does not have the proxy role: use a node that has, or pass --endpoint",
+                folder.display()
+            )
+        })?;
+        let endpoint = endpoints.local_url("proxy", &s3.url).parse();
+        let endpoint = endpoint.with_context(|| format!("invalid S3 URL {}", s3.url))?;
+        let secret_key = Secret::new(s3.secret_key);
+        Ok(AdminClient { endpoint, region: s3.region, access_key: s3.access_key, secret_key })
+    }
+
+    /// Sends a signed request for `/?route=value`, and returns the body of a successful response.
+    pub fn call(&self, method: Method, route: &str, value: &str, body: Vec<u8>) -> Result<Vec<u8>> {
+        self.send(|client| client.request(method, route, value, body))
+    }
+
+    /// Like [`Target::call`], for any request that the client can sign.
+    pub fn send(
+        &self,
+        sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
+    ) -> Result<Vec<u8>> {
+        self.send_within(self.timeout, sign)
+    }
+
+    /// Like [`Target::send`], for a request that can take longer.
+    pub fn send_within(
+        &self,
+        timeout: Duration,
+        sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
+    ) -> Result<Vec<u8>> {
+        let client = self.client()?;
+        let request = sign(&client).context("cannot build the request")?;
+        operator::runtime()?.block_on(async {
+            let http = match self.endpoint {
+                Some(_) => {
+                    kodiak_service::client::client(variable("AWS_CA_BUNDLE").as_deref().map(Path::new))?
+                }
+                None => https::command_client(&Settings::load(&self.folder().join(data::CONFIG))?)?,
+            };
+            let mut request = reqwest::Request::try_from(request)?;
+            *request.timeout_mut() = Some(timeout);
+            let sent = http.execute(request).await;
+            let response = sent.with_context(|| format!("cannot reach {}", client.endpoint))?;
+            let status = response.status();
+            let body = response.bytes().await.context("cannot read the response")?;
+            if !status.is_success() {
+                let unknown = || format!("{} responded with {status}", client.endpoint);
+                bail!(AdminClient::describe_error(&body).unwrap_or_else(unknown));
+            }
+            Ok(body.to_vec())
+        })
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn from_environment(endpoint: Uri) -> Result<AdminClient> {
+    let is_origin = matches!(endpoint.scheme_str(), Some("http" | "https"))
+        && endpoint.path() == "/"
+        && endpoint.query().is_none();
+    ensure!(is_origin, "--endpoint must be http://HOST[:PORT] or https://HOST[:PORT], not {endpoint}");
+    let required = |name: &str| variable(name).with_context(|| format!("--endpoint needs {name} to be set"));
+    let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    Ok(AdminClient {
+        endpoint,
+        region: region.unwrap_or_else(|| kodiak_proxy::s3::S3Settings::default().region),
+        access_key: required("AWS_ACCESS_KEY_ID")?,
+        secret_key: Secret::new(required("AWS_SECRET_ACCESS_KEY")?),
+    })
+}

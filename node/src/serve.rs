@@ -1,0 +1,338 @@
+//! The order in which the server starts and stops.
+//!
+//! 1. Everything that can fail locally: certificates, devices, keys and every listener.
+//! 2. The other cluster members hear of this start.
+//! 3. The control plane gets one attempt to start. If its database is down, it continues in the background.
+//! 4. The requested buckets get one attempt too. The node is not ready until they exist.
+//! 5. The proxy accepts connections.
+//!
+//! A member registers with the cluster in step 2, but on its first start only after step 3. Registering gives a new
+//! member a vote and a share of the data, so nothing that can fail may follow it.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::future::OptionFuture;
+use kodiak_listener::Transport;
+use kodiak_proxy::server::ServerSettings;
+use kodiak_proxy::store::Store;
+use kodiak_service::keystone::Keystone;
+use kodiak_service::log::Log;
+use kodiak_storage_api::remote::Gate;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Notify, watch};
+
+use crate::audit::Auditing;
+use crate::bootstrap::{Bootstrap, formation};
+use crate::config::data::take_guest_shutdown_request;
+use crate::config::endpoints::Endpoints;
+use crate::config::settings::Settings;
+use crate::control_plane::listeners::Listeners;
+use crate::control_plane::services::Environment;
+use crate::control_plane::state::State;
+use crate::control_plane::supervisor::Supervisor;
+use crate::listeners::ClientListeners;
+use crate::metrics::{self, Sources};
+use crate::object_plane::devices::{Current, Devices, Inventory};
+use crate::object_plane::losses::LossWatch;
+use crate::object_plane::member::Serving;
+use crate::object_plane::open::{ObjectPlane, with_object_plane};
+use crate::object_plane::proxy::{Proxy, transfer_front};
+use crate::object_plane::readiness::Probe;
+use crate::object_plane::{bucket_names, jobs, remote_stores, webhooks};
+use crate::recovery::mirror::Mirror;
+use crate::{https, local, memory, process};
+
+/// Not a generic parameter, which would compile the whole server again in the calling crate.
+type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
+
+/// Serves until SIGTERM or SIGINT. `publish` is called once the node serves, and again whenever the state of the
+/// control plane changes. In a `folder` of `kodiak up` identity gets its administrator.
+pub fn serve(
+    mut settings: Settings,
+    folder: Option<&Path>,
+    bootstrap: &Bootstrap,
+    publish: Publish<'_>,
+) -> Result<()> {
+    let log = process::log();
+    process::raise_file_limit();
+    memory::fit(settings.storage.devices.len());
+    memory::scale_default(
+        &mut settings.proxy.server.max_connections,
+        ServerSettings::default().max_connections,
+    );
+    let (recorder, transport) = (metrics::install()?, https::start(&settings)?);
+    let process = Process { settings: &settings, folder, log, recorder, transport };
+    with_object_plane(&settings, async |plane| Box::pin(process.run(plane, bootstrap, publish)).await)
+}
+
+/// What exists before the devices are open.
+struct Process<'a> {
+    settings: &'a Settings,
+    folder: Option<&'a Path>,
+    log: Log,
+    recorder: PrometheusHandle,
+    transport: Transport,
+}
+
+impl Process<'_> {
+    async fn run(self, plane: ObjectPlane, bootstrap: &Bootstrap, publish: Publish<'_>) -> Result<()> {
+        let Process { settings, folder, log, recorder, transport } = self;
+        let ObjectPlane { store, node, jobs, member, time, mirror, gate } = plane;
+        let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
+        share_clock(time.clock.clone());
+        tokio::spawn(time.clone().run(cluster.clone()));
+        let listeners = ClientListeners::bind(settings, &transport).await?;
+        let mut endpoints = listeners.endpoints(settings, folder)?;
+        endpoints.cluster = member.as_ref().map(|member| member.address);
+        let state = watch::Sender::new(if settings.uses_database() { State::Starting } else { State::Off });
+        let sources = Arc::new(Sources {
+            recorder,
+            probe: Probe::new(store.clone(), node.clone()),
+            losses: LossWatch::new(settings, store.clone(), node.clone()),
+            inventory: Inventory::of(settings).into(),
+            membership: cluster.map(|(membership, _)| membership),
+            time,
+            node,
+            jobs,
+            roles: settings.roles.clone(),
+            control_plane: state.subscribe(),
+            is_serving: AtomicBool::new(false),
+            checkpoints: Default::default(),
+        });
+        sources.serve_queries();
+        let auditing = Auditing::start(settings, &store, &sources)?;
+        let environment = Environment {
+            settings,
+            folder,
+            store: store.clone(),
+            log,
+            sources: sources.clone(),
+            https_client: https::service_client(settings, &transport)?,
+            keystone: settings.proxy.keystone.clone().map(Keystone::new).transpose()?.map(Arc::new),
+            transport,
+        };
+        let supervisor = Supervisor::new(environment, state, endpoints);
+        let proxy = listeners
+            .proxy
+            .map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone()));
+        let (proxy, hooks) = (proxy.transpose()?, webhooks::build(&settings.proxy.webhooks)?);
+        let remotes = remote_stores::build(&settings.proxy.remotes)?;
+        configure(&store, settings);
+
+        let (stop, stopped) = watch::channel(false);
+        let serving = member.map(|member| member.serve(store.clone(), stopped.clone()));
+        let member = OptionFuture::from(serving).await.transpose()?;
+        let server = Server {
+            settings,
+            folder,
+            store,
+            sources,
+            supervisor,
+            member,
+            stop,
+            mirror,
+            gate,
+            formed: Arc::default(),
+            auditing,
+        };
+        let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
+        if !is_first_start {
+            server.register().await;
+        }
+        bucket_names::start(&server.store, settings.proxy.s3.bucket_names, server.member.is_some()).await?;
+        server.store.run_notifications(hooks, &settings.proxy.s3.region, &stopped);
+        transfer_front(proxy.as_ref(), settings, &server.store).run_transfers(remotes, &stopped);
+        serve_metrics(listeners.metrics, &server.sources);
+        server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
+    }
+}
+
+fn serve_metrics(listener: Option<kodiak_listener::Listener>, sources: &Arc<Sources>) {
+    if let Some(listener) = listener {
+        tokio::spawn(metrics::serve(listener, sources.clone()));
+    }
+}
+
+fn share_clock(clock: Arc<kodiak_storage_api::Clock>) {
+    kodiak_service::clock::set_source(move || clock.wall_micros());
+}
+
+/// Every role coordinates reads and writes, so these settings apply to all of them.
+fn configure(store: &Arc<Store>, settings: &Settings) {
+    store.set_write_affinity(settings.proxy.write_affinity.clone());
+    store.set_reaper(settings.proxy.reaper.clone());
+    if settings.proxy.listing_rows > 0 {
+        store.set_split_rows(settings.proxy.listing_rows);
+    }
+    store.set_lifecycle(settings.proxy.lifecycle);
+}
+
+async fn serve_once_formed(proxy: Proxy, formed: Arc<Notify>, mut stopped: watch::Receiver<bool>) {
+    tokio::select! {
+        () = formed.notified() => proxy.serve(stopped).await,
+        _ = stopped.changed() => {}
+    }
+}
+
+/// A node whose local resources are all in place.
+struct Server<'a> {
+    settings: &'a Settings,
+    folder: Option<&'a Path>,
+    store: Arc<Store>,
+    sources: Arc<Sources>,
+    supervisor: Supervisor<'a>,
+    member: Option<Serving>,
+    stop: watch::Sender<bool>,
+    mirror: Arc<Mirror>,
+    gate: Arc<Gate>,
+    /// Notified once the node is not, or no longer, part of a cluster that is forming.
+    formed: Arc<Notify>,
+    auditing: Auditing,
+}
+
+impl Server<'_> {
+    /// Runs the object plane and the control plane until both have stopped.
+    async fn run(
+        self,
+        proxy: Option<Proxy>,
+        listeners: Listeners,
+        is_first_start: bool,
+        bootstrap: &Bootstrap,
+        publish: Publish<'_>,
+    ) -> Result<()> {
+        let stopped = self.stop.subscribe();
+        let object_plane = async {
+            let served = self.serve(proxy, is_first_start, bootstrap, publish).await;
+            self.stop.send_replace(true);
+            served
+        };
+        let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
+        self.auditing.stop().await;
+        if let Some(member) = self.member {
+            member.end().await;
+        }
+        served
+    }
+
+    /// Takes this node's place in the cluster, and starts the jobs of its devices.
+    async fn register(&self) {
+        if let Some(member) = &self.member {
+            member.register().await;
+        }
+        let Sources { node, jobs, .. } = &*self.sources;
+        jobs::start(self.settings, &self.store, node, jobs, &self.stop.subscribe());
+    }
+
+    /// Completes the start, serves until a signal arrives or the cluster refuses this process, and drains the proxy.
+    async fn serve(
+        &self,
+        proxy: Option<Proxy>,
+        is_first_start: bool,
+        bootstrap: &Bootstrap,
+        publish: Publish<'_>,
+    ) -> Result<()> {
+        let (mut terminate, mut interrupt) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let (mut serving, registered) = (None, Notify::new());
+        let (sources, member, current) =
+            (&*self.sources, self.member.as_ref(), Current::new(self.settings)?.into());
+        let devices =
+            Devices { sources, store: &self.store, member, gate: &self.gate, mirror: &self.mirror, current };
+        let work = async {
+            self.supervisor.first_attempt().await?;
+            if is_first_start {
+                self.register().await;
+                registered.notify_one();
+            }
+            let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
+            crate::first_start::confirm(self.settings)?;
+            serving = proxy.map(|proxy| {
+                tokio::spawn(serve_once_formed(proxy, self.formed.clone(), self.stop.subscribe()))
+            });
+            self.sources.is_serving.store(obstacle.is_none(), Ordering::Relaxed);
+            let commands = local::server::bind(self.settings);
+            tokio::select! {
+                failed = self.keep_publishing(publish) => failed,
+                Err(error) = Box::pin(self.become_ready(bootstrap, obstacle)) => Err(error),
+                never = Box::pin(local::server::serve(commands, sources, &devices)) => Ok(never),
+                never = Box::pin(devices.supervise()) => Ok(never),
+                never = Box::pin(sources.losses.run()) => Ok(never),
+            }
+        };
+        let keep_up = async {
+            let Some(member) = &self.member else { return std::future::pending().await };
+            if is_first_start {
+                // Keeping up would register the node.
+                registered.notified().await;
+            }
+            member.keep_up().await
+        };
+        let ended = tokio::select! {
+            _ = terminate.recv() => Ok(()),
+            _ = interrupt.recv() => Ok(()),
+            Err(error) = work => Err(error),
+            refusal = keep_up => Err(refusal.into()),
+        };
+        // Both requests must be cleared.
+        let in_data_folder = self.folder.is_some_and(take_guest_shutdown_request);
+        if take_guest_shutdown_request(&self.settings.host.folder) || in_data_folder {
+            self.supervisor.shut_down_guests().await;
+        }
+        tracing::info!("stopping");
+        sources.is_serving.store(false, Ordering::Relaxed);
+        self.stop.send_replace(true);
+        if let Some(serving) = serving {
+            serving.await.context("the proxy server task failed")?;
+        }
+        ended
+    }
+
+    /// Tries the last steps of the start, and returns why the node is not ready yet.
+    async fn obstacle(&self, bootstrap: &Bootstrap) -> Result<Option<String>> {
+        if let Some((folder, membership)) = self.folder.zip(self.sources.membership.as_ref())
+            && !formation::finish(folder, &membership.map(), &self.store, &self.sources.probe).await?
+        {
+            return Ok(Some("the cluster is still forming".into()));
+        }
+        let obstacle = bootstrap.create_buckets(self.settings, &self.store).await?;
+        self.formed.notify_one();
+        Ok(obstacle)
+    }
+
+    async fn become_ready(&self, bootstrap: &Bootstrap, mut obstacle: Option<String>) -> Result<()> {
+        let mut logged = String::new();
+        while let Some(why) = obstacle {
+            if why != logged {
+                tracing::warn!("not ready yet: {why}");
+                logged = why;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            obstacle = self.obstacle(bootstrap).await?;
+        }
+        self.sources.is_serving.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Only the first failure to publish is an error: a full disk must not stop a node that serves.
+    async fn keep_publishing(&self, publish: Publish<'_>) -> Result<Infallible> {
+        let mut changes = self.supervisor.changes();
+        let endpoints = self.supervisor.endpoints();
+        publish(&endpoints)?;
+        crate::systemd::notify_ready();
+        let s3 = endpoints.s3.as_ref().map(|s3| s3.url.as_str());
+        let swift = endpoints.swift.as_ref().map(|swift| swift.auth_url.as_str());
+        tracing::info!(s3, swift, roles = %self.settings.roles, "serving");
+        loop {
+            changes.changed().await?;
+            if let Err(error) = publish(&self.supervisor.endpoints()) {
+                tracing::warn!("failed to publish the control plane's state: {error:#}");
+            }
+        }
+    }
+}

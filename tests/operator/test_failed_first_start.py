@@ -1,0 +1,71 @@
+"""A first start that fails leaves nothing behind that changes the next one, and removes nothing else."""
+
+import socket
+
+import pytest
+
+ANY_PORT = "127.0.0.1:0"
+
+
+@pytest.fixture
+def taken():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def fail_to_start(node, taken, *options):
+    result = node.cli("up", "--listen", ANY_PORT, "--metrics", taken, *options, check=False)
+    assert result.returncode == 1
+    assert f"cannot listen on {taken}" in result.stderr
+    return result.stderr
+
+
+def names(folder):
+    return {path.name for path in folder.iterdir()}
+
+
+@pytest.mark.parametrize("mode", [[], ["-d"]], ids=["foreground", "background"])
+def test_the_retry_is_a_first_start(new_node, taken, mode):
+    node = new_node()
+
+    printed = fail_to_start(node, taken, "--tls", "--name", "localhost", "--devices", 4, *mode)
+    assert "The next start creates a new one" in printed
+    assert names(node.folder) <= {"kodiak.lock", "kodiak.log"}
+
+    node.up("--services", "none", "--devices", 2)
+    assert node.endpoints()["s3"]["url"].startswith("http://127.0.0.1:")
+    assert {"d1", "d2"} == {name for name in names(node.folder) if len(name) == 2}
+    node.s3().create_bucket(Bucket="notes")
+    assert "first-start" not in names(node.folder)
+
+
+def test_disks_can_be_used_again_and_earlier_files_stay(new_node, root, taken):
+    node = new_node()
+    disks = [root / "first", root / "second"]
+    (disks[0] / "lost+found").mkdir(parents=True)
+    node.folder.mkdir()
+    earlier = {"placement.key": "ab" * 32, "openrc": "of another cloud", "notes.txt": "mine"}
+    for name, text in earlier.items():
+        (node.folder / name).write_text(text)
+    options = ["--services", "none", "--device", *disks, "--index", root / "index"]
+
+    fail_to_start(node, taken, *options)
+
+    assert [names(disk) for disk in disks] == [{"lost+found"}, set()]
+    assert {name: (node.folder / name).read_text() for name in names(node.folder) - {"kodiak.lock"}} == earlier
+    (node.folder / "openrc").unlink()
+    node.up(*options).s3().create_bucket(Bucket="notes")
+
+
+@pytest.mark.parametrize("mode", [[], ["-d"]], ids=["foreground", "background"])
+def test_a_later_start_that_fails_removes_nothing(new_node, taken, mode):
+    node = new_node().up("--services", "none")
+    node.s3().create_bucket(Bucket="notes")
+    node.s3().put_object(Bucket="notes", Key="first", Body=b"kept")
+    node.kill()
+    # As after a first start that was killed.
+    (node.folder / "first-start").touch()
+
+    fail_to_start(node, taken, *mode)
+
+    assert node.up().s3().get_object(Bucket="notes", Key="first")["Body"].read() == b"kept"
