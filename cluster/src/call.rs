@@ -211,10 +211,12 @@ impl Connection {
     }
 
     async fn call(self, request: Request) -> Result<Response, CallError> {
-        self.unary(PATH, request).await
+        let response = self.unary(PATH, request).await?;
+        response.ok_or_else(|| CallError(format!("the server does not implement {PATH}")))
     }
 
-    async fn unary<T, R>(self, path: &'static str, request: T) -> Result<R, CallError>
+    /// Returns `None` if the member's release does not implement the method.
+    async fn unary<T, R>(self, path: &'static str, request: T) -> Result<Option<R>, CallError>
     where
         R: serde::de::DeserializeOwned + Send + Sync + 'static,
         T: serde::Serialize + Send + Sync + 'static,
@@ -225,8 +227,15 @@ impl Connection {
         client.ready().await.map_err(|error| explained(&error))?;
         let path = PathAndQuery::from_static(path);
         let codec = Postcard::<T, R>::default();
-        let answer = client.unary(tonic::Request::new(request), path, codec).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| explained(&status))
+        unless_unimplemented(client.unary(tonic::Request::new(request), path, codec).await)
+    }
+}
+
+fn unless_unimplemented<R>(response: Result<tonic::Response<R>, Status>) -> Result<Option<R>, CallError> {
+    match response {
+        Ok(response) => Ok(Some(response.into_inner())),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(explained(&status)),
     }
 }
 
@@ -324,5 +333,18 @@ impl tonic::server::UnaryService<Request> for Asked {
             };
             Ok(tonic::Response::new(response))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_release_is_recognised_by_its_status_code() {
+        assert_eq!(unless_unimplemented::<()>(Err(Status::unimplemented("any text"))), Ok(None));
+
+        let failure = Status::internal(format!("cannot decode {PATH}"));
+        assert!(unless_unimplemented::<()>(Err(failure)).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! The front door: [`swift`] and [`s3`] as siblings over one typed object API, [`store`].
 //!
-//! Knows neither RocksDB nor files. In the order a request meets them: `server` accepts and bounds
+//! Does not know RocksDB or how devices store objects. Its only local files are the root key and
+//! the spool of the [`audit`] trail. In the order a request meets them: `server` accepts and bounds
 //! it, `swift` or `s3` authenticates it and translates it, [`store::Store`] places, replicates and
 //! merges, and a [`kodiak_storage_api::StorageNode`] stores.
 

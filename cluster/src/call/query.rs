@@ -20,10 +20,8 @@ impl TlsPeers {
     /// # Errors
     /// When the member is unreachable, or does not understand the text.
     pub async fn query(&self, peer: &Peer, text: String) -> Result<Option<String>, CallError> {
-        match in_time(peer, ANSWER, async { self.connection(peer).await?.unary(PATH, text).await }).await {
-            Err(CallError(error)) if error.contains(super::PATH) => Ok(None),
-            response => response.map(Some).inspect_err(|_| _ = self.kept.lock().remove(&peer.address)),
-        }
+        let exchange = async { self.connection(peer).await?.unary(PATH, text).await };
+        in_time(peer, ANSWER, exchange).await.inspect_err(|_| _ = self.kept.lock().remove(&peer.address))
     }
 }
 

@@ -22,14 +22,8 @@ impl TlsPeers {
     /// When the member is unreachable or runs a release without this method.
     pub async fn set_replicas(&self, peer: &Peer, count: ReplicaCount) -> Result<Response, CallError> {
         let exchange = async { self.connect(peer).await?.unary(PATH, count).await };
-        in_time(peer, MAJORITY, exchange).await.map_err(|CallError(error)| {
-            let is_old = error.contains(super::PATH);
-            CallError(if is_old {
-                "its release cannot change the replica count: upgrade it".into()
-            } else {
-                error
-            })
-        })
+        let response = in_time(peer, MAJORITY, exchange).await?;
+        response.ok_or_else(|| CallError("its release cannot change the replica count: upgrade it".into()))
     }
 }
 

@@ -150,7 +150,7 @@ impl Store {
     /// Returns the object if it should be retried.
     async fn deliver_log(self: Arc<Self>, object: LogObject) -> Option<LogObject> {
         let lines = memchr::memchr_iter(b'\n', &object.content).count();
-        match self.write_log(&object).await.map_err(StoreError::from) {
+        match self.write_log(&object).await.map_err(WriteError::into_public) {
             Ok(()) => count("delivered", lines),
             Err(StoreError::Unavailable(_) | StoreError::Overloaded) => return Some(object),
             Err(error) => {

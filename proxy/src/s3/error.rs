@@ -190,7 +190,6 @@ impl From<StoreError> for S3Error {
                 "ConditionalRequestConflict",
                 "A newer write of the object exists.",
             ),
-            StoreError::Refused(ref why) if error.is_locked() => S3Error::denied(why.clone()),
             StoreError::Refused(why) => S3Error::new(StatusCode::CONFLICT, "OperationAborted", why),
             StoreError::Denied => S3Error::access_denied(),
             StoreError::Full => S3Error::no_room(),

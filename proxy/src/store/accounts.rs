@@ -14,7 +14,7 @@ use kodiak_storage_api::{DELETED, DirectoryChange, DirectoryInfo, DirectoryWrite
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
-use super::{Store, StoreError, missing_record};
+use super::{Store, StoreError, WriteError, missing_record};
 
 #[cfg(doc)]
 use super::ReaperSettings;
@@ -126,6 +126,11 @@ impl Store {
     /// Marks an account as deleted: on stable storage at a majority of its replicas when this returns. What
     /// it has is deleted later.
     pub async fn delete_account(&self, account: &str) -> Result<(), StoreError> {
+        self.delete_unlocked_account(account).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::delete_account`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn delete_unlocked_account(&self, account: &str) -> Result<(), WriteError> {
         let info = self.account(account).await?;
         if info.directory.header(super::versions::ACCOUNT).is_some() {
             self.refuse_locked_buckets(account).await?;

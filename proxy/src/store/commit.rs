@@ -14,7 +14,7 @@ use kodiak_storage_api::{
 
 use super::register::{Draft, Register};
 use super::versions::is_versioned_head;
-use super::{Mode, NewObject, Precondition, Staged, Store, StoreError};
+use super::{Mode, NewObject, Precondition, Staged, Store, StoreError, WriteError};
 
 /// Stored with an object whose metadata was changed: when it was written.
 pub(super) const WRITTEN: &str = "x-object-sysmeta-written";
@@ -73,8 +73,21 @@ impl Store {
         self: &Arc<Self>,
         path: &ObjectPath,
         policy: PolicyIndex,
-        mut edit: F,
+        edit: F,
     ) -> Result<ObjectRecord, StoreError>
+    where
+        F: FnMut(&mut ObjectRecord) -> Result<(), StoreError> + Send + 'static,
+    {
+        self.update_metadata(path, policy, edit).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::update_object`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn update_metadata<F>(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        mut edit: F,
+    ) -> Result<ObjectRecord, WriteError>
     where
         F: FnMut(&mut ObjectRecord) -> Result<(), StoreError> + Send + 'static,
     {
@@ -170,10 +183,10 @@ impl Store {
     /// Runs a change as a task, so that a client that goes away does not leave it half done.
     ///
     /// The task starts at once, so that the caller's future need not have space for `change`.
-    pub(super) fn finish_even_if_dropped<T: Send + 'static>(
+    pub(super) fn finish_even_if_dropped<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
-        change: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> impl Future<Output = Result<T, StoreError>> {
+        change: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> impl Future<Output = Result<T, E>> {
         let task = tokio::spawn(Box::pin(change));
         async move { task.await.map_err(|error| StoreError::Unavailable(error.to_string()))? }
     }

@@ -230,7 +230,7 @@ impl Store {
             if let Some(record) = seen.and_then(|stored| stored.version.live())
                 && !path.account().starts_with(UPLOADS)
             {
-                self.require_unlocked(record, Bypass::None)?;
+                self.require_unlocked(record, Bypass::None).map_err(super::WriteError::into_public)?;
             }
             Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None })
         };

@@ -98,7 +98,7 @@ impl SwiftFront {
         if !call.query.is_empty() {
             return Err(SwiftError::status(StatusCode::BAD_REQUEST));
         }
-        self.store.delete_account(call.account()).await?;
+        self.store.delete_unlocked_account(call.account()).await?;
         done(StatusCode::NO_CONTENT)
     }
 }

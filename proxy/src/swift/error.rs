@@ -145,7 +145,6 @@ impl From<StoreError> for SwiftError {
             | StoreError::NoContainer
             | StoreError::NoObject => StatusCode::NOT_FOUND,
             StoreError::NotEmpty | StoreError::Conflict(_) => StatusCode::CONFLICT,
-            StoreError::Refused(_) if error.is_locked() => StatusCode::FORBIDDEN,
             StoreError::Refused(_) => StatusCode::BAD_REQUEST,
             StoreError::Denied => StatusCode::FORBIDDEN,
             StoreError::PreconditionFailed => StatusCode::PRECONDITION_FAILED,

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use kodiak_auth::Secret;
 use object_store::aws::AmazonS3Builder;
+use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
@@ -28,6 +29,8 @@ use crate::objects::Objects;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long an S3 server may send nothing, when no upload is keeping it waiting.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a failed read waits to learn whether the object is empty.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A store elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +126,18 @@ impl Elsewhere {
     pub fn is_versioned(&self) -> bool {
         self.is_versioned.load(Ordering::Relaxed)
     }
+
+    /// Whether the store confirms that the object exists and has no bytes.
+    async fn is_empty(&self, path: &Path) -> bool {
+        let head = tokio::time::timeout(SIZE_TIMEOUT, self.store.head(path)).await;
+        matches!(head, Ok(Ok(object)) if object.size == 0)
+    }
+}
+
+/// Whether the store has responded with an error that the client has no variant for.
+fn is_refusal(error: &object_store::Error) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    matches!(error, object_store::Error::Generic { .. }) && !causes.any(|cause| cause.is::<HttpError>())
 }
 
 fn s3(
@@ -199,7 +214,14 @@ impl Objects for Elsewhere {
                 Err(error) => Err(failed(name, error)),
             };
         }
-        self.store.get_range(&path, range).await.map_err(|error| failed(name, error))
+        match self.store.get_range(&path, range.clone()).await {
+            Ok(bytes) => Ok(bytes),
+            // An empty object has no range at all. The client's error does not expose the status that says so.
+            Err(error) if range.start == 0 && is_refusal(&error) && self.is_empty(&path).await => {
+                Ok(Bytes::new())
+            }
+            Err(error) => Err(failed(name, error)),
+        }
     }
 
     async fn delete(&self, name: &str) -> Result<()> {
@@ -240,6 +262,8 @@ mod tests {
         assert_eq!(store.get("a/1", 2..5).await.unwrap(), "234");
         assert_eq!(store.get("a/1", 8..50).await.unwrap(), "89");
         assert_eq!(store.get("a/1", 0..0).await.unwrap(), "");
+        store.put("empty", Bytes::new()).await.unwrap();
+        assert_eq!(store.get("empty", 0..9).await.unwrap(), "");
         for range in [0..0, 0..9] {
             assert!(matches!(store.get("a/9", range).await, Err(Error::NotFound { .. })));
         }

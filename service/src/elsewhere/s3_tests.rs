@@ -1,5 +1,7 @@
 //! The requests of an S3 store, seen by a server that the test controls.
 
+use std::borrow::Borrow;
+
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -16,8 +18,8 @@ async fn open() -> (Elsewhere, TcpListener) {
 }
 
 /// Accepts a connection and reads the head of its request, which must begin with `expected`.
-async fn accept(server: TcpListener, expected: &str) -> BufReader<TcpStream> {
-    let mut stream = BufReader::new(server.accept().await.unwrap().0);
+async fn accept(server: impl Borrow<TcpListener>, expected: &str) -> BufReader<TcpStream> {
+    let mut stream = BufReader::new(server.borrow().accept().await.unwrap().0);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(stream.read_line(&mut head).await.unwrap(), 0, "{head}");
@@ -80,5 +82,29 @@ async fn objects_are_deleted_singly_and_a_missing_bucket_is_an_error() {
             accept(server, "DELETE /b/chunk ").await.write_all(response.as_bytes()).await.unwrap();
         };
         assert_eq!(tokio::join!(store.delete("chunk"), serve).0.is_ok(), is_deleted, "{status} {body}");
+    }
+}
+
+#[tokio::test]
+async fn only_its_size_proves_that_an_object_is_empty() {
+    for size in [0, 7] {
+        let (store, server) = open().await;
+        let serve = async {
+            let refusal = "HTTP/1.1 416 Range Not Satisfiable\r\nconnection: close\r\ncontent-length: 25\r\n\r\n\
+                           <Code>InvalidRange</Code>";
+            accept(&server, "GET /b/chunk ").await.write_all(refusal.as_bytes()).await.unwrap();
+
+            let head = format!(
+                "HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: {size}\r\n\
+                 last-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n"
+            );
+            accept(&server, "HEAD /b/chunk ").await.write_all(head.as_bytes()).await.unwrap();
+        };
+
+        let (read, ()) = tokio::join!(store.get("chunk", 0..4), serve);
+        match size {
+            0 => assert_eq!(read.unwrap(), ""),
+            _ => assert!(matches!(read, Err(Error::Unavailable(_))), "{read:?}"),
+        }
     }
 }

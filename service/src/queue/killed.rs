@@ -16,6 +16,8 @@ use crate::error::Error;
 use crate::testing::{end_leases, on_each_kind, until};
 use crate::values;
 
+/// The test, which runs itself again as the worker process.
+const TEST: &str = "queue::killed::what_a_killed_process_began_is_finished_by_the_next_one";
 /// What the child is told.
 const TOLD: &str = "KODIAK_TEST_WORKER";
 /// Points that the process still passes.
@@ -72,11 +74,8 @@ impl Task for Files {
     }
 }
 
-/// The worker process, and nothing unless it is told to be one.
-#[tokio::test]
-async fn child() {
-    let Ok(told) = std::env::var(TOLD) else { return };
-    let told: Told = serde_json::from_str(&told).unwrap();
+/// The worker process.
+async fn child(told: Told) {
     let database = Database::open(&told.settings).await.unwrap();
     let queue = Queue::open(QueueSettings::default(), database).await.unwrap();
     let (stop, stopped) = watch::channel(false);
@@ -91,12 +90,15 @@ async fn child() {
 async fn work(settings: &DatabaseSettings, folder: &Path, lives: i64) -> ExitStatus {
     let told = Told { settings: settings.clone(), folder: folder.to_owned(), lives };
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "queue::killed::child"]).env(TOLD, serde_json::to_string(&told).unwrap());
+    child.args(["--exact", TEST]).env(TOLD, serde_json::to_string(&told).unwrap());
     tokio::task::spawn_blocking(move || child.output().unwrap().status).await.unwrap()
 }
 
 #[tokio::test]
 async fn what_a_killed_process_began_is_finished_by_the_next_one() {
+    if let Ok(told) = std::env::var(TOLD) {
+        return child(serde_json::from_str(&told).unwrap()).await;
+    }
     on_each_kind(async |settings| {
         let database = Database::open(&settings).await.unwrap();
         let queue = Queue::open(QueueSettings::default(), database.clone()).await.unwrap();

@@ -9,7 +9,7 @@ use super::scan::Candidate;
 use crate::s3::multipart::mark_aborting;
 use crate::s3::object::metadata::modified;
 use crate::store::{
-    Api, Internal, Noncurrent, PARTS, Precondition, Remove, SharedStore, StoreError, UPLOADS,
+    Api, Internal, Noncurrent, PARTS, Precondition, Remove, SharedStore, StoreError, UPLOADS, WriteError,
 };
 
 const PARTS_PAGE: usize = 1000;
@@ -45,7 +45,7 @@ pub(super) async fn expire(
         Candidate::Marker { .. } => return Err(StoreError::PreconditionFailed),
         Candidate::Upload { key, id } => return abort(store, &bucket, lifecycle, key, &id).await,
     };
-    store.remove_object(&Internal(Api::S3), &path, what).await?;
+    store.remove_object(&Internal(Api::S3), &path, what).await.map_err(WriteError::into_public)?;
     Ok(())
 }
 

@@ -25,7 +25,8 @@ use crate::s3::object::put::condition;
 use crate::s3::object::versions;
 use crate::s3::xml::{self, Xml};
 use crate::store::{
-    COMPLETING, Changed, Effect, EventAction, Mode, NewObject, Precondition, Prepared, StoreError, Written,
+    COMPLETING, Changed, Effect, EventAction, Mode, NewObject, Precondition, Prepared, StoreError,
+    WriteError, Written,
 };
 
 /// Times a completion tries again because other writes of its key came first.
@@ -153,7 +154,7 @@ impl S3Front {
         if last < Some(at) {
             // A node without journal records has stored the version, but not the link.
             match self.store.link_interrupted(&path, policy, id).await {
-                Ok(_) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => {}
+                Ok(_) | Err(WriteError::Store(StoreError::NoObject | StoreError::PreconditionFailed)) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -314,15 +315,21 @@ impl S3Front {
                 return Err(error.into());
             }
             let (place, made) = ((path.clone(), policy), (object.clone(), at));
-            match self.store.assemble_as(begun.mode, place, extents.to_vec(), made, condition.clone()).await {
+            match self
+                .store
+                .assemble_in_mode(begun.mode, place, extents.to_vec(), made, condition.clone())
+                .await
+            {
                 Ok(written) => return Ok(Assembled { written, at }),
-                Err(StoreError::Conflict(_)) => {}
+                Err(WriteError::Store(StoreError::Conflict(_))) => {}
                 // The object may still take effect, and needs its parts. The upload can no longer be aborted.
                 Err(
-                    error @ (StoreError::Unavailable(_)
-                    | StoreError::OldMap
-                    | StoreError::Overloaded
-                    | StoreError::Full),
+                    error @ WriteError::Store(
+                        StoreError::Unavailable(_)
+                        | StoreError::OldMap
+                        | StoreError::Overloaded
+                        | StoreError::Full,
+                    ),
                 ) => {
                     return Err(error.into());
                 }

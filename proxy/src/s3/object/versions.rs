@@ -204,9 +204,11 @@ impl S3Front {
 
     /// Converts a store error about the selected version. A missing key, a missing version and a delete marker get
     /// the same errors as in GetObject.
-    pub(in crate::s3) async fn version_error(&self, call: &Call, error: StoreError) -> S3Error {
-        match error {
-            StoreError::NoObject => self.open(call).await.err().unwrap_or_else(S3Error::no_such_key),
+    pub(in crate::s3) async fn version_error(&self, call: &Call, error: impl Into<WriteError>) -> S3Error {
+        match error.into() {
+            WriteError::Store(StoreError::NoObject) => {
+                self.open(call).await.err().unwrap_or_else(S3Error::no_such_key)
+            }
             other => other.into(),
         }
     }

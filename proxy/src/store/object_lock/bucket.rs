@@ -4,7 +4,7 @@ use kodiak_storage_api::{Directory, PolicyIndex};
 use time::{Duration, OffsetDateTime};
 
 use super::{LockMode, Retention, protected};
-use crate::store::{BucketSetting, ENABLED, Store, StoreError};
+use crate::store::{BucketSetting, ENABLED, Store, StoreError, WriteError};
 
 const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
@@ -85,7 +85,7 @@ pub(in crate::store) fn has_object_lock(bucket: &Directory) -> bool {
 }
 
 /// Fails if a client's object would pass for a delete marker in a bucket with object lock.
-pub(crate) fn refuse_marker_type(bucket: &Directory, content_type: &str) -> Result<(), StoreError> {
+pub(crate) fn refuse_marker_type(bucket: &Directory, content_type: &str) -> Result<(), WriteError> {
     if content_type == crate::store::DELETE_MARKER && has_object_lock(bucket) {
         return Err(protected(&format!("the content type {content_type} is reserved for delete markers.")));
     }
@@ -94,14 +94,15 @@ pub(crate) fn refuse_marker_type(bucket: &Directory, content_type: &str) -> Resu
 
 /// Fails if the bucket's versioning cannot be suspended. A suspension that races with enabling object lock has no
 /// effect, because [`crate::store::Versioning::of`] gives the lock precedence.
-pub(crate) fn refuse_suspension(bucket: &Directory) -> Result<(), StoreError> {
+pub(crate) fn refuse_suspension(bucket: &Directory) -> Result<(), WriteError> {
     if has_object_lock(bucket) {
         return Err(protected("versioning cannot be suspended."));
     }
     if crate::store::transfer::needs_versions(bucket) {
         return Err(StoreError::Refused(
             "Versioning cannot be suspended on a replica or a replicated bucket.".into(),
-        ));
+        )
+        .into());
     }
     Ok(())
 }
@@ -121,7 +122,7 @@ impl Store {
     }
 
     /// Fails if the account has a bucket with object lock. Deleting the account would make its versions unreadable.
-    pub(in crate::store) async fn refuse_locked_buckets(&self, account: &str) -> Result<(), StoreError> {
+    pub(in crate::store) async fn refuse_locked_buckets(&self, account: &str) -> Result<(), WriteError> {
         let mut after = None;
         loop {
             let buckets = self.versioned_containers(account, after.as_deref()).await?;
@@ -131,7 +132,7 @@ impl Store {
                         return Err(protected(&format!("delete the bucket {bucket:?} before its account.")));
                     }
                     Ok(_) | Err(StoreError::NoContainer) => {}
-                    Err(error) => return Err(error),
+                    Err(error) => return Err(error.into()),
                 }
             }
             after = buckets.into_iter().next_back();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
 
 use super::{Bypass, LockConfiguration, ObjectLock, Retention, protected};
-use crate::store::{Edited, Store, StoreError, WhichVersion, is_delete_marker};
+use crate::store::{Edited, Store, StoreError, WhichVersion, WriteError, is_delete_marker};
 
 /// Seconds since 1970 at which a node without journal records began to delete the version.
 pub(in crate::store) const DELETING: &str = "x-object-sysmeta-s3-lock-deleting";
@@ -26,7 +26,7 @@ pub(crate) enum LockChange {
 
 impl LockChange {
     /// The lock after the change. While a retention binds the caller, it can only be extended.
-    pub(super) fn apply(self, lock: ObjectLock, now: u64) -> Result<ObjectLock, StoreError> {
+    pub(super) fn apply(self, lock: ObjectLock, now: u64) -> Result<ObjectLock, WriteError> {
         match self {
             LockChange::LegalHold(held) => Ok(ObjectLock { legal_hold: Some(held), ..lock }),
             LockChange::Retention(retention, bypass) => {
@@ -59,15 +59,15 @@ impl Store {
         policy: PolicyIndex,
         which: WhichVersion,
         change: LockChange,
-    ) -> Result<Edited, StoreError> {
+    ) -> Result<Edited, WriteError> {
         let store = self.clone();
         let edit = move |record: &mut ObjectRecord| {
             if is_delete_marker(record) {
-                return Err(StoreError::NoObject);
+                return Err(StoreError::NoObject.into());
             }
             let deleting = record.header(DELETING).and_then(|since| since.parse::<u64>().ok());
             if deleting.is_some_and(|since| store.now() < since + DELETE_TIMEOUT) {
-                return Err(StoreError::Refused("The version is being deleted.".into()));
+                return Err(StoreError::Refused("The version is being deleted.".into()).into());
             }
             let lock = change.apply(ObjectLock::of(record), store.confirmed_millis())?;
             refuse_indirect(record, lock)?;
@@ -86,7 +86,7 @@ impl Store {
         &self,
         path: &ObjectPath,
         record: &mut ObjectRecord,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), WriteError> {
         let bucket = self.container_record(path.account(), path.container()).await?;
         let Some(configuration) = self.setting::<LockConfiguration>(&bucket)? else { return Ok(()) };
         let mut lock = ObjectLock::of(record);
@@ -95,7 +95,8 @@ impl Store {
         if is_unconfirmed && configuration.default.is_some() && lock.retention.is_none() {
             return Err(StoreError::Unavailable(
                 "this node's clock is not confirmed: see `kodiak status`".into(),
-            ));
+            )
+            .into());
         }
         let default = configuration.default.map(|default| default.starting(self.now_millis()));
         lock.retention = lock.retention.or(default);
@@ -109,12 +110,12 @@ impl Store {
         &self,
         record: &ObjectRecord,
         bypass: Bypass,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), WriteError> {
         ObjectLock::of(record).check(self.confirmed_millis(), bypass)
     }
 }
 
-fn refuse_indirect(record: &ObjectRecord, lock: ObjectLock) -> Result<(), StoreError> {
+fn refuse_indirect(record: &ObjectRecord, lock: ObjectLock) -> Result<(), WriteError> {
     let locks = lock.retention.is_some() || lock.legal_hold == Some(true);
     if locks && INDIRECT.iter().any(|name| record.header(name).is_some()) {
         return Err(protected(

@@ -16,7 +16,7 @@ pub(crate) use bucket::{DefaultRetention, LockConfiguration, Period, refuse_mark
 pub(super) use enforce::DELETING;
 pub(crate) use enforce::LockChange;
 
-use super::StoreError;
+use super::WriteError;
 
 /// Swift's COPY drops headers with the prefix `x-object-sysmeta-s3-`, so a copy does not inherit the lock.
 const PREFIX: &str = "x-object-sysmeta-s3-lock-";
@@ -24,8 +24,6 @@ const PREFIX: &str = "x-object-sysmeta-s3-lock-";
 const RETENTION: &str = "x-object-sysmeta-s3-lock-retention";
 /// `ON` or `OFF`.
 const LEGAL_HOLD: &str = "x-object-sysmeta-s3-lock-legal-hold";
-/// The start of the message of every [`StoreError::Refused`] that a lock causes.
-const PROTECTED: &str = "Access Denied because of object lock: ";
 
 /// Who may end a retention period early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +108,7 @@ impl ObjectLock {
     }
 
     /// Fails if the version may not be deleted or modified at `now`, in milliseconds since 1970.
-    fn check(self, now: u64, bypass: Bypass) -> Result<(), StoreError> {
+    fn check(self, now: u64, bypass: Bypass) -> Result<(), WriteError> {
         if self.legal_hold == Some(true) {
             return Err(protected("the version is under a legal hold."));
         }
@@ -123,13 +121,6 @@ impl ObjectLock {
     }
 }
 
-fn protected(reason: &str) -> StoreError {
-    StoreError::Refused(format!("{PROTECTED}{reason}"))
-}
-
-impl StoreError {
-    /// Whether object lock or a replica's role forbids the operation. Both APIs report that as 403.
-    pub(crate) fn is_locked(&self) -> bool {
-        matches!(self, StoreError::Refused(message) if message.starts_with(PROTECTED) || message == super::transfer::READ_ONLY)
-    }
+fn protected(reason: &str) -> WriteError {
+    WriteError::Denied(format!("Access Denied because of object lock: {reason}"))
 }

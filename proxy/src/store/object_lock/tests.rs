@@ -4,8 +4,8 @@ use kodiak_storage_api::{Layout, ObjectPath, VersionId};
 use super::*;
 use crate::store::fixture::{Fixture, POLICY, content};
 use crate::store::{
-    BucketSetting, COMPLETING, DELETE_MARKER, ENABLED, Mode, NewObject, PARTS, Precondition, Store, UPLOADS,
-    Versioning, WhichVersion,
+    BucketSetting, COMPLETING, DELETE_MARKER, ENABLED, Mode, NewObject, PARTS, Precondition, Removal, Store,
+    StoreError, UPLOADS, Versioning, WhichVersion,
 };
 
 const HOLD: LockChange = LockChange::LegalHold(true);
@@ -91,7 +91,7 @@ async fn a_version_cannot_be_locked_once_its_delete_has_begun() {
     };
     store.edit_version(&path(), POLICY, WhichVersion::Id(id), begin).await.unwrap();
     let refused = store.change_lock(&path(), POLICY, WhichVersion::Id(id), HOLD).await.unwrap_err();
-    assert_eq!(refused, StoreError::Refused("The version is being deleted.".into()));
+    assert_eq!(refused, StoreError::Refused("The version is being deleted.".into()).into());
     assert!(store.delete_version(&path(), POLICY, id, true).await.unwrap().existed);
 }
 
@@ -115,7 +115,9 @@ async fn a_write_that_began_before_versioning_spares_a_locked_null_version() {
         }
     }
     // The locked version goes by its id from now on, and `null` is the newer object.
-    assert!(store.delete_version(&path(), POLICY, locked.unwrap(), true).await.unwrap_err().is_locked());
+    let removal = Removal { promote: true, bypass: Bypass::None };
+    let deleted = store.delete_version_with(&path(), POLICY, locked.unwrap(), removal).await;
+    assert!(matches!(deleted, Err(WriteError::Denied(_))), "{deleted:?}");
     assert!(store.open_null(&path(), POLICY).await.is_ok(), "a refused delete removes nothing");
     assert!(store.delete_null(&path(), POLICY).await.unwrap().existed);
     assert!(!store.delete_null(&path(), POLICY).await.unwrap().existed);
@@ -129,9 +131,12 @@ async fn the_reaper_spares_a_version_that_was_locked_while_its_account_was_delet
     let store = &fixture.store;
     let (free, held) = (put(&fixture).await, put(&fixture).await);
     store.change_lock(&path(), POLICY, WhichVersion::Id(held), HOLD).await.unwrap();
-    assert!(store.delete_account("a").await.unwrap_err().is_locked());
+    assert!(matches!(store.delete_unlocked_account("a").await, Err(WriteError::Denied(_))));
+    let refusal = protected("delete the bucket \"c\" before its account.");
+    assert_eq!(store.delete_account("a").await, Err(StoreError::Refused(refusal.to_string())));
     store.mark("a", store.clock.now()).await.unwrap();
-    assert!(store.reap_account("a").await.unwrap_err().is_locked());
+    let refusal = protected("the version is under a legal hold.");
+    assert_eq!(store.reap_account("a").await, Err(StoreError::Refused(refusal.to_string())));
     assert_eq!(store.head_version(&path(), POLICY, free).await, Err(StoreError::NoObject));
     assert!(store.head_version(&path(), POLICY, held).await.is_ok());
 }
@@ -193,6 +198,6 @@ async fn a_locked_version_with_the_content_type_of_a_marker_does_not_expire() {
     let staged = store.upload(path(), POLICY, false).finish().await.unwrap();
     let id = store.commit_as(Mode::Keep, staged, object, Precondition::None).await.unwrap().version.unwrap();
     store.delete_object(&path(), POLICY, Precondition::None).await.unwrap();
-    assert!(store.expire_marker(&path(), POLICY, id).await.unwrap_err().is_locked());
+    assert!(matches!(store.expire_marker(&path(), POLICY, id).await, Err(WriteError::Denied(_))));
     assert!(store.head_version(&path(), POLICY, id).await.is_ok());
 }

@@ -23,7 +23,7 @@ pub(super) use incoming::{Incoming, ORIGIN, REPLICA, forget_origin};
 pub(crate) use remote::{
     Address, Attached, Content, Listed, RemoteBucket, RemotePage, RemoteQuery, Remotes, TransferError,
 };
-pub(super) use replication::{Change, READ_ONLY, date_edit, needs_versions, refuse_on_replica};
+pub(super) use replication::{Change, date_edit, needs_versions, refuse_on_replica};
 pub(crate) use replication::{Offer, Outcome, Replication, Rule, Rules, has_replication, is_replica};
 pub(crate) use report::Report;
 pub(super) use table::ACCOUNT;

@@ -13,7 +13,7 @@ use super::NULL;
 use super::journal::{KeyState, Step};
 use crate::store::register::Register;
 use crate::store::transfer::{is_importing, refuse_on_replica};
-use crate::store::{NewObject, Store, StoreError};
+use crate::store::{NewObject, Store, StoreError, WriteError};
 
 /// Conflicts with other nodes before a request gives up, which takes about four seconds.
 const ATTEMPTS: u32 = 64;
@@ -70,6 +70,28 @@ impl Plan {
     }
 }
 
+/// Why planning a change has failed.
+pub(super) trait PlanError: From<StoreError> {
+    /// Whether the key's state caused it, so that it holds only if the key has not changed meanwhile.
+    fn depends_on_state(&self) -> bool;
+}
+
+impl PlanError for StoreError {
+    fn depends_on_state(&self) -> bool {
+        use StoreError::{Denied, NoObject, Overloaded, Refused};
+        matches!(self, NoObject | Refused(_) | Denied | Overloaded)
+    }
+}
+
+impl PlanError for WriteError {
+    fn depends_on_state(&self) -> bool {
+        match self {
+            WriteError::Store(error) => error.depends_on_state(),
+            WriteError::Denied(_) | WriteError::Invalid(_) | WriteError::OverQuota { .. } => true,
+        }
+    }
+}
+
 /// One request's attempts to change a key. The caller loops over [`Attempts::read`] and [`Attempts::commit`].
 pub(super) struct Attempts<'a> {
     store: &'a Store,
@@ -88,14 +110,14 @@ impl Store {
         &'a self,
         path: &'a ObjectPath,
         policy: PolicyIndex,
-    ) -> Result<Attempts<'a>, StoreError> {
+    ) -> Result<Attempts<'a>, WriteError> {
         if let Some(bucket) = self.find_bucket(path.account(), path.container()).await? {
             refuse_on_replica(&bucket)?;
             if is_importing(&bucket) {
                 self.import_key(path).await?;
             }
         }
-        self.expiry_attempts(path, policy).await
+        Ok(self.expiry_attempts(path, policy).await?)
     }
 
     /// For an expiry, which also applies in a replica.
@@ -134,11 +156,11 @@ impl Attempts<'_> {
 
     /// Commits a plan that was made from `key`, or returns the error that planning ended with. `None` means that the
     /// key has changed meanwhile, and the caller must start again.
-    pub(super) async fn commit<T>(
+    pub(super) async fn commit<T, E: PlanError>(
         &mut self,
         key: &KeyState,
-        planned: Result<(Plan, T), StoreError>,
-    ) -> Result<Option<T>, StoreError> {
+        planned: Result<(Plan, T), E>,
+    ) -> Result<Option<T>, E> {
         match planned {
             Ok((plan, result)) => {
                 // Otherwise an older `null` version could take the place of the one that the plan changes.
@@ -153,12 +175,7 @@ impl Attempts<'_> {
                 }
             }
             // The plan may have read version records of a later state than that of `key`.
-            Err(
-                error @ (StoreError::NoObject
-                | StoreError::Refused(_)
-                | StoreError::Denied
-                | StoreError::Overloaded),
-            ) => {
+            Err(error) if error.depends_on_state() => {
                 if self.store.read_key(self.path, self.policy, false).await?.is(key) {
                     // This may be the retry of a delete whose coordinator crashed. Its record must not stay.
                     Box::pin(self.store.fold(key)).await?;
@@ -169,10 +186,18 @@ impl Attempts<'_> {
         }
         self.conflicts += 1;
         if self.conflicts == ATTEMPTS {
-            return Err(StoreError::Overloaded);
+            return Err(StoreError::Overloaded.into());
         }
-        Register::of(self.store, self.path, self.policy)?.pause(self.conflicts - 1).await;
+        Register::of(self.store, self.path, self.policy)
+            .map_err(StoreError::from)?
+            .pause(self.conflicts - 1)
+            .await;
         Ok(None)
+    }
+
+    /// [`Attempts::commit`] for a plan that cannot fail. Returns whether it was committed.
+    pub(super) async fn commit_plan(&mut self, key: &KeyState, plan: Plan) -> Result<bool, StoreError> {
+        self.commit::<(), StoreError>(key, Ok((plan, ()))).await.map(|committed| committed.is_some())
     }
 
     /// Moves an object without an id among the versions, in a change of its own, and links to it. Returns whether
@@ -197,7 +222,7 @@ impl Attempts<'_> {
         version.listing.extend(fields);
         plan.steps.push(Step::Add(id, version));
         plan.inline.clone_from(&key.inline);
-        self.commit(key, Ok((plan, ()))).await.map(|_| true)
+        self.commit_plan(key, plan).await.map(|_| true)
     }
 
     async fn swap(&self, key: &KeyState, mut plan: Plan) -> Result<bool, StoreError> {

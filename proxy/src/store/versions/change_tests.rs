@@ -384,7 +384,7 @@ async fn a_late_retry_of_a_completion_does_not_hide_a_newer_version() {
     let first = put(&store, 1).await;
     put(&store, 2).await;
     let linked = store.link_interrupted(&path(), POLICY, first).await;
-    assert_eq!(linked.unwrap_err(), StoreError::PreconditionFailed);
+    assert_eq!(linked.unwrap_err(), StoreError::PreconditionFailed.into());
 }
 
 /// A key with the versions 3, 2 and 1, of which 3 and 1 were written without versioning.

@@ -8,7 +8,7 @@ use super::Mode;
 use super::change::{Plan, link_to};
 use super::journal::KeyState;
 use crate::store::commit::{WRITTEN, rewritten, written_at};
-use crate::store::{Bypass, Store, StoreError, refuse_marker_type};
+use crate::store::{Bypass, Store, StoreError, WriteError, refuse_marker_type};
 
 /// S3's `Last-Modified` in microseconds since 1970, stored once the record has been edited.
 pub(crate) const MODIFIED: &str = "x-object-sysmeta-s3-modified";
@@ -43,10 +43,10 @@ pub(super) fn keep_modified(record: &mut ObjectRecord) {
 
 /// Edits an object that is stored directly under its key. Its timestamp is left to advance, because conditional
 /// deletes and `available` policies go by it.
-fn edit_object(
+fn edit_object<E>(
     record: &mut ObjectRecord,
-    edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
+    edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), E>,
+) -> Result<(), E> {
     if record.header(WRITTEN).is_none() {
         let written = hex::encode(written_at(record).to_bytes());
         record.headers.push((WRITTEN.into(), written));
@@ -72,7 +72,7 @@ impl Store {
         policy: PolicyIndex,
         which: WhichVersion,
         mut edit: F,
-    ) -> Result<Edited, StoreError>
+    ) -> Result<Edited, WriteError>
     where
         F: FnMut(&mut ObjectRecord) -> Result<(), StoreError> + Send + 'static,
     {
@@ -88,7 +88,7 @@ impl Store {
             // Replication needs an id that the edit does not change.
             let bucket = store.find_bucket(path.account(), path.container()).await?;
             let needs_id = bucket.is_some_and(|bucket| crate::store::transfer::needs_versions(&bucket));
-            store.edit_versioned(&path, policy, (which, needs_id), edit).await
+            store.edit_versioned(&path, policy, (which, needs_id), |record| Ok(edit(record)?)).await
         })
         .await
     }
@@ -100,8 +100,8 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         (which, needs_id): (WhichVersion, bool),
-        mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<Edited, StoreError> {
+        mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), WriteError>,
+    ) -> Result<Edited, WriteError> {
         let mut attempts = self.attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
@@ -120,7 +120,7 @@ impl Store {
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), WriteError> {
         let mut attempts = self.attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
@@ -134,8 +134,8 @@ impl Store {
         &self,
         key: &KeyState,
         which: WhichVersion,
-        edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<(Plan, Edited), StoreError> {
+        edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), WriteError>,
+    ) -> Result<(Plan, Edited), WriteError> {
         let Some(id) = self.select(key, which).await? else {
             let mut record = key.object().cloned().ok_or(StoreError::NoObject)?;
             edit_object(&mut record, edit)?;
@@ -157,7 +157,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         mut edit: impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<ObjectRecord, StoreError> {
+    ) -> Result<ObjectRecord, WriteError> {
         let mut attempts = self.attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
@@ -172,7 +172,7 @@ impl Store {
         &self,
         key: &KeyState,
         edit: &mut impl FnMut(&mut ObjectRecord) -> Result<(), StoreError>,
-    ) -> Result<(Plan, ObjectRecord), StoreError> {
+    ) -> Result<(Plan, ObjectRecord), WriteError> {
         let mut head = key.current(self.expiry_now()).cloned().ok_or(StoreError::NoObject)?;
         let Some(id) = key.linked() else {
             rewritten(&mut head, edit)?;

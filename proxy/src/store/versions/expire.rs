@@ -11,7 +11,7 @@ use super::edit::keep_modified;
 use super::journal::KeyState;
 use super::{Deletion, Mode, is_delete_marker, version_path};
 use crate::store::transfer::{ORIGIN, REPLICA, has_replication};
-use crate::store::{Bypass, Precondition, Store, StoreError};
+use crate::store::{Bypass, Precondition, Store, StoreError, WriteError};
 
 /// The most noncurrent versions that a rule can retain.
 pub(crate) const MAX_RETAINED: usize = 100;
@@ -111,7 +111,7 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
         due: impl Fn(&ObjectRecord, Noncurrent) -> bool + Send + Sync + 'static,
-    ) -> Result<Deletion, StoreError> {
+    ) -> Result<Deletion, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.expiry_attempts(&path, policy).await?;
@@ -125,13 +125,13 @@ impl Store {
                     keep_modified(&mut dated);
                     note(&mut dated, NONCURRENT_SINCE, store.clock.now());
                     plan.edit(id, record, &dated);
-                    attempts.commit(&key, Ok((plan, ()))).await?;
+                    attempts.commit_plan(&key, plan).await?;
                     continue;
                 };
                 require(due(&record, standing))?;
                 store.require_unlocked(&record, Bypass::None)?;
                 plan.erase(id, record);
-                if attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+                if attempts.commit_plan(&key, plan).await? {
                     return Ok(Deletion { existed: true, version: Some(id), marker });
                 }
             }
@@ -145,7 +145,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         id: VersionId,
-    ) -> Result<Deletion, StoreError> {
+    ) -> Result<Deletion, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.expiry_attempts(&path, policy).await?;
@@ -158,7 +158,7 @@ impl Store {
                 store.require_unlocked(&record, Bypass::None)?;
                 let mut plan = Plan::default();
                 plan.erase(id, record);
-                if attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+                if attempts.commit_plan(&key, plan).await? {
                     return Ok(Deletion { existed: true, version: Some(id), marker: true });
                 }
             }

@@ -23,7 +23,7 @@ async fn a_version_that_has_become_current_or_retained_does_not_expire() {
     let store = Fixture::with(|_: &mut Store| {}).await.store;
     let (first, second, third) = (put(&store).await, put(&store).await, put(&store).await);
     store.delete_version(&path(), POLICY, third, true).await.unwrap();
-    let refused = Err(StoreError::PreconditionFailed);
+    let refused = Err(StoreError::PreconditionFailed.into());
     assert_eq!(store.expire_noncurrent(&path(), POLICY, second, |_, _| true).await, refused);
     assert_eq!(
         store.expire_noncurrent(&path(), POLICY, first, |_, standing| standing.newer >= 1).await,
@@ -38,8 +38,11 @@ async fn a_version_that_has_become_current_or_retained_does_not_expire() {
 async fn a_marker_expires_only_after_the_versions_that_it_hides() {
     let store = Fixture::with(|_: &mut Store| {}).await.store;
     let version = put(&store).await;
-    let refused = Err(StoreError::PreconditionFailed);
-    assert_eq!(store.expire_current(&path(), POLICY, Mode::Keep, |_| false).await, refused);
+    let refused = Err(StoreError::PreconditionFailed.into());
+    assert_eq!(
+        store.expire_current(&path(), POLICY, Mode::Keep, |_| false).await,
+        Err(StoreError::PreconditionFailed)
+    );
     let marker = store.expire_current(&path(), POLICY, Mode::Keep, |_| true).await.unwrap().version.unwrap();
     assert_eq!(store.expire_marker(&path(), POLICY, marker).await, refused);
     assert_eq!(store.expire_noncurrent(&path(), POLICY, marker, |_, _| true).await, refused);
@@ -52,7 +55,7 @@ async fn since(store: &SharedStore, id: VersionId) -> Timestamp {
     let (sender, mut seen) = mpsc::unbounded_channel();
     let never_due = move |_: &ObjectRecord, standing: Noncurrent| sender.send(standing.since).is_err();
     let refused = store.expire_noncurrent(&path(), POLICY, id, never_due).await;
-    assert_eq!(refused, Err(StoreError::PreconditionFailed));
+    assert_eq!(refused, Err(StoreError::PreconditionFailed.into()));
     seen.try_recv().unwrap()
 }
 

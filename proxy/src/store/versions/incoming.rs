@@ -71,7 +71,7 @@ impl Store {
                 None => Version::Deleted(time),
             });
             plan.add(id, record, &mut incoming)?;
-            if attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+            if attempts.commit_plan(&key, plan).await? {
                 return Ok(());
             }
         }
@@ -94,7 +94,7 @@ impl Store {
                 Ok(plan) => plan,
                 Err(outcome) => return self.fold(&key).await.map(|()| outcome),
             };
-            if !attempts.keep_null(&key).await? && attempts.commit(&key, Ok((plan, ()))).await?.is_some() {
+            if !attempts.keep_null(&key).await? && attempts.commit_plan(&key, plan).await? {
                 return Ok(Outcome::Equal);
             }
         }

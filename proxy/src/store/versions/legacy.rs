@@ -61,7 +61,9 @@ impl Store {
         container: &Directory,
         path: &ObjectPath,
     ) -> Result<(), StoreError> {
-        Ok(self.archive_for(&Internal(Api::Swift), container, path, &Precondition::None).await?)
+        self.archive_for(&Internal(Api::Swift), container, path, &Precondition::None)
+            .await
+            .map_err(WriteError::into_public)
     }
 
     /// Does what a DELETE does in a container that keeps copies; whether that is all: if not, the object
@@ -72,7 +74,9 @@ impl Store {
         path: &ObjectPath,
         condition: &Precondition,
     ) -> Result<bool, StoreError> {
-        Ok(self.delete_archived_for(&Internal(Api::Swift), container, path, condition).await?)
+        self.delete_archived_for(&Internal(Api::Swift), container, path, condition)
+            .await
+            .map_err(WriteError::into_public)
     }
 
     /// [`Store::archive`] before an actor's write. A write whose condition fails leaves no copy.
@@ -175,7 +179,7 @@ impl Stack<'_> {
         self.require(Action::PutObject, (&archive, marker.object()), Object::New)?;
         let object = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::default() };
         let empty = self.store.upload(marker, archive.policy, false).finish().await?;
-        self.store.commit_as(Api::Swift.mode(&archive), empty, object, Precondition::None).await?;
+        self.store.commit_in_mode(Api::Swift.mode(&archive), empty, object, Precondition::None).await?;
         Ok(())
     }
 
@@ -209,7 +213,7 @@ impl Stack<'_> {
             upload.write(data?).await?;
         }
         self.store
-            .commit_as(Api::Swift.mode(target), upload.finish().await?, copy, Precondition::None)
+            .commit_in_mode(Api::Swift.mode(target), upload.finish().await?, copy, Precondition::None)
             .await?;
         Ok(())
     }
@@ -268,7 +272,7 @@ impl Stack<'_> {
         let Some(name) = name else { return Ok(false) };
         let archive = self.archive().await?;
         let mode = Api::Swift.mode(&archive);
-        self.store.delete_as(mode, &self.copy_path(&name), archive.policy, Precondition::None).await?;
+        self.store.delete_in_mode(mode, &self.copy_path(&name), archive.policy, Precondition::None).await?;
         Ok(true)
     }
 }

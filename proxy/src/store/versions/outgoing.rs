@@ -118,7 +118,7 @@ impl Store {
         let mut attempts = self.transfer_attempts(path, policy).await?;
         loop {
             let key = attempts.read().await?;
-            if key.origin() != origin || attempts.commit(&key, Ok((Plan::default(), ()))).await?.is_some() {
+            if key.origin() != origin || attempts.commit_plan(&key, Plan::default()).await? {
                 return Ok(());
             }
         }

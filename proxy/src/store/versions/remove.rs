@@ -15,7 +15,7 @@ use super::{
 };
 use crate::store::commit::new_record;
 use crate::store::register::Register;
-use crate::store::{Bypass, NewObject, Precondition, Store, StoreError};
+use crate::store::{Bypass, NewObject, Precondition, Store, StoreError, WriteError};
 
 /// MD5 of nothing.
 const EMPTY: &str = "d41d8cd98f00b204e9800998ecf8427e";
@@ -56,11 +56,22 @@ impl Store {
         policy: PolicyIndex,
         condition: Precondition,
     ) -> Result<Deletion, StoreError> {
+        self.delete_in_mode(mode, path, policy, condition).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::delete_as`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn delete_in_mode(
+        self: &Arc<Self>,
+        mode: Mode,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        condition: Precondition,
+    ) -> Result<Deletion, WriteError> {
         if mode == Mode::Replace {
             return match self.delete_object(path, policy, condition).await {
                 Ok(_) => Ok(Deletion::PLAIN),
                 Err(StoreError::NoObject) => Ok(NOTHING),
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             };
         }
         let (store, path) = (self.clone(), path.clone());
@@ -71,7 +82,7 @@ impl Store {
                 if condition != Precondition::None {
                     let current = key.current(store.expiry_now()).ok_or(StoreError::NoObject)?;
                     if !condition.holds(Some(current), store.expiry_now()) {
-                        return Err(StoreError::PreconditionFailed);
+                        return Err(StoreError::PreconditionFailed.into());
                     }
                 }
                 if mode == Mode::Keep && attempts.keep_null_for_delete(&key).await? {
@@ -120,7 +131,7 @@ impl Store {
             let key = attempts.read().await?;
             let removed = condition.removable(key.head.live(), self.expiry_now())?.clone();
             let plan = Plan::head(Version::Deleted(self.clock.now()));
-            if let Some(removed) = attempts.commit(&key, Ok((plan, removed))).await? {
+            if attempts.commit_plan(&key, plan).await? {
                 return Ok(removed);
             }
         }
@@ -132,7 +143,7 @@ impl Store {
         self: &Arc<Self>,
         path: &ObjectPath,
         policy: PolicyIndex,
-    ) -> Result<Deletion, StoreError> {
+    ) -> Result<Deletion, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
@@ -140,8 +151,8 @@ impl Store {
                 let key = attempts.read().await?;
                 if key.current(store.expiry_now()).is_none() {
                     // An interrupted delete may have left its listing entry.
-                    Register::of(&store, &path, policy)?.show().await?;
-                    return Err(StoreError::NoObject);
+                    Register::of(&store, &path, policy).map_err(StoreError::from)?.show().await?;
+                    return Err(StoreError::NoObject.into());
                 }
                 if attempts.keep_null_for_delete(&key).await? {
                     continue;
@@ -155,13 +166,13 @@ impl Store {
         .await
     }
 
-    async fn plan_unlink(&self, key: &KeyState) -> Result<(Plan, Deletion), StoreError> {
+    async fn plan_unlink(&self, key: &KeyState) -> Result<(Plan, Deletion), WriteError> {
         match self.version_record(key, key.linked().ok_or(StoreError::NoObject)?).await {
             Ok(current) => self.require_unlocked(&current, Bypass::None)?,
             Err(StoreError::NoObject) => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
-        self.plan_delete(key, Mode::Replace).await
+        Ok(self.plan_delete(key, Mode::Replace).await?)
     }
 
     /// Deletes a version. If it was the current one, nothing is current then, or with `promote` the
@@ -173,7 +184,8 @@ impl Store {
         id: VersionId,
         promote: bool,
     ) -> Result<Deletion, StoreError> {
-        self.delete_version_with(path, policy, id, Removal { promote, bypass: Bypass::None }).await
+        let removal = Removal { promote, bypass: Bypass::None };
+        self.delete_version_with(path, policy, id, removal).await.map_err(WriteError::into_public)
     }
 
     /// As [`Store::delete_version`], for a caller that may bypass governance retention.
@@ -183,7 +195,7 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
         removal: Removal,
-    ) -> Result<Deletion, StoreError> {
+    ) -> Result<Deletion, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
@@ -204,7 +216,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<Deletion, StoreError> {
-        self.delete_null_with(path, policy, Bypass::None).await
+        self.delete_null_with(path, policy, Bypass::None).await.map_err(WriteError::into_public)
     }
 
     /// As [`Store::delete_null`], for a caller that may bypass governance retention.
@@ -213,7 +225,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         bypass: Bypass,
-    ) -> Result<Deletion, StoreError> {
+    ) -> Result<Deletion, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
@@ -222,7 +234,7 @@ impl Store {
                 // If there are several, the commit first unmarks the older ones.
                 let (nulls, object) = (store.nulls(&key).await?, key.object());
                 let planned = match (&nulls[..], object) {
-                    ([], None) => Err(StoreError::NoObject),
+                    ([], None) => Err(StoreError::NoObject.into()),
                     _ => {
                         store.plan_erase(&key, &nulls, Removal { promote: true, bypass }, Erase::Nulls).await
                     }
@@ -234,7 +246,7 @@ impl Store {
                         let existed = visible || !nulls.is_empty();
                         return Ok(Deletion { existed, version: None, marker: marker && !visible });
                     }
-                    Err(StoreError::NoObject) => return Ok(NOTHING),
+                    Err(WriteError::Store(StoreError::NoObject)) => return Ok(NOTHING),
                     Err(error) => return Err(error),
                 }
             }
@@ -249,14 +261,14 @@ impl Store {
         ids: &[VersionId],
         Removal { promote, bypass }: Removal,
         what: Erase,
-    ) -> Result<(Plan, bool), StoreError> {
+    ) -> Result<(Plan, bool), WriteError> {
         let mut plan = Plan::default();
         for id in ids {
             let record = match what {
                 Erase::Nulls => self.listed_record(key, *id).await?,
                 // An interrupted write of an earlier release may have left a second record of the current object.
                 Erase::ById if key.object().is_some_and(|object| object.timestamp == id.0) => {
-                    return Err(StoreError::NoObject);
+                    return Err(StoreError::NoObject.into());
                 }
                 Erase::ById => match self.version_record(key, *id).await {
                     Err(StoreError::NoObject) => Box::pin(self.lost_version(key, *id)).await?,

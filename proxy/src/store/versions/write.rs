@@ -12,17 +12,28 @@ use super::journal::{KeyState, Step};
 use super::{Mode, Versioning, Written, is_delete_marker};
 use crate::store::commit::{Change, new_record, written_at};
 use crate::store::upload::Blocks;
-use crate::store::{NewObject, Precondition, Staged, Store, StoreError};
+use crate::store::{NewObject, Precondition, Staged, Store, StoreError, WriteError};
 
 impl Store {
     /// Stores an upload under its name in the way of its container.
     pub async fn commit_as(
         self: &Arc<Self>,
         mode: Mode,
-        mut staged: Staged,
+        staged: Staged,
         object: NewObject,
         condition: Precondition,
     ) -> Result<Written, StoreError> {
+        self.commit_in_mode(mode, staged, object, condition).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::commit_as`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn commit_in_mode(
+        self: &Arc<Self>,
+        mode: Mode,
+        mut staged: Staged,
+        object: NewObject,
+        condition: Precondition,
+    ) -> Result<Written, WriteError> {
         if self.is_plain(mode, &staged.path).await? {
             return Ok(Written { record: self.commit(staged, object, condition).await?, version: None });
         }
@@ -38,11 +49,23 @@ impl Store {
     pub async fn assemble_as(
         self: &Arc<Self>,
         mode: Mode,
+        place: (ObjectPath, PolicyIndex),
+        extents: Vec<Extent>,
+        object: (NewObject, Timestamp),
+        condition: Precondition,
+    ) -> Result<Written, StoreError> {
+        self.assemble_in_mode(mode, place, extents, object, condition).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::assemble_as`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn assemble_in_mode(
+        self: &Arc<Self>,
+        mode: Mode,
         (path, policy): (ObjectPath, PolicyIndex),
         extents: Vec<Extent>,
         (object, at): (NewObject, Timestamp),
         condition: Precondition,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<Written, WriteError> {
         if self.is_plain(mode, &path).await? {
             let object = NewObject { timestamp: Some(at), ..object };
             let record = self.assemble(path, policy, extents, object, condition).await?;
@@ -62,6 +85,16 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
     ) -> Result<Written, StoreError> {
+        self.restore_version(path, policy, id).await.map_err(WriteError::into_public)
+    }
+
+    /// [`Store::restore`] for callers that must tell a denial from other refusals.
+    pub(crate) async fn restore_version(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+    ) -> Result<Written, WriteError> {
         self.restore_if(path, policy, id, |_| true).await
     }
 
@@ -72,7 +105,7 @@ impl Store {
         path: &ObjectPath,
         policy: PolicyIndex,
         id: VersionId,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<Written, WriteError> {
         self.restore_if(path, policy, id, move |key| key.head.live().map_or(key.time(), written_at) < id.0)
             .await
     }
@@ -83,14 +116,14 @@ impl Store {
         policy: PolicyIndex,
         id: VersionId,
         condition: impl Fn(&KeyState) -> bool + Send + 'static,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<Written, WriteError> {
         let (store, path) = (self.clone(), path.clone());
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
                 let key = attempts.read().await?;
                 if !condition(&key) {
-                    return Err(StoreError::PreconditionFailed);
+                    return Err(StoreError::PreconditionFailed.into());
                 }
                 let planned = store.plan_restore(&key, id).await;
                 if planned.is_ok() && attempts.keep_null(&key).await? {
@@ -131,7 +164,7 @@ impl Store {
         change: Change,
         mut record: ObjectRecord,
         mut blocks: Option<Blocks>,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<Written, WriteError> {
         if mode == Mode::Keep {
             self.lock_new_version(&change.path, &mut record).await?;
         }

@@ -60,7 +60,7 @@ pub(crate) trait Actor: Sync {
 pub(crate) enum WriteError {
     #[error("The upload exceeds the quota of the bucket or its account.")]
     OverQuota { bucket: String },
-    /// The request is allowed, but one of its effects is not.
+    /// The request is allowed, but a policy, object lock or the bucket's role as a replica forbids one of its effects.
     #[error("{0}")]
     Denied(String),
     #[error("{0}")]
@@ -74,20 +74,20 @@ impl WriteError {
         let (_, bucket) = container.name.split_once('/').unwrap_or_default();
         WriteError::OverQuota { bucket: bucket.to_owned() }
     }
+
+    /// The error for released functions and background jobs. It is not a `From`, because `?` would then silently
+    /// turn a client's 403 into another status.
+    pub(crate) fn into_public(self) -> StoreError {
+        match self {
+            WriteError::Store(error) => error,
+            refusal => StoreError::Refused(refusal.to_string()),
+        }
+    }
 }
 
 impl ChangeError for WriteError {
     fn is_in_doubt(&self) -> bool {
         matches!(self, WriteError::Store(error) if error.is_in_doubt())
-    }
-}
-
-impl From<WriteError> for StoreError {
-    fn from(error: WriteError) -> StoreError {
-        match error {
-            WriteError::Store(error) => error,
-            refusal => StoreError::Refused(refusal.to_string()),
-        }
     }
 }
 

@@ -75,19 +75,19 @@ impl Store {
             Remove::Version(..) if !versioned => return Err(StoreError::NoObject.into()),
             Remove::Version(id, bypass) => {
                 let removal = Removal { promote: actor.api() == Api::S3, bypass };
-                return Ok(self.delete_version_with(path, policy, id, removal).await?);
+                return self.delete_version_with(path, policy, id, removal).await;
             }
             Remove::Null(_, bypass) if versioned => {
-                return Ok(self.delete_null_with(path, policy, bypass).await?);
+                return self.delete_null_with(path, policy, bypass).await;
             }
             Remove::Unlink { may_delete_versions } if mode == Mode::Keep => {
                 return Box::pin(self.unlink_or_destroy(container, path, may_delete_versions)).await;
             }
             Remove::DueCurrent(due) => return Ok(self.expire_current(path, policy, mode, due).await?),
             Remove::DueNoncurrent(id, due) => {
-                return Ok(self.expire_noncurrent(path, policy, id, due).await?);
+                return self.expire_noncurrent(path, policy, id, due).await;
             }
-            Remove::DueMarker(id) => return Ok(self.expire_marker(path, policy, id).await?),
+            Remove::DueMarker(id) => return self.expire_marker(path, policy, id).await,
             Remove::Unlink { .. } => Precondition::None,
             Remove::Current(condition) | Remove::Null(condition, _) => condition,
         };
@@ -96,7 +96,7 @@ impl Store {
         {
             return Ok(Deletion::PLAIN);
         }
-        Ok(self.delete_as(mode, path, policy, condition).await?)
+        self.delete_in_mode(mode, path, policy, condition).await
     }
 
     async fn unlink_or_destroy(
@@ -107,7 +107,7 @@ impl Store {
     ) -> Result<Deletion, WriteError> {
         let written = match self.open_null(path, container.policy).await {
             Ok(object) => object.record().timestamp,
-            Err(StoreError::NoObject) => return Ok(self.unlink(path, container.policy).await?),
+            Err(StoreError::NoObject) => return self.unlink(path, container.policy).await,
             Err(error) => return Err(error.into()),
         };
         if !may_delete_versions {
@@ -115,10 +115,10 @@ impl Store {
                 "Deleting the null version requires s3:DeleteObjectVersion. Omit version-id to keep it.";
             return Err(WriteError::Denied(message.into()));
         }
-        match self.delete_as(Mode::Replace, path, container.policy, Precondition::Is(written)).await {
+        match self.delete_in_mode(Mode::Replace, path, container.policy, Precondition::Is(written)).await {
             // The key changed meanwhile. The client's retry decides again.
-            Err(StoreError::PreconditionFailed) => Err(StoreError::Overloaded.into()),
-            deleted => Ok(deleted?),
+            Err(WriteError::Store(StoreError::PreconditionFailed)) => Err(StoreError::Overloaded.into()),
+            deleted => deleted,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kodiak_storage_api::{Directory, ObjectPath};
 
-use super::{Actor, Api, Remove};
+use super::{Actor, Api, Remove, WriteError};
 use crate::access::Resource;
 use crate::policy::Action;
 use crate::store::{EventAction, EventOrigin, NewObject, Precondition, Store, StoreError};
@@ -43,13 +43,18 @@ impl Store {
         let mut write = self.begin_write(&Internal(Api::Swift), container, path);
         let mut upload = write.upload(None)?;
         upload.write(content).await?;
-        write.commit(EventAction::Put, upload.finish().await?, object, Precondition::None).await?;
+        write
+            .commit(EventAction::Put, upload.finish().await?, object, Precondition::None)
+            .await
+            .map_err(WriteError::into_public)?;
         Ok(())
     }
 
     /// Deletes a service's object from a user's container, as a Swift DELETE would. A missing object is no error.
     pub async fn delete_for_service(self: &Arc<Self>, path: &ObjectPath) -> Result<(), StoreError> {
-        self.remove_object(&Internal(Api::Swift), path, Remove::Current(Precondition::None)).await?;
+        self.remove_object(&Internal(Api::Swift), path, Remove::Current(Precondition::None))
+            .await
+            .map_err(WriteError::into_public)?;
         Ok(())
     }
 }

@@ -94,8 +94,9 @@ impl Write<'_> {
                 .store
                 .commit(staged, object, condition)
                 .await
-                .map(|record| Written { record, version: None }),
-            false => Box::pin(self.store.commit_as(mode, staged, object, condition)).await,
+                .map(|record| Written { record, version: None })
+                .map_err(WriteError::Store),
+            false => Box::pin(self.store.commit_in_mode(mode, staged, object, condition)).await,
         };
         Ok((event.settle(written).await?, mode))
     }
@@ -127,10 +128,10 @@ impl Write<'_> {
     }
 
     /// Makes an existing version the current one.
-    pub(crate) async fn restore(&self, id: VersionId) -> Result<Written, StoreError> {
+    pub(crate) async fn restore(&self, id: VersionId) -> Result<Written, WriteError> {
         let container = self.current_container().await?;
         let event = self.announce(&container, EventAction::Put).await?;
-        event.settle(self.store.restore(&self.path, container.policy, id).await).await
+        event.settle(self.store.restore_version(&self.path, container.policy, id).await).await
     }
 
     /// Replaces the current object's expiry and, if one is given, its content type. `edit` changes its headers.
@@ -156,7 +157,7 @@ impl Write<'_> {
             }
             Ok(())
         };
-        Ok(self.store.update_object(&self.path, container.policy, update).await?)
+        self.store.update_metadata(&self.path, container.policy, update).await
     }
 
     /// Fails for metadata that would delete the object in effect.
@@ -182,11 +183,15 @@ impl Write<'_> {
         self.store.denies(self.actor, Action::DeleteObject, (container, self.path.object()), Object::Absent)
     }
 
-    async fn current_container(&self) -> Result<Arc<Directory>, StoreError> {
+    async fn current_container(&self) -> Result<Arc<Directory>, WriteError> {
         let container = self.store.container_record(self.path.account(), self.path.container()).await?;
         refuse_on_replica(&container)?;
         // A container with another storage policy has taken the name, and could not read the content.
-        if container.policy == self.container.policy { Ok(container) } else { Err(StoreError::NoContainer) }
+        if container.policy == self.container.policy {
+            Ok(container)
+        } else {
+            Err(StoreError::NoContainer.into())
+        }
     }
 
     async fn announce(&self, container: &Directory, action: EventAction) -> Result<Announced, StoreError> {

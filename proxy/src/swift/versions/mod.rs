@@ -189,7 +189,7 @@ impl SwiftFront {
                 }
                 let restored = self.store.begin_write(call, &container, path).restore(id).await;
                 let missing = |error| match error {
-                    StoreError::NoObject => {
+                    WriteError::Store(StoreError::NoObject) => {
                         SwiftError::new(StatusCode::NOT_FOUND, "The specified version does not exist")
                     }
                     other => other.into(),

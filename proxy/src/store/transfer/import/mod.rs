@@ -22,7 +22,7 @@ pub(in crate::store) use stub::is_stub;
 use super::job::{Job, State};
 use super::table::JobId;
 use super::{Address, RemoteBucket, Report, encode, names, refuse_on_replica, remote};
-use crate::store::{BucketSetting, Store, StoreError, VersionQuery, Versioning};
+use crate::store::{BucketSetting, Store, StoreError, VersionQuery, Versioning, WriteError};
 
 /// The setting of a bucket from an import's start to its finish.
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,10 +91,11 @@ impl Store {
         self: &Arc<Self>,
         bucket: &Directory,
         request: ImportRequest,
-    ) -> Result<Report, StoreError> {
+    ) -> Result<Report, WriteError> {
         let ImportRequest { source, source_time, rate, ignore_checksum } = request;
         let (name, now) = (names(bucket).1, self.clock.now().micros());
-        let refused = |why: &str| Err(StoreError::Refused(format!("Cannot import into {name}: {why}.")));
+        let refused =
+            |why: &str| Err(StoreError::Refused(format!("Cannot import into {name}: {why}.")).into());
         let schedule = |state: &mut State| {
             if state.due_pass().is_none() || ignore_checksum && !state.ignore_checksum {
                 state.restart(now);
@@ -108,7 +109,7 @@ impl Store {
             }
             let job = Job::of(self, bucket, &import.job);
             job.update(schedule).await?;
-            return job.report().await;
+            return Ok(job.report().await?);
         }
         refuse_on_replica(bucket)?;
         if self.is_available(bucket.policy) {
@@ -124,7 +125,7 @@ impl Store {
         let import = Import { source, job: job.id.clone(), has_versions, started: now, source_time };
         self.put_setting::<Import>(bucket, encode(&import)?).await?;
         self.transfers.started.notify_one();
-        job.report().await
+        Ok(job.report().await?)
     }
 
     /// Schedules the verification that ends an import. With `force`, ends it now.

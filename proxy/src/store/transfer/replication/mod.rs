@@ -19,7 +19,7 @@ pub(super) use feed::Batches;
 pub(in crate::store) use feed::Change;
 pub(super) use queue::Backlog;
 pub(crate) use replica::{Offer, Outcome, is_replica};
-pub(in crate::store) use replica::{READ_ONLY, date_edit, refuse_on_replica};
+pub(in crate::store) use replica::{date_edit, refuse_on_replica};
 pub(super) use run::run;
 
 use super::description::{field, tags};

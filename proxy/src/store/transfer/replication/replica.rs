@@ -22,7 +22,7 @@ pub(super) const ROLE: &str = "x-container-sysmeta-replica";
 const PROMOTED: &str = "promoted";
 /// The header of a version with the [`Offer::revision`] of its metadata.
 const REVISION: &str = "x-object-sysmeta-transfer-revision";
-pub(in crate::store) const READ_ONLY: &str = "The bucket is a read-only replica. An administrator can make it writable with `kodiak replication promote`.";
+const READ_ONLY: &str = "The bucket is a read-only replica. An administrator can make it writable with `kodiak replication promote`.";
 /// This store's clocks move ahead to a version's id, so a source may lead them only by these microseconds.
 const MAX_AHEAD: u64 = 5_000_000;
 const MAX_KEY: usize = 1024;
@@ -71,8 +71,8 @@ pub(crate) fn is_replica(bucket: &Directory) -> bool {
     bucket.header(ROLE) == Some(REPLICA)
 }
 
-pub(in crate::store) fn refuse_on_replica(bucket: &Directory) -> Result<(), StoreError> {
-    if is_replica(bucket) { Err(StoreError::Refused(READ_ONLY.into())) } else { Ok(()) }
+pub(in crate::store) fn refuse_on_replica(bucket: &Directory) -> Result<(), WriteError> {
+    if is_replica(bucket) { Err(WriteError::Denied(READ_ONLY.into())) } else { Ok(()) }
 }
 
 fn not_a_replica(bucket: &Directory) -> StoreError {
