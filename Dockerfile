@@ -5,9 +5,15 @@ ARG BINARY=compiled
 
 FROM ${RUST} AS compiled
 ARG KODIAK_COMMIT=""
+ARG TARGETPLATFORM
 WORKDIR /src
 COPY . .
-RUN make standalone && cp -R target/standalone /out
+# RocksDB and the dependencies are cached between builds. Cargo detects changes by file times, which say nothing about
+# another checkout's build, so Kodiak's own crates are always compiled. scripts/jobs fits the build to the memory.
+RUN --mount=type=cache,id=kodiak-rocksdb-${TARGETPLATFORM},target=/root/.cache/kodiak,sharing=locked \
+    --mount=type=cache,id=kodiak-registry,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,id=kodiak-target-${TARGETPLATFORM},target=/build,sharing=locked \
+    find . -type f -exec touch {} + && CARGO_TARGET_DIR=/build make standalone && cp -R /build/standalone /out
 
 FROM scratch AS prebuilt
 COPY . /out

@@ -25,6 +25,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - name: Check that the tag is the version
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      # No cache: everything in a release is compiled from its tag.
       - run: make release
       - uses: actions/upload-artifact@v4
         with:

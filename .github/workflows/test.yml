@@ -12,19 +12,32 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test, licenses advisories]
+        include:
+          - name: gate
+            command: .ci/run
+          - name: dependencies
+            command: make licenses advisories
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
       image: rust:1.95-bookworm
       # The tests create namespaces and mount file systems.
       options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: "0"
+      KODIAK_CACHE: /var/cache/kodiak
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: make ${{ matrix.targets }}
-        env:
-          CARGO_INCREMENTAL: "0"
+      # RocksDB, the tools, and the copy of the tree in which .ci/run builds. A cache is saved once for each key.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /var/cache/kodiak
+            /usr/local/cargo/registry
+          key: ${{ matrix.name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-${{ github.sha }}
+          restore-keys: ${{ matrix.name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-
+      - run: ${{ matrix.command }}
