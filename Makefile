@@ -1,11 +1,7 @@
 # `make up` starts Kodiak, `make test` runs the gate, `make help` lists the rest.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help packages build server dev up down test test-all lint licenses unit unit-all smoke compatibility soak \
-	dashboard-smoke dashboard bench-dashboard bench-s3 bench-transfers bench-growth bench-idle applications \
-	standalone image release advisories container arm64 bench-container bench-erasure bench-cores request-cost \
-	rustdoc public-api compatibility-all package operator-smoke operator server-test hosts xen bench-hosts bench-projects bench-disks keystone rolling-upgrade \
-	demo cloud-smoke cloud hypervisor scenarios clients swift-functional tempest guest backends fuzz cluster histories bench bench-peers bench-scale bench-cluster bench-services bench-compute
+.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 
 # Arguments for the target's command: make up ARGS="--data /srv/kodiak --devices 4"
 ARGS ?=
@@ -36,26 +32,57 @@ SMOKE += bucket_policy cors website image_schemas
 SMOKE += iam sts identity_policies import_users rewind
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
+# These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
+test-all unit-all histories soak cluster rolling-upgrade: export KODIAK_PROFILE ?= long
 ENV := . scripts/env.sh;
-TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$CARGO_TARGET_DIR/debug/kodiak}";
+TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$KODIAK_BUILT/kodiak}";
 
 help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1	/p' $(MAKEFILE_LIST) | expand -t 20
+	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } /^[a-z][a-z0-9-]*:.*## / { printf "  %-19s%s\n", $$1, $$2 }' Makefile
 
-packages:
+##@ Run Kodiak
+
+up: server ## Build and start Kodiak on this machine, and print its credentials
+	@[ "$$(uname -m)" != x86_64 ] || scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
+	@scripts/novnc "$$(scripts/data-folder $(ARGS))/novnc" || echo "Warning: noVNC is missing, so consoles will not open in a browser." >&2
+	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" up -d $(ARGS)
+
+demo: up ## Boot a server, log in, attach a volume, and store a snapshot and a backup
+	@scripts/packages $(CLOUD_PACKAGES)
+	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/demo "$$(scripts/data-folder $(ARGS))"
+
+down: ## Stop Kodiak and its servers
+	@$(ENV) [ -x "$$CARGO_TARGET_DIR/release/kodiak" ] || $(MAKE) --no-print-directory server
+	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
+
+##@ Change it
+
+check: nextest ## Lint and test one crate: make check CRATE=proxy
+	@scripts/packages $(TEST_PACKAGES) $(if $(filter compute host network,$(CRATE:/=)),$(SERVER_PACKAGES) $(NETWORK_PACKAGES))
+	@scripts/check "$(CRATE)" $(ARGS)
+
+test: dev ## Run the gate: the Rust tests, and every service through its real clients
+	@scripts/suites unit smoke cloud-smoke dashboard-smoke
+
+affected: ## Name the suites that your changes touch, or those since a revision: make affected SINCE=origin/main
+	@scripts/affected $(or $(SINCE),HEAD)
+
+test-all: ## Run every suite that has not passed on these files yet. SINCE=REVISION selects as `make affected` does
+	@$(ENV) suites=$$(scripts/affected $(SINCE)) && echo Suites: $$suites && scripts/suites --resume $$suites
+
+##@ Build
+
+server: ## Build only kodiak in the release profile
+	@echo "Building kodiak. The first build takes about 15 minutes on two cores; later builds reuse it."
 	@scripts/packages $(BUILD_PACKAGES)
+	@scripts/build --bin kodiak
 
 build: packages ## Build kodiak and kodiak-bench in the release profile
 	@scripts/build
 
-server:
-	@echo "Building kodiak. The first build takes 20 to 40 minutes on two cores; later builds reuse it."
-	@scripts/packages $(BUILD_PACKAGES)
-	@scripts/build --bin kodiak
-
-dev: ## Build the binaries and all tests in the dev profile
+dev: ## Build the binaries and all tests
 	@scripts/packages $(TEST_PACKAGES)
-	@scripts/cargo-build --workspace --lib --bins --tests
+	@$(ENV) scripts/cargo-build --profile "$$KODIAK_PROFILE" --workspace --lib --bins --tests
 
 package: server ## Build a Debian package in target/debian
 	@scripts/packages dpkg-dev
@@ -71,24 +98,32 @@ release: packages ## Build the package, the tarball, the image and the chart in 
 	@scripts/packages dpkg-dev
 	@scripts/release
 
-up: server ## Build and start Kodiak on this machine, and print its credentials
-	@[ "$$(uname -m)" != x86_64 ] || scripts/packages $(SERVER_PACKAGES) || echo "Warning: some packages are missing. Run kodiak doctor to see which." >&2
-	@scripts/novnc "$$(scripts/data-folder $(ARGS))/novnc" || echo "Warning: noVNC is missing, so consoles will not open in a browser." >&2
-	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" up -d $(ARGS)
+packages: ## Install the packages that a build needs
+	@scripts/packages $(BUILD_PACKAGES)
 
-demo: up ## Boot a server, log in, attach a volume, and store a snapshot and a backup
+nextest: ## Install the test runner, unless it is on the PATH
+	@scripts/cargo-tool cargo-nextest 0.9.143
+
+##@ Parts of `make test`
+
+unit: dev nextest ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
+	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
+	@scripts/nextest default $(ARGS)
+
+smoke: dev ## Test each service briefly with real clients
+	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
+
+cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
 	@scripts/packages $(CLOUD_PACKAGES)
-	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/demo "$$(scripts/data-folder $(ARGS))"
+	@tests/cloud/run tests/cloud/test_demo.py
 
-down: ## Stop Kodiak and its servers
-	@$(ENV) [ -x "$$CARGO_TARGET_DIR/release/kodiak" ] || $(MAKE) --no-print-directory server
-	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak" down $(ARGS)
+dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromium
+	@tests/dashboard/run tests/dashboard/test_smoke.py
 
-test: dev ## Run the gate, as CI does
-	@scripts/suites lint unit compatibility smoke operator-smoke cloud-smoke dashboard-smoke
+##@ What .ci/run adds
 
-test-all: dev ## Run the gate's tests and the long suites
-	@scripts/suites lint rustdoc licenses unit-all compatibility-all public-api request-cost clients operator server-test container applications hypervisor cloud hosts dashboard swift-functional keystone tempest scenarios cluster histories guest fuzz
+ci: ## Run the checks that CI adds to the gate
+	@scripts/suites lint compatibility operator-smoke
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -96,29 +131,28 @@ lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@scripts/lint-python
 	@scripts/lint-dashboard
 
+compatibility: dev ## Check that released data, commands and routes still work
+	@$(COMPATIBILITY) -m "not long"
+
+operator-smoke: dev ## Test the operator's commands briefly, on loopback
+	@scripts/packages $(OPERATOR_PACKAGES)
+	@scripts/postgres scripts/pytest -n 2 -m "not long" tests/operator
+
+##@ Parts of `make test-all`
+
 rustdoc: dev ## Build the API documentation, and fail on a broken link
 	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
+	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc -p kodiak-node -p kodiak-features --lib --no-deps --locked --quiet --document-private-items
 
 licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0
 	@$(ENV) cargo deny --locked check licenses sources
 
-advisories: ## Check the dependencies against the RustSec database (needs the internet)
-	@scripts/cargo-tool cargo-deny 0.19.0
-	@$(ENV) cargo deny --locked check advisories
-
-unit: dev ## Run the gate's Rust tests (ARGS="-E 'package(kodiak-volume)'")
-	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
-	@scripts/nextest default $(ARGS)
-
-unit-all: dev ## Run all Rust tests, with every simulation seed and crash round
+unit-all: dev nextest ## Run all Rust tests, with every simulation seed and crash round
 	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
 	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
 
-compatibility: dev ## Check that released data, commands and routes still work
-	@$(COMPATIBILITY) -m "not long"
-
-compatibility-all: dev ## Also read released data through every node, with a node down, reindexed and converted
+compatibility-all: dev ## Also read released clusters, restore released kits and checkpoints, and reindex and convert released data
 	@$(COMPATIBILITY)
 
 public-api: dev ## Check that the public Rust items of the last release are unchanged
@@ -128,12 +162,9 @@ request-cost: build ## Compare the instructions and allocations of a small PUT a
 	@scripts/packages valgrind strace python3-venv
 	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/pytest tests/performance
 
-smoke: dev ## Test each service briefly with real clients
-	@scripts/pytest -n 2 --dist loadfile $(SMOKE:%=tests/clients/test_%.py) tests/scripts
-
-operator-smoke: dev ## Test the operator's commands briefly, on loopback
-	@scripts/packages $(OPERATOR_PACKAGES)
-	@scripts/postgres scripts/pytest -n 2 -m "not long" tests/operator
+clients: dev ## Run all tests with real clients
+	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user restic
+	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
 
 operator: dev ## Test installation, growth, roles and database failures (the package tests need root)
 	@scripts/packages $(OPERATOR_PACKAGES) $(INSTALL_PACKAGES) $(SERVER_PACKAGES)
@@ -146,20 +177,15 @@ server-test: server ## Install the package on an emulated Debian server with sys
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
 	@tests/container/run tests/container
 
-arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
-	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \
-		scripts/pytest -n 2 --dist loadfile $(EMULATED:%=tests/clients/test_%.py)
+applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
+	@tests/applications/run tests/applications
 
-cloud-smoke: dev ## Run the demo against a temporary cloud, with a real guest
-	@scripts/packages $(CLOUD_PACKAGES)
-	@tests/cloud/run tests/cloud/test_demo.py
-
-hypervisor: dev ## Test the host's daemons and every hypervisor command with real guests
+hypervisor: dev nextest ## Test the host's daemons and every hypervisor command with real guests
 	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system mtools
-	@$(ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test network_api -- --ignored linuxbridge::
-	@scripts/isolated "$$(scripts/test-binary kodiak_host)" --ignored
+	@scripts/isolated scripts/ignored-tests 'binary(network_api) & test(linuxbridge::)'
+	@scripts/isolated scripts/ignored-tests 'package(kodiak-host)'
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \
-		scripts/isolated "$$(scripts/test-binary kodiak_compute)" --ignored --test-threads 2 --skip xen_keeps hypervisor::
+		scripts/isolated scripts/ignored-tests 'package(kodiak-compute) & test(hypervisor::) - test(xen_keeps)'
 
 cloud: dev ## Run all tests with real guests: isolation, restarts, random kills and cloud-init
 	@scripts/packages $(CLOUD_PACKAGES)
@@ -169,26 +195,9 @@ hosts: dev ## Test migration, evacuation and random kills on three hosts in netw
 	@scripts/packages $(CLOUD_PACKAGES) patroni etcd-server python3-etcd iputils-arping
 	@tests/hosts/run
 
-xen: dev ## Test the Xen driver in an emulated Xen host (needs root)
-	@scripts/packages $(CLOUD_PACKAGES) mmdebstrap
-	@$(ENV) tests/guest/xen "$$(scripts/test-binary kodiak_compute)"
-
-dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromium
-	@tests/dashboard/run tests/dashboard/test_smoke.py
-
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
 	@scripts/packages $(CLOUD_PACKAGES) rclone
 	@tests/dashboard/run --guest --horizon tests/dashboard
-
-soak: dev ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
-	@$(ENV) scripts/soak $(SOAK_FROM)
-
-clients: dev ## Run all tests with real clients
-	@scripts/packages $(BOOT_PACKAGES) grub-pc-bin nginx qemu-user restic
-	@scripts/pytest -n 3 --dist loadfile tests/clients tests/scripts
-
-applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
-	@tests/applications/run tests/applications
 
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results
 	@$(TEST_ENV) tests/swift/run
@@ -209,8 +218,20 @@ cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
 
-histories: dev ## Check 100,000 S3 and Swift operations with kills, pauses, partitions and disk faults
-	@$(TEST_ENV) scripts/isolated cargo test --workspace --locked --offline --quiet --test e2e -- --ignored --nocapture --test-threads 1 histories::
+histories: dev nextest ## Check 100,000 S3 and Swift operations with kills, pauses, partitions and disk faults
+	@scripts/isolated scripts/ignored-tests 'binary(e2e) & test(histories::)' --no-capture
+
+guest: dev nextest ## Test power loss, LVM and NFS in QEMU guests (needs root)
+	@scripts/packages $(GUEST_PACKAGES)
+	@scripts/ignored-tests 'binary(guest)' --no-capture
+	@$(ENV) tests/guest/lvm "$$(scripts/test-binary kodiak_volume)"
+	@$(ENV) tests/guest/nfs "$$(scripts/test-binary kodiak_volume)"
+	@$(ENV) tests/volume/reflink "$$(scripts/test-binary kodiak_volume)"
+
+fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
+	@$(ENV) scripts/fuzz
+
+##@ Other tests
 
 rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
@@ -218,22 +239,30 @@ rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/volumes_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 
-guest: dev ## Test power loss, LVM and NFS in QEMU guests (needs root)
-	@scripts/packages $(GUEST_PACKAGES)
-	@$(TEST_ENV) cargo test --workspace --locked --quiet --test guest -- --ignored --nocapture
-	@$(ENV) tests/guest/lvm "$$(scripts/test-binary kodiak_volume)"
-	@$(ENV) tests/guest/nfs "$$(scripts/test-binary kodiak_volume)"
-	@$(ENV) tests/volume/reflink "$$(scripts/test-binary kodiak_volume)"
+arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
+	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \
+		scripts/pytest -n 2 --dist loadfile $(EMULATED:%=tests/clients/test_%.py)
 
-backends: dev ## Test volumes on Ceph and GlusterFS, through Cinder drivers and over iSCSI (needs root)
+backends: dev nextest ## Test volumes on Ceph and GlusterFS, through Cinder drivers and over iSCSI (needs root)
 	@scripts/packages tgt qemu-system-common qemu-block-extra glusterfs-server
 	@$(ENV) scripts/isolated tests/volume/gluster "$$(scripts/test-binary kodiak_volume)"
 	@$(ENV) tests/volume/backends "$$(scripts/test-binary kodiak_volume)"
-	@$(ENV) scripts/postgres cargo test --workspace --locked --quiet --test api -- --ignored by_iscsi
+	@scripts/postgres scripts/ignored-tests 'binary(api) & test(by_iscsi)'
 
-fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
-	@$(ENV) scripts/fuzz
+xen: dev ## Test the Xen driver in an emulated Xen host (needs root)
+	@scripts/packages $(CLOUD_PACKAGES) mmdebstrap
+	@$(ENV) tests/guest/xen "$$(scripts/test-binary kodiak_compute)"
+
+advisories: ## Check the dependencies against the RustSec database (needs the internet)
+	@scripts/cargo-tool cargo-deny 0.19.0
+	@$(ENV) cargo deny --locked check advisories
+
+soak: dev nextest ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
+	@$(ENV) scripts/soak $(SOAK_FROM)
+
+##@ Benchmarks
 
 bench: build ## Measure this machine's figures
 	@$(ENV) bench/run "$$CARGO_TARGET_DIR/release"

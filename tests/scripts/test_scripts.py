@@ -60,7 +60,7 @@ def test_ci_rebuilds_exactly_what_differs_from_the_last_clone(tmp_path):
     def run_in_clone(name, **files):
         clone = tmp_path / name
         shutil.copytree(SCRIPTS.parent / ".ci", clone / ".ci")
-        rules = "test: a.out b.out\n\t@test ! -e c\n%.out: %\n\t@cp $< $@; cat $@\n"
+        rules = "test: a.out b.out\n\t@test ! -e c\nci:\n\t@echo ,\n%.out: %\n\t@cp $< $@; cat $@\n"
         for file, text in {"Makefile": rules, ".gitignore": "*.out", **files}.items():
             (clone / file).write_text(text)
             os.utime(clone / file, (0, 0))
@@ -70,9 +70,15 @@ def test_ci_rebuilds_exactly_what_differs_from_the_last_clone(tmp_path):
             os.utime(file, ns=(0, file.with_suffix("").stat().st_mtime_ns))
         return result.stdout, result.returncode == 0
 
-    assert run_in_clone("first", a="a1", b="b1", c="") == ("a1b1", False)
-    assert run_in_clone("second", a="a1", b="b2") == ("b2", True)
-    assert run_in_clone("third", a="a1", b="b2") == ("", True)
+    assert run_in_clone("first", a="a1", b="b1", c="") == ("a1b1,\n", False)
+    assert run_in_clone("second", a="a1", b="b2") == ("b2,\n", True)
+    assert run_in_clone("third", a="a1", b="b2") == (",\n", True)
+
+    # As the cache of a workflow restores it.
+    (tmp_path / "cache").rename(tmp_path / "saved")
+    shutil.copytree(tmp_path / "saved", tmp_path / "cache")
+    assert run_in_clone("fourth", a="a1", b="b2") == (",\n", True)
+    assert not run_in_clone("fifth", a="a1", b="b2", Makefile="test:\nci:\n\tfalse\n")[1]
 
 
 def test_packages_are_named_where_there_is_no_apt(tmp_path):

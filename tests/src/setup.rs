@@ -33,7 +33,9 @@ fn build() -> Result<PathBuf> {
     let target = folder.parent().context("the test is not in a target folder")?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--workspace", "--locked", "--bin", "kodiak", "--target-dir"]).arg(target);
-    cargo.args(folder.ends_with("release").then_some("--release"));
+    if !folder.ends_with("debug") {
+        cargo.arg("--profile").args(folder.file_name());
+    }
     // Some build scripts run again when these change, and Cargo sets them for a test.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
