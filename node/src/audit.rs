@@ -36,12 +36,17 @@ fn move_spool(from: &Path, to: &Path) -> Result<()> {
     // Segments have random names, so none replaces another.
     for segment in std::fs::read_dir(from)? {
         let segment = segment?;
-        std::fs::rename(segment.path(), to.join(segment.file_name()))?;
+        if segment.path().extension().is_some_and(|extension| extension == "jsonl") {
+            std::fs::rename(segment.path(), to.join(segment.file_name()))?;
+        }
     }
     for folder in [to, &to.join("..")] {
         std::fs::File::open(folder)?.sync_all()?;
     }
-    Ok(std::fs::remove_dir(from)?)
+
+    // The folder stays if the operator keeps other files in it.
+    let _ = std::fs::remove_dir(from);
+    Ok(())
 }
 
 /// The background tasks of both.
