@@ -33,7 +33,7 @@ SMOKE += iam sts identity_policies import_users rewind
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 # These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
-test-all unit-all histories soak cluster rolling-upgrade: export KODIAK_PROFILE ?= long
+test-all dev-long unit-all histories soak cluster rolling-upgrade: export KODIAK_PROFILE ?= long
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$KODIAK_BUILT/kodiak}";
 
@@ -73,7 +73,7 @@ test-all: ## Run every suite that has not passed on these files yet. SINCE=REVIS
 ##@ Build
 
 server: ## Build only kodiak in the release profile
-	@echo "Building kodiak. The first build takes about 15 minutes on two cores; later builds reuse it."
+	@echo "Building kodiak. The first build takes 20 to 40 minutes on two cores; later builds reuse it."
 	@scripts/packages $(BUILD_PACKAGES)
 	@scripts/build --bin kodiak
 
@@ -83,6 +83,10 @@ build: packages ## Build kodiak and kodiak-bench in the release profile
 dev: ## Build the binaries and all tests
 	@scripts/packages $(TEST_PACKAGES)
 	@$(ENV) scripts/cargo-build --profile "$$KODIAK_PROFILE" --workspace --lib --bins --tests
+
+# Not a prerequisite on dev, which make would build only once, in the first goal's profile.
+dev-long: ## Build the same in the profile of the long suites
+	@$(MAKE) --no-print-directory dev
 
 package: server ## Build a Debian package in target/debian
 	@scripts/packages dpkg-dev
@@ -101,7 +105,7 @@ release: packages ## Build the package, the tarball, the image and the chart in 
 packages: ## Install the packages that a build needs
 	@scripts/packages $(BUILD_PACKAGES)
 
-nextest: ## Install the test runner, unless it is on the PATH
+nextest: packages ## Install the test runner, unless it is on the PATH
 	@scripts/cargo-tool cargo-nextest 0.9.143
 
 ##@ Parts of `make test`
@@ -148,7 +152,7 @@ licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0
 	@$(ENV) cargo deny --locked check licenses sources
 
-unit-all: dev nextest ## Run all Rust tests, with every simulation seed and crash round
+unit-all: dev-long nextest ## Run all Rust tests, with every simulation seed and crash round
 	@scripts/packages $(SERVER_PACKAGES) $(NETWORK_PACKAGES)
 	@KODIAK_LONG_TESTS=1 scripts/nextest all $(ARGS)
 
@@ -214,11 +218,11 @@ scenarios: dev ## Run Tempest's scenario tests with real guests (needs root)
 	@scripts/packages $(CLOUD_PACKAGES) iputils-ping
 	@$(TEST_ENV) tests/tempest/run --guests
 
-cluster: dev ## Inject faults into a loaded cluster in network namespaces (needs root)
+cluster: dev-long ## Inject faults into a loaded cluster in network namespaces (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES)
 	@$(ENV) tests/cluster/run
 
-histories: dev nextest ## Check 100,000 S3 and Swift operations with kills, pauses, partitions and disk faults
+histories: dev-long nextest ## Check 100,000 S3 and Swift operations with kills, pauses, partitions and disk faults
 	@scripts/isolated scripts/ignored-tests 'binary(e2e) & test(histories::)' --no-capture
 
 guest: dev nextest ## Test power loss, LVM and NFS in QEMU guests (needs root)
@@ -233,7 +237,7 @@ fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
 
 ##@ Other tests
 
-rolling-upgrade: dev ## Upgrade a loaded cluster of each release, built from git history (needs root)
+rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
@@ -259,7 +263,7 @@ advisories: ## Check the dependencies against the RustSec database (needs the in
 	@scripts/cargo-tool cargo-deny 0.19.0
 	@$(ENV) cargo deny --locked check advisories
 
-soak: dev nextest ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
+soak: dev-long nextest ## Run the simulation with new seeds until stopped (SOAK_FROM=100000)
 	@$(ENV) scripts/soak $(SOAK_FROM)
 
 ##@ Benchmarks
