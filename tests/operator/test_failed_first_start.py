@@ -44,7 +44,7 @@ def test_disks_can_be_used_again_and_earlier_files_stay(new_node, root, taken):
     disks = [root / "first", root / "second"]
     (disks[0] / "lost+found").mkdir(parents=True)
     node.folder.mkdir()
-    earlier = {"placement.key": "ab" * 32, "openrc": "of another cloud", "notes.txt": "mine"}
+    earlier = {"placement.key": "ab" * 32, "clouds.yaml": "of another cloud", "notes.txt": "mine"}
     for name, text in earlier.items():
         (node.folder / name).write_text(text)
     options = ["--services", "none", "--device", *disks, "--index", root / "index"]
@@ -53,7 +53,6 @@ def test_disks_can_be_used_again_and_earlier_files_stay(new_node, root, taken):
 
     assert [names(disk) for disk in disks] == [{"lost+found"}, set()]
     assert {name: (node.folder / name).read_text() for name in names(node.folder) - {"kodiak.lock"}} == earlier
-    (node.folder / "openrc").unlink()
     node.up(*options).s3().create_bucket(Bucket="notes")
 
 
