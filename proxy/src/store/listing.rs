@@ -1,6 +1,9 @@
 //! Pages of listings, merged from a majority of replicas.
 
 mod prefixes;
+#[cfg(test)]
+mod tests;
+mod tombstones;
 
 use std::collections::BTreeMap;
 
@@ -8,6 +11,7 @@ use kodiak_storage_api::{
     Entry, Home, ListQuery, NodeError, Page, PolicyIndex, Replica, ShardMap, Stats, Timestamp,
 };
 
+use self::tombstones::{Rounds, first_disputed};
 use super::shards::Part;
 use super::{Store, StoreError, quorum};
 
@@ -160,28 +164,32 @@ impl Store {
         }
         let wanted = query.limit;
         let mut page = Page::default();
-        let mut next = ListQuery { tombstones: true, ..query.clone() };
+        let mut next = query.clone();
+        let mut rounds = Rounds::begin(&mut next);
         loop {
-            next.limit = wanted - page.entries.len();
             let mut pages = self.replica_pages(parts, &next).await?;
             let confirmed = prefixes::roll_up(&mut pages, &next);
-            let (merged, more) = merge(pages, next.reverse);
+            let disputed = if next.tombstones { None } else { first_disputed(&pages, next.reverse) };
+            let (mut merged, more) = merge(pages, next.reverse);
             let ended = merged.is_empty();
+            let disputed_at = disputed.and_then(|name| merged.iter().position(|entry| entry.name() == name));
+            let disputed = disputed_at.map(|at| merged.split_off(at)[0].name().to_owned());
             if let Some(last) = merged.last() {
                 go_on_after(&mut next, last);
             }
             let dead = |entry: &Entry| matches!(entry, Entry::Row(row) if row.deleted);
-            let room = next.limit;
+            let room = wanted - page.entries.len();
             let mut live: Vec<Entry> = merged.into_iter().filter(|entry| !dead(entry)).collect();
             if query.delimiter.is_some() {
                 live = self.without_empty_prefixes(parts, &query, live, confirmed).await?;
             }
-            page.truncated = more || live.len() > room;
+            page.truncated = more || disputed.is_some() || live.len() > room;
             live.truncate(room);
             page.entries.append(&mut live);
             if !page.truncated || page.entries.len() == wanted || ended {
                 return Ok(page);
             }
+            rounds.advance(&mut next, wanted - page.entries.len(), disputed);
         }
     }
 
