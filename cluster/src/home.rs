@@ -280,7 +280,10 @@ impl Home {
         let now = OffsetDateTime::now_utc();
         if certificate.due(now) {
             pem = self.certificate(authority.sign(certificate.cluster, node, &key, now))?;
-            self.write("node.pem", &pem)?;
+            // A node must start on a full disk. The next start renews the certificate again.
+            if let Err(error) = self.save_certificate(&pem) {
+                tracing::warn!(%error, "failed to save the renewed node certificate");
+            }
         }
         let credentials = Credentials::new(authority.pem(), &pem, &key.pem())?;
         Ok(Opened { authority, credentials, key, stored })

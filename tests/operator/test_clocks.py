@@ -91,6 +91,28 @@ def test_a_certificate_from_the_future_is_replaced(new_node):
 
 
 @pytest.mark.long
+def test_a_certificate_that_cannot_be_saved_is_renewed_all_the_same(new_node):
+    nodes = cluster(new_node)
+    objects = fill(nodes[0])
+    [certificate] = nodes[0].folder.rglob("node.pem")
+    saved = certificate.read_text()
+    fault(nodes[0], full=certificate)
+
+    for node in nodes:
+        fault(node, clock=21 * DAY)
+    wait_until("it is renewed", lambda: all("renewed the node certificate" in node.log_text() for node in nodes))
+    for node in nodes:
+        node.stop()
+        fault(node, clock=31 * DAY)
+    for node in nodes[:2]:
+        node.up(**faulty(node))
+
+    wait_until("the two nodes form a quorum", lambda: swift(nodes[0]).send("PUT", "/renewed").ok)
+    assert_stored(nodes[0], objects)
+    assert certificate.read_text() == saved
+
+
+@pytest.mark.long
 def test_a_node_is_drained_after_eight_days_off(new_node):
     nodes = cluster(new_node, 4)
     objects = fill(nodes[0])

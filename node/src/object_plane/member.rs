@@ -463,7 +463,10 @@ impl Serving {
             }
             let renewed =
                 self.part.membership.renew(&self.part.own).map_err(anyhow::Error::from).and_then(|pem| {
-                    self.part.home.save_certificate(&pem)?;
+                    // The next start renews the saved one again, so a full disk must not let it expire.
+                    if let Err(error) = self.part.home.save_certificate(&pem) {
+                        tracing::warn!(%error, "failed to save the renewed node certificate");
+                    }
                     Ok(self.part.credentials.renew(&pem, &self.part.own.pem())?)
                 });
             match renewed {
