@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kodiak_storage_api::jobs::{Job, Pace, Tally, yielding};
-use kodiak_storage_api::{BucketSet, Clock, Digest, Item, Map, NodeError, Partition, Replica, Tree};
+use kodiak_storage_api::{
+    BucketSet, Clock, Digest, Item, ItemCopy, ItemKey, Map, NodeError, Partition, Replica, Tree,
+};
 
 use super::heal::{PAGE, Slice, scan};
 use super::replicator::{PARTITIONS_AT_ONCE, digests};
@@ -60,7 +62,7 @@ pub(super) async fn reclaim_changed(
     let (mut dropped, mut failure, mut strays) = (0, None, HashMap::new());
     for (slice, digest, primaries) in slices {
         let reclaimed = async {
-            let (due, oldest) = tombstones(local, slice, before).await?;
+            let (mut due, oldest) = tombstones(local, slice, before).await?;
             scans.insert(slice, (digest, oldest));
             if due.is_empty() {
                 return Ok(Tally::default());
@@ -70,12 +72,16 @@ pub(super) async fn reclaim_changed(
             }
             let is_contained =
                 strays[&slice.tree].as_ref().is_some_and(|held| !held.contains(&slice.partition));
-            if !is_contained || !all_equal(&primaries, slice, digest).await {
-                return Ok(Tally { waiting: 1, ..Tally::default() });
+            let all = due.len();
+            if !is_contained {
+                due.clear();
+            } else if !all_equal(&primaries, slice, digest).await {
+                // The digests of a partition that is never idle are never equal.
+                due = held_by_all(&primaries, due, pace).await.unwrap_or_default();
             }
-            forget(&primaries, &due, pace)
-                .await
-                .map(|()| Tally { changed: due.len() as u64, ..Tally::default() })
+            let tally =
+                Tally { changed: due.len() as u64, waiting: u64::from(due.len() < all), ..Tally::default() };
+            forget(&primaries, &due, pace).await.map(|()| tally)
         };
         let tally = reclaimed.await.unwrap_or_else(|error| {
             failure = Some(error);
@@ -126,6 +132,35 @@ async fn all_equal(primaries: &[Replica], slice: Slice, digest: Digest) -> bool 
         }
     }
     true
+}
+
+/// The tombstones of objects and listing entries that every primary has. Every primary must respond.
+async fn held_by_all(primaries: &[Replica], mut due: Vec<Item>, pace: &Pace) -> Result<Vec<Item>, NodeError> {
+    due.retain(|item| matches!(item.key, ItemKey::Object(_) | ItemKey::Row(..)));
+    for replica in primaries {
+        let mut held = Vec::new();
+        let mut rest = &due[..];
+        while !rest.is_empty() {
+            let keys: Vec<ItemKey> = rest.iter().take(FORGET_AT_ONCE).map(|item| item.key.clone()).collect();
+            pace.take(keys.len()).await;
+            // A busy replica returns only the first few.
+            let copies = yielding(|| replica.node.read_items(replica.device, keys.clone())).await?;
+            if copies.is_empty() || copies.len() > keys.len() {
+                return Err(NodeError::Unavailable("a replica returned the wrong number of items".into()));
+            }
+
+            let (read, later) = rest.split_at(copies.len());
+            let is_held = |(item, copy): &(&Item, Result<Option<ItemCopy>, NodeError>)| match copy {
+                Ok(Some(ItemCopy::Object { stamp, .. })) => stamp.ballot == item.timestamp,
+                Ok(Some(ItemCopy::Row(row))) => row.deleted && row.timestamp == item.timestamp,
+                _ => false,
+            };
+            held.extend(read.iter().zip(copies).filter(is_held).map(|(item, _)| item.clone()));
+            rest = later;
+        }
+        due = held;
+    }
+    Ok(due)
 }
 
 async fn forget(primaries: &[Replica], items: &[Item], pace: &Pace) -> Result<(), NodeError> {

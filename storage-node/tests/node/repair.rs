@@ -316,6 +316,31 @@ async fn tombstones_go_when_all_have_them_and_not_before() {
     assert!(cluster.equal(&ALL).await);
 }
 
+#[tokio::test]
+async fn tombstones_go_from_a_container_whose_replicas_are_never_equal() {
+    let cluster = filled().await;
+    cluster.write("a/c/o1", None, &ALL).await;
+    cluster.write("a/c/o2", None, &[0, 1]).await;
+    // As with a write in progress.
+    cluster.write("a/c/busy", Some(b"new"), &[1]).await;
+
+    let job = Jobs::new(cluster.clock.clone()).job(JobKind::Tombstones, "d1", 1);
+    for replica in ALL.map(|node| cluster.replica(node)) {
+        let progress = (&*job, &Pace::new(1 << 30));
+        replicator::reclaim(&cluster.map, &cluster.clock, &replica, Duration::ZERO, progress).await.unwrap();
+    }
+
+    let mut tombstones = Vec::new();
+    for node in &cluster.nodes {
+        let query = kodiak_storage_api::ListQuery { limit: 1000, tombstones: true, ..Default::default() };
+        let page = node.list_rows(DeviceIndex(0), cluster.map.container("a/c"), query).await.unwrap();
+        let dead =
+            page.entries.iter().filter(|it| matches!(it, kodiak_storage_api::Entry::Row(row) if row.deleted));
+        tombstones.push(dead.map(|entry| entry.name()).collect::<Vec<_>>().join(" "));
+    }
+    assert_eq!(tombstones, ["o2", "o2", ""], "replica 2 still lists o2");
+}
+
 /// A write: which name, whether it deletes, and which of the three replicas it reaches.
 fn divergence() -> impl Strategy<Value = Vec<(u8, bool, u8)>> {
     prop::collection::vec((0u8..12, prop::bool::weighted(0.2), 1u8..8), 1..60)
