@@ -9,6 +9,7 @@ mod standalone;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kodiak_storage_api::checked_json;
 use serde::{Deserialize, Serialize};
 
 use crate::{BootId, ClusterId, DiskId, file};
@@ -374,7 +375,7 @@ impl Disks {
             }
             Err(source) => return Err(DiskError::Io { path: file, source }),
         };
-        let identity: Identity = match serde_json::from_slice(&text) {
+        let identity: Identity = match checked_json::from_slice(&text) {
             Ok(identity) => identity,
             Err(error) => return Err(DiskError::Damaged { device, path: file, problem: error.to_string() }),
         };
@@ -408,7 +409,10 @@ impl Disks {
             start: known.start,
             before,
         };
-        save_json(&slot.path.join(IDENTITY), &identity)
+        let path = slot.path.join(IDENTITY);
+        let text = serde_json::to_vec_pretty(&identity).map_err(std::io::Error::other);
+        let written = text.and_then(|text| file::replace(&path, &checked_json::with_checksum(text)));
+        written.map_err(|source| DiskError::Io { path, source })
     }
 
     fn save(&self) -> Result<(), DiskError> {
@@ -525,6 +529,21 @@ mod tests {
         std::fs::write(&identity, elsewhere).unwrap();
         let text = machine.refused();
         assert!(text.contains("(1 starts) does not match this node's (1)"), "{text}");
+    }
+
+    #[test]
+    fn a_damaged_identity_costs_at_most_its_own_disk() {
+        let machine = machine();
+        let identity = machine.slots[0].path.join(IDENTITY);
+        let damage = |from: &str, to: &str| {
+            let text = std::fs::read_to_string(&identity).unwrap();
+            std::fs::write(&identity, text.replace(from, to)).unwrap();
+            machine.disks().open_available(&machine.slots).unwrap()
+        };
+
+        assert!(damage("\"n1\"", "\"n3\"").iter().all(Result::is_ok), "one bit is corrected");
+        let opened = damage("\"n1\"", "\"n2\"");
+        assert!(matches!(opened[..], [Err(DiskError::Damaged { .. }), Ok(_)]), "{opened:?}");
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 pub mod budget;
 mod buffers;
+pub mod checked_json;
 mod directory;
 mod erasure;
 mod error;

@@ -78,7 +78,7 @@ fn identify(paths: &[PathBuf], node: &str) -> Result<Disks> {
             "{shown} is not a device's directory, or is not mounted"
         );
         let identity = std::fs::read(path.join(IDENTITY))
-            .and_then(|text| Ok(serde_json::from_slice::<Identity>(&text)?));
+            .and_then(|text| Ok(kodiak_storage_api::checked_json::from_slice::<Identity>(&text)?));
         let identity = identity.with_context(|| format!("cannot read the identity of {shown}"))?;
         ensure!(
             identity.node == node,

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::checked_json;
+
 /// A small file in a device's folder. It may be lost or old: that costs a pass at most.
 /// A device without a folder remembers nothing.
 pub struct Cursor<T> {
@@ -23,7 +25,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// What was kept; nothing if it cannot be read.
     pub fn load(&self) -> Option<T> {
         let bytes = fs::read(self.file.as_ref()?).ok()?;
-        serde_json::from_slice(&bytes).ok()
+        checked_json::from_slice(&bytes).ok()
     }
 
     /// Keeps a position.
@@ -32,7 +34,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// When it cannot be written.
     pub async fn save(&self, at: &T) -> std::io::Result<()> {
         let Some(file) = self.file.clone() else { return Ok(()) };
-        let bytes = serde_json::to_vec(at)?;
+        let bytes = checked_json::to_vec(at)?;
         let write = move || kodiak_fs::replace(&file, &bytes, kodiak_fs::PRIVATE);
         tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other)?
     }

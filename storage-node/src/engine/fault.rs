@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{NodeError, checked_json};
 use rustix::io::Errno;
 
 use crate::engine::disk::Disk;
@@ -115,14 +115,14 @@ pub enum StateFile<T> {
     Intact(T),
     /// The file does not exist.
     Missing,
-    /// The file has a bad block or cannot be parsed. Holds the reason.
+    /// The file has a bad block, fails its checksum or cannot be parsed. Holds the reason.
     Damaged(String),
 }
 
 /// Reads a small JSON file. An error that says nothing about the file itself is returned as an error.
 pub fn read_state<T: serde::de::DeserializeOwned>(disk: &dyn Disk, file: &Path) -> io::Result<StateFile<T>> {
     match disk.read(file) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes)
+        Ok(bytes) => Ok(checked_json::from_slice(&bytes)
             .map_or_else(|error| StateFile::Damaged(error.to_string()), StateFile::Intact)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StateFile::Missing),
         Err(error) if Fault::of(&error) == Fault::BadBlock => Ok(StateFile::Damaged(error.to_string())),

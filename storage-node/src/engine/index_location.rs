@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kodiak_storage_api::checked_json;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -150,12 +151,12 @@ impl Folder {
     }
 
     fn save_link(&self, link: Link) -> io::Result<()> {
-        self.disk.replace(&self.path.join(LINK), &serde_json::to_vec(&link)?)
+        self.disk.replace(&self.path.join(LINK), &checked_json::to_vec(&link)?)
     }
 }
 
 fn save_tokens(home: &Path, tokens: &[u64]) -> io::Result<()> {
-    SystemDisk.replace(&home.join(TOKENS), &serde_json::to_vec(tokens)?)
+    SystemDisk.replace(&home.join(TOKENS), &checked_json::to_vec(tokens)?)
 }
 
 fn remove_folder(path: &Path) -> io::Result<()> {

@@ -17,7 +17,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{NodeError, checked_json};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -284,7 +284,7 @@ impl Sources {
         if state.saved.as_ref() != Some(&state.current) {
             // After a failure the file may have either content.
             state.saved = None;
-            self.folder.disk.replace(&self.folder.path.join(FILE), &serde_json::to_vec(&state.current)?)?;
+            self.folder.disk.replace(&self.folder.path.join(FILE), &checked_json::to_vec(&state.current)?)?;
             state.saved = Some(state.current.clone());
         }
         Ok(())

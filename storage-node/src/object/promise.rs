@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kodiak_storage_api::{Clock, NodeError, Timestamp};
+use kodiak_storage_api::{Clock, NodeError, Timestamp, checked_json};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -143,7 +143,7 @@ impl Ceiling {
             Fault::Full => NodeError::Full,
             _ => NodeError::Unavailable(format!("cannot save the timestamp ceiling: {error}")),
         };
-        let bytes = serde_json::to_vec(&Stored { format: FORMAT, ceiling });
+        let bytes = checked_json::to_vec(&Stored { format: FORMAT, ceiling });
         self.disk.replace(&self.file, &bytes.map_err(|error| failed(error.into()))?).map_err(failed)?;
         self.state.lock().durable = ceiling;
         Ok(())

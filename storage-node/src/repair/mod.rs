@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kodiak_storage_api::jobs::{Cursor, Job, JobKind, Jobs, LocalDevice, Pace};
-use kodiak_storage_api::{Clock, Map, Replica, Said};
+use kodiak_storage_api::{Clock, Map, Replica, Said, checked_json};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
@@ -423,7 +423,7 @@ impl Contact {
             // Unreadable or damaged: as if it had been away for ever.
             Some(Err(_)) => 0,
             Some(Ok(bytes)) => {
-                serde_json::from_slice(&bytes).map_or(0, |contact: StoredContact| contact.micros)
+                checked_json::from_slice(&bytes).map_or(0, |contact: StoredContact| contact.micros)
             }
         };
         Contact { micros, file }
@@ -433,7 +433,7 @@ impl Contact {
         self.micros = micros;
         let Some(file) = self.file.clone() else { return };
         let save = move || {
-            let bytes = serde_json::to_vec(&StoredContact { micros }).map_err(std::io::Error::other)?;
+            let bytes = checked_json::to_vec(&StoredContact { micros }).map_err(std::io::Error::other)?;
             SystemDisk.replace(&file, &bytes)
         };
         match tokio::task::spawn_blocking(save).await {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kodiak_storage_api::{Assignment, NodeError, Numbers, Partition, Place, Share, Tree};
+use kodiak_storage_api::{Assignment, NodeError, Numbers, Partition, Place, Share, Tree, checked_json};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -157,7 +157,7 @@ impl Held {
         let Some(whole) = share.whole() else { return Ok(()) };
         let held = whole.iter().map(|(tree, partitions)| (*tree, partitions.clone())).collect();
         let stored = Stored { format: FORMAT, held, doubt: share.is_doubtful() };
-        self.disk.replace(&self.file, &serde_json::to_vec(&stored)?)
+        self.disk.replace(&self.file, &checked_json::to_vec(&stored)?)
     }
 }
 
