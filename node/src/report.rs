@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use kodiak_cluster::{Member, Peer, TlsPeers};
+use kodiak_storage_api::NodeError;
 use rustix::fs::StatVfsMountFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,8 @@ pub struct Report {
     /// Repair has not yet restored the fragments that were missed during an outage.
     pub is_catching_up: bool,
     pub checkpoint: Option<CheckpointState>,
+    /// The garbage that compaction is due to free on its devices.
+    pub reclaimable_bytes: u64,
 }
 
 impl Report {
@@ -92,6 +95,15 @@ impl Losses {
     }
 }
 
+fn compaction_problem((device, error): (String, NodeError)) -> String {
+    match error {
+        NodeError::Full => format!(
+            "device {device} has too little free space to reclaim deleted data. Free 16 MiB on its file system"
+        ),
+        error => format!("device {device} fails to reclaim deleted data ({error}). Check its disk"),
+    }
+}
+
 impl Sources {
     /// Returns at once.
     pub fn report(&self) -> Report {
@@ -116,6 +128,7 @@ impl Sources {
                 .chain(control_plane)
                 .chain(full_folder)
                 .chain(self.node.stalled_devices().iter().map(|name| stalled_error(name)))
+                .chain(self.node.compaction_failures().into_iter().map(compaction_problem))
                 .chain(self.losses.problems())
                 .chain(self.node.index_problems().into_iter().map(|problem| {
                     format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
@@ -132,6 +145,7 @@ impl Sources {
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),
+            reclaimable_bytes: self.node.reclaimable_bytes(),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -21,6 +21,8 @@ use crate::parallel;
 const TICK: Duration = Duration::from_millis(250);
 /// Writes are checkpointed after this long at the latest, so that a start stays quick.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// A nearly full device looks for garbage this many times as often as `compaction_interval` says.
+const FULL_SPEEDUP: u32 = 10;
 /// Read buffers are freed after one to two of these intervals without use.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -93,8 +95,17 @@ impl Maintenance {
     }
 
     /// Compacts the segments that are worth it, at most at `rate` bytes a second.
-    pub fn compact(&self, rate: u64) {
-        self.devices.slots().filter_map(Slot::writable).for_each(|device| compact_device(&device, rate));
+    pub fn compact(self: &Arc<Self>, rate: u64) {
+        self.devices.slots().filter_map(Slot::writable).for_each(|device| self.compact_device(&device, rate));
+    }
+
+    fn compact_device(self: &Arc<Self>, device: &Arc<Device>, rate: u64) {
+        let maintenance = self.clone();
+        // The watchdog reports a device that hangs.
+        let _ = device.detached(move |device| {
+            compact::compact_device(device, rate, &|| _ = maintenance.try_checkpoint());
+            Ok(())
+        });
     }
 
     /// See [`Device::mark_synced`]. A failure loses nothing.
@@ -104,7 +115,7 @@ impl Maintenance {
     }
 
     /// Runs until the sender of `stopped` is dropped. `replayed`: start-up has replayed log records.
-    pub fn run(&self, settings: &NodeSettings, stopped: &Receiver<()>, replayed: bool) {
+    pub fn run(self: &Arc<Self>, settings: &NodeSettings, stopped: &Receiver<()>, replayed: bool) {
         let applied = |slot: &Slot| slot.device().map_or((0, 0), |device| *device.shared.applied.lock());
         let positions = || self.devices.numbered().map(applied).collect::<Vec<_>>();
         let (mut last, mut at) = (positions(), Instant::now());
@@ -112,23 +123,33 @@ impl Maintenance {
         let mut is_owed = replayed && !self.try_checkpoint();
         let (mut compacted, mut trimmed) = (Instant::now(), Instant::now());
         let mut compactions = Compactions::default();
+        let interval = Duration::from_secs(settings.compaction_interval);
+        let mut full_compacted = Instant::now();
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
             let now = positions();
             let far = last.iter().zip(&now).any(|(old, new)| {
                 old.0 != new.0 && new.1 > settings.checkpoint_bytes / 4
                     || old.0 == new.0 && new.1.saturating_sub(old.1) > settings.checkpoint_bytes
             });
-            if far || (now != last || is_owed) && at.elapsed() > CHECKPOINT_INTERVAL {
+            let is_pressed = || self.devices.open().any(|device| device.is_index_outgrowing_space());
+            if far
+                || now != last && is_pressed()
+                || (now != last || is_owed) && at.elapsed() > CHECKPOINT_INTERVAL
+            {
                 self.mark_synced();
                 let now = positions();
                 is_owed = !self.try_checkpoint();
                 (last, at) = (now, Instant::now());
             }
-            if compacted.elapsed() > Duration::from_secs(settings.compaction_interval) {
+            if compacted.elapsed() > interval {
                 self.devices.slots().for_each(|slot| compactions.request(slot));
                 compacted = Instant::now();
+            } else if full_compacted.elapsed() > interval / FULL_SPEEDUP {
+                let is_full = |slot: &&Slot| slot.device().is_some_and(|device| device.is_nearly_full());
+                self.devices.slots().filter(is_full).for_each(|slot| compactions.request(slot));
+                full_compacted = Instant::now();
             }
-            if compactions.advance(settings.compaction_rate) {
+            if compactions.advance(self, settings.compaction_rate) {
                 // A segment without live records moves no position, but only a checkpoint deletes it.
                 let mut writable = self.devices.slots().filter_map(Slot::writable);
                 is_owed |= writable.any(|device| !device.evacuated_volumes().is_empty());
@@ -169,15 +190,16 @@ impl<'a> Compactions<'a> {
     }
 
     /// Starts the next devices. Returns whether any has finished.
-    fn advance(&mut self, rate: u64) -> bool {
+    fn advance(&mut self, maintenance: &Arc<Maintenance>, rate: u64) -> bool {
         let finished = self.running.extract_if(.., |(_, thread)| thread.is_finished()).count();
         while self.running.len() < budget::for_transfers(COMPACTIONS)
             && let Some(slot) = self.waiting.pop_front()
         {
             let Some(device) = slot.writable() else { continue };
+            let maintenance = maintenance.clone();
             match std::thread::Builder::new()
                 .name("compaction".into())
-                .spawn(move || compact_device(&device, rate))
+                .spawn(move || maintenance.compact_device(&device, rate))
             {
                 Ok(thread) => self.running.push((slot, thread)),
                 Err(error) => tracing::warn!(%error, "failed to start a compaction; will retry"),
@@ -185,12 +207,4 @@ impl<'a> Compactions<'a> {
         }
         finished > 0
     }
-}
-
-fn compact_device(device: &Arc<Device>, rate: u64) {
-    // The watchdog reports a device that hangs.
-    let _ = device.detached(move |device| {
-        compact::device(device, rate);
-        Ok(())
-    });
 }

@@ -58,7 +58,7 @@ pub struct NodeSettings {
     /// Room is reserved in a volume in steps of at most this many bytes. Default 64 MiB.
     pub allocate_step: u64,
     /// Free bytes of a device below which only deletes and metadata are written. Default a twentieth of
-    /// the disk, at least 16 MiB and at most 1 GiB.
+    /// the disk, at least 16 MiB and at most 1 GiB, plus the size of the index up to 2 GiB.
     pub reserve: Option<u64>,
     /// A checkpoint is made when a device has written this many bytes since the last one: what a start
     /// after a crash has to read again. Default 64 MiB.

@@ -49,6 +49,8 @@ struct Space {
     size_bytes: u64,
     available_bytes: u64,
     fullest_percent: u64,
+    /// What compaction is about to add to `available_bytes`.
+    reclaimable_bytes: u64,
 }
 
 /// Partition replicas that are on their way.
@@ -182,6 +184,7 @@ impl Summary {
             Err(problem) => return self.advice.push(format!("Node {node} is down ({problem}). Start it.")),
         };
         self.nodes.up += 1;
+        self.space.reclaimable_bytes += status.report.reclaimable_bytes;
         self.repair.handoffs += status.holdings.iter().map(|holding| holding.for_others).sum::<u64>();
         let mut disks = BTreeMap::new();
         for device in &status.devices {
@@ -228,7 +231,11 @@ impl fmt::Display for Space {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let used = used_percent(self.size_bytes, self.available_bytes);
         let (size, free) = (ByteSize(self.size_bytes), ByteSize(self.available_bytes));
-        write!(f, "{used}% used, {free} free of {size}; the fullest disk has {}%", self.fullest_percent)
+        write!(f, "{used}% used, {free} free of {size}; the fullest disk has {}%", self.fullest_percent)?;
+        match self.reclaimable_bytes {
+            0 => Ok(()),
+            bytes => write!(f, "; {} of deleted data is being freed", ByteSize(bytes)),
+        }
     }
 }
 

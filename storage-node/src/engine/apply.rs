@@ -2,7 +2,9 @@
 //! replay finds.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use kodiak_storage_api::{
     BlockKey, Digest, Directory, Extent, Layout, NodeError, ObjectKey, ObjectPath, PolicyIndex, Row, Stamp,
@@ -32,6 +34,16 @@ pub struct VolumeUse {
     pub dead: u64,
     /// Those of them whose room the file system has back.
     pub punched: u64,
+    /// Bytes of [metadata records](Kind::is_metadata), needed or not. `dead` never includes them.
+    pub metadata: u64,
+}
+
+impl VolumeUse {
+    /// Releases up to 0.3.0 stored only the first two counters.
+    fn decode(value: &[u8]) -> Result<VolumeUse, NodeError> {
+        decode(value)
+            .or_else(|_| decode(value).map(|(dead, punched)| VolumeUse { dead, punched, metadata: 0 }))
+    }
 }
 
 /// Queued extents of a replaced version.
@@ -79,6 +91,8 @@ pub struct Applier {
     /// The volumes, for the metadata of what is replaced.
     pub volumes: Arc<VolumeSet>,
     usage: Mutex<HashMap<u32, VolumeUse>>,
+    /// Bytes of metadata records that were written since compaction last looked for garbage among them.
+    pub new_metadata: AtomicU64,
 }
 
 impl Applier {
@@ -89,13 +103,13 @@ impl Applier {
         iterator.seek_to_first();
         while let Some((key, value)) = iterator.item() {
             if let Ok(number) = key.try_into() {
-                usage.insert(u32::from_be_bytes(number), decode(value)?);
+                usage.insert(u32::from_be_bytes(number), VolumeUse::decode(value)?);
             }
             iterator.next();
         }
         iterator.status().map_err(|error| index.failed(error))?;
         drop(iterator);
-        Ok(Applier { index, volumes, usage: Mutex::new(usage) })
+        Ok(Applier { index, volumes, usage: Mutex::new(usage), new_metadata: 0.into() })
     }
 
     /// What the index has of an object.
@@ -275,10 +289,8 @@ impl Applier {
     /// Punches the whole pages of a needle's data out of its volume; how many bytes that gave back.
     /// The deletion is on stable storage already, so nothing can ask for them again.
     fn punch(&self, location: &Location) -> u64 {
-        const PAGE: u64 = 4096;
-        let start = location.data_offset().next_multiple_of(PAGE);
-        let end = (location.data_offset() + u64::from(location.data_len)) / PAGE * PAGE;
-        let Some(volume) = self.volumes.get(location.volume).filter(|_| end > start) else { return 0 };
+        let Some(Range { start, end }) = whole_pages(location) else { return 0 };
+        let Some(volume) = self.volumes.get(location.volume) else { return 0 };
         match volume.file.punch(start, end - start) {
             Ok(()) => end - start,
             Err(error) if fault::is_unsupported(&error) => 0,
@@ -291,11 +303,34 @@ impl Applier {
 
     /// Counts a needle as dead.
     pub fn kill(&self, batch: &mut WriteBatch, location: &Location, punched: u64) {
-        let mut usage = self.usage.lock();
-        let volume = usage.entry(location.volume).or_default();
-        volume.dead += location.padded_len();
-        volume.punched += punched;
-        batch.put_cf(self.index.family(Family::Volumes), location.volume.to_be_bytes(), encode(volume));
+        self.change_usage(batch, location.volume, |usage| {
+            usage.dead += location.padded_len();
+            usage.punched += punched;
+        });
+    }
+
+    /// Counts metadata records that were written to a segment.
+    pub fn count_metadata(&self, batch: &mut WriteBatch, volume: u32, bytes: u64) {
+        self.change_usage(batch, volume, |usage| usage.metadata += bytes);
+    }
+
+    /// Takes the truncated end of a segment out of its counters.
+    pub fn uncount(&self, volume: u32, end: VolumeUse) -> Result<(), NodeError> {
+        let mut batch = WriteBatch::default();
+        self.change_usage(&mut batch, volume, |usage| {
+            usage.dead = usage.dead.saturating_sub(end.dead);
+            usage.punched = usage.punched.saturating_sub(end.punched).min(usage.dead);
+            usage.metadata = usage.metadata.saturating_sub(end.metadata);
+        });
+        self.index.write(batch)
+    }
+
+    fn change_usage(&self, batch: &mut WriteBatch, volume: u32, change: impl FnOnce(&mut VolumeUse)) {
+        let mut all = self.usage.lock();
+        let usage = all.entry(volume).or_default();
+        change(usage);
+        debug_assert!(usage.punched <= usage.dead, "only dead records have holes");
+        batch.put_cf(self.index.family(Family::Volumes), volume.to_be_bytes(), encode(usage));
     }
 
     /// Use of a volume.
@@ -328,6 +363,14 @@ impl Applier {
         }
         head.decode().map_err(damaged)
     }
+}
+
+/// The pages that hold nothing but a record's data, if there are any.
+pub fn whole_pages(location: &Location) -> Option<Range<u64>> {
+    const PAGE: u64 = needle::PAGE as u64;
+    let start = location.data_offset().next_multiple_of(PAGE);
+    let end = (location.data_offset() + u64::from(location.data_len)) / PAGE * PAGE;
+    (end > start).then_some(start..end)
 }
 
 /// A damaged needle as an answer.

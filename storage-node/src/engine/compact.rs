@@ -2,14 +2,25 @@
 //!
 //! The live needles of a volume are written again by the device's writer, which checks once more that
 //! each is still the newest; after the next checkpoint nothing refers to the old volume, and it goes.
+//!
+//! `policy` selects the segments, `pass` works through them, and `steps` handles those that are larger than the
+//! free space.
 
-use std::ops::ControlFlow;
+mod pass;
+mod policy;
+mod steps;
+
+use std::io;
+use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kodiak_storage_api::{DirectoryKey, NodeError, Row};
 use tokio::sync::oneshot;
 
+use self::pass::Pass;
+pub use self::pass::compact_device;
+pub use self::policy::reclaimable_bytes;
 use crate::account_container::directories::StoredDirectory;
 use crate::engine::apply::{NewVersion, VolumeUse, damaged};
 use crate::engine::device::Device;
@@ -17,18 +28,38 @@ use crate::engine::fault::Fault;
 use crate::engine::group::{Move, Request};
 use crate::engine::index::{Family, WriteBatch, decode, directory_key, encode, parse_location};
 use crate::engine::needle::{
-    BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, ObjectMeta, RowsMeta,
+    BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, ObjectMeta, PAGE, RowsMeta,
 };
+use crate::engine::pool::POOL;
 use crate::engine::recover::unreadable;
 use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
 use crate::replica::digests::row_timestamp;
 
-/// A volume is compacted when this share of what it takes on the disk is dead.
-const DEAD_SHARE: f64 = 0.5;
-/// The open segment is closed early only to free at least this many bytes.
-const MIN_DEAD_TO_SEAL: u64 = 16 << 20;
+/// The end of a segment, or all of it, that nothing refers to after the next checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Cut {
+    /// The segment's number.
+    pub volume: u32,
+    /// The length that remains.
+    pub offset: u64,
+    /// What the segment's counters hold for the part that goes.
+    pub usage: VolumeUse,
+}
+
+impl Cut {
+    fn whole(volume: u32) -> Cut {
+        Cut { volume, offset: FIRST_NEEDLE, usage: VolumeUse::default() }
+    }
+}
+
+/// The records of a segment that are evacuated together.
+struct Scope {
+    offsets: Range<u64>,
+    /// What later records of the segment show to have been [synced](scan::Walked::synced).
+    synced: u64,
+}
 
 fn meta<M: serde::de::DeserializeOwned>(moved: &Move) -> Result<M, NodeError> {
     postcard::from_bytes(&moved.meta).map_err(|error| NodeError::Corrupt(error.to_string()))
@@ -49,9 +80,10 @@ pub fn is_live(shared: &Shared, moved: &Move) -> Result<bool, NodeError> {
             let meta: DirectoryMeta = meta(moved)?;
             shared.directories.stored(&meta.key)?.is_some_and(|stored| stored.location == moved.from)
         }
-        // Needed while an older volume could bring the items back in a rebuild of the index.
+        // Needed while an older record could bring the items back in a rebuild of the index.
         Kind::BlocksDeleted | Kind::Forgotten => {
-            applier.volumes.all().first().is_some_and(|first| first.number < moved.from.volume)
+            moved.leaves_earlier_records
+                || applier.volumes.all().first().is_some_and(|first| first.number < moved.from.volume)
         }
         Kind::Rows => rows_are_current(shared, &meta(moved)?)?,
     })
@@ -165,34 +197,6 @@ pub fn apply_move(
     Ok(())
 }
 
-/// Whether a segment of `size` bytes is mostly dead, and compaction would free at least `minimum` bytes.
-fn is_worth_compacting(usage: VolumeUse, size: u64, minimum: u64) -> bool {
-    let on_disk = size.saturating_sub(usage.punched).saturating_sub(FIRST_NEEDLE);
-    let dead = usage.dead.saturating_sub(usage.punched);
-    dead >= minimum && dead as f64 >= on_disk as f64 * DEAD_SHARE
-}
-
-/// The sealed volumes that are worth compacting.
-fn candidates(device: &Device) -> Vec<u32> {
-    let (current, _) = *device.shared.applied.lock();
-    let worth = |volume: &std::sync::Arc<Volume>| {
-        let usage = device.shared.applier.usage(volume.number);
-        volume.number < current && volume.file.size().is_ok_and(|size| is_worth_compacting(usage, size, 0))
-    };
-    device.shared.applier.volumes.all().iter().filter(|v| worth(v)).map(|v| v.number).collect()
-}
-
-/// Closes the open segment if it is mostly dead. On a quiet device it might otherwise never fill up.
-fn seal_if_dead(device: &Device) -> Result<(), NodeError> {
-    let (open, written) = *device.shared.applied.lock();
-    if !is_worth_compacting(device.shared.applier.usage(open), written, MIN_DEAD_TO_SEAL) {
-        return Ok(());
-    }
-    let (done, response) = oneshot::channel();
-    device.send_blocking(Request::Seal(open, done))?;
-    response.blocking_recv().unwrap_or(Err(NodeError::Unavailable("stopped".into())))
-}
-
 /// About how many bytes of a device's volumes are live.
 pub fn live_bytes(device: &Device) -> u64 {
     let (current, end) = *device.shared.applied.lock();
@@ -235,45 +239,17 @@ impl Moves<'_> {
     }
 }
 
-/// Compacts the segments of a device that are worth it, at most at `rate` bytes a second. 0 means no limit.
-pub fn device(device: &Device, rate: u64) {
-    if let Err(error) = seal_if_dead(device) {
-        tracing::warn!(device = device.shared.name, %error, "failed to close the open log segment");
-    }
-    for number in candidates(device) {
-        if device.stopping() || !device.may_compact(number) {
-            continue;
-        }
-        match evacuate(device, number, rate) {
-            Ok(true) => device.evacuated(number),
-            Ok(false) if device.stopping() => {}
-            Ok(false) => {
-                tracing::error!(
-                    device = device.shared.name,
-                    volume = number,
-                    "keeping a damaged log segment"
-                );
-                device.postpone_compaction(number);
-            }
-            Err(error) => {
-                tracing::warn!(device = device.shared.name, volume = number, %error, "compaction failed");
-                if error == NodeError::Full || !device.shared.health.is_ok() {
-                    return;
-                }
-            }
-        }
-    }
-}
-
-/// Copies what is live out of a volume. Returns whether it may be deleted after the next checkpoint, which needs
-/// evidence that nothing in it is still needed.
-fn evacuate(device: &Device, number: u32, rate: u64) -> Result<bool, NodeError> {
-    let Some(volume) = device.shared.applier.volumes.get(number) else { return Ok(true) };
+/// Copies what is live out of a part of a segment. Returns whether that part may be deleted after the next
+/// checkpoint, which needs evidence that nothing in it is still needed.
+fn evacuate(pass: &Pass<'_>, volume: &Volume, scope: Scope) -> Result<bool, NodeError> {
+    let Pass { device, rate, .. } = *pass;
+    let number = volume.number;
+    let leaves_earlier_records = scope.offsets.start > FIRST_NEEDLE;
     let (begun, mut copied, mut skipped, mut failure) = (Instant::now(), 0u64, false, None);
     let mut unknown = Vec::new();
     let mut moves = Moves { device, waiting: Vec::new(), bytes: 0 };
-    let walked = scan::walk(&volume, FIRST_NEEDLE, true, |header, found| {
-        match found.map(|found| live_needle(device, &header, &found)) {
+    let walked = scan::walk_range(volume, scope.offsets.clone(), true, |header, found| {
+        match found.map(|found| live_needle(device, &header, &found, leaves_earlier_records)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(moved))) => {
                 copied += header.location.padded_len();
@@ -296,17 +272,22 @@ fn evacuate(device: &Device, number: u32, rate: u64) -> Result<bool, NodeError> 
     failure.map_or_else(|| moves.wait(), Err)?;
     let mut walked = match walked {
         Ok(walked) => walked,
-        Err(error) if Fault::of(&error) == Fault::BadBlock => return Ok(false),
+        Err(error) if is_bad_block(&error) => return Ok(false),
         Err(error) => return Err(unreadable(number, &error)),
     };
     walked.damaged.extend(unknown);
+    walked.damaged.extend((walked.end < scope.offsets.end).then_some(walked.end));
+    walked.synced = walked.synced.max(scope.synced);
     // A lost record may be a deletion or a listing entry. The segment shows a later index rebuild that it is lost.
     if skipped || walked.lost() > 0 || device.stopping() {
         return Ok(false);
     }
     // Damage in the last group is usually a torn write that the index never took.
-    let size = volume.file.size().map_err(|error| unreadable(number, &error))?;
-    Ok(walked.damaged.is_empty() && walked.end >= size || !is_referenced(&device.shared, number)?)
+    Ok(walked.damaged.is_empty() || !is_referenced(&device.shared, number, &scope.offsets)?)
+}
+
+fn is_bad_block(error: &io::Error) -> bool {
+    Fault::of(error) == Fault::BadBlock
 }
 
 /// Waits until `copied` bytes are within the rate limit, or the device stops.
@@ -321,8 +302,8 @@ fn throttle(device: &Device, begun: Instant, copied: u64, rate: u64) {
     }
 }
 
-/// Whether the index points into a segment. Scans the index.
-fn is_referenced(shared: &Shared, number: u32) -> Result<bool, NodeError> {
+/// Whether the index points into a segment, at these offsets or later. Scans the index.
+fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Result<bool, NodeError> {
     let index = &shared.applier.index;
     for family in [Family::Objects, Family::Blocks, Family::Directories] {
         let mut options = rocksdb::ReadOptions::default();
@@ -334,7 +315,7 @@ fn is_referenced(shared: &Shared, number: u32) -> Result<bool, NodeError> {
                 Family::Directories => decode::<StoredDirectory>(value)?.location,
                 _ => parse_location(value)?,
             };
-            if location.volume == number {
+            if location.volume == number && location.offset >= offsets.start {
                 return Ok(true);
             }
             iterator.next();
@@ -344,13 +325,42 @@ fn is_referenced(shared: &Shared, number: u32) -> Result<bool, NodeError> {
     Ok(false)
 }
 
-fn live_needle(device: &Device, header: &Header, found: &scan::Found<'_>) -> Result<Option<Move>, NodeError> {
-    let meta = found.head.meta.to_vec();
-    let moved = Move { kind: header.kind, from: header.location, meta, data: Bytes::new() };
+fn live_needle(
+    device: &Device,
+    header: &Header,
+    found: &scan::Found<'_>,
+    leaves_earlier_records: bool,
+) -> Result<Option<Move>, NodeError> {
+    let mut moved = Move::without_data(header, found, leaves_earlier_records);
     if !is_live(&device.shared, &moved)? {
         return Ok(None);
     }
     let data = found.data.ok_or_else(|| NodeError::Corrupt("the data has a bad block".into()))?;
     found.head.verify(0, data).map_err(damaged)?;
-    Ok(Some(Move { data: Bytes::copy_from_slice(data), ..moved }))
+    if data.is_empty() {
+        return Ok(Some(moved));
+    }
+
+    // The writer pads a record whose data is page-aligned in memory. A copy must not grow by that, or compacting a
+    // segment with little garbage would lose space.
+    let was_padded = strip_padding(&mut moved)? > 0;
+    moved.data = if was_padded && header.location.data_offset().is_multiple_of(PAGE as u64) {
+        let mut aligned = POOL.take(data.len());
+        aligned.copy_from_slice(data);
+        aligned.freeze()
+    } else {
+        Bytes::from([&[0], data].concat()).slice(1..)
+    };
+    Ok(Some(moved))
+}
+
+/// Removes the zeros after a record's metadata. Returns how many there were.
+fn strip_padding(moved: &mut Move) -> Result<usize, NodeError> {
+    let padding = match moved.kind {
+        Kind::Block => postcard::take_from_bytes::<BlockMeta>(&moved.meta).map(|(_, rest)| rest.len()),
+        _ => postcard::take_from_bytes::<ObjectMeta>(&moved.meta).map(|(_, rest)| rest.len()),
+    };
+    let padding = padding.map_err(|error| NodeError::Corrupt(error.to_string()))?;
+    moved.meta.truncate(moved.meta.len() - padding);
+    Ok(padding)
 }

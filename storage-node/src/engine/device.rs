@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::account_container::directories::Directories;
 use crate::engine::apply::Applier;
+use crate::engine::compact::Cut;
 use crate::engine::devices::Devices;
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::group::{Done, Request};
@@ -21,6 +22,7 @@ use crate::engine::health::Failure;
 use crate::engine::index::{Index, IndexMemory, is_damaged, is_kept_closed};
 use crate::engine::index_location::IndexSettings;
 use crate::engine::recover::{self, Checkpoint, Replayed};
+use crate::engine::reserve::Reserve;
 use crate::engine::sources::{Opened, Sources};
 use crate::engine::volume::{FIRST_NEEDLE, Tail, VolumeLimits, VolumeSet};
 use crate::engine::writer::{Shared, Writer, refuse};
@@ -63,8 +65,8 @@ pub struct Device {
     pub shared: Arc<Shared>,
     /// Its locked folder.
     pub folder: Arc<Folder>,
-    /// Room kept for deletes, bytes.
-    reserve: u64,
+    /// The space that it keeps for deletes, compaction and the index.
+    pub reserve: Arc<Reserve>,
     sender: Mutex<Option<Sender<Request>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
@@ -79,8 +81,12 @@ pub struct Device {
     pub held: Arc<Held>,
     /// Lets clients go before the repair.
     pub courtesy: Courtesy,
-    /// Volumes that may be deleted after the next checkpoint.
-    evacuated: Mutex<Vec<u32>>,
+    /// What may be deleted after the next checkpoint.
+    evacuated: Mutex<Vec<Cut>>,
+    /// Why the last pass of compaction failed.
+    pub compaction_failure: Mutex<Option<NodeError>>,
+    /// Whether compaction has looked for garbage among the metadata records while the device was full.
+    pub has_surveyed: AtomicBool,
     /// Segments in which compaction found damage, and when.
     damaged: Mutex<HashMap<u32, Instant>>,
 }
@@ -189,11 +195,11 @@ impl Found {
         let (name, settings) = (self.shared.name.clone(), &context.settings);
         let failed = |source| OpenError::Io { device: name.clone(), source };
         let total = folder.disk.space(&folder.path).map_err(failed)?.total;
-        let reserve = settings.reserve.unwrap_or_else(|| default_reserve(total));
+        let reserve = Arc::new(Reserve::new(settings.reserve, total));
         let limits = VolumeLimits {
             volume_size: settings.volume_size,
             allocate_step: settings.allocate_step,
-            reserve,
+            reserve: reserve.clone(),
         };
         let volumes = self.shared.applier.volumes.clone();
         if self.replayed.lost > 0 {
@@ -214,7 +220,7 @@ impl Found {
             .name(format!("write-{name}"))
             .spawn(move || writer.run())
             .map_err(failed)?;
-        Ok(Device {
+        let device = Device {
             shared: self.shared,
             folder,
             reserve,
@@ -228,8 +234,12 @@ impl Found {
             held,
             courtesy: Courtesy::default(),
             evacuated: Mutex::default(),
+            compaction_failure: Mutex::default(),
+            has_surveyed: false.into(),
             damaged: Mutex::default(),
-        })
+        };
+        device.measure_index();
+        Ok(device)
     }
 }
 
@@ -268,11 +278,6 @@ fn open_index(
     reset()?;
     set_aside(&path).map_err(failed)?;
     open()?.map_err(|error| OpenError::index(name, &error))
-}
-
-/// Room kept for deletes, metadata and the index: a twentieth of the disk, within these bounds.
-fn default_reserve(total: u64) -> u64 {
-    (total / 20).clamp(16 << 20, 1 << 30)
 }
 
 fn set_aside(folder: &Path) -> std::io::Result<()> {
@@ -375,13 +380,14 @@ impl Device {
         }
     }
 
-    /// Notes a volume that nothing will refer to after the next checkpoint.
-    pub fn evacuated(&self, number: u32) {
-        self.evacuated.lock().push(number);
+    /// Notes a part of the log that nothing will refer to after the next checkpoint.
+    pub fn evacuated(&self, cut: Cut) {
+        assert!(cut.volume < self.shared.applied.lock().0, "the open segment is never cut");
+        self.evacuated.lock().push(cut);
     }
 
-    /// Volumes that nothing refers to, once what is in memory now is flushed.
-    pub fn evacuated_volumes(&self) -> Vec<u32> {
+    /// The parts of the log that nothing refers to, once what is in memory now is flushed.
+    pub fn evacuated_volumes(&self) -> Vec<Cut> {
         self.evacuated.lock().clone()
     }
 
@@ -392,22 +398,39 @@ impl Device {
 
     /// Whether a segment is neither waiting for its deletion nor recently found damaged.
     pub fn may_compact(&self, number: u32) -> bool {
-        !self.evacuated.lock().contains(&number)
-            && self.damaged.lock().get(&number).is_none_or(|at| at.elapsed() > DAMAGED_SEGMENT_PAUSE)
+        self.evacuated.lock().iter().all(|cut| cut.volume != number) && !self.is_postponed(number)
     }
 
-    /// Deletes volumes that nothing refers to.
-    pub fn remove_volumes(&self, numbers: &[u32]) -> Result<(), NodeError> {
-        for number in numbers {
-            self.evacuated.lock().retain(|evacuated| evacuated != number);
-            // A compaction that overlapped the previous checkpoint reports its segments again.
-            if self.shared.applier.volumes.get(*number).is_none() {
-                continue;
-            }
-            let removed = self.shared.applier.volumes.remove(*number);
-            removed.map_err(|error| NodeError::Unavailable(error.to_string()))?;
-            self.shared.applier.forget_volume(*number)?;
-            tracing::info!(device = self.shared.name, volume = number, "removed compacted log segment");
+    /// Whether a segment was recently found damaged.
+    pub fn is_postponed(&self, number: u32) -> bool {
+        self.damaged.lock().get(&number).is_some_and(|at| at.elapsed() <= DAMAGED_SEGMENT_PAUSE)
+    }
+
+    /// Deletes or truncates segments whose live records are in a checkpoint elsewhere.
+    pub fn remove_volumes(&self, cuts: &[Cut]) -> Result<(), NodeError> {
+        for cut in cuts {
+            let applied = self.apply_cut(cut);
+            self.evacuated.lock().retain(|evacuated| evacuated != cut);
+            applied?;
+        }
+        Ok(())
+    }
+
+    fn apply_cut(&self, cut: &Cut) -> Result<(), NodeError> {
+        let applier = &self.shared.applier;
+        let failed = |error: std::io::Error| NodeError::Unavailable(error.to_string());
+        // A compaction that overlapped the previous checkpoint reports its segments again.
+        let Some(volume) = applier.volumes.get(cut.volume) else { return Ok(()) };
+        let checkpoint = *self.shared.checkpoint.lock();
+        assert!(cut.volume < checkpoint.volume, "a start never replays a segment that was cut");
+
+        if cut.offset == FIRST_NEEDLE {
+            applier.volumes.remove(cut.volume).map_err(failed)?;
+            applier.forget_volume(cut.volume)?;
+            tracing::info!(device = self.shared.name, volume = cut.volume, "removed compacted log segment");
+        } else if cut.offset < volume.file.size().map_err(failed)? {
+            volume.truncate(cut.offset).and_then(|()| volume.file.sync()).map_err(failed)?;
+            applier.uncount(cut.volume, cut.usage)?;
         }
         Ok(())
     }
@@ -424,7 +447,15 @@ impl Device {
         sources.end_flush(&covered, applied).map_err(failed)?;
         position.save(self.folder.disk.as_ref(), &self.folder.path).map_err(failed)?;
         *self.shared.checkpoint.lock() = position;
+        self.measure_index();
         Ok(())
+    }
+
+    /// Lets the reserve follow the size of an index that is on the device itself.
+    fn measure_index(&self) {
+        if self.folder.index_path().starts_with(&self.folder.path) {
+            self.reserve.allow_for_index(self.shared.applier.index.on_disk());
+        }
     }
 
     /// Room on its file system, bytes.
@@ -435,18 +466,39 @@ impl Device {
     /// Whether what the index has in memory can go to the disk. What is kept free suffices for that, however full the disk is of
     /// our own; but somebody else may have taken it.
     pub fn has_room_for_index(&self) -> bool {
-        let needed = (self.shared.applier.index.in_memory() + MARGIN).min(self.reserve / 2);
-        self.space().is_ok_and(|space| space.available > needed)
+        let needed = self.space_for_index();
+        self.space().is_ok_and(|space| space.available > needed) && self.folder.has_spare_inodes()
+    }
+
+    /// The free bytes that the next flush of the index may need.
+    pub fn space_for_index(&self) -> u64 {
+        (self.shared.applier.index.in_memory() + MARGIN).min(self.reserve.base() / 4)
+    }
+
+    /// Whether the index should be flushed early, while there is still space for that. Does not touch the disk.
+    pub fn is_index_outgrowing_space(&self) -> bool {
+        let Some(space) = self.folder.last_space().filter(|space| space.available < 1 << 30) else {
+            return false;
+        };
+        self.shared.applier.index.in_memory() > space.available / 4
+    }
+
+    /// Whether it had less than twice its reserve when it was last measured.
+    pub fn is_nearly_full(&self) -> bool {
+        self.folder.last_space().is_some_and(|space| space.available / 2 < self.reserve.size())
     }
 
     /// Whether it had no space for a few more blocks when it was last measured.
     pub fn is_full(&self) -> bool {
-        self.folder.last_space().is_some_and(|space| space.available < self.reserve.saturating_add(16 << 20))
+        self.folder
+            .last_space()
+            .is_some_and(|space| space.available < self.reserve.size().saturating_add(16 << 20))
     }
 
     /// Whether its file system has little more left than is kept for deletes.
     pub fn is_short_of_room(&self) -> bool {
-        self.space().is_ok_and(|space| space.available < SHORT.saturating_mul(self.reserve))
+        let limit = self.reserve.size().saturating_add((SHORT - 1).saturating_mul(self.reserve.base()));
+        self.space().is_ok_and(|space| space.available < limit)
     }
 }
 

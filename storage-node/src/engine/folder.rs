@@ -29,6 +29,8 @@ const UNCHECKED: &str = "unchecked";
 const LOST_RECORDS: &str = "lost-records";
 /// The descriptors that must be free before an index is flushed or opened. Either needs fewer.
 const SPARE_DESCRIPTORS: usize = 16;
+/// The inodes that must be free for the same. A flush creates a table for each column family.
+const SPARE_INODES: u64 = 32;
 
 /// A locked device folder. It stays locked while the device is closed and reopened.
 pub struct Folder {
@@ -191,6 +193,13 @@ impl Folder {
         {
             self.health.write_failed(&error);
         }
+    }
+
+    /// Whether the files that flushing or opening an index creates can get inodes.
+    pub fn has_spare_inodes(&self) -> bool {
+        let _operation = self.health.deadline.operations.begin();
+        // A file system without a fixed number of inodes reports none.
+        !rustix::fs::statvfs(self.index_path()).is_ok_and(|it| it.f_files > 0 && it.f_favail < SPARE_INODES)
     }
 
     /// Whether the process can open the files that flushing or opening an index needs.

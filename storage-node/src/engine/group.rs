@@ -14,7 +14,9 @@ use tokio::sync::oneshot;
 
 use crate::account_container::directories::{Checked, Fence};
 use crate::engine::index::{BlockEntry, ObjectEntry};
-use crate::engine::needle::{self, Forgotten, Kind, Location, Position};
+use crate::engine::needle::{self, Forgotten, Header, Kind, Location, Position};
+use crate::engine::reserve::Claim;
+use crate::engine::scan::Found;
 use crate::engine::volume::Tail;
 use crate::replica::quarantine::Damage;
 
@@ -57,6 +59,16 @@ pub struct Move {
     pub meta: Vec<u8>,
     /// Its verified data.
     pub data: Bytes,
+    /// The beginning of its segment is not evacuated with it.
+    pub leaves_earlier_records: bool,
+}
+
+impl Move {
+    /// Enough of a record to decide whether it is still needed.
+    pub fn without_data(header: &Header, found: &Found<'_>, leaves_earlier_records: bool) -> Move {
+        let meta = found.head.meta.to_vec();
+        Move { kind: header.kind, from: header.location, meta, data: Bytes::new(), leaves_earlier_records }
+    }
 }
 
 /// A request whose needle is in the group.
@@ -159,6 +171,8 @@ pub struct Group {
     pub names: HashSet<Name>,
     /// It holds moves, and nothing else.
     pub moves: bool,
+    /// Bytes of its records that are [metadata](Kind::is_metadata).
+    pub metadata: u64,
     start: u64,
     end: u64,
 }
@@ -171,6 +185,7 @@ impl Group {
         self.arena.clear();
         self.pieces.clear();
         self.names.clear();
+        self.metadata = 0;
         (_, self.start) = tail.position();
         self.end = self.start;
     }
@@ -192,7 +207,7 @@ impl Group {
         kind: Kind,
         meta: &M,
         data: &[Bytes],
-        urgent: bool,
+        claim: Claim,
     ) -> Result<Location, NodeError> {
         let Some(volume) = tail.volume() else {
             return Err(NodeError::Unavailable("no open log segment".into()));
@@ -205,7 +220,7 @@ impl Group {
             self.arena.truncate(begin);
             return Err(NodeError::Corrupt("metadata exceeds the size limit".into()));
         }
-        if let Err(error) = tail.ensure(location.end(), urgent) {
+        if let Err(error) = tail.ensure(&location, claim) {
             self.arena.truncate(begin);
             return Err(error);
         }
@@ -223,6 +238,9 @@ impl Group {
         self.arena.extend_from_slice(&ZEROS[..padding]);
         self.pieces.push(Piece::Head(begin..self.arena.len()));
         self.end = location.end();
+        if kind.is_metadata() {
+            self.metadata += location.padded_len();
+        }
         Ok(location)
     }
 

@@ -348,6 +348,14 @@ impl Index {
         Family::ALL.iter().filter_map(|family| size(family).ok().flatten()).sum()
     }
 
+    /// Bytes of its tables.
+    pub fn on_disk(&self) -> u64 {
+        let size = |family: &Family| {
+            self.db.property_int_value_cf(self.family(*family), "rocksdb.live-sst-files-size")
+        };
+        Family::ALL.iter().filter_map(|family| size(family).ok().flatten()).sum()
+    }
+
     /// Fails if RocksDB has stopped accepting writes after an error in a flush or compaction.
     pub fn check_writable(&self) -> Result<(), NodeError> {
         self.write_plain(rocksdb::WriteBatch::default())

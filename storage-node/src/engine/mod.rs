@@ -17,6 +17,7 @@ pub(crate) mod needle;
 pub(crate) mod pool;
 pub(crate) mod private;
 pub(crate) mod recover;
+pub(crate) mod reserve;
 pub(crate) mod rows;
 pub(crate) mod scan;
 pub(crate) mod sources;

@@ -65,6 +65,11 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// Whether the index cannot tell when such a record turns into garbage.
+    pub fn is_metadata(self) -> bool {
+        !matches!(self, Kind::Object | Kind::Block)
+    }
+
     fn from_byte(byte: u8) -> Option<Kind> {
         Some(match byte {
             1 => Kind::Object,

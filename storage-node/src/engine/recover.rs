@@ -11,7 +11,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use kodiak_storage_api::{ItemKey, NodeError};
+use kodiak_storage_api::{ItemKey, NodeError, checked_json};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::apply::NewVersion;
@@ -19,7 +19,7 @@ use crate::engine::disk::Disk;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::index::WriteBatch;
 use crate::engine::needle::{
-    BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, NeedleError, ObjectMeta,
+    ALIGN, BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, NeedleError, ObjectMeta,
 };
 use crate::engine::scan::{self, Found};
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
@@ -58,7 +58,8 @@ impl Checkpoint {
     /// Reads a device's checkpoint. A missing or damaged one is the start of the log.
     pub fn load(disk: &dyn Disk, folder: &Path) -> io::Result<Checkpoint> {
         Ok(match fault::read_state::<Checkpoint>(disk, &folder.join(CHECKPOINT))? {
-            StateFile::Intact(checkpoint) if checkpoint.format == FORMAT => checkpoint,
+            // A file of an earlier release has no checksum.
+            StateFile::Intact(it) if it.format == FORMAT && it.offset.is_multiple_of(ALIGN) => it,
             StateFile::Missing => Checkpoint::START,
             StateFile::Intact(_) | StateFile::Damaged(_) => {
                 tracing::error!(folder = %folder.display(), "checkpoint is damaged: replaying the whole log");
@@ -69,7 +70,7 @@ impl Checkpoint {
 
     /// Replaces a device's checkpoint, durably.
     pub fn save(&self, disk: &dyn Disk, folder: &Path) -> std::io::Result<()> {
-        disk.replace(&folder.join(CHECKPOINT), &serde_json::to_vec(self)?)
+        disk.replace(&folder.join(CHECKPOINT), &checked_json::to_vec(self)?)
     }
 }
 
@@ -143,7 +144,8 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
             replayed.lost += walked.lost();
         }
         // Room that was reserved and never written goes back.
-        if let Err(error) = volume.file.truncate(walked.end) {
+        // The last group of a killed process may be only in the page cache, and the index now depends on it.
+        if let Err(error) = volume.truncate(walked.end).and_then(|()| volume.file.sync()) {
             tracing::warn!(device = shared.name, volume = volume.number, %error, "failed to truncate log segment");
         }
     }
@@ -228,7 +230,13 @@ fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: boo
         Kind::Block => {
             let meta: BlockMeta = found.head.decode().map_err(damaged)?;
             let old = applier.block(&meta.key)?;
-            applier.put_block(&mut batch, &meta.key, location, old);
+            // A crash may have torn the copy that compaction was writing. It must not replace the original.
+            let has_original = old.is_some_and(|old| !old.quarantined && old.location != location);
+            if has_original && found.data.is_none_or(|data| found.head.verify(0, data).is_err()) {
+                applier.kill(&mut batch, &location, 0);
+            } else {
+                applier.put_block(&mut batch, &meta.key, location, old);
+            }
         }
         Kind::BlocksDeleted => {
             let meta: BlocksDeleted = found.head.decode().map_err(damaged)?;
@@ -251,6 +259,9 @@ fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: boo
             forget::directories(shared, &forgotten)?;
         }
         Kind::Rows => {}
+    }
+    if header.kind.is_metadata() {
+        applier.count_metadata(&mut batch, location.volume, location.padded_len());
     }
     applier.index.write(batch)
 }

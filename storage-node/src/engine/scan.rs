@@ -1,7 +1,7 @@
 //! Walking a volume needle by needle, past damaged spots.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use crate::engine::fault::Fault;
 use crate::engine::needle::{self, ALIGN, HEADER_LEN, Head, Header, NeedleError};
@@ -31,6 +31,21 @@ struct Window<'v> {
 impl Window<'_> {
     /// Makes `len` bytes from `offset` available; whether the file has them.
     fn load(&mut self, offset: u64, len: usize) -> io::Result<bool> {
+        loop {
+            match self.load_within_size(offset, len) {
+                // Compaction has truncated the segment meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    match self.volume.file.size()? {
+                        size if size < self.size => self.size = size,
+                        _ => return Err(error),
+                    }
+                }
+                loaded => return loaded,
+            }
+        }
+    }
+
+    fn load_within_size(&mut self, offset: u64, len: usize) -> io::Result<bool> {
         if offset + len as u64 > self.size {
             return Ok(false);
         }
@@ -110,11 +125,21 @@ pub fn walk(
     volume: &Volume,
     from: u64,
     with_data: bool,
+    visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
+) -> io::Result<Walked> {
+    walk_range(volume, from..u64::MAX, with_data, visit)
+}
+
+/// Like [`walk`], for the records that lie within `offsets`.
+pub fn walk_range(
+    volume: &Volume,
+    offsets: Range<u64>,
+    with_data: bool,
     mut visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
 ) -> io::Result<Walked> {
-    let mut window =
-        Window { volume, size: volume.file.size()?, start: 0, bytes: Vec::new(), exact_until: 0 };
-    let mut offset = from.max(FIRST_NEEDLE);
+    let size = volume.file.size()?.min(offsets.end);
+    let mut window = Window { volume, size, start: 0, bytes: Vec::new(), exact_until: 0 };
+    let mut offset = offsets.start.max(FIRST_NEEDLE);
     let (mut end, mut damaged, mut synced) = (offset, Vec::new(), 0);
     while let Some(at) = window.next_candidate(offset)? {
         // Needles follow each other without a gap.

@@ -13,15 +13,16 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kodiak_storage_api::NodeError;
 use parking_lot::RwLock;
 use rand::RngCore;
 
 use crate::engine::disk::{Disk, DiskFile};
-use crate::engine::fault;
+use crate::engine::fault::{self, Fault};
 use crate::engine::needle::{ALIGN, Location, Salt};
+use crate::engine::reserve::{Claim, Reserve};
 
 /// Offset of a volume's first needle.
 pub const FIRST_NEEDLE: u64 = 64;
@@ -38,6 +39,21 @@ pub struct Volume {
     pub salt: Salt,
     /// The file.
     pub file: Arc<dyn DiskFile>,
+    sealed_len: AtomicU64,
+}
+
+impl Volume {
+    /// The length of a segment that is no longer written. Does not touch the disk.
+    pub fn sealed_len(&self) -> u64 {
+        self.sealed_len.load(Ordering::Acquire)
+    }
+
+    /// Drops everything after `len` bytes.
+    pub fn truncate(&self, len: u64) -> io::Result<()> {
+        assert!(len >= FIRST_NEEDLE && len.is_multiple_of(ALIGN), "a segment ends between two records");
+        self.sealed_len.store(len, Ordering::Release);
+        self.file.truncate(len)
+    }
 }
 
 /// All volumes of a device.
@@ -119,7 +135,7 @@ impl VolumeSet {
             let _ = self.disk.remove(&self.path(number));
             return Err(error);
         }
-        let volume = Arc::new(Volume { number, salt, file });
+        let volume = Arc::new(Volume { number, salt, file, sealed_len: FIRST_NEEDLE.into() });
         self.open.write().insert(number, volume.clone());
         Ok(volume)
     }
@@ -182,7 +198,8 @@ fn open_volume(disk: &dyn Disk, path: &Path, number: u32) -> io::Result<Volume> 
         }
         return Err(damaged("header does not match its checksum"));
     }
-    Ok(Volume { number, salt, file })
+    let sealed_len = file.size()?.into();
+    Ok(Volume { number, salt, file, sealed_len })
 }
 
 fn other_version(path: &Path, magic: &[u8]) -> io::Error {
@@ -198,14 +215,13 @@ fn other_version(path: &Path, magic: &[u8]) -> io::Error {
 }
 
 /// Sizes of volumes and of the room kept free.
-#[derive(Clone, Copy, Debug)]
 pub struct VolumeLimits {
     /// A volume that has reached this many bytes is sealed.
     pub volume_size: u64,
     /// Room is reserved in steps of at most this many bytes.
     pub allocate_step: u64,
-    /// Free bytes below which only deletes and metadata are written.
-    pub reserve: u64,
+    /// Decides what is written when little is free.
+    pub reserve: Arc<Reserve>,
 }
 
 /// Where the next needle goes: owned by the device's writer.
@@ -215,14 +231,14 @@ pub struct Tail {
     current: Option<Arc<Volume>>,
     position: u64,
     allocated: u64,
+    /// Any record that ends before this offset leaves the reserve whole. Allocated space after it is part of the reserve.
+    admitted: u64,
     /// The segment and offset up to which [`Tail::zero_ahead`] has written.
     zeroed: (u32, u64),
     /// How many of the latest groups in a row were small.
     small_groups: u32,
 }
 
-/// Room for deletes and metadata is taken in small steps, from the reserve.
-const URGENT_STEP: u64 = 1 << 20;
 /// Up to this size, a group's sync costs far more than writing its bytes twice.
 const SMALL_GROUP: u64 = 16 << 10;
 /// Space is zeroed after this many small groups in a row.
@@ -233,18 +249,28 @@ impl Tail {
     /// A tail that begins a new volume with the first needle. What a crash has left behind the last
     /// needle of the old one is never written over.
     pub fn new(set: Arc<VolumeSet>, limits: VolumeLimits) -> Tail {
-        Tail { set, limits, current: None, position: 0, allocated: 0, zeroed: (0, 0), small_groups: 0 }
+        Tail {
+            set,
+            limits,
+            current: None,
+            position: 0,
+            allocated: 0,
+            admitted: 0,
+            zeroed: (0, 0),
+            small_groups: 0,
+        }
     }
 
     /// Seals a full volume and begins another, where that is due.
     pub fn rotate(&mut self) -> io::Result<()> {
-        if self.current.is_none() || self.position >= self.limits.volume_size {
-            self.seal();
-            let volume = self.set.create()?;
-            (self.position, self.allocated) = (FIRST_NEEDLE, FIRST_NEEDLE);
-            self.current = Some(volume);
+        if self.current.is_some() && self.position < self.limits.volume_size {
+            return Ok(());
         }
-        Ok(())
+        match self.rotate_early() {
+            // Without a free inode or block, deletes can still go to the end of the open segment.
+            Err(error) if Fault::of(&error) == Fault::Full && self.current.is_some() => Ok(()),
+            rotated => rotated,
+        }
     }
 
     /// Continues in a new segment. If that cannot be created, the current one stays open.
@@ -252,6 +278,7 @@ impl Tail {
         let volume = self.set.create()?;
         self.seal();
         (self.position, self.allocated) = (FIRST_NEEDLE, FIRST_NEEDLE);
+        self.admitted = FIRST_NEEDLE;
         self.current = Some(volume);
         Ok(())
     }
@@ -260,7 +287,7 @@ impl Tail {
     pub fn seal(&mut self) {
         if let Some(volume) = self.current.take() {
             // Only room is at stake: a volume that keeps its reserved end is as good.
-            if let Err(error) = volume.file.truncate(self.position) {
+            if let Err(error) = volume.truncate(self.position) {
                 tracing::warn!(%error, volume = volume.number, "failed to truncate a closed log segment");
             }
         }
@@ -276,29 +303,31 @@ impl Tail {
         (self.current.as_ref().map_or(0, |v| v.number), self.position)
     }
 
-    /// Reserves room up to `end`. `urgent` may use what is kept free.
-    pub fn ensure(&mut self, end: u64, urgent: bool) -> Result<(), NodeError> {
-        if end <= self.allocated {
+    /// Allocates the space of a record, if its claim admits it.
+    pub fn ensure(&mut self, record: &Location, claim: Claim) -> Result<(), NodeError> {
+        let end = record.end();
+        if end <= self.admitted {
             return Ok(());
         }
-        let failed = |error: io::Error| fault::response(&error);
-        let space = self.set.disk.space(&self.set.folder).map_err(failed)?;
-        let spare = space.available.saturating_sub(self.limits.reserve);
-        let needed = end - self.allocated;
-        let step = if urgent { URGENT_STEP } else { self.limits.allocate_step.min(spare / 4) }.max(needed);
-        if !urgent && step > spare {
-            return Err(NodeError::Full);
-        }
-        let step = step.next_multiple_of(4096);
         let Some(volume) = &self.current else {
             return Err(NodeError::Unavailable("no open log segment".into()));
         };
-        match volume.file.allocate(self.allocated, step) {
-            // Without `fallocate`, the check of the free space above has to suffice.
-            Err(error) if !fault::is_unsupported(&error) => return Err(failed(error)),
-            _ => {}
+
+        let failed = |error: io::Error| fault::response(&error);
+        let available = self.set.disk.space(&self.set.folder).map_err(failed)?.available;
+        let free = available.saturating_add(self.allocated).checked_sub(end).ok_or(NodeError::Full)?;
+        let spare = self.limits.reserve.admit(claim, record.padded_len(), free)?;
+        let allocated =
+            end.max(record.offset + self.limits.allocate_step.min(spare / 4)).next_multiple_of(4096);
+
+        if allocated > self.allocated {
+            match volume.file.allocate(self.allocated, allocated - self.allocated) {
+                // Without `fallocate`, the check of the free space above has to suffice.
+                Err(error) if !fault::is_unsupported(&error) => return Err(failed(error)),
+                _ => self.allocated = allocated,
+            }
         }
-        self.allocated += step;
+        self.admitted = allocated.min(end.saturating_add(spare));
         Ok(())
     }
 
@@ -326,6 +355,7 @@ impl Tail {
     /// Moves past what was written.
     pub fn advance(&mut self, end: u64) {
         debug_assert!(end.is_multiple_of(ALIGN));
+        assert!(self.position <= end && end <= self.allocated, "the log only grows, into allocated space");
         self.position = end;
     }
 }

@@ -4,6 +4,7 @@
 //! the listing row that goes with it. Index and rows are in memory only: a crash brings them back from
 //! the needle, because each index records how far it has flushed each log ([`crate::engine::sources`]).
 
+mod claims;
 mod meters;
 mod publish;
 
@@ -33,6 +34,7 @@ use crate::engine::needle::{
     BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Kind, ObjectMetaRef, RowsMeta,
 };
 use crate::engine::recover::Checkpoint;
+use crate::engine::reserve::Claim;
 use crate::engine::sources::Sources;
 use crate::engine::volume::Tail;
 use crate::object::promise::Ceiling;
@@ -219,12 +221,8 @@ impl Writer {
                 stamp: write.stamp,
                 row: write.row.map(|row| row.directory),
             };
-            // Aborting an upload and expiring objects update the store's own records.
-            let is_bookkeeping = old.is_some_and(|old| !old.deleted)
-                && write.path.account().starts_with('\0')
-                && write.version.live().is_some_and(|record| record.size == 0);
-            let urgent = is_bookkeeping || write.version.may_use_reserve();
-            let location = self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, urgent)?;
+            let claim = claims::of_object(&write, old);
+            let location = self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, claim)?;
             Ok(Some((location, old)))
         })();
         match added {
@@ -258,7 +256,7 @@ impl Writer {
                 digest: block.digest,
                 written: self.shared.clock.now(),
             };
-            let location = self.group.add(&mut self.tail, Kind::Block, &meta, &block.data, false)?;
+            let location = self.group.add(&mut self.tail, Kind::Block, &meta, &block.data, Claim::Data)?;
             Ok((location, old))
         })();
         match added {
@@ -268,8 +266,13 @@ impl Writer {
     }
 
     fn add_delete(&mut self, keys: Vec<BlockKey>, done: Done<()>) {
+        // An upload that was refused deletes the blocks that it tried to write. That must cost no space.
+        let is_absent = |key| matches!(self.shared.applier.block(key), Ok(None));
+        if !keys.is_empty() && keys.iter().all(is_absent) {
+            return drop(done.send(Ok(())));
+        }
         let meta = BlocksDeleted { keys };
-        match self.group.add(&mut self.tail, Kind::BlocksDeleted, &meta, &[], true) {
+        match self.group.add(&mut self.tail, Kind::BlocksDeleted, &meta, &[], Claim::Delete) {
             Ok(_) => self.group.items.push(Item::DeleteBlocks { keys: meta.keys, done }),
             Err(error) => drop(done.send(Err(error))),
         }
@@ -288,7 +291,8 @@ impl Writer {
                 self.shared.sources.ensure_complete()?;
             }
             let meta = DirectoryMeta { key: write.key, directory: checked.directory.clone() };
-            let location = self.group.add(&mut self.tail, Kind::Directory, &meta, &[], true)?;
+            let claim = claims::of_directory(&self.shared, write)?;
+            let location = self.group.add(&mut self.tail, Kind::Directory, &meta, &[], claim)?;
             Ok((checked, location))
         })();
         match added {
@@ -301,7 +305,14 @@ impl Writer {
 
     fn add_rows(&mut self, key: DirectoryKey, rows: Vec<Row>, fence: Fence, done: Done<()>) {
         let meta = RowsMeta { key, rows };
-        match self.group.add(&mut self.tail, Kind::Rows, &meta, &[], true) {
+        let mut added = self.group.add(&mut self.tail, Kind::Rows, &meta, &[], Claim::Metadata);
+        // Only a full device pays for the look-ups.
+        if added == Err(NodeError::Full)
+            && claims::are_replacements(&self.shared, key, &meta.rows) == Ok(true)
+        {
+            added = self.group.add(&mut self.tail, Kind::Rows, &meta, &[], Claim::Delete);
+        }
+        match added {
             Ok(_) => self.group.items.push(Item::Rows { key, rows: meta.rows, fence, done }),
             Err(error) => drop(done.send(Err(error))),
         }
@@ -313,8 +324,7 @@ impl Writer {
             dead => return drop(done.send(dead.map(|_| ()))),
         }
         let data: &[Bytes] = if moved.data.is_empty() { &[] } else { std::slice::from_ref(&moved.data) };
-        // Moving frees room in the end, so it may use what is kept free.
-        match self.group.add(&mut self.tail, moved.kind, &Raw(&moved.meta), data, true) {
+        match self.group.add(&mut self.tail, moved.kind, &Raw(&moved.meta), data, Claim::Compaction) {
             Ok(location) => self.group.items.push(Item::Move { moved, location, done }),
             Err(error) => drop(done.send(Err(error))),
         }
@@ -347,7 +357,7 @@ impl Writer {
         let added = match failure {
             Some(error) => Err(error),
             None if forgotten.items.is_empty() => return drop(done.send(Ok(0))),
-            None => self.group.add(&mut self.tail, Kind::Forgotten, &forgotten, &[], true),
+            None => self.group.add(&mut self.tail, Kind::Forgotten, &forgotten, &[], Claim::Delete),
         };
         match added {
             Ok(_) => self.group.items.push(Item::Forget { forgotten, done }),

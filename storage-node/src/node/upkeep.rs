@@ -10,7 +10,7 @@ use kodiak_storage_api::{DeviceIndex, NodeError};
 use super::Node;
 use crate::engine::device::Device;
 use crate::engine::devices::Slot;
-use crate::engine::fault;
+use crate::engine::{compact, fault};
 use crate::parallel;
 use crate::replica::audit;
 
@@ -67,6 +67,24 @@ impl Node {
                 Ok(())
             });
         }
+    }
+
+    /// The bytes that compaction is due to free on the working devices. Does not touch the disks.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        self.devices
+            .slots()
+            .filter_map(Slot::writable)
+            .map(|device| compact::reclaimable_bytes(&device))
+            .sum()
+    }
+
+    /// The name of each working device whose last compaction failed, with the error.
+    pub fn compaction_failures(&self) -> Vec<(String, NodeError)> {
+        let failure = |device: Arc<Device>| {
+            let error = device.compaction_failure.lock().clone()?;
+            Some((device.shared.name.clone(), error))
+        };
+        self.devices.slots().filter_map(Slot::writable).filter_map(failure).collect()
     }
 
     /// Why indexes are on their devices instead of their configured paths.

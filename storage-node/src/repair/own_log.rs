@@ -49,7 +49,13 @@ async fn copy_family(device: &Arc<Device>, family: Family, pace: &Pace) -> Resul
         start.push(0);
         // As in compaction, the writer leaves out entries that have changed since. Entries have no old location.
         let from = Location { volume: 0, offset: 0, meta_len: 0, data_len: 0 };
-        let copy = Move { kind: Kind::Rows, from, meta: encode(&page), data: Bytes::new() };
+        let copy = Move {
+            kind: Kind::Rows,
+            from,
+            meta: encode(&page),
+            data: Bytes::new(),
+            leaves_earlier_records: false,
+        };
         pace.take(copy.meta.len()).await;
         device.ask(|done| Request::Move(Box::new(copy), done)).await?;
     }

@@ -1,6 +1,7 @@
 //! Applies a synced group to the index and the listings, and responds to its requests.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 
 use kodiak_storage_api::{
     DeviceIndex, DirectoryInfo, DirectoryKey, ItemKey, NodeError, ObjectWrite, Row, RowTarget,
@@ -24,6 +25,14 @@ impl Writer {
         let mut errors: Vec<Option<NodeError>> = Vec::with_capacity(items.len());
         for item in &items {
             errors.push(prepare(&self.shared, item, &mut batch).err());
+        }
+        if self.group.metadata > 0 {
+            let applier = &self.shared.applier;
+            applier.count_metadata(&mut batch, self.tail.position().0, self.group.metadata);
+            // A copy turns no other record into garbage.
+            if !self.group.moves {
+                applier.new_metadata.fetch_add(self.group.metadata, Ordering::Relaxed);
+            }
         }
         if let Err(error) = self.shared.applier.index.write(batch) {
             self.shared.health.stall(&error);

@@ -1,0 +1,53 @@
+//! Which share of a full device's [reserve](crate::engine::reserve) a write may use.
+//!
+//! A small record that replaces another one is paid for by the garbage that it leaves. A record under a new name is
+//! not, and a client can send any number of those.
+
+use kodiak_storage_api::{DirectoryKey, DirectoryWrite, ItemKey, NodeError, ObjectWrite, Pending, Row};
+
+use super::Shared;
+use crate::engine::index::ObjectEntry;
+use crate::engine::reserve::Claim;
+use crate::replica::forget;
+
+/// The claim of a version that replaces `old`.
+pub(super) fn of_object(write: &ObjectWrite, old: Option<ObjectEntry>) -> Claim {
+    let Some(record) = write.version.live() else {
+        return if old.is_some() { Claim::Delete } else { Claim::Metadata };
+    };
+    let is_internal = write.path.account().starts_with('\0');
+    let replaces_live = old.is_some_and(|old| !old.deleted);
+
+    // Aborting an upload and expiring objects update the store's own records.
+    if is_internal && replaces_live && record.size == 0 {
+        return Claim::Delete;
+    }
+    if !write.version.may_use_reserve() {
+        return Claim::Data;
+    }
+    match Pending::of(&record.listing) {
+        Some(Pending::Delete) => Claim::Delete,
+        // The journal record of a delete marker.
+        Some(_) => Claim::Metadata,
+        // A queued event.
+        None if is_internal && !replaces_live => Claim::Metadata,
+        // It applies a journal record. Until it is stored, no version of that key can be deleted.
+        None => Claim::Delete,
+    }
+}
+
+/// The claim of a change to an account or container.
+pub(super) fn of_directory(shared: &Shared, write: &DirectoryWrite) -> Result<Claim, NodeError> {
+    let is_known = shared.directories.stored(&write.key)?.is_some();
+    Ok(if is_known { Claim::Delete } else { Claim::Metadata })
+}
+
+/// Whether each listing entry replaces one of the same name.
+pub(super) fn are_replacements(shared: &Shared, key: DirectoryKey, rows: &[Row]) -> Result<bool, NodeError> {
+    for row in rows {
+        if !forget::is_known(shared, &ItemKey::Row(key, row.name.clone()))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

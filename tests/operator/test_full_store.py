@@ -1,0 +1,168 @@
+"""A store with the default settings fills real file systems, and recovers by deleting or growing."""
+
+import contextlib
+import itertools
+import json
+import random
+import shutil
+
+import pytest
+from botocore.exceptions import ClientError
+from framework import run, wait_until
+
+MIB = 1 << 20
+SMALL = 200 << 10
+
+
+@pytest.fixture
+def disk(root):
+    """Mounts a tmpfs of so many MiB."""
+    with contextlib.ExitStack() as mounts:
+
+        def mount(name, size, *options):
+            folder = root / name
+            folder.mkdir()
+            options = ",".join([f"size={size}m", "mode=700", *options])
+            if run("mount", "-t", "tmpfs", "-o", options, "tmpfs", folder, check=False).returncode:
+                pytest.skip("cannot mount tmpfs")
+            mounts.callback(run, "umount", "--lazy", folder)
+            return folder
+
+        yield mount
+
+
+def body(key, size):
+    return random.Random(key).randbytes(size)
+
+
+def try_put(swift, key, size):
+    status = swift.send("PUT", f"/full/{key}", data=body(key, size)).status_code
+    assert status in (201, 507)
+    return status == 201
+
+
+def fill(node, sizes):
+    """Stores objects until each size has been refused. Returns their sizes by key."""
+    swift = node.swift()
+    swift("PUT", "/full")
+    stored, refused = {}, set()
+    for number, size in enumerate(itertools.cycle(sizes)):
+        key = f"{number:05}"
+        if try_put(swift, key, size):
+            stored[key] = size
+        else:
+            refused.add(size)
+        if refused == set(sizes):
+            assert len(stored) > 50
+            return stored
+
+
+def delete(node, stored, percent, **version):
+    keys = random.Random(1).sample(sorted(stored), len(stored) * percent // 100)
+    response = node.s3().delete_objects(Bucket="full", Delete={"Objects": [{"Key": key, **version} for key in keys]})
+    assert response.get("Errors") is None
+    for key in keys:
+        del stored[key]
+
+
+def assert_stored(node, stored):
+    swift = node.swift()
+    assert swift("GET", "/full").text.split() == sorted(stored)
+    for key, size in stored.items():
+        assert swift("GET", f"/full/{key}").content == body(key, size)
+
+
+def free(disks):
+    return sum(shutil.disk_usage(disk).free for disk in disks)
+
+
+def status(node):
+    return json.loads(node.cli("status", "--json", check=False).stdout)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "options"),
+    [
+        pytest.param([64], [], id="one disk"),
+        pytest.param([64, 72, 96], [], id="erasure code", marks=pytest.mark.long),
+        pytest.param([64, 72, 96], ["--replicas", 3], id="replicas", marks=pytest.mark.long),
+    ],
+)
+def test_a_full_store_recovers_by_deleting(new_node, disk, sizes, options):
+    disks = [disk(f"disk{number}", size) for number, size in enumerate(sizes)]
+    node = new_node().up("--services", "none", *options, "--device", *disks)
+    empty = free(disks)
+    stored = fill(node, [SMALL, 10_000, 300_000])
+
+    delete(node, stored, 40)
+    wait_until("a write succeeds", lambda: try_put(node.swift(), "new", 2 * MIB))
+    stored["new"] = 2 * MIB
+    node.kill()
+    assert_stored(node.up(), stored)
+
+    delete(node, stored, 100)
+    # The open segment may keep less than 16 MiB of garbage.
+    wait_until("the space returns", lambda: free(disks), accept=lambda now: now > empty - 20 * MIB * len(disks))
+    assert not [advice for advice in status(node)["advice"] if "reclaim" in advice]
+
+
+@pytest.mark.long
+def test_status_shows_the_space_that_is_about_to_return(new_node, disk):
+    node = new_node().up("--services", "none", "--device", disk("disk", 64))
+    node.configure("storage", compaction_interval=100_000).restart()
+    stored = fill(node, [SMALL])
+    assert status(node)["space"]["reclaimable_bytes"] == 0
+
+    before = sum(stored.values())
+    delete(node, stored, 40)
+
+    assert status(node)["space"]["reclaimable_bytes"] == pytest.approx(before - sum(stored.values()), rel=0.02)
+    assert "of deleted data is being freed" in node.cli("status", check=False).stdout
+
+
+@pytest.mark.long
+def test_a_repeated_refused_write_leaves_the_reserve(new_node, disk):
+    disks = [disk(f"disk{number}", 48) for number in range(3)]
+    node = new_node().up("--services", "none", "--device", *disks)
+    stored = fill(node, [300_000, 10_000])
+
+    swift = node.swift()
+    for _ in range(300):
+        assert not try_put(swift, "refused", MIB)
+
+    assert min(free([disk]) for disk in disks) > 15 * MIB
+    assert_stored(node, stored)
+
+
+@pytest.mark.long
+def test_delete_markers_leave_space_for_deleting_versions(new_node, disk):
+    node = new_node().up("--services", "none", "--device", disk("disk", 48))
+    s3 = node.s3()
+    s3.create_bucket(Bucket="full")
+    s3.put_bucket_versioning(Bucket="full", VersioningConfiguration={"Status": "Enabled"})
+    stored = fill(node, [SMALL])
+
+    # Long keys use up the space for new metadata sooner.
+    with pytest.raises(ClientError, match="InsufficientStorage|StorageFull"):
+        for number in range(20_000):
+            s3.delete_object(Bucket="full", Key=f"{number:0900}")
+
+    for key in stored:
+        [version] = s3.list_object_versions(Bucket="full", Prefix=key, KeyMarker=key[:-1] + "/")["Versions"]
+        s3.delete_object(Bucket="full", Key=key, VersionId=version["VersionId"])
+    wait_until("a write succeeds", lambda: try_put(node.swift(), "new", 2 * MIB))
+
+
+@pytest.mark.long
+def test_a_disk_is_added_to_a_full_store(new_node, disk):
+    node = new_node().up("--services", "none", "--device", disk("small", 64))
+    stored = fill(node, [SMALL, 300_000])
+
+    node.cli("device", "add", "d2", disk("large", 256))
+    node.cli("cluster", "watch", "--timeout", 100)
+
+    for number in range(40):
+        key = f"new{number:02}"
+        wait_until("a write succeeds", lambda key=key: try_put(node.swift(), key, SMALL))
+        stored[key] = SMALL
+    assert_stored(node, stored)
