@@ -131,7 +131,14 @@ impl Maintenance {
                 old.0 != new.0 && new.1 > settings.checkpoint_bytes / 4
                     || old.0 == new.0 && new.1.saturating_sub(old.1) > settings.checkpoint_bytes
             });
-            let is_pressed = || self.devices.open().any(|device| device.is_index_outgrowing_space());
+            let is_pressed = || {
+                !is_owed
+                    && self
+                        .devices
+                        .slots()
+                        .filter_map(Slot::writable)
+                        .any(|it| it.is_index_outgrowing_space())
+            };
             if far
                 || now != last && is_pressed()
                 || (now != last || is_owed) && at.elapsed() > CHECKPOINT_INTERVAL

@@ -314,7 +314,7 @@ impl Applier {
         self.change_usage(batch, volume, |usage| usage.metadata += bytes);
     }
 
-    /// Takes the truncated end of a segment out of its counters.
+    /// Lowers the counters of a segment, as when its end was truncated.
     pub fn uncount(&self, volume: u32, end: VolumeUse) -> Result<(), NodeError> {
         let mut batch = WriteBatch::default();
         self.change_usage(&mut batch, volume, |usage| {

@@ -192,6 +192,11 @@ impl Location {
         (self.content_len() as u64).next_multiple_of(ALIGN)
     }
 
+    /// Whether it comes earlier in the log than another record.
+    pub fn precedes(&self, other: &Location) -> bool {
+        (self.volume, self.offset) < (other.volume, other.offset)
+    }
+
     /// Offset of the data.
     pub fn data_offset(&self) -> u64 {
         self.offset + self.head_len() as u64

@@ -11,7 +11,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use kodiak_storage_api::{ItemKey, NodeError, checked_json};
+use kodiak_storage_api::{BlockKey, ItemKey, NodeError, checked_json};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::apply::NewVersion;
@@ -19,7 +19,8 @@ use crate::engine::disk::Disk;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::index::WriteBatch;
 use crate::engine::needle::{
-    ALIGN, BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, NeedleError, ObjectMeta,
+    ALIGN, BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, NeedleError,
+    ObjectMeta,
 };
 use crate::engine::scan::{self, Found};
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
@@ -208,6 +209,11 @@ pub fn unreadable(volume: u32, error: &dyn std::fmt::Display) -> NodeError {
     NodeError::Unavailable(format!("cannot read log segment {volume:08x}: {error}"))
 }
 
+/// The index can be ahead of the replay. Replaying a block's deletion must not punch out a later copy of it.
+fn is_written_after(shared: &Shared, key: &BlockKey, deletion: &Location) -> Result<bool, NodeError> {
+    Ok(shared.applier.block(key)?.is_some_and(|entry| deletion.precedes(&entry.location)))
+}
+
 fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: bool) -> Result<(), NodeError> {
     let applier = &shared.applier;
     let damaged = crate::engine::apply::damaged;
@@ -231,7 +237,7 @@ fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: boo
             let meta: BlockMeta = found.head.decode().map_err(damaged)?;
             let old = applier.block(&meta.key)?;
             // A crash may have torn the copy that compaction was writing. It must not replace the original.
-            let has_original = old.is_some_and(|old| !old.quarantined && old.location != location);
+            let has_original = old.is_some_and(|old| !old.quarantined && old.location.precedes(&location));
             if has_original && found.data.is_none_or(|data| found.head.verify(0, data).is_err()) {
                 applier.kill(&mut batch, &location, 0);
             } else {
@@ -240,7 +246,13 @@ fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: boo
         }
         Kind::BlocksDeleted => {
             let meta: BlocksDeleted = found.head.decode().map_err(damaged)?;
-            applier.delete_blocks(&mut batch, &meta.keys)?;
+            let mut keys = Vec::new();
+            for key in meta.keys {
+                if !is_written_after(shared, &key, &location)? {
+                    keys.push(key);
+                }
+            }
+            applier.delete_blocks(&mut batch, &keys)?;
         }
         Kind::Directory => {
             let meta: DirectoryMeta = found.head.decode().map_err(damaged)?;
@@ -254,7 +266,14 @@ fn index_needle(shared: &Shared, header: &Header, found: &Found<'_>, recent: boo
             directories.put(&mut guard, &meta.key, merged, location)?;
         }
         Kind::Forgotten => {
-            let forgotten: Forgotten = found.head.decode().map_err(damaged)?;
+            let all: Forgotten = found.head.decode().map_err(damaged)?;
+            let mut forgotten = Forgotten { items: Vec::new() };
+            for item in all.items {
+                match &item.key {
+                    ItemKey::Block(key) if is_written_after(shared, key, &location)? => {}
+                    _ => forgotten.items.push(item),
+                }
+            }
             forget::objects_and_blocks(shared, &forgotten, &mut batch)?;
             forget::directories(shared, &forgotten)?;
         }

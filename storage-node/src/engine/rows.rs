@@ -106,7 +106,10 @@ pub fn exchange(devices: &[&Shared]) -> HashMap<usize, NodeError> {
 
 fn replay(source: &Shared, targets: &mut [Target<'_>]) -> Result<(), NodeError> {
     let Some(from) = targets.iter().map(|target| target.from).min() else { return Ok(()) };
-    for volume in source.applier.volumes.all() {
+    // The source may be running. Its compaction can then move records that were not read yet into a new segment.
+    let mut next = 0;
+    while let Some((volume, _)) = source.applier.volumes.seek((next, 0)) {
+        next = volume.number + 1;
         let Some(start) = from.start_in(volume.number) else { continue };
         let mut failure = None;
         let walked = scan::walk(&volume, start, false, |header, found| {

@@ -267,7 +267,7 @@ impl Tail {
             return Ok(());
         }
         match self.rotate_early() {
-            // Without a free inode or block, deletes can still go to the end of the open segment.
+            // The open segment may still have allocated space, which deletes can use.
             Err(error) if Fault::of(&error) == Fault::Full && self.current.is_some() => Ok(()),
             rotated => rotated,
         }

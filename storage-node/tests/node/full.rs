@@ -350,6 +350,9 @@ async fn a_device_that_is_filled_and_emptied_between_power_cuts_matches_its_mode
             assert_eq!(full.rig.node.compaction_failures(), []);
             full.verify().await;
             full.assert_space_is_bounded();
+            // Freed space can make the threshold rise, but never fall.
+            full.rig.node.measure_space();
+            assert_eq!(full.rig.node.reclaimable_bytes(), 0, "compaction has ended, but announces more");
         }
         assert!(cuts >= 4, "only {cuts} compactions were interrupted");
     }

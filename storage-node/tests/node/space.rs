@@ -53,6 +53,34 @@ async fn deleted_blocks_give_back_their_room_and_stay_deleted() {
 }
 
 #[tokio::test]
+async fn a_replayed_deletion_spares_a_block_that_was_written_again() {
+    for (is_forgotten, replays_first_write) in [(false, false), (false, true), (true, false), (true, true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let checkpoint = folder.path().join("d1/checkpoint.json");
+        let device = kodiak_storage_api::DeviceIndex(0);
+        let rig = Rig::open(settings(folder.path(), 1));
+        put_block(&rig, 0, &[1; 100_000]).await.unwrap();
+        rig.stop();
+        let earlier = std::fs::read(&checkpoint).unwrap();
+
+        let rig = Rig::open(settings(folder.path(), 1));
+        if is_forgotten {
+            rig.node.forget(device, vec![kodiak_storage_api::Item::block(block(0))]).await.unwrap();
+        } else {
+            rig.node.delete_blocks(device, vec![block(0)]).await.unwrap();
+        }
+        put_block(&rig, 0, &[1; 100_000]).await.unwrap();
+        rig.stop();
+
+        // As after a crash between the flush of the index and the checkpoint.
+        std::fs::write(&checkpoint, if replays_first_write { Vec::new() } else { earlier }).unwrap();
+        let rig = Rig::open(settings(folder.path(), 1));
+        let read = rig.node.read_block(device, block(0), 0..100_000).await;
+        assert!(read.is_ok_and(|data| data == vec![1; 100_000]), "{is_forgotten} {replays_first_write}");
+    }
+}
+
+#[tokio::test]
 async fn extents_of_a_replaced_version_are_queued_for_deletion() {
     let folder = tempfile::tempdir().unwrap();
     let open = |reserve| {

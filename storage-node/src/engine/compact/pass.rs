@@ -31,8 +31,8 @@ pub fn compact_device(device: &Device, rate: u64, checkpoint: &dyn Fn()) {
     let pass = Pass { device, rate, checkpoint };
     let result = pass.run();
 
-    // Nothing more can be freed for now, and further deletes may change that.
-    if pass.free().is_ok_and(|free| device.reserve.is_starving(free)) {
+    // Nothing more can be freed for now, and further deletes may change that. They must leave space for a checkpoint.
+    if pass.free().is_ok_and(|free| device.reserve.is_starving(free) && free / 2 > device.space_for_index()) {
         device.reserve.renew_deletes();
     }
 

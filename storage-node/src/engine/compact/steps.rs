@@ -31,13 +31,15 @@ struct Stretch {
     offsets: Range<u64>,
     /// Bytes to copy.
     live: u64,
+    /// Bytes of the objects and blocks that are not needed.
+    dead: u64,
     /// What the segment's counters hold for it once it has been evacuated.
     usage: VolumeUse,
 }
 
 impl Stretch {
     fn starting_at(offset: u64) -> Stretch {
-        Stretch { offsets: offset..offset, live: 0, usage: VolumeUse::default() }
+        Stretch { offsets: offset..offset, live: 0, dead: 0, usage: VolumeUse::default() }
     }
 
     fn on_disk(&self) -> u64 {
@@ -53,6 +55,15 @@ struct Survey {
 }
 
 impl Survey {
+    /// What the counters had more than the survey has found.
+    fn excess(&self, counted: VolumeUse) -> VolumeUse {
+        self.stretches.iter().fold(counted, |rest, stretch| VolumeUse {
+            dead: rest.dead.saturating_sub(stretch.dead),
+            punched: rest.punched.saturating_sub(stretch.usage.punched),
+            metadata: rest.metadata.saturating_sub(stretch.usage.metadata),
+        })
+    }
+
     /// The last stretch, while the rest of the segment is worth compacting.
     fn next(&self, policy: Policy, has_begun: bool) -> Option<&Stretch> {
         let on_disk: u64 = self.stretches.iter().map(Stretch::on_disk).sum();
@@ -72,7 +83,13 @@ pub(super) fn compact(
     fits: bool,
 ) -> Result<Outcome, NodeError> {
     let device = pass.device;
+    let counted = device.shared.applier.usage(volume.number);
     let Some(mut survey) = survey(pass, volume, fits)? else { return Ok(Outcome::Kept) };
+    // After a crash the counters can still include a truncated end. Each pass would survey the segment again.
+    let excess = survey.excess(counted);
+    if excess != VolumeUse::default() {
+        device.shared.applier.uncount(volume.number, excess)?;
+    }
 
     let mut has_begun = false;
     while survey.next(policy, has_begun).is_some() {
@@ -190,7 +207,13 @@ fn count(
     let record = Move::without_data(header, found, stretch.offsets.start > FIRST_NEEDLE);
     if is_live(&pass.device.shared, &record)? {
         stretch.live += location.padded_len();
-    } else if let Some(pages) = whole_pages(&location).filter(|_| header.kind == Kind::Block) {
+        return Ok(());
+    }
+
+    if !header.kind.is_metadata() {
+        stretch.dead += location.padded_len();
+    }
+    if let Some(pages) = whole_pages(&location).filter(|_| header.kind == Kind::Block) {
         let next_data =
             volume.file.next_data(pages.start).map_err(|error| unreadable(volume.number, &error))?;
         if next_data.is_none_or(|offset| offset >= pages.end) {
