@@ -58,6 +58,8 @@ pub struct Report {
     /// Repair has not yet restored the fragments that were missed during an outage.
     pub is_catching_up: bool,
     pub checkpoint: Option<CheckpointState>,
+    /// Devices that refuse new data, because only their reserve is free.
+    pub full_devices: Vec<String>,
     /// The garbage that compaction is due to free on its devices.
     pub reclaimable_bytes: u64,
 }
@@ -145,6 +147,7 @@ impl Sources {
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),
+            full_devices: self.node.full_devices(),
             reclaimable_bytes: self.node.reclaimable_bytes(),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),

@@ -93,6 +93,7 @@ def test_a_full_store_recovers_by_deleting(new_node, disk, sizes, options):
     node = new_node().up("--services", "none", *options, "--device", *disks)
     empty = free(disks)
     stored = fill(node, [SMALL, 10_000, 300_000])
+    wait_until("status reports it", lambda: " ".join(status(node)["advice"]), accept=lambda it: "refuses writes" in it)
 
     delete(node, stored, 40)
     wait_until("a write succeeds", lambda: try_put(node.swift(), "new", 2 * MIB))
@@ -103,7 +104,7 @@ def test_a_full_store_recovers_by_deleting(new_node, disk, sizes, options):
     delete(node, stored, 100)
     # The open segment may keep less than 16 MiB of garbage.
     wait_until("the space returns", lambda: free(disks), accept=lambda now: now > empty - 20 * MIB * len(disks))
-    assert not [advice for advice in status(node)["advice"] if "reclaim" in advice]
+    wait_until("status is well", lambda: status(node)["health"], accept=lambda it: it in ("healthy", "unprotected"))
 
 
 @pytest.mark.long

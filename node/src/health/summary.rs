@@ -203,8 +203,11 @@ impl Summary {
             self.space.size_bytes += device.total;
             self.space.available_bytes += device.available;
             self.space.fullest_percent = self.space.fullest_percent.max(percent);
-            if percent > max_used {
-                self.advice.push(format!("Device {} of node {node} is {percent}% full. Delete objects, or run `kodiak device add`.", device.name));
+            // The reserve of a small disk is a large share of it.
+            let refuses_writes = status.report.full_devices.contains(&device.name);
+            if percent > max_used || refuses_writes {
+                let effect = if refuses_writes { " and refuses writes" } else { "" };
+                self.advice.push(format!("Device {} of node {node} is {percent}% full{effect}. Delete objects, or run `kodiak device add`.", device.name));
             }
         }
         self.advice.extend(status.report.problems.iter().map(|problem| format!("Node {node}: {problem}.")));

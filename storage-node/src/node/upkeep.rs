@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kodiak_storage_api::{DeviceIndex, NodeError};
+use kodiak_storage_api::{BLOCK_SIZE, DeviceIndex, NodeError};
 
 use super::Node;
 use crate::engine::device::Device;
@@ -67,6 +67,16 @@ impl Node {
                 Ok(())
             });
         }
+    }
+
+    /// The names of the working devices that had no space for a block above their reserve when they were last measured.
+    pub fn full_devices(&self) -> Vec<String> {
+        let is_full = |device: &Arc<Device>| {
+            let needed = device.reserve.size().saturating_add(BLOCK_SIZE as u64);
+            device.folder.last_space().is_some_and(|space| space.available < needed)
+        };
+        let devices = self.devices.slots().filter_map(Slot::writable);
+        devices.filter(is_full).map(|device| device.shared.name.clone()).collect()
     }
 
     /// The bytes that compaction is due to free on the working devices. Does not touch the disks.
