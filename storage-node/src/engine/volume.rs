@@ -239,6 +239,8 @@ pub struct Tail {
     small_groups: u32,
 }
 
+/// Records other than new data allocate at most this far ahead, so that a device that only deletes does not grow.
+const SMALL_STEP: u64 = 1 << 20;
 /// Up to this size, a group's sync costs far more than writing its bytes twice.
 const SMALL_GROUP: u64 = 16 << 10;
 /// Space is zeroed after this many small groups in a row.
@@ -317,8 +319,9 @@ impl Tail {
         let available = self.set.disk.space(&self.set.folder).map_err(failed)?.available;
         let free = available.saturating_add(self.allocated).checked_sub(end).ok_or(NodeError::Full)?;
         let spare = self.limits.reserve.admit(claim, record.padded_len(), free)?;
-        let allocated =
-            end.max(record.offset + self.limits.allocate_step.min(spare / 4)).next_multiple_of(4096);
+        let step = self.limits.allocate_step.min(spare / 4);
+        let step = if claim == Claim::Data { step } else { step.min(SMALL_STEP) };
+        let allocated = end.max(record.offset + step).next_multiple_of(4096);
 
         if allocated > self.allocated {
             match volume.file.allocate(self.allocated, allocated - self.allocated) {
