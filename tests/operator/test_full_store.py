@@ -35,20 +35,24 @@ def body(key, size):
     return random.Random(key).randbytes(size)
 
 
-def try_put(swift, key, size):
+def try_put(swift, key, size, undecided=None):
+    """A write that only a minority of replicas had space for may still take effect. Its key is added to `undecided`."""
     status = swift.send("PUT", f"/full/{key}", data=body(key, size)).status_code
-    assert status in (201, 507)
+    if status == 503 and undecided is not None:
+        undecided.add(key)
+    else:
+        assert status in (201, 507)
     return status == 201
 
 
-def fill(node, sizes):
+def fill(node, sizes, undecided=None):
     """Stores objects until each size has been refused. Returns their sizes by key."""
     swift = node.swift()
     swift("PUT", "/full")
     stored, refused = {}, set()
     for number, size in enumerate(itertools.cycle(sizes)):
         key = f"{number:05}"
-        if try_put(swift, key, size):
+        if try_put(swift, key, size, undecided):
             stored[key] = size
         else:
             refused.add(size)
@@ -84,20 +88,25 @@ def status(node):
     ("sizes", "options"),
     [
         pytest.param([64], [], id="one disk"),
-        pytest.param([64, 72, 96], [], id="erasure code", marks=pytest.mark.long),
-        pytest.param([64, 72, 96], ["--replicas", 3], id="replicas", marks=pytest.mark.long),
+        pytest.param([64, 65, 96], [], id="erasure code", marks=pytest.mark.long),
+        pytest.param([64, 65, 96], ["--replicas", 3], id="replicas", marks=pytest.mark.long),
     ],
 )
 def test_a_full_store_recovers_by_deleting(new_node, disk, sizes, options):
     disks = [disk(f"disk{number}", size) for number, size in enumerate(sizes)]
     node = new_node().up("--services", "none", *options, "--device", *disks)
     empty = free(disks)
-    stored = fill(node, [SMALL, 10_000, 300_000])
-    wait_until("status reports it", lambda: " ".join(status(node)["advice"]), accept=lambda it: "refuses writes" in it)
+    undecided = set() if len(disks) > 1 else None
+    stored = fill(node, [SMALL, 10_000, 300_000], undecided)
+    wait_until("status reports it", lambda: " ".join(status(node)["advice"]), accept=lambda it: "refuse writes" in it)
 
     delete(node, stored, 40)
-    wait_until("a write succeeds", lambda: try_put(node.swift(), "new", 2 * MIB))
+    wait_until("the devices have space", lambda: min(free([disk]) for disk in disks), accept=lambda it: it > 24 * MIB)
+    assert try_put(node.swift(), "new", 2 * MIB)
     stored["new"] = 2 * MIB
+    for key in undecided or ():
+        assert try_put(node.swift(), key, 1)
+        stored[key] = 1
     node.kill()
     assert_stored(node.up(), stored)
 

@@ -206,7 +206,7 @@ impl Summary {
             // The reserve of a small disk is a large share of it.
             let refuses_writes = status.report.full_devices.contains(&device.name);
             if percent > max_used || refuses_writes {
-                let effect = if refuses_writes { " and refuses writes" } else { "" };
+                let effect = if refuses_writes { " and can refuse writes" } else { "" };
                 self.advice.push(format!("Device {} of node {node} is {percent}% full{effect}. Delete objects, or run `kodiak device add`.", device.name));
             }
         }

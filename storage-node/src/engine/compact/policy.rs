@@ -118,6 +118,9 @@ impl Policy {
 /// The bytes that compaction is due to free on a device. Does not touch the disk.
 pub fn reclaimable_bytes(device: &Device) -> u64 {
     let Some(space) = device.folder.last_space() else { return 0 };
+    if device.compaction_failure.lock().is_some() {
+        return 0;
+    }
     let segments = Segment::all(device);
     let policy = Policy::of(device, &segments, space.available);
 
