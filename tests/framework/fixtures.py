@@ -1,5 +1,6 @@
 """A pytest plugin, which pytest.ini loads for every suite: the fixtures, and the nodes' logs in failure reports."""
 
+import contextlib
 import os
 import uuid
 from collections.abc import Callable, Generator, Iterator
@@ -10,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from .cluster import Cluster
-from .command import psql
+from .command import psql, run
 from .node import Node, open_nodes
 from .sandbox import Sandbox
 
@@ -36,6 +37,23 @@ def sandbox() -> Iterator[Sandbox]:
 def root(sandbox: Sandbox) -> Path:
     """The test's own folder, which holds the folders of its nodes."""
     return sandbox.folder
+
+
+@pytest.fixture
+def disk(root: Path) -> Iterator[Callable[..., Path]]:
+    """`disk("a", 64)` mounts a tmpfs of 64 MiB and returns its path. Without root it skips the test."""
+    with contextlib.ExitStack() as mounts:
+
+        def mount(name: str, size: int, *extra: str) -> Path:
+            folder = root / name
+            folder.mkdir()
+            options = ",".join([f"size={size}m", "mode=700", *extra])
+            if run("mount", "-t", "tmpfs", "-o", options, "tmpfs", folder, check=False).returncode:
+                pytest.skip("cannot mount tmpfs")
+            mounts.callback(run, "umount", "--lazy", folder)
+            return folder
+
+        yield mount
 
 
 @pytest.fixture

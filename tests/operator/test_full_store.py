@@ -1,6 +1,5 @@
 """A store with the default settings fills real file systems, and recovers by deleting or growing."""
 
-import contextlib
 import itertools
 import json
 import random
@@ -8,27 +7,10 @@ import shutil
 
 import pytest
 from botocore.exceptions import ClientError
-from framework import run, wait_until
+from framework import wait_until
 
 MIB = 1 << 20
 SMALL = 200 << 10
-
-
-@pytest.fixture
-def disk(root):
-    """Mounts a tmpfs of so many MiB."""
-    with contextlib.ExitStack() as mounts:
-
-        def mount(name, size, *options):
-            folder = root / name
-            folder.mkdir()
-            options = ",".join([f"size={size}m", "mode=700", *options])
-            if run("mount", "-t", "tmpfs", "-o", options, "tmpfs", folder, check=False).returncode:
-                pytest.skip("cannot mount tmpfs")
-            mounts.callback(run, "umount", "--lazy", folder)
-            return folder
-
-        yield mount
 
 
 def body(key, size):
