@@ -16,6 +16,7 @@ mod key;
 #[cfg(feature = "testing")]
 pub mod memory;
 mod node;
+mod notes;
 mod pending;
 mod placement;
 mod policies;
@@ -44,6 +45,7 @@ pub use node::{
     BlockWrite, DeviceIndex, Health, ObjectWrite, RowDurability, RowTarget, StorageNode, StoredVersion, Work,
     WorkId, WorkItem, WorkKind,
 };
+pub use notes::{Note, NoteReply, Notes};
 pub use pending::Pending;
 pub use placement::{
     Map, Mode, Nodes, Placement, PlacementError, Policy, Protection, Replica, STAND_INS, Seat,

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BlockInfo, BlockKey, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Extent, Item,
-    ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectPath, Page, Partition, Partitions, PolicyIndex,
-    Promise, Row, ScanPage, ScanQuery, Stamp, Timestamp, Tree, Version,
+    ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey, ObjectPath, Page, Partition,
+    Partitions, PolicyIndex, Promise, Row, ScanPage, ScanQuery, Stamp, Timestamp, Tree, Version,
 };
 
 /// A device of one node: its place in the node's own list.
@@ -117,6 +117,13 @@ pub enum WorkKind {
 /// Identity of a queued item on its device: opaque.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct WorkId(pub Vec<u8>);
+
+impl WorkId {
+    /// For an item of [`WorkKind::Free`], the ballot of the version that replaced the blocks' record.
+    pub fn replaced_at(&self) -> Option<Timestamp> {
+        self.0.first_chunk().copied().map(Timestamp::from_bytes)
+    }
+}
 
 /// An item of a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -230,6 +237,12 @@ pub trait StorageNode: Send + Sync + 'static {
         ballot: Timestamp,
         origin: Timestamp,
     ) -> Result<Promise, NodeError>;
+
+    /// Records a fact outside the log, or asks for one.
+    async fn note(&self, device: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
+        let _ = (device, note);
+        Ok(NoteReply::Unsupported)
+    }
 
     /// The newest version, tombstones included; with the inline bytes if `data`.
     async fn read_object(

@@ -339,6 +339,13 @@ impl Map {
         self.nodes.iter().find(|(_, node)| Arc::ptr_eq(node, &replica.node)).map(|(name, _)| name.as_str())
     }
 
+    /// The name of a replica's device in the ring of a tree, for messages.
+    pub fn device_name(&self, tree: Tree, replica: &Replica) -> Option<&str> {
+        let placed = self.ring_of(tree).ok()?;
+        let id = placed.devices.iter().position(|device| device.as_ref().is_some_and(|it| it.is(replica)))?;
+        placed.ring.devices().find(|device| device.id as usize == id).map(|device| device.name.as_str())
+    }
+
     /// Whether there is no other node than that of whoever has this map.
     pub fn has_one_node(&self) -> bool {
         self.nodes.len() == 1

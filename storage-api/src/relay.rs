@@ -26,6 +26,7 @@ macro_rules! relay {
             @ $relay, $pass, { $($own)* }
             write_object(write: $crate::ObjectWrite) -> ();
             prepare(key: $crate::ObjectKey, ballot: $crate::Timestamp, origin: $crate::Timestamp) -> $crate::Promise;
+            note(note: $crate::Note) -> $crate::NoteReply;
             read_object(key: $crate::ObjectKey, data: bool) -> Option<$crate::StoredVersion>;
             write_block(block: $crate::BlockWrite) -> ();
             read_block(key: $crate::BlockKey, range: std::ops::Range<u32>) -> bytes::Bytes;

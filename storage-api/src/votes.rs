@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ObjectKey, Timestamp};
+use crate::{NoteReply, ObjectKey, Timestamp};
 
 /// Which write a version is, and its place in the order of its name's versions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -83,6 +83,8 @@ pub enum Vote {
 const MAX_PROMISES: usize = 1 << 16;
 /// Replaced versions that are remembered.
 const MAX_REPLACED: usize = 1 << 16;
+/// Keys with closed writes that are remembered.
+const MAX_CLOSED: usize = 1 << 12;
 
 /// The promises of one device, and its memory of what it has accepted. Volatile, but for the ceiling that
 /// the device keeps: no ballot above it is promised or accepted.
@@ -97,6 +99,10 @@ pub struct Votes {
     order: VecDeque<(ObjectKey, Stamp)>,
     /// Writes of this origin or an older one may have been forgotten.
     horizon: Timestamp,
+    /// For each key, the newest ballot of a [`crate::Note::Close`].
+    closed: HashMap<ObjectKey, Timestamp>,
+    /// Covers the entries that were evicted from `closed`.
+    closed_floor: Timestamp,
     limit: (usize, usize),
 }
 
@@ -114,6 +120,8 @@ impl Votes {
             replaced: HashMap::new(),
             order: VecDeque::new(),
             horizon: ceiling,
+            closed: HashMap::new(),
+            closed_floor: Timestamp::ZERO,
             limit: (promises, replaced),
         }
     }
@@ -179,6 +187,25 @@ impl Votes {
             self.keep(*key, ballot);
         }
         Ok(Promise { held, accepted: self.known(key, held, origin), doubtful: false })
+    }
+
+    /// See [`crate::Note::Close`]. The device's ceiling must cover `before`, so that a crash reopens nothing.
+    pub fn close(&mut self, key: &ObjectKey, held: Option<Stamp>, before: Timestamp) -> NoteReply {
+        if self.closed.len() == MAX_CLOSED {
+            self.closed_floor =
+                self.closed.drain().map(|(_, before)| before).fold(self.closed_floor, Ord::max);
+        }
+        let closed = self.closed.entry(*key).or_default();
+        *closed = before.max(*closed);
+
+        let held = held.map_or(Timestamp::ZERO, |held| held.ballot);
+        NoteReply::Closed { held, barrier: held.max(self.bar(key)) }
+    }
+
+    /// See [`crate::Note::IsOpen`].
+    pub fn is_open(&self, key: &ObjectKey, origin: Timestamp) -> bool {
+        let closed = self.closed.get(key).copied().unwrap_or_default();
+        origin > closed.max(self.closed_floor).max(self.horizon)
     }
 
     fn keep(&mut self, key: ObjectKey, ballot: Timestamp) {
@@ -287,6 +314,23 @@ mod tests {
         assert_eq!(refusal.barrier, at(100));
         assert!(refusal.accepted.forgotten);
         assert_eq!(votes.check(&key(1), None, stamp(101), None), Ok(Vote::Store));
+    }
+
+    #[test]
+    fn a_closed_write_stays_closed_after_an_eviction_or_a_restart() {
+        let mut votes = Votes::after(Timestamp::ZERO);
+        votes.promise(&key(1), None, at(9), at(1)).expect("promised");
+        let closed = votes.close(&key(1), Some(stamp(4)), at(6));
+        assert_eq!(closed, NoteReply::Closed { held: at(4), barrier: at(9) });
+        assert!(!votes.is_open(&key(1), at(5)));
+        assert!(votes.is_open(&key(1), at(7)) && votes.is_open(&key(2), at(5)));
+
+        for number in 0..2 * MAX_CLOSED as u128 {
+            votes.close(&ObjectKey { hash: KeyHash(number.to_be_bytes()), ..key(0) }, None, at(2));
+        }
+        assert!(votes.closed.len() <= MAX_CLOSED);
+        assert!(!votes.is_open(&key(1), at(5)));
+        assert!(!Votes::after(at(6)).is_open(&key(1), at(5)));
     }
 
     #[test]

@@ -8,9 +8,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kodiak_storage_api::{
     BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange, DirectoryInfo,
-    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite,
-    Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode,
-    StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey,
+    ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share,
+    StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 use crate::account_container::directories::Fence;
@@ -122,6 +122,24 @@ impl StorageNode for Node {
         let doubtful = !self.has_object(index, &device, key).await?;
         let promise = device.ask(|done| Request::Prepare(key, (ballot, origin), done)).await?;
         Ok(Promise { doubtful, ..promise })
+    }
+
+    async fn note(&self, index: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
+        let device = self.at(index)?;
+        // Readers must not depend on the writer, which may be busy or have failed.
+        if let Some(reply) = device.shared.notes.lock().handle(&note) {
+            return Ok(reply);
+        }
+        match note {
+            Note::IsChosen(key, origin) => {
+                let entry = device.blocking(move |device| device.shared.applier.object(&key)).await?;
+                Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.origin == origin).into())
+            }
+            Note::Close(key, _) | Note::IsOpen(key, _) if !self.has_object(index, &device, key).await? => {
+                Err(Share::no_vote())
+            }
+            note => device.ask(|done| Request::Note(note, done)).await,
+        }
     }
 
     async fn read_object(

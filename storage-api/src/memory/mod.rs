@@ -4,6 +4,7 @@
 //! what was synced and any part of what was not.
 
 mod items;
+mod notes;
 mod queues;
 mod view;
 
@@ -19,9 +20,9 @@ use parking_lot::RwLock;
 use crate::{
     Assignment, Begins, BlockInfo, BlockKey, BlockWrite, Clock, DeviceIndex, Digest, Directory,
     DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemCopy, ItemKey, ListQuery,
-    NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions, Place, Promise, Row,
-    RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, Vote, Votes,
-    WorkId, WorkItem, WorkKind,
+    NodeError, Note, NoteReply, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions, Place,
+    Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree,
+    Vote, Votes, WorkId, WorkItem, WorkKind,
 };
 use view::{Block, Record, View};
 
@@ -340,7 +341,8 @@ impl StorageNode for MemoryNode {
                         && refusal.held.is_none_or(|h| h.ballot < write.stamp.ballot) => {}
                 Err(refusal) => return Err(NodeError::Stale(refusal)),
             }
-            device.room(!write.version.may_use_reserve())?;
+            let is_write_back = device.view.notes.is_write_back(write.key, write.stamp.ballot);
+            device.room(!write.version.may_use_reserve() && !is_write_back)?;
             device.raise_above(write.stamp.ballot);
             device.votes.accepted(&write.key, held, write.stamp);
             Ok((Some(Record::Object(Box::new(write))), ()))
@@ -367,6 +369,10 @@ impl StorageNode for MemoryNode {
             Ok((None, Promise { doubtful, ..promise }))
         };
         self.change(step).await
+    }
+
+    async fn note(&self, _: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
+        self.handle_note(note).await
     }
 
     async fn read_object(

@@ -19,9 +19,9 @@ use super::{Call, Frame, Party, Received, Reply, Request, Response};
 use crate::budget::grown;
 use crate::{
     BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite,
-    Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition,
-    Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion,
-    Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey, ObjectWrite, Page,
+    Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode,
+    StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 /// Bounds of the calls to one peer. The default counts are [`grown`] on a large machine.
@@ -320,6 +320,15 @@ impl StorageNode for RemoteNode {
             Reply::Promise(promise) => Ok(promise),
             Reply::Doubtful(promise) => Ok(Promise { doubtful: true, ..promise }),
             _ => self.odd(),
+        }
+    }
+
+    async fn note(&self, device: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
+        // The note is the payload of a call that does nothing. An older node ignores the payload.
+        let payload = postcard::to_stdvec(&note).map_err(|error| self.unavailable(error))?;
+        match self.ask(device, Call::BlockInfos { keys: Vec::new() }, vec![payload.into()]).await? {
+            (Reply::Bytes, reply) => postcard::from_bytes(&Received::joined(reply)).or_else(|_| self.odd()),
+            _ => Ok(NoteReply::Unsupported),
         }
     }
 

@@ -143,6 +143,7 @@ impl Applier {
             extents: live.is_some_and(|record| matches!(record.layout, Layout::Extents(_))),
             expires: live.is_some_and(|record| record.expires_at.is_some()),
             quarantined: false,
+            chosen: new.old.is_some_and(|old| old.chosen && old.stamp.origin == new.stamp.origin),
         };
         if let Some(old) = new.old {
             self.uncount_object(batch, new.key, &old);
@@ -231,7 +232,8 @@ impl Applier {
             Ok(meta) => meta,
             Err(error) => {
                 // The old record is damaged: its blocks are orphans for the sweeper.
-                tracing::error!(path = %new.path, %error, "replaced version cannot be read");
+                let segment = self.volumes.path(old.location.volume);
+                tracing::error!(?segment, object = new.path.as_str(), %error, "replaced version cannot be read");
                 return Ok(());
             }
         };

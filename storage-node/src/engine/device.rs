@@ -170,6 +170,7 @@ impl Found {
             applier: Applier::new(index, volumes).map_err(node_failed)?,
             sources: Sources::open(folder.clone(), &context.devices.names(), &opened).map_err(failed)?,
             applied: Mutex::new((0, 0)),
+            notes: Mutex::default(),
             checkpoint: Mutex::new(checkpoint),
             health: folder.health.clone(),
             clock: context.clock.clone(),

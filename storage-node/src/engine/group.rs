@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockKey, BlockWrite, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, ObjectKey,
-    ObjectWrite, Promise, Row, Timestamp,
+    BlockKey, BlockWrite, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, Note, NoteReply,
+    ObjectKey, ObjectWrite, Promise, Row, Timestamp,
 };
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -31,6 +31,8 @@ pub enum Request {
     Learn(Box<ObjectWrite>, Done<()>),
     /// Promise a ballot of an object, and say what is known of a write's origin.
     Prepare(ObjectKey, (Timestamp, Timestamp), Done<Promise>),
+    /// Handle a note that depends on the stored versions or the promises.
+    Note(Note, Done<NoteReply>),
     /// Store a block.
     Block(Box<BlockWrite>, Done<()>),
     /// Delete blocks.
@@ -138,13 +140,16 @@ impl Request {
         };
         match self {
             Request::Object(write, _) | Request::Learn(write, _) => vec![Name::Object(write.key)],
-            Request::Prepare(key, ..) => vec![Name::Object(*key)],
+            Request::Prepare(key, ..) | Request::Note(Note::Close(key, _), _) => vec![Name::Object(*key)],
+            Request::Note(Note::Chosen(versions), _) => {
+                versions.iter().map(|(key, _)| Name::Object(*key)).collect()
+            }
             Request::Block(block, _) => vec![Name::Block(block.key)],
             Request::DeleteBlocks(keys, _) => keys.iter().map(|key| Name::Block(*key)).collect(),
             Request::Directory(write, _) => vec![Name::Directory(write.key)],
             Request::Forget(forgotten, _) => forgotten.items.iter().filter_map(|i| item(&i.key)).collect(),
             Request::Quarantine(damage, _) => item(&damage.key).into_iter().collect(),
-            Request::Rows(..) | Request::Move(..) | Request::Seal(..) => Vec::new(),
+            Request::Rows(..) | Request::Move(..) | Request::Seal(..) | Request::Note(..) => Vec::new(),
         }
     }
 }

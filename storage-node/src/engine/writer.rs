@@ -6,6 +6,7 @@
 
 mod claims;
 mod meters;
+mod notes;
 mod publish;
 
 use std::collections::HashMap;
@@ -16,8 +17,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use crossbeam_channel::Receiver;
 use kodiak_storage_api::{
-    BlockKey, BlockWrite, Clock, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, ObjectKey,
-    ObjectWrite, Promise, Refusal, Row, Timestamp, Vote, Votes,
+    BlockKey, BlockWrite, Clock, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, Notes,
+    ObjectKey, ObjectWrite, Promise, Refusal, Row, Timestamp, Vote, Votes,
 };
 use parking_lot::Mutex;
 use serde::ser::{Serialize, SerializeTuple, Serializer};
@@ -57,6 +58,8 @@ pub struct Shared {
     pub directories: Arc<Directories>,
     /// Everything before this position is in the index, rows included.
     pub applied: Mutex<(u32, u64)>,
+    /// Read leases and announced write-backs.
+    pub notes: Mutex<Notes>,
     /// The last saved checkpoint.
     pub checkpoint: Mutex<Checkpoint>,
     /// The other devices whose logs hold listing entries of this one.
@@ -185,6 +188,7 @@ impl Writer {
             Request::Object(write, done) => self.add_object(write, false, done),
             Request::Learn(write, done) => self.add_object(write, true, done),
             Request::Prepare(key, ballot, done) => drop(done.send(self.promise(&key, ballot))),
+            Request::Note(note, done) => drop(done.send(self.handle_note(note))),
             Request::Block(block, done) => self.add_block(*block, done),
             Request::DeleteBlocks(keys, done) => self.add_delete(keys, done),
             Request::Directory(write, done) => {
@@ -221,8 +225,12 @@ impl Writer {
                 stamp: write.stamp,
                 row: write.row.map(|row| row.directory),
             };
-            let claim = claims::of_object(&write, old);
-            let location = self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, claim)?;
+            let mut add = |claim| self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, claim);
+            let is_write_back = || self.shared.notes.lock().is_write_back(write.key, write.stamp.ballot);
+            let location = match add(claims::of_object(&write, old)) {
+                Err(NodeError::Full) if is_write_back() => add(Claim::Metadata)?,
+                added => added?,
+            };
             Ok(Some((location, old)))
         })();
         match added {
@@ -413,6 +421,7 @@ pub fn refuse(request: Request, error: NodeError) {
     match request {
         Request::Directory(_, done) => drop(done.send(Err(error))),
         Request::Forget(_, done) => drop(done.send(Err(error))),
+        Request::Note(_, done) => drop(done.send(Err(error))),
         Request::Prepare(_, _, done) => drop(done.send(Err(error))),
         Request::Object(_, done)
         | Request::Learn(_, done)

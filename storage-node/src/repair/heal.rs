@@ -8,6 +8,8 @@
 //! newest version simply goes to all. A row that fewer than a majority hold is left to its writer as well, for as long:
 //! only replicas that are being filled get it at once.
 
+mod chosen;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -285,6 +287,7 @@ impl Healer {
             items.filter(|(_, held)| held[..members.primaries].iter().any(|item| differs(item, held)));
         let mut rows: BTreeMap<(usize, usize, DirectoryKey, bool), Vec<ItemKey>> = BTreeMap::new();
         let mut copies: BTreeMap<(usize, usize), Vec<ItemKey>> = BTreeMap::new();
+        let mut chosen = Vec::new();
         for (key, held) in differing {
             let Some(newest) = newest(&held) else { continue };
             let source = held.iter().position(|item| item.as_ref() == Some(&newest)).unwrap_or_default();
@@ -293,8 +296,7 @@ impl Healer {
             match &key {
                 ItemKey::Directory(directory) => self.merge(members, *directory, &held, healed).await,
                 ItemKey::Row(directory, _) => {
-                    let has = |index: &usize| !targets.contains(index) && !members.lacking[*index];
-                    let known = (0..members.primaries).filter(has).count() >= members.majority();
+                    let known = members.is_chosen_without(&targets);
                     let left = !known && self.is_young(&newest);
                     targets.iter().filter(|target| !left || members.lacking[**target]).for_each(|target| {
                         rows.entry((source, *target, *directory, known)).or_default().push(key.clone());
@@ -304,6 +306,7 @@ impl Healer {
                     copies.entry((source, *target)).or_default().push(key.clone());
                 }),
                 ItemKey::Object(object) => {
+                    chosen.extend(members.is_chosen_without(&targets).then_some((*object, newest.timestamp)));
                     if members.take_as_it_is(&targets) {
                         targets.iter().for_each(|target| {
                             copies.entry((source, *target)).or_default().push(key.clone());
@@ -332,7 +335,11 @@ impl Healer {
         }
         for ((source, target), keys) in copies {
             let (from, to) = (&members.replicas[source], &members.replicas[target]);
-            healed_by(self.copy(from, to, keys.clone()).await, keys.len(), healed);
+            let copied = self.copy(from, to, keys.clone()).await;
+            if copied == Err(NodeError::Full) {
+                members.mark_chosen(&std::mem::take(&mut chosen)).await;
+            }
+            healed_by(copied, keys.len(), healed);
         }
     }
 

@@ -526,6 +526,7 @@ mod tests {
             extents: false,
             expires: false,
             quarantined: false,
+            chosen: false,
         };
         let mut batch = WriteBatch::default();
         batch.put_cf(index.family(Family::Objects), object_key(&key), entry.to_bytes());

@@ -73,6 +73,7 @@ pub(super) async fn perform(server: &Server, request: Request, payload: Vec<Byte
             say(node.scan(device, query).await, Reply::Scanned)
         }
         Call::ReadItems { keys } => read_items(node, device, keys).await,
+        Call::BlockInfos { keys } if keys.is_empty() => note(node, device, &payload.concat()).await,
         Call::BlockInfos { keys } => say(node.block_infos(device, keys).await, Reply::BlockInfos),
         Call::Missing => say(node.missing(device).await, Reply::Missing),
         Call::Filled { tree, partitions } => done(node.filled(device, tree, partitions).await),
@@ -86,6 +87,15 @@ fn say<T>(result: Result<T, NodeError>, reply: impl FnOnce(T) -> Reply) -> Answe
 
 fn done(result: Result<(), NodeError>) -> Answer {
     say(result, |()| Reply::Done)
+}
+
+/// A call for no blocks carries a [`kodiak_storage_api::Note`]. An unknown note gets an older node's response.
+async fn note(node: &dyn StorageNode, device: DeviceIndex, payload: &[u8]) -> Answer {
+    let Ok(note) = postcard::from_bytes(payload) else {
+        return say(node.block_infos(device, Vec::new()).await, Reply::BlockInfos);
+    };
+    let reply = postcard::to_stdvec(&node.note(device, note).await?);
+    Ok((Reply::Bytes, vec![reply.map_err(|error| NodeError::Unavailable(error.to_string()))?.into()]))
 }
 
 async fn read_object(node: &dyn StorageNode, device: DeviceIndex, key: ObjectKey, data: bool) -> Answer {

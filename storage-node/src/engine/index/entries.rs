@@ -19,6 +19,8 @@ pub struct ObjectEntry {
     pub expires: bool,
     /// It is damaged: not answered, and counted in no digest, until it is written again.
     pub quarantined: bool,
+    /// A majority is known to have accepted this write. The log does not record this, so a replay clears it.
+    pub chosen: bool,
 }
 
 const LOCATION_LEN: usize = 20;
@@ -36,7 +38,8 @@ impl ObjectEntry {
         out[ENTRY_LEN - 1] = u8::from(self.deleted)
             | u8::from(self.extents) << 1
             | u8::from(self.expires) << 2
-            | u8::from(self.quarantined) << 3;
+            | u8::from(self.quarantined) << 3
+            | u8::from(self.chosen) << 4;
         out
     }
 
@@ -54,6 +57,7 @@ impl ObjectEntry {
             extents: flags & 2 != 0,
             expires: flags & 4 != 0,
             quarantined: flags & 8 != 0,
+            chosen: flags & 16 != 0,
         })
     }
 }
@@ -120,8 +124,15 @@ mod tests {
         let location = Location { volume: 7, offset: 1 << 40, meta_len: 300, data_len: 4096 };
         let stamp = Stamp::first(Timestamp::from_micros(123_456_789, 5));
         let stamp = stamp.again(Timestamp::from_micros(123_456_790, 6));
-        let entry =
-            ObjectEntry { location, stamp, deleted: true, extents: false, expires: true, quarantined: true };
+        let entry = ObjectEntry {
+            location,
+            stamp,
+            deleted: true,
+            extents: false,
+            expires: true,
+            quarantined: true,
+            chosen: true,
+        };
         assert_eq!(ObjectEntry::from_bytes(&entry.to_bytes()), Ok(entry));
         assert!(ObjectEntry::from_bytes(&[0; 5]).is_err());
     }

@@ -1,0 +1,37 @@
+//! The simulated device's handling of [`Note`]s.
+
+use super::{Device, MemoryNode};
+use crate::{NodeError, Note, NoteReply, Tree};
+
+impl MemoryNode {
+    pub(super) async fn handle_note(&self, note: Note) -> Result<NoteReply, NodeError> {
+        if let Note::Close(key, _) | Note::IsOpen(key, _) = &note {
+            self.vote(&[Tree::Objects(key.policy)], key.place())?;
+        }
+        self.change(|device, _| Ok((None, device.handle_note(note)))).await
+    }
+}
+
+impl Device {
+    fn handle_note(&mut self, note: Note) -> NoteReply {
+        match note {
+            Note::Close(key, before) => {
+                self.raise_above(before);
+                self.votes.close(&key, self.view.stamp(&key), before)
+            }
+            Note::IsOpen(key, origin) => self.votes.is_open(&key, origin).into(),
+            Note::Chosen(versions) => {
+                for (key, ballot) in versions {
+                    let held = self.view.stamp(&key).filter(|held| held.ballot == ballot);
+                    self.view.chosen.extend(held.map(|held| (key, held.origin)));
+                }
+                NoteReply::Yes
+            }
+            Note::IsChosen(key, origin) => {
+                let is_held = self.view.stamp(&key).is_some_and(|held| held.origin == origin);
+                (is_held && self.view.chosen.get(&key) == Some(&origin)).into()
+            }
+            other => self.view.notes.handle(&other).unwrap_or(NoteReply::Unsupported),
+        }
+    }
+}
