@@ -5,8 +5,9 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{DataId, ObjectKey, Timestamp};
 
@@ -14,6 +15,11 @@ use crate::{DataId, ObjectKey, Timestamp};
 const MAX_LEASES: usize = 1 << 16;
 /// Announced write-backs that a device keeps at once. Each is normally used within a round trip.
 const MAX_WRITE_BACKS: usize = 1 << 10;
+/// Keys with a turn that a device keeps at once.
+const MAX_TURNS: usize = 1 << 10;
+/// How long a turn lasts, and how long one call waits for turns.
+const TURN: Duration = Duration::from_secs(1);
+const TURN_POLL: Duration = Duration::from_millis(2);
 
 /// A statement or a question for [`crate::StorageNode::note`]. New variants go at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,7 +31,7 @@ pub enum Note {
     IsOpen(ObjectKey, Timestamp),
     /// A majority has accepted the versions with these ballots.
     Chosen(Vec<(ObjectKey, Timestamp)>),
-    /// Whether the replica holds the write with this origin, and was told that it was chosen.
+    /// Whether the replica holds the version with this ballot, and was told that its write was chosen.
     IsChosen(ObjectKey, Timestamp),
     /// A read depends on the write at this ballot, so a full device may store it in its reserve.
     WriteBack(ObjectKey, Timestamp),
@@ -33,6 +39,17 @@ pub enum Note {
     Lease(DataId),
     /// Whether this upload has a read lease.
     IsLeased(DataId),
+    /// A coordinator that keeps losing races asks the replica to delay the other coordinators' ballots.
+    TakeTurn {
+        /// The contended key.
+        key: ObjectKey,
+        /// When the coordinator first asked. The oldest ticket gets the turn.
+        ticket: Timestamp,
+        /// Older ballots are in flight already, and are not delayed.
+        from: Timestamp,
+    },
+    /// Ends the turn of this ticket.
+    EndTurn(ObjectKey, Timestamp),
 }
 
 /// The response to a [`Note`].
@@ -60,13 +77,22 @@ impl From<bool> for NoteReply {
     }
 }
 
-/// A device's read leases and announced write-backs.
+/// See [`Note::TakeTurn`].
+#[derive(Debug)]
+struct Turn {
+    ticket: Timestamp,
+    from: Timestamp,
+    ends: Instant,
+}
+
+/// A device's read leases, announced write-backs and turns.
 #[derive(Debug, Default)]
 pub struct Notes {
     /// When each lease ends.
     leases: HashMap<DataId, Instant>,
     next_cleanup: Option<Instant>,
     write_backs: HashSet<(ObjectKey, Timestamp)>,
+    turns: HashMap<ObjectKey, Turn>,
 }
 
 impl Notes {
@@ -85,6 +111,13 @@ impl Notes {
                 self.write_backs.insert((key, ballot));
                 true
             }
+            Note::TakeTurn { key, ticket, from } => {
+                self.take_turn(key, Turn { ticket, from, ends: Instant::now() + TURN })
+            }
+            Note::EndTurn(key, ticket) => {
+                self.turns.get(&key).is_some_and(|turn| turn.ticket == ticket)
+                    && self.turns.remove(&key).is_some()
+            }
             Note::Close(..) | Note::IsOpen(..) | Note::Chosen(_) | Note::IsChosen(..) => return None,
         };
         Some(is_yes.into())
@@ -93,6 +126,35 @@ impl Notes {
     /// Whether [`Note::WriteBack`] has announced this write.
     pub fn is_write_back(&self, key: ObjectKey, ballot: Timestamp) -> bool {
         self.write_backs.contains(&(key, ballot))
+    }
+
+    /// Delays a write or a promise while another coordinator has the key's turn.
+    pub async fn wait_for_turn(notes: &Mutex<Notes>, key: &ObjectKey, ballot: Timestamp) {
+        let mut deadline = None;
+        while notes.lock().delays(key, ballot) {
+            let now = Instant::now();
+            if *deadline.get_or_insert(now + TURN) <= now {
+                return;
+            }
+            Box::pin(sleep(TURN_POLL)).await;
+        }
+    }
+
+    fn delays(&self, key: &ObjectKey, ballot: Timestamp) -> bool {
+        let Some(turn) = self.turns.get(key) else { return false };
+        ballot > turn.from && !ballot.shares_clock(turn.ticket) && turn.ends > Instant::now()
+    }
+
+    fn take_turn(&mut self, key: ObjectKey, turn: Turn) -> bool {
+        let now = Instant::now();
+        self.turns.retain(|_, turn| turn.ends > now);
+        if self.turns.get(&key).is_some_and(|current| current.ticket < turn.ticket) {
+            return false;
+        }
+        if self.turns.len() < MAX_TURNS {
+            self.turns.insert(key, turn);
+        }
+        true
     }
 
     fn lease(&mut self, data: DataId) -> bool {

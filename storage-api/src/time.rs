@@ -48,6 +48,11 @@ impl Timestamp {
         }
     }
 
+    /// Whether the same clock has issued both.
+    pub(crate) fn shares_clock(self, other: Timestamp) -> bool {
+        self.node == other.node
+    }
+
     /// Whole seconds since 1970, rounded down.
     pub fn seconds(self) -> u64 {
         self.micros() / 1_000_000

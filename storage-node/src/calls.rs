@@ -8,9 +8,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kodiak_storage_api::{
     BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange, DirectoryInfo,
-    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey,
-    ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share,
-    StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, Notes,
+    ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery,
+    Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 use crate::account_container::directories::Fence;
@@ -95,6 +95,7 @@ impl StorageNode for Node {
                 "no other node has confirmed this node's clock: see `kodiak status`".into(),
             ));
         }
+        Notes::wait_for_turn(&device.shared.notes, &write.key, write.stamp.ballot).await;
         let filling = match write.row {
             Some(row) => !self.has_directory(row.device, row.directory, Quorum::Read).await,
             None => false,
@@ -119,6 +120,7 @@ impl StorageNode for Node {
         origin: Timestamp,
     ) -> Result<Promise, NodeError> {
         let device = self.at(index)?;
+        Notes::wait_for_turn(&device.shared.notes, &key, ballot).await;
         let doubtful = !self.has_object(index, &device, key).await?;
         let promise = device.ask(|done| Request::Prepare(key, (ballot, origin), done)).await?;
         Ok(Promise { doubtful, ..promise })
@@ -131,9 +133,9 @@ impl StorageNode for Node {
             return Ok(reply);
         }
         match note {
-            Note::IsChosen(key, origin) => {
+            Note::IsChosen(key, ballot) => {
                 let entry = device.blocking(move |device| device.shared.applier.object(&key)).await?;
-                Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.origin == origin).into())
+                Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.ballot == ballot).into())
             }
             Note::Close(key, _) | Note::IsOpen(key, _) if !self.has_object(index, &device, key).await? => {
                 Err(Share::no_vote())

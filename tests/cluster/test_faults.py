@@ -14,6 +14,7 @@ SOME = 150
 def test_one_of_three_machines_at_a_time_is_killed_paused_and_cut_off(cluster):
     with Load(cluster.machines, SEED) as load:
         load.go_on(SOME)
+        assert not any(worker.retries for worker in load.workers), "a request failed before the first fault"
         for machine in cluster.machines:
             machine.kill()
             load.go_on(SOME)

@@ -20,10 +20,9 @@ def body(key, size):
 def try_put(swift, key, size, undecided=None):
     """A write that only a minority of replicas had space for may still take effect. Its key is added to `undecided`."""
     status = swift.send("PUT", f"/full/{key}", data=body(key, size)).status_code
-    if status == 503 and undecided is not None:
+    assert status in (201, 507)
+    if status == 507 and undecided is not None:
         undecided.add(key)
-    else:
-        assert status in (201, 507)
     return status == 201
 
 

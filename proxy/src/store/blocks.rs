@@ -42,8 +42,8 @@ impl Store {
         (digest, data): ([u8; 32], Bytes),
     ) -> Result<(), StoreError> {
         let key = self.map().block(policy, id.0, id.1)?;
-        if let Some(fragments) = self.fragments(key, data.len())? {
-            return fragments.write(owner, data).await;
+        if let Some(fragments) = self.fragments(owner, key, data.len())? {
+            return fragments.write(data).await;
         }
         let replicas = self.map().block_replicas(policy, key.place)?;
         let write = |_, replica: Replica| {
@@ -66,18 +66,19 @@ impl Store {
     /// Verified bytes of a block: from one of its replicas, or else from a device that stands in for them.
     pub(super) async fn read_copy(
         &self,
+        object: &ObjectPath,
         key: BlockKey,
         range: std::ops::Range<u32>,
     ) -> Result<Bytes, StoreError> {
         let replicas = self.map().block_replicas(key.policy, key.place)?;
-        let failed = match read_from(&replicas, key, &range).await {
+        let failed = match read_from(self, object, &replicas, key, &range).await {
             Ok(bytes) => return Ok(bytes),
             Err(error) => error,
         };
         let seats = self.map().near_seats(Tree::Blocks(key.policy), key.place)?;
         let others: Vec<Replica> =
             seats.into_iter().filter(|seat| !seat.primary).map(|seat| seat.replica).collect();
-        match read_from(&others, key, &range).await {
+        match read_from(self, object, &others, key, &range).await {
             Ok(bytes) => Ok(bytes),
             Err(_) if others.is_empty() => Err(failed.into()),
             Err(error) => Err(super::error::unread(vec![failed, error]).into()),
@@ -132,6 +133,8 @@ fn nearest(seats: Vec<Seat>, affinity: &WriteAffinity, copies: usize) -> Vec<Rep
 }
 
 async fn read_from(
+    store: &Store,
+    object: &ObjectPath,
     replicas: &[Replica],
     key: BlockKey,
     range: &std::ops::Range<u32>,
@@ -146,7 +149,11 @@ async fn read_from(
                 NodeError::Unavailable(_) | NodeError::Overloaded => {
                     tracing::debug!(?key, %error, "block replica unavailable");
                 }
-                _ => tracing::warn!(?key, %error, "failed to read block replica"),
+                _ => {
+                    let map = store.map();
+                    let device = map.device_name(Tree::Blocks(key.policy), &replica);
+                    tracing::warn!(node = map.node_name(&replica), device, %object, block = key.number(), %error, "failed to read block replica");
+                }
             })
         }
     };

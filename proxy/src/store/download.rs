@@ -151,6 +151,7 @@ impl Rate {
 }
 
 /// Part of one block.
+#[derive(Clone)]
 pub(super) struct Piece {
     pub(super) data: DataId,
     pub(super) block: u32,

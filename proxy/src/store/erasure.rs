@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
-use kodiak_storage_api::{BlockKey, Codec, Health, Map, NodeError, Replica, Tree};
+use kodiak_storage_api::{BlockKey, Codec, Health, Map, NodeError, ObjectPath, Replica, Tree};
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -30,6 +30,8 @@ impl Reconstructions {
 
 /// A block, and who keeps its fragments.
 pub(super) struct Fragments {
+    /// The object or part that the block belongs to.
+    owner: ObjectPath,
     map: Arc<Map>,
     reconstructions: Arc<Reconstructions>,
     pub(super) codec: Arc<Codec>,
@@ -153,7 +155,7 @@ impl Fragments {
         read.inspect_err(|error| match error {
             NodeError::Corrupt(_) => {
                 let node = self.map.node_name(replica);
-                tracing::warn!(node, key = ?self.key, fragment, %error, "fragment is damaged");
+                tracing::warn!(node, object = %self.owner, block = self.key.number(), fragment, %error, "fragment is damaged");
             }
             _ => tracing::debug!(key = ?self.key, fragment, %error, "fragment read failed"),
         })
@@ -162,11 +164,17 @@ impl Fragments {
 
 impl Store {
     /// The fragments of a block of `len` bytes; none if its policy replicates.
-    pub(super) fn fragments(&self, key: BlockKey, len: usize) -> Result<Option<Fragments>, StoreError> {
+    pub(super) fn fragments(
+        &self,
+        owner: &ObjectPath,
+        key: BlockKey,
+        len: usize,
+    ) -> Result<Option<Fragments>, StoreError> {
         let map = self.map();
         let Some(codec) = map.codec(key.policy)? else { return Ok(None) };
         let replicas = map.block_replicas(key.policy, key.place)?;
         Ok(Some(Fragments {
+            owner: owner.clone(),
             map: Arc::clone(&map),
             reconstructions: self.reconstructions.clone(),
             codec,

@@ -170,10 +170,15 @@ impl Store {
         let mut free = Vec::with_capacity(extents.len());
         for extent in extents {
             let owner = self.owner_of(policy, &extent).await?;
-            let part = owner.as_ref().and_then(parse).map(|(record, _)| record).filter(|part| part != path);
             let mut named = HashSet::new();
-            if let Some(part) = part {
-                add(&mut named, self.newest_of_all(&part, policy).await?.as_ref());
+            if let Some((part, object)) = owner.as_ref().and_then(parse).filter(|(part, _)| part != path) {
+                let stored = self.newest_of_all(&part, policy).await?;
+                add(&mut named, stored.as_ref());
+                // A completion that starts again does not notice that a part was replaced after its mark.
+                let is_live = stored.is_some_and(|stored| stored.version.live().is_some());
+                if is_live && self.is_completing(upload_of(&part, &object), policy).await? {
+                    continue;
+                }
             }
             if !named.contains(&extent.data) {
                 free.push(extent);
@@ -352,10 +357,7 @@ impl Store {
         }
         // A completion may be about to take over a part that has been replaced. One that sets its mark after this
         // read checks its parts again, and one that has removed the upload has written the object.
-        if let Some(upload) = upload
-            && let Some(stored) = self.newest_of_all(&upload, policy).await?
-            && stored.version.live().is_some_and(|upload| upload.header(COMPLETING).is_some())
-        {
+        if self.is_completing(upload, policy).await? {
             return Ok(None);
         }
         let first = self.newest_of_all(&object, policy).await?;
@@ -366,6 +368,16 @@ impl Store {
         let last = self.newest_of_all(&object, policy).await?;
         let write = |stored: Option<StoredVersion>| stored.map(|stored| stored.stamp.origin);
         Ok((write(first) == write(last)).then_some(named))
+    }
+
+    async fn is_completing(
+        &self,
+        upload: Option<ObjectPath>,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        let Some(upload) = upload else { return Ok(false) };
+        let Some(stored) = self.newest_of_all(&upload, policy).await? else { return Ok(false) };
+        Ok(stored.version.live().is_some_and(|upload| upload.header(COMPLETING).is_some()))
     }
 
     /// Whether all versions were seen.

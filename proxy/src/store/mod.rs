@@ -36,6 +36,7 @@ mod pair;
 mod partial;
 mod quorum;
 pub(crate) mod quota;
+mod readers;
 mod reaper;
 mod records;
 mod register;
@@ -100,8 +101,8 @@ use accounts::Living;
 use download::DownloadMemory;
 use locks::KeyLocks;
 use md5::Hashers;
-use open::Readers;
 use partial::UploadMemory;
+use readers::Readers;
 use records::Records;
 use settings::SettingsCache;
 use shards::Shards;
@@ -201,6 +202,7 @@ pub struct Store {
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
     readers: Arc<Readers>,
+    marking: register::Marking,
     shards: Shards,
     living: Living,
     events: events::Events,
@@ -312,6 +314,7 @@ impl Store {
             encryption: Default::default(),
             hashers: OnceLock::new(),
             readers: Arc::new(Readers::default()),
+            marking: register::Marking::default(),
             shards: Shards::new(),
             living: Living::default(),
             events: events::Events::default(),

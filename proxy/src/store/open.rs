@@ -2,21 +2,19 @@
 
 mod decrypt;
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use kodiak_storage_api::{
-    DataId, Extent, Layout, Mode, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version,
-    VersionId,
+    Extent, Layout, Mode, ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version, VersionId,
 };
-use parking_lot::Mutex;
 
 use super::commit::written_at;
 use super::download::{self, DownloadMemory, Piece, Pieces};
 use super::encryption::DataKey;
+use super::readers::Reading;
 use super::register::Register;
 use super::transfer::{is_stub, may_be_imported};
 use super::versions::{KeyState, WhichVersion, is_versioned_head};
@@ -37,50 +35,6 @@ pub struct OpenObject {
     pub(super) version: Option<VersionId>,
     /// The expiry of the current version if it was opened by its id. Its record then has none.
     pub(crate) link_expiry: Option<u64>,
-}
-
-/// The uploads whose blocks are being read, so that they are not deleted meanwhile.
-#[derive(Default)]
-pub(super) struct Readers {
-    counts: Mutex<HashMap<DataId, usize>>,
-}
-
-impl Readers {
-    pub(super) fn reads(&self, extent: &Extent) -> bool {
-        self.counts.lock().contains_key(&extent.data)
-    }
-}
-
-/// Keeps an open object's extents in [`Readers`].
-struct Reading {
-    readers: Arc<Readers>,
-    data: Vec<DataId>,
-}
-
-impl Reading {
-    fn new(readers: &Arc<Readers>, extents: &[Extent]) -> Arc<Reading> {
-        let data: Vec<DataId> = extents.iter().map(|extent| extent.data).collect();
-        let mut counts = readers.counts.lock();
-        for id in &data {
-            *counts.entry(*id).or_default() += 1;
-        }
-        drop(counts);
-        Arc::new(Reading { readers: readers.clone(), data })
-    }
-}
-
-impl Drop for Reading {
-    fn drop(&mut self) {
-        let mut counts = self.readers.counts.lock();
-        for id in &self.data {
-            if let Some(count) = counts.get_mut(id) {
-                *count -= 1;
-                if *count == 0 {
-                    counts.remove(id);
-                }
-            }
-        }
-    }
 }
 
 impl Store {
@@ -127,7 +81,7 @@ impl Store {
     ) -> OpenObject {
         let reading = match &record.layout {
             Layout::Inline | Layout::Version(_) => None,
-            Layout::Extents(extents) => Some(Reading::new(&self.readers, extents)),
+            Layout::Extents(extents) => Some(Reading::new(self, path, policy, extents)),
         };
         let (store, path) = (self.clone(), path.clone());
         OpenObject {
@@ -207,12 +161,17 @@ impl Store {
     }
 
     /// A verified piece of a block from the first replica that has it intact.
-    pub(super) async fn read_piece(&self, policy: PolicyIndex, piece: Piece) -> Result<Bytes, StoreError> {
+    pub(super) async fn read_piece(
+        &self,
+        object: &ObjectPath,
+        policy: PolicyIndex,
+        piece: Piece,
+    ) -> Result<Bytes, StoreError> {
         self.by_newest_map(|| async {
             let key = self.map().block(policy, piece.data, piece.block)?;
-            match self.fragments(key, piece.block_len)? {
+            match self.fragments(object, key, piece.block_len)? {
                 Some(fragments) => fragments.read(piece.range.clone()).await,
-                None => self.read_copy(key, piece.range.clone()).await,
+                None => self.read_copy(object, key, piece.range.clone()).await,
             }
         })
         .await
@@ -282,16 +241,14 @@ impl OpenObject {
         range: Range<u64>,
         memory: Option<&DownloadMemory>,
     ) -> ByteStream {
-        let (store, policy, reading) = (self.store.clone(), self.policy, self.reading.clone());
+        let policy = self.policy;
+        let reading =
+            self.reading.clone().unwrap_or_else(|| Reading::new(&self.store, &self.path, policy, extents));
         let key = self.key.clone();
         let read = move |piece: Piece| {
-            let (store, reading) = (store.clone(), reading.clone());
+            let reading = reading.clone();
             let decode = decrypt::decoder(key.clone(), &piece);
-            async move {
-                let bytes = store.read_piece(policy, piece).await;
-                drop(reading);
-                bytes.and_then(decode)
-            }
+            async move { reading.read(piece).await.and_then(decode) }
         };
         let mut pieces = Pieces::new(extents.to_vec(), range);
         if matches!(self.store.map().codec(policy), Ok(Some(_))) {

@@ -3,12 +3,12 @@
 //! Each member records its feature level when it starts, in a header of a hidden account. An older release records
 //! nothing. The record stays readable while its member is down.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use kodiak_storage_api::Directory;
+use kodiak_storage_api::{Directory, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::{Store, StoreError};
@@ -20,8 +20,10 @@ const PROTECTIONS: u32 = 1;
 const JOURNAL: u32 = 2;
 /// The level that accepts the credentials of IAM and STS.
 const IAM: u32 = 3;
+/// The level that closes a write before it deletes the write's blocks.
+const CLOSES_WRITES: u32 = 4;
 /// This build's level.
-const LEVEL: u32 = IAM;
+const LEVEL: u32 = CLOSES_WRITES;
 /// Set once any member has used journal records. From then on every member must, whichever nodes join.
 const JOURNAL_IN_USE: &str = "x-account-sysmeta-version-journal";
 const RETRY: Duration = Duration::from_millis(250);
@@ -50,6 +52,8 @@ struct Peers {
     upgraded: AtomicBool,
     /// The same for [`IAM`].
     current: AtomicBool,
+    /// A time at which all of them had the level [`CLOSES_WRITES`].
+    close_writes_since: OnceLock<Timestamp>,
     /// Whether [`JOURNAL_IN_USE`] has been seen.
     journal: AtomicBool,
     grace_ends: Option<Instant>,
@@ -128,6 +132,24 @@ impl Store {
                 .is_ok_and(|levels| behind(levels.as_ref(), &known.peers, JOURNAL).is_empty())
     }
 
+    /// Whether every member has had the level [`CLOSES_WRITES`] since before `origin`.
+    pub(super) async fn members_close_writes(&self, origin: Timestamp) -> bool {
+        let known = self.upgrade.0.load_full();
+        if known.peers.is_empty() {
+            return true;
+        }
+        if known.close_writes_since.get().is_none()
+            && let Ok(Some(levels)) = Box::pin(self.levels()).await
+            && behind(Some(&levels), &known.peers, CLOSES_WRITES).is_empty()
+        {
+            let recorded = known.peers.iter().filter_map(|peer| levels.headers.get(&header(peer.clock)));
+            known
+                .close_writes_since
+                .get_or_init(|| recorded.map(|level| level.timestamp).max().unwrap_or(origin));
+        }
+        known.close_writes_since.get().is_some_and(|since| *since < origin)
+    }
+
     /// Whether every member understands journal records. After one `true` it does no I/O until the members change.
     pub(super) async fn has_journal(&self) -> Result<bool, StoreError> {
         let known = self.upgrade.0.load_full();
@@ -184,6 +206,19 @@ mod tests {
         // Another machine has joined under an old name.
         store.set_peers(vec![Peer::new("n2", 2), Peer::new("n3", 4)]);
         assert!(refusal(&store).await.ends_with(": n3."));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_write_that_began_after_the_upgrade_is_retried_with_its_blocks() {
+        let store = Fixture::with(|_| {}).await.store;
+        store.set_peers(vec![Peer::new("n2", 2)]);
+        store.create_account(ACCOUNT, vec![(header(2), IAM.to_string())]).await.unwrap();
+        let before = store.clock.now();
+        assert!(!store.members_close_writes(before).await);
+
+        store.clone().record_features(2).await;
+        assert!(!store.members_close_writes(before).await);
+        assert!(store.members_close_writes(store.clock.now()).await);
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ use kodiak_storage_api::{DeviceIndex, Replica, StorageNode, Work, WorkId, WorkIt
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::register::Register;
 use super::{Deletion, EventAction, Precondition, Store, StoreError};
 
 /// How soon an account knows its containers' totals.
@@ -19,7 +20,7 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 const REAP_EVERY: Duration = Duration::from_secs(1);
 /// How often replaced blocks are deleted.
 const FREE_EVERY: Duration = Duration::from_secs(1);
-/// Replaced blocks are left for so long at least: a reader in this process that has just found its record announces
+/// Replaced blocks are left for so long at least: a reader that has just found its record announces
 /// itself within this time.
 const FREE_GRACE: Duration = Duration::from_secs(2);
 /// How often rows are looked for that may be lacking.
@@ -220,7 +221,7 @@ impl Worker {
             }
             self.pace.take(1).await;
             let mut tally = Tally::default();
-            match store.perform(work, replica.device).await {
+            match store.perform(&id, work, replica.device).await {
                 Ok(true) => {
                     done.push(id);
                     tally.changed = 1;
@@ -245,7 +246,12 @@ impl Worker {
 
 impl Store {
     /// Whether the item is done.
-    async fn perform(self: &Arc<Self>, work: Work, device: DeviceIndex) -> Result<bool, StoreError> {
+    async fn perform(
+        self: &Arc<Self>,
+        id: &WorkId,
+        work: Work,
+        device: DeviceIndex,
+    ) -> Result<bool, StoreError> {
         match work {
             Work::Totals { info } => {
                 self.look_at_size(&info);
@@ -278,11 +284,16 @@ impl Store {
                 }
             }
             Work::Free { path, policy, extents } => {
+                let replaced = id.replaced_at().unwrap_or_else(|| self.clock.now());
+                let register = Register::of(self, &path, policy)?;
+                if !Box::pin(register.close(replaced)).await? {
+                    return Ok(false);
+                }
                 // Extents move from parts to their object, so the parts are read first.
                 let extents = self.without_parts(&path, policy, extents).await?;
                 let extents = self.without_kept(&path, policy, extents).await?;
                 let extents = self.without_completed(&path, policy, extents).await?;
-                if extents.iter().any(|extent| self.readers.reads(extent)) {
+                if self.is_being_read(policy, &extents, replaced).await {
                     return Ok(false);
                 }
                 self.delete_extents(policy, &extents).await.map(|()| true)

@@ -20,9 +20,9 @@ use parking_lot::RwLock;
 use crate::{
     Assignment, Begins, BlockInfo, BlockKey, BlockWrite, Clock, DeviceIndex, Digest, Directory,
     DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemCopy, ItemKey, ListQuery,
-    NodeError, Note, NoteReply, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions, Place,
-    Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree,
-    Vote, Votes, WorkId, WorkItem, WorkKind,
+    NodeError, Note, NoteReply, Notes, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions,
+    Place, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp,
+    Tree, Vote, Votes, WorkId, WorkItem, WorkKind,
 };
 use view::{Block, Record, View};
 
@@ -69,6 +69,7 @@ pub struct MemoryNode {
     sync: Box<dyn Fn() -> Duration + Send + Sync>,
     /// On stable storage.
     share: RwLock<Share>,
+    notes: parking_lot::Mutex<Notes>,
     faults: Faults,
 }
 
@@ -90,7 +91,15 @@ impl MemoryNode {
     ) -> Arc<MemoryNode> {
         let device = tokio::sync::Mutex::new(Device::new(faults));
         let (epoch, sync) = (AtomicU64::new(0), Box::new(sync));
-        Arc::new(MemoryNode { device, clock, epoch, sync, share: RwLock::default(), faults })
+        Arc::new(MemoryNode {
+            device,
+            clock,
+            epoch,
+            sync,
+            share: RwLock::default(),
+            notes: Default::default(),
+            faults,
+        })
     }
 
     /// Is a replica of these partitions from now on, and of no others: as a real node's device.
@@ -180,6 +189,7 @@ impl MemoryNode {
     pub async fn crash(&self, mut survives: impl FnMut() -> bool) {
         self.epoch.fetch_add(1, Ordering::AcqRel);
         let mut device = self.device.lock().await;
+        *self.notes.lock() = Notes::default();
         let synced = device.synced;
         let log = std::mem::take(&mut device.log);
         for (index, mut record) in log.into_iter().enumerate() {
@@ -323,6 +333,7 @@ impl StorageNode for MemoryNode {
     }
 
     async fn write_object(&self, _: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
+        Notes::wait_for_turn(&self.notes, &write.key, write.stamp.ballot).await;
         let filling = match write.row {
             Some(row) => self.lacks(&self.trees_of(row.directory).await, row.directory.place()),
             None => false,
@@ -341,7 +352,7 @@ impl StorageNode for MemoryNode {
                         && refusal.held.is_none_or(|h| h.ballot < write.stamp.ballot) => {}
                 Err(refusal) => return Err(NodeError::Stale(refusal)),
             }
-            let is_write_back = device.view.notes.is_write_back(write.key, write.stamp.ballot);
+            let is_write_back = self.notes.lock().is_write_back(write.key, write.stamp.ballot);
             device.room(!write.version.may_use_reserve() && !is_write_back)?;
             device.raise_above(write.stamp.ballot);
             device.votes.accepted(&write.key, held, write.stamp);
@@ -361,6 +372,7 @@ impl StorageNode for MemoryNode {
         ballot: Timestamp,
         origin: Timestamp,
     ) -> Result<Promise, NodeError> {
+        Notes::wait_for_turn(&self.notes, &key, ballot).await;
         let doubtful = self.vote(&[Tree::Objects(key.policy)], key.place()).is_err();
         let step = |device: &mut Device, _: Faults| {
             let held = device.view.stamp(&key);

@@ -5,6 +5,9 @@ use crate::{NodeError, Note, NoteReply, Tree};
 
 impl MemoryNode {
     pub(super) async fn handle_note(&self, note: Note) -> Result<NoteReply, NodeError> {
+        if let Some(reply) = self.notes.lock().handle(&note) {
+            return Ok(reply);
+        }
         if let Note::Close(key, _) | Note::IsOpen(key, _) = &note {
             self.vote(&[Tree::Objects(key.policy)], key.place())?;
         }
@@ -27,11 +30,11 @@ impl Device {
                 }
                 NoteReply::Yes
             }
-            Note::IsChosen(key, origin) => {
-                let is_held = self.view.stamp(&key).is_some_and(|held| held.origin == origin);
-                (is_held && self.view.chosen.get(&key) == Some(&origin)).into()
+            Note::IsChosen(key, ballot) => {
+                let held = self.view.stamp(&key).filter(|held| held.ballot == ballot);
+                held.is_some_and(|held| self.view.chosen.get(&key) == Some(&held.origin)).into()
             }
-            other => self.view.notes.handle(&other).unwrap_or(NoteReply::Unsupported),
+            _ => NoteReply::Unsupported,
         }
     }
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::{
     BlockInfo, BlockKey, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemKey,
-    ListQuery, NodeError, Notes, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Place, Row,
-    RowDurability, Stamp, Stats, StoredVersion, Timestamp, WorkId, WorkKind,
+    ListQuery, NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Place, Row, RowDurability,
+    Stamp, Stats, StoredVersion, Timestamp, WorkId, WorkKind,
 };
 
 use super::queues::Queues;
@@ -97,9 +97,7 @@ pub(super) struct View {
     pub(super) blocks: BTreeMap<BlockKey, Block>,
     pub(super) directories: BTreeMap<DirectoryKey, Held>,
     pub(super) queues: Queues,
-    /// Not in the log, so a crash loses them.
-    pub(super) notes: Notes,
-    /// The origins of versions that are marked as chosen. A crash loses these too.
+    /// The origins of versions that are marked as chosen. They are not in the log, so a crash loses them.
     pub(super) chosen: BTreeMap<ObjectKey, Timestamp>,
     /// A fault: bounds do not count.
     unbounded: bool,

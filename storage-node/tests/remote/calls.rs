@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kodiak_storage_api::{
     BUCKETS, BlockWrite, BucketSet, Digest, DirectoryChange, DirectoryWrite, Extent, Health, ItemCopy,
-    ItemKey, Layout, ListQuery, NodeError, ObjectPath, ObjectWrite, Partitions, PolicyIndex, Row,
-    RowDurability, RowTarget, ScanQuery, Stamp, StorageNode, Timestamp, Tree, Version, Work, WorkKind,
+    ItemKey, Layout, ListQuery, NodeError, Note, NoteReply, ObjectPath, ObjectWrite, Partitions, PolicyIndex,
+    Row, RowDurability, RowTarget, ScanQuery, Stamp, StorageNode, Timestamp, Tree, Version, Work, WorkKind,
 };
 
 use crate::machine::{Machines, ask};
@@ -254,4 +254,47 @@ async fn a_peer_that_answers_is_healthy() {
     ask(&machines.remote).await.expect("answered");
     assert!(matches!(machines.remote.health(), Health::Remote { .. }));
     assert_eq!(machines.node.health(), Health::Local);
+}
+
+#[tokio::test]
+async fn notes_are_recorded_and_a_mark_ends_with_its_write() {
+    let machines = Machines::start().await;
+    let remote = &machines.remote;
+    let device = remote.device("d1").expect("a name");
+    let path = ObjectPath::new("a", "c", "o");
+    let key = object_key(&path);
+    let note = async |note| remote.note(device, note).await.expect("a reply");
+    let write = async |stamp: Stamp| {
+        let version = Version::Deleted(stamp.origin);
+        let write = ObjectWrite {
+            key,
+            path: path.clone(),
+            version,
+            stamp,
+            expect: None,
+            inline: Vec::new(),
+            row: None,
+        };
+        remote.write_object(device, write).await.expect("written");
+    };
+    let [first, helped, second] = [(); 3].map(|()| machines.client_clock.now());
+
+    write(Stamp::first(first)).await;
+    note(Note::Chosen(vec![(key, second)])).await;
+    assert_eq!(note(Note::IsChosen(key, first)).await, NoteReply::No);
+    note(Note::Chosen(vec![(key, first)])).await;
+    write(Stamp::first(first).again(helped)).await;
+    assert_eq!(note(Note::IsChosen(key, helped)).await, NoteReply::Yes);
+    write(Stamp::first(second)).await;
+    assert_eq!(note(Note::IsChosen(key, second)).await, NoteReply::No);
+
+    assert_eq!(note(Note::IsOpen(key, first)).await, NoteReply::Yes);
+    assert_eq!(note(Note::Close(key, second)).await, NoteReply::Closed { held: second, barrier: second });
+    assert_eq!(note(Note::IsOpen(key, first)).await, NoteReply::No);
+
+    let data = kodiak_storage_api::DataId([1; 16]);
+    assert_eq!(note(Note::IsLeased(data)).await, NoteReply::No);
+    note(Note::Lease(data)).await;
+    assert_eq!(note(Note::IsLeased(data)).await, NoteReply::Yes);
+    assert!(remote.block_infos(device, Vec::new()).await.expect("a reply").is_empty());
 }

@@ -176,6 +176,7 @@ impl Key {
     async fn send(&self, session: &Session, event: &mut Event, call: &Call) -> bool {
         let answer = first_to_accept(session, &mut event.node, call).await;
         if let Ok(answer) = &answer {
+            self.note_server_error(event, answer);
             event.outcome = self.record.lock().wire.outcome(call.api, event.operation, answer);
         }
         !matches!(answer, Err(Lost::NotSent))
@@ -215,11 +216,24 @@ impl Key {
     /// Sends a request that does not change the key and may only fail with a 5xx or 409. Each step uses another node.
     async fn prepare(&self, session: &Session, event: &mut Event, call: &Call) -> Option<Answer> {
         let answer = first_to_accept(session, &mut event.node, call).await.ok()?;
+        self.note_server_error(event, &answer);
         event.node = (event.node + 1) % session.transport.nodes();
         if answer.status.is_client_error() && answer.status != 409 {
             event.outcome = Outcome::Invalid(super::session::describe(&answer));
         }
         answer.status.is_success().then_some(answer)
+    }
+
+    fn note_server_error(&self, event: &Event, answer: &Answer) {
+        if answer.status.is_server_error() {
+            let text = format!(
+                "`{}` in {}: {}",
+                event.operation,
+                self.bucket.name,
+                super::session::describe(answer)
+            );
+            self.record.lock().report.server_errors.push(text);
+        }
     }
 
     /// Checks the history.

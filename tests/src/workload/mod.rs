@@ -146,6 +146,8 @@ pub struct Report {
     pub refused: u64,
     /// Operations that got a 5xx or no response. A 409 counts here too, because it proves nothing.
     pub failed: u64,
+    /// Every 5xx response to an operation, also one that the client repeated.
+    pub server_errors: Vec<String>,
     /// A reduced history for each key that broke a guarantee.
     pub violations: Vec<String>,
     /// A hash of all histories.
@@ -181,6 +183,7 @@ impl Report {
         self.succeeded += other.succeeded;
         self.refused += other.refused;
         self.failed += other.failed;
+        self.server_errors.extend(other.server_errors);
         self.violations.extend(other.violations);
         self.digest = Report::digest_of(&(self.digest, other.digest));
     }

@@ -317,3 +317,27 @@ async fn containers_that_are_available_keep_no_versions() {
     cluster.stores[0].prepare_versions("a", "strict", STRICT).await.unwrap();
     cluster.end();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_overwrites_with_blocks_succeed_in_both_modes() {
+    let cluster = Cluster::new().await;
+    for container in ["available", "strict"] {
+        let overwrite = async |store: &SharedStore| {
+            for _ in 0..40 {
+                let mut upload = store.upload(path(container, "key"), policy(container), true);
+                upload.write(body("key", 1)).await.unwrap();
+                store
+                    .commit(upload.finish().await.unwrap(), NewObject::default(), Precondition::None)
+                    .await
+                    .unwrap();
+            }
+        };
+        futures_util::future::join_all(cluster.stores.iter().map(overwrite)).await;
+    }
+
+    cluster.try_to_free().await;
+    for container in ["available", "strict"] {
+        assert_eq!(get(&cluster.stores[0], container, "key").await, Ok(body("key", 1)));
+    }
+    cluster.end();
+}

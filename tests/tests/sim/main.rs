@@ -14,6 +14,7 @@ mod plane;
 mod reaper;
 mod records;
 mod regions;
+mod scripted;
 mod shards;
 mod tolerance;
 mod world;

@@ -409,7 +409,7 @@ async fn give(
 }
 
 /// A clock that is wrong by so many microseconds.
-fn clock(start: Instant, skew: Arc<AtomicI64>, number: usize) -> Arc<Clock> {
+pub fn clock(start: Instant, skew: Arc<AtomicI64>, number: usize) -> Arc<Clock> {
     let wall = move || {
         let now = BEGIN + start.elapsed().as_micros() as u64;
         now.saturating_add_signed(skew.load(Relaxed))
@@ -417,7 +417,7 @@ fn clock(start: Instant, skew: Arc<AtomicI64>, number: usize) -> Arc<Clock> {
     Arc::new(Clock::with_wall(number as u32, Arc::new(wall)))
 }
 
-fn placement(nodes: usize, regions: usize) -> Placement {
+pub fn placement(nodes: usize, regions: usize) -> Placement {
     let mut ring = RingBuilder::new(4, 3.0, 0, 1).expect("a ring");
     for node in 0..nodes {
         ring.add_device(NewDevice::new(1 + (node % regions) as u32, 1, &format!("n{node}"), "d1"))

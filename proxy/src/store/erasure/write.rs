@@ -56,7 +56,7 @@ fn holders(slots: &[Slot]) -> impl Iterator<Item = &Replica> + Clone {
 
 impl Fragments {
     /// Stores every fragment on its primary, or on a handoff if that fails.
-    pub(in crate::store) async fn write(self, owner: &ObjectPath, block: Bytes) -> Result<(), StoreError> {
+    pub(in crate::store) async fn write(self, block: Bytes) -> Result<(), StoreError> {
         let (code, devices) = (self.codec.code(), self.replicas.len());
         if devices < code.fragments() {
             let needed = code.fragments();
@@ -64,7 +64,7 @@ impl Fragments {
                 "erasure code {code} needs {needed} devices, but has {devices}"
             )));
         }
-        let writes = self.encode(owner.clone(), block).await?;
+        let writes = self.encode(self.owner.clone(), block).await?;
         let slots = self.place(&writes).await?;
         if !self.is_durable(&slots) {
             return Err(

@@ -289,7 +289,7 @@ impl Partial {
         let mut block = self.buffer().await?;
         for scratch in std::mem::take(&mut self.scratch) {
             for piece in Pieces::new(vec![scratch.extent], 0..scratch.extent.len) {
-                block.push(&Box::pin(self.store.read_piece(self.policy, piece)).await?);
+                block.push(&Box::pin(self.store.read_piece(&self.owner, self.policy, piece)).await?);
             }
         }
         for pages in self.pages.drain(..) {

@@ -41,19 +41,27 @@ impl Register<'_> {
         at: Option<Timestamp>,
         time: Option<Timestamp>,
     ) -> Result<Version, StoreError> {
+        // With a slow clock, the write would otherwise lose to one that was acknowledged before it began.
+        let is_ordered = has_blocks(&version) && self.observe_newest().await;
         for _ in 0..ATTEMPTS {
             let ballot = at.unwrap_or_else(|| self.store.clock.now());
             let version = timed(version.clone(), time.unwrap_or(ballot));
             let proposal =
                 Proposal { version, stamp: Stamp::first(ballot), inline: inline.clone(), expect: None };
             let spread = self.spread(&proposal).await;
-            if spread.accepted >= self.majority() {
+            // A version with blocks cannot be retried once it was accepted. The newer version would replace it
+            // anyway, so a device that has one counts like a device that accepted both in order.
+            let is_final = spread.accepted > 0 && has_blocks(&proposal.version);
+            let newer =
+                spread.refusals.iter().filter_map(|refusal| refusal.held).filter(|held| held.ballot > ballot);
+            let superseded = if is_final && is_ordered { newer.count() } else { 0 };
+            spread.refusals.iter().for_each(|refusal| self.store.clock.observe(refusal.barrier));
+            if spread.accepted + superseded >= self.majority() {
                 self.listed(&proposal, self.rows_available(&proposal).await).await?;
                 return Ok(proposal.version);
             }
-            spread.refusals.iter().for_each(|refusal| self.store.clock.observe(refusal.barrier));
             // Its blocks may have been queued for deletion where it was accepted and replaced.
-            if spread.accepted > 0 && has_blocks(&proposal.version) {
+            if is_final {
                 return Err(undecided());
             }
             match spread.refusals.iter().map(|refusal| refusal.barrier).max() {
@@ -63,6 +71,13 @@ impl Register<'_> {
             }
         }
         Err(undecided())
+    }
+
+    /// Moves the clock past the newest version that can be read. Returns whether the read succeeded.
+    async fn observe_newest(&self) -> bool {
+        let Ok(newest) = self.read_available(false).await else { return false };
+        self.store.clock.observe(newest.map_or(Timestamp::ZERO, |stored| stored.stamp.ballot));
+        true
     }
 
     /// Offers a version to the name's devices, and to the next one for each that fails, until a majority's

@@ -6,10 +6,13 @@
 //! that the first neither has taken effect nor will.
 
 mod available;
+mod full;
 mod read;
 mod resolve;
+mod retry;
 mod rounds;
 mod swap;
+mod turn;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +23,8 @@ use kodiak_storage_api::{
     StoredVersion, Timestamp, Tree, Version,
 };
 
+pub(super) use full::Marking;
+pub(super) use retry::Retries;
 pub(super) use swap::Draft;
 
 use super::shards::{self, Part};
@@ -32,6 +37,8 @@ const ATTEMPTS: u32 = 12;
 const PAUSE: Duration = Duration::from_millis(4);
 /// How long the last replicas are waited for when their answers may tell how a write went.
 const GRACE: Duration = Duration::from_millis(500);
+/// How long a replica may take to respond to a note.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One name, its replicas, and those of the directory with its row.
 pub(super) struct Register<'s> {
@@ -224,6 +231,7 @@ impl<'s> Register<'s> {
             let newer = held.filter(|held| at.is_some_and(|at| held.ballot >= at));
             newer.map_or(Ok(()), |newer| Err(StoreError::Conflict(newer.ballot)))
         };
+        let mut turn = None;
         for attempt in 0..ATTEMPTS {
             if !std::mem::take(&mut is_open) {
                 let round = self.accept(&proposal, &[]).await;
@@ -240,28 +248,41 @@ impl<'s> Register<'s> {
                     }
                     return Box::pin(renewed.write_proposal(proposal, at, is_open)).await;
                 }
-                if round.never() {
+                // A former replica may have accepted an earlier attempt, and queued its blocks.
+                let is_retry_with_blocks =
+                    proposal.stamp.ballot != proposal.stamp.origin && has_blocks(&proposal.version);
+                if round.never() && !is_retry_with_blocks {
                     overtaken(round.held())?;
+                    if attempt >= read::PATIENCE {
+                        self.take_turn(&mut turn, attempt).await;
+                    }
                     proposal.stamp = Stamp::first(self.store.clock.now());
                     if at.is_none() {
                         proposal.version = timed(proposal.version, proposal.stamp.origin);
                     }
                     continue;
                 }
-                if !round.contested() {
+                if !round.contested() || round.lacks_space() {
                     return Err(round.error().into());
                 }
                 if self.is_weak(Weakness::NoFence) {
                     proposal = proposal.again(self.store.clock.now());
                     continue;
                 }
-                self.pause(attempt).await;
+                match round.unopposed() {
+                    true => self.pause(attempt).await,
+                    false => self.take_turn(&mut turn, attempt).await,
+                }
             }
             match Box::pin(self.resolve(&proposal)).await? {
                 resolve::Fate::Done => return Ok(proposal.version),
-                // Its blocks may have been queued for deletion where it was accepted and replaced.
-                resolve::Fate::Open(_) if has_blocks(&proposal.version) => return Err(undecided()),
                 resolve::Fate::Open(fence) => {
+                    // Its blocks may have been queued for deletion where it was accepted and replaced.
+                    if has_blocks(&proposal.version)
+                        && !Box::pin(self.may_retry(proposal.stamp.origin, &fence.promises)).await
+                    {
+                        return Err(undecided());
+                    }
                     overtaken(fence.held())?;
                     proposal = proposal.again(fence.ballot);
                     if at.is_none() {

@@ -4,6 +4,7 @@ use kodiak_storage_api::{
     Entry, ListQuery, NodeError, Replica, Row, Stamp, StoredVersion, Timestamp, Version,
 };
 
+use super::full::ReadMode;
 use super::rounds::Round;
 use super::{ATTEMPTS, Draft, Proposal, Register};
 use crate::store::{StoreError, Weakness, quorum};
@@ -46,8 +47,9 @@ impl Register<'_> {
         if let [only] = self.replicas.as_slice() {
             return Ok(only.node.read_object(only.device, self.key, data).await?);
         }
+        let mut mode = ReadMode::Nearest;
         for attempt in 0..ATTEMPTS {
-            let answers = self.look(data).await?;
+            let answers = self.look(data, mode).await?;
             let stamps = answers.iter().filter_map(|(_, seen)| seen.stamp());
             let Some(stamp) = stamps.max_by_key(|stamp| stamp.ballot) else { return Ok(None) };
             let ballot = stamp.ballot;
@@ -77,39 +79,66 @@ impl Register<'_> {
                 },
                 Err(error) => return Err(error),
             };
-            let proposal = Proposal::of(&full);
-            let round = Box::pin(self.accept(&proposal, &holders)).await;
-            if round.chosen() {
-                Box::pin(self.finish_read(&proposal, &round)).await?;
-                return Ok(Some(newest));
-            }
-            self.learn(&round);
-            if round.unopposed() {
-                return Err(round.error().into());
-            }
-            // What is newer may be a remnant at a replica that is not among those who are asked.
-            if round.outrun(ballot) && attempt < PATIENCE {
-                continue;
-            }
-            self.pause(attempt).await;
-            if attempt >= PATIENCE
-                && let Some(helped) = Box::pin(self.help()).await?
-            {
-                return Ok(Some(helped));
+            match Box::pin(self.write_back(newest, &Proposal::of(&full), &holders, attempt, mode)).await {
+                Ok(None) => {}
+                Err(StoreError::Full) => mode = mode.next()?,
+                read => return read,
             }
         }
         Err(StoreError::Overloaded)
     }
 
+    /// Makes sure that `newest`, or a later version, is chosen, and returns it. `None` means that the read starts again.
+    async fn write_back(
+        &self,
+        newest: StoredVersion,
+        proposal: &Proposal,
+        holders: &[usize],
+        attempt: u32,
+        mode: ReadMode,
+    ) -> Result<Option<StoredVersion>, StoreError> {
+        let ballot = newest.stamp.ballot;
+        if mode == ReadMode::Reserve {
+            self.announce_write_back(ballot).await;
+        }
+        let round = self.accept(proposal, holders).await;
+        if round.chosen() {
+            return match self.finish_read(proposal, &round).await {
+                // The read does not depend on the listing entry, which repair copies later.
+                Ok(()) | Err(StoreError::Full) => Ok(Some(newest)),
+                Err(error) => Err(error),
+            };
+        }
+
+        self.learn(&round);
+        if (round.met_full() || attempt >= PATIENCE) && self.is_marked_chosen(ballot, holders).await {
+            return Ok(Some(newest));
+        }
+        if round.unopposed() {
+            return Err(round.error().into());
+        }
+        // What is newer may be a remnant at a replica that is not among those who are asked.
+        if round.outrun(ballot) && attempt < PATIENCE {
+            return Ok(None);
+        }
+
+        self.pause(attempt).await;
+        match mode {
+            _ if attempt < PATIENCE => Ok(None),
+            ReadMode::Reserve => Box::pin(self.help_from_reserve()).await,
+            ReadMode::Nearest | ReadMode::Oldest => Box::pin(self.help_outside_reserve()).await,
+        }
+    }
+
     /// Asks a majority. A replica whose bytes are damaged still says what it holds.
-    async fn look(&self, data: bool) -> Result<Vec<(usize, Seen)>, StoreError> {
+    async fn look(&self, data: bool, mode: ReadMode) -> Result<Vec<(usize, Seen)>, StoreError> {
         let key = self.key;
         let ask = |_, replica: Replica| async move {
             match replica.node.read_object(replica.device, key, data).await {
                 Ok(stored) => Ok(Seen::Intact(stored)),
                 Err(NodeError::Corrupt(what)) => {
                     let node = self.map.node_name(&replica);
-                    tracing::warn!(node, ?key, what, "a replica of an object is damaged");
+                    tracing::warn!(node, object = %self.path, what, "a replica of an object is damaged");
                     let nothing = Timestamp::ZERO;
                     let known = replica.node.prepare(replica.device, key, nothing, nothing).await?;
                     Ok(Seen::Damaged(known.held))
@@ -117,6 +146,14 @@ impl Register<'_> {
                 Err(error) => Err(error),
             }
         };
+        if mode != ReadMode::Nearest {
+            let mut answers = Box::pin(quorum::read_any(&self.replicas, ask)).await?;
+            if answers.len() >= self.majority() {
+                answers.sort_by_key(|(_, seen)| seen.stamp().map(|stamp| stamp.ballot));
+                answers.truncate(self.majority());
+                return Ok(answers);
+            }
+        }
         Ok(quorum::read(&self.replicas, ask).await?)
     }
 

@@ -20,7 +20,7 @@ pub(super) enum Fate {
 /// The promises after which a write is known not to take effect at an earlier ballot.
 pub(super) struct Fence {
     pub(super) ballot: Timestamp,
-    promises: Promises,
+    pub(super) promises: Promises,
 }
 
 impl Fence {
@@ -50,6 +50,9 @@ impl Register<'_> {
                     return Ok(Fate::Done);
                 }
                 self.learn(&round);
+                if round.lacks_space() {
+                    return Err(StoreError::Full);
+                }
                 if round.unopposed() {
                     return Err(undecided());
                 }
@@ -68,6 +71,8 @@ impl Register<'_> {
                     self.pause(attempt).await;
                     continue;
                 }
+                // The silent replica may only be busy, or waiting for another coordinator's turn to end.
+                Verdict::Unknown if promises.is_incomplete && attempt < super::read::PATIENCE => continue,
                 Verdict::Unknown => Err(undecided()),
                 Verdict::Not => Ok(Fate::Open(Fence { ballot, promises })),
             };
@@ -89,6 +94,13 @@ impl Register<'_> {
 
     /// Completes what another coordinator has left open, and answers the newest version.
     pub(super) async fn help(&self) -> Result<Option<StoredVersion>, StoreError> {
+        match self.help_outside_reserve().await {
+            Err(StoreError::Full) => Box::pin(self.help_from_reserve()).await,
+            helped => helped,
+        }
+    }
+
+    pub(super) async fn help_outside_reserve(&self) -> Result<Option<StoredVersion>, StoreError> {
         let ballot = self.store.clock.now();
         match self.prepare(ballot, ballot, false).await? {
             Some(promises) => self.adopt(&promises).await,
@@ -266,7 +278,8 @@ mod tests {
             doubtful: false,
         };
         let answers = answers.iter().map(promise).enumerate().collect();
-        match judge(&Promises { ballot: at(100), replicas, answers, contested: false }) {
+        match judge(&Promises { ballot: at(100), replicas, answers, contested: false, is_incomplete: false })
+        {
             Verdict::Done(_) => "done",
             Verdict::Not => "not",
             Verdict::Unknown => "unknown",

@@ -84,6 +84,20 @@ impl Round {
         self.refusals.is_empty()
     }
 
+    pub(super) fn acceptors(&self) -> Vec<usize> {
+        (0..self.replicas).filter(|index| self.accepted[*index]).collect()
+    }
+
+    /// Whether any replica had no space for the version.
+    pub(super) fn met_full(&self) -> bool {
+        self.errors.contains(&NodeError::Full)
+    }
+
+    /// Whether so many replicas had no space that the others are no majority.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.errors.iter().filter(|error| **error == NodeError::Full).count() + self.needed > self.replicas
+    }
+
     pub(super) fn error(&self) -> NodeError {
         worst(self.errors.clone())
     }
@@ -97,6 +111,8 @@ pub(super) struct Promises {
     pub(super) answers: Vec<(usize, Promise)>,
     /// Whether a replica has refused, because it has promised a newer ballot.
     pub(super) contested: bool,
+    /// Whether a replica has neither responded nor failed yet.
+    pub(super) is_incomplete: bool,
 }
 
 impl Promises {
@@ -114,6 +130,18 @@ impl Promises {
         self.answers.retain(|(_, promise)| promise.held != Some(version));
         let sure = self.answers.iter().filter(|(_, promise)| !promise.doubtful).count();
         (sure > self.replicas - quorum::majority(self.replicas)).then_some(self)
+    }
+
+    /// The fewest promises that suffice, starting with the replicas that hold the oldest versions.
+    pub(super) fn oldest(mut self) -> Promises {
+        let mut answers = std::mem::take(&mut self.answers);
+        answers.sort_by_key(|(_, promise)| promise.held.map(|held| held.ballot));
+        for answer in answers {
+            if !self.suffice() {
+                self.answers.push(answer);
+            }
+        }
+        self
     }
 
     /// The newest version among them, and a replica that holds it.
@@ -163,6 +191,9 @@ impl Register<'_> {
             paired_pending -= usize::from(self.paired[index].is_some());
             let broken = |error: tokio::task::JoinError| Err(NodeError::Unavailable(error.to_string()));
             self.count(&mut round, proposal, index, answer.unwrap_or_else(broken));
+        }
+        if self.needs_mark(&round) {
+            Box::pin(self.mark_chosen(proposal.stamp.ballot, &round)).await;
         }
         round
     }
@@ -342,8 +373,13 @@ impl Register<'_> {
             async move { (index, replica.node.prepare(replica.device, key, ballot, origin).await) }
         };
         let mut asked: FuturesUnordered<_> = self.replicas.iter().enumerate().map(ask).collect();
-        let mut promises =
-            Promises { ballot, replicas: self.replicas.len(), answers: Vec::new(), contested: false };
+        let mut promises = Promises {
+            ballot,
+            replicas: self.replicas.len(),
+            answers: Vec::new(),
+            contested: false,
+            is_incomplete: false,
+        };
         let (mut refused, mut errors) = (0, Vec::new());
         let enough = |promises: &Promises| match self.is_weak(Weakness::SmallQuorum) {
             true => promises.answers.len() >= self.majority(),
@@ -363,7 +399,11 @@ impl Register<'_> {
             }
         }
         if enough(&promises) {
-            return Ok(Some(Promises { contested: refused > 0, ..promises }));
+            return Ok(Some(Promises {
+                contested: refused > 0,
+                is_incomplete: !asked.is_empty(),
+                ..promises
+            }));
         }
         if refused > 0 { Ok(None) } else { Err(unanswered(errors)) }
     }

@@ -11,11 +11,11 @@ use tokio::sync::MutexGuard;
 
 use super::NULL;
 use super::journal::{KeyState, Step};
-use crate::store::register::Register;
+use crate::store::register::{Register, Retries};
 use crate::store::transfer::{is_importing, refuse_on_replica};
 use crate::store::{NewObject, Store, StoreError, WriteError};
 
-/// Conflicts with other nodes before a request gives up, which takes about four seconds.
+/// Conflicts with other nodes before a request gives up.
 const ATTEMPTS: u32 = 64;
 
 /// A change to a key and its versions.
@@ -101,6 +101,7 @@ pub(super) struct Attempts<'a> {
     /// False for the changes that imports and replication make themselves.
     is_recorded: bool,
     conflicts: u32,
+    retries: Retries,
     _turn: MutexGuard<'a, ()>,
 }
 
@@ -137,7 +138,16 @@ impl Store {
         let has_journal = self.has_journal().await?;
         let hash = self.map().object(path, policy)?.hash;
         let _turn = self.version_locks.lock(hash).await;
-        Ok(Attempts { store: self, path, policy, has_journal, is_recorded: false, conflicts: 0, _turn })
+        Ok(Attempts {
+            store: self,
+            path,
+            policy,
+            has_journal,
+            is_recorded: false,
+            conflicts: 0,
+            retries: Retries::default(),
+            _turn,
+        })
     }
 }
 
@@ -190,7 +200,7 @@ impl Attempts<'_> {
         }
         Register::of(self.store, self.path, self.policy)
             .map_err(StoreError::from)?
-            .pause(self.conflicts - 1)
+            .take_turn(&mut self.retries.turn, self.conflicts - 1)
             .await;
         Ok(None)
     }
@@ -225,7 +235,7 @@ impl Attempts<'_> {
         self.commit_plan(key, plan).await.map(|_| true)
     }
 
-    async fn swap(&self, key: &KeyState, mut plan: Plan) -> Result<bool, StoreError> {
+    async fn swap(&mut self, key: &KeyState, mut plan: Plan) -> Result<bool, StoreError> {
         if !self.has_journal {
             return Box::pin(self.store.change_without_journal(key, plan, self.conflicts)).await;
         }
@@ -236,7 +246,9 @@ impl Attempts<'_> {
             next.head = Version::Deleted(self.store.clock.now());
         }
         let register = Register::of(self.store, self.path, self.policy)?;
-        next.stamp = register.replace(key.stamp, next.journal(plan.kind(), key)?, self.conflicts).await?;
+        let journal = next.journal(plan.kind(), key)?;
+        next.stamp =
+            register.replace_with_retries(key.stamp, journal, self.conflicts, &mut self.retries).await?;
         if next.stamp.is_none() {
             return Ok(false);
         }

@@ -10,7 +10,7 @@ mod nodes;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result, anyhow};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 use kodiak_tests::workload::{BUCKETS, Bucket, Report, Round, Session, Size};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -102,6 +102,13 @@ impl Run {
         for (number, kind) in faults.iter().cycle().enumerate() {
             let report = self.round(&runtime, *kind, first_seed + number as u64)?;
             report.verify(if *kind == Faults::None { 5 } else { 40 }).map_err(Error::msg)?;
+            // After a fault, a node may still be catching up.
+            let is_undisturbed = faults.iter().take(number + 1).all(|kind| *kind == Faults::None);
+            ensure!(
+                !is_undisturbed || report.server_errors.is_empty(),
+                "5xx without a fault: {:#?}",
+                report.server_errors
+            );
             total.add(report);
             if number + 1 >= faults.len() && total.checked() >= operations {
                 break;

@@ -151,6 +151,11 @@ fn check_seeds(versioned: bool) {
         seeds(0..880).filter(|seed| BUCKETS[*seed as usize % BUCKETS.len()].is_versioned() == versioned)
     {
         let mut report = run(seed, Mutation::default());
+        if seed.is_multiple_of(4) {
+            report
+                .violations
+                .extend(report.server_errors.iter().map(|error| format!("5xx without a fault: {error}")));
+        }
         for violation in &mut report.violations {
             *violation = format!("SIM_SEEDS={seed}..{}: {violation}", seed + 1);
         }

@@ -1,0 +1,194 @@
+//! Three nodes with their background workers, and faults that each test chooses itself.
+
+mod full;
+mod overwrites;
+mod readers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use kodiak_proxy::store::{NewObject, Precondition, SharedStore, Store, StoreError, Testing, Waits};
+use kodiak_storage_api::jobs::{Jobs, LocalDevice};
+use kodiak_storage_api::memory::{Faults, MemoryNode};
+use kodiak_storage_api::{DeviceIndex, NodeError, Note, NoteReply, ObjectPath, PolicyIndex, StorageNode};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::world::{clock, placement};
+
+const NODES: usize = 3;
+const POLICY: PolicyIndex = PolicyIndex(0);
+/// Longer than the workers need to free replaced blocks.
+const SETTLE: Duration = Duration::from_secs(30);
+
+/// What goes wrong on the way to the nodes.
+#[derive(Default)]
+struct Script {
+    down: Option<usize>,
+    is_overloaded: bool,
+    /// Clients' proxies pause for seconds before some of their calls.
+    has_pauses: bool,
+    /// Notes for which this returns a reply never reach a node.
+    forge: Option<fn(&Note) -> Option<NoteReply>>,
+}
+
+struct Network {
+    script: Mutex<Script>,
+    random: Mutex<StdRng>,
+}
+
+struct Link {
+    network: Arc<Network>,
+    number: usize,
+    node: Arc<MemoryNode>,
+    /// When the current pause of a client's proxy ends. A worker has none.
+    paused_until: Option<Arc<Mutex<Instant>>>,
+}
+
+impl Link {
+    async fn reach(&self) -> Result<&MemoryNode, NodeError> {
+        sleep(self.delay()).await;
+        let script = self.network.script.lock();
+        if script.down == Some(self.number) {
+            return Err(NodeError::Unavailable("the node is down".into()));
+        }
+        if script.is_overloaded { Err(NodeError::Overloaded) } else { Ok(&self.node) }
+    }
+
+    fn delay(&self) -> Duration {
+        let mut random = self.network.random.lock();
+        let latency = Duration::from_millis(random.random_range(0..4));
+        let Some(paused_until) = &self.paused_until else { return latency };
+        let mut paused_until = paused_until.lock();
+        if self.network.script.lock().has_pauses && random.random_ratio(1, 15) {
+            *paused_until = Instant::now() + Duration::from_secs(5);
+        }
+        latency + paused_until.saturating_duration_since(Instant::now())
+    }
+}
+
+macro_rules! pass {
+    ($link:ident, note($device:ident, $note:ident)) => {{
+        let node = $link.reach().await?;
+        let forged = $link.network.script.lock().forge.and_then(|forge| forge(&$note));
+        match forged {
+            Some(reply) => Ok(reply),
+            None => node.note($device, $note).await,
+        }
+    }};
+    ($link:ident, $method:ident($($argument:ident),*)) => {
+        $link.reach().await?.$method($($argument),*).await
+    };
+}
+
+kodiak_storage_api::relay!(Link, pass, {
+    fn device(&self, name: &str) -> Option<DeviceIndex> {
+        self.node.device(name)
+    }
+});
+
+struct Cluster {
+    network: Arc<Network>,
+    nodes: Vec<Arc<MemoryNode>>,
+    /// The clients' proxies. The workers run in other processes.
+    proxies: Vec<SharedStore>,
+    _stop: watch::Sender<bool>,
+}
+
+impl Cluster {
+    async fn start(seed: u64) -> Cluster {
+        let start = Instant::now();
+        let network =
+            Arc::new(Network { script: Mutex::default(), random: StdRng::seed_from_u64(seed).into() });
+        let node = |number| {
+            MemoryNode::new(Faults::default(), clock(start, Arc::default(), 100 + number), || {
+                Duration::from_millis(1)
+            })
+        };
+        let nodes: Vec<_> = (0..NODES).map(node).collect();
+        let store = |process: usize, paused_until: Option<Arc<Mutex<Instant>>>| {
+            let link = |number: usize| {
+                let node = nodes[number].clone();
+                let link =
+                    Link { network: network.clone(), number, node, paused_until: paused_until.clone() };
+                (format!("n{number}"), Arc::new(link) as Arc<dyn StorageNode>)
+            };
+            let testing = Testing { seed: Some(seed << 8 | process as u64), ..Testing::default() };
+            let clock = clock(start, Arc::default(), process + 1);
+            Store::for_test(placement(NODES, 1), &(0..NODES).map(link).collect(), clock, testing)
+                .expect("a store")
+        };
+
+        let (stop, stopped) = watch::channel(false);
+        for (number, node) in nodes.iter().enumerate() {
+            let worker = store(NODES + number, None);
+            let device = LocalDevice { index: DeviceIndex(0), name: "d1".into(), folder: None };
+            let jobs = Jobs::new(worker.shared_clock());
+            worker.run_queues(&(node.clone() as _), &[device], (&jobs, 1 << 30), Waits::default(), &stopped);
+        }
+        let proxies: Vec<_> =
+            (0..NODES).map(|process| store(process, Some(Arc::new(start.into())))).collect();
+        proxies[0].create_container("a", "c", POLICY, Vec::new()).await.expect("a container");
+        sleep(Duration::from_secs(1)).await;
+        Cluster { network, nodes, proxies, _stop: stop }
+    }
+
+    fn set(&self, script: Script) {
+        *self.network.script.lock() = script;
+    }
+
+    /// The blocks on all nodes together.
+    async fn blocks(&self) -> usize {
+        let mut blocks = 0;
+        for node in &self.nodes {
+            blocks += node.contents().await.blocks.len();
+        }
+        blocks
+    }
+}
+
+/// Where an object's data is stored.
+#[derive(Clone, Copy, PartialEq)]
+enum Data {
+    Inline,
+    Blocks,
+}
+
+fn path(key: &str) -> ObjectPath {
+    ObjectPath::new("a", "c", key)
+}
+
+async fn put(proxy: &SharedStore, key: &str, body: &str, data: Data) -> Result<(), StoreError> {
+    put_if(proxy, key, body, data, Precondition::None).await
+}
+
+async fn put_if(
+    proxy: &SharedStore,
+    key: &str,
+    body: &str,
+    data: Data,
+    condition: Precondition,
+) -> Result<(), StoreError> {
+    let mut upload = proxy.upload(path(key), POLICY, data == Data::Blocks);
+    upload.write(Bytes::from(body.to_owned())).await?;
+    proxy.commit(upload.finish().await?, NewObject::default(), condition).await.map(drop)
+}
+
+async fn get(proxy: &SharedStore, key: &str) -> Result<String, StoreError> {
+    read(&proxy.open(&path(key), POLICY).await?).await
+}
+
+async fn read(object: &kodiak_proxy::store::OpenObject) -> Result<String, StoreError> {
+    let pieces: Vec<Bytes> = object.read(0..object.record().size).try_collect().await?;
+    Ok(String::from_utf8(pieces.concat()).expect("text"))
+}
+
+fn simulate<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime").block_on(test)
+}
