@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex as Turn, Notify};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::changes::{Change, Changes, Patch};
@@ -94,6 +94,9 @@ pub(super) struct Disk {
     pub less: Notify,
     /// Whether the last flush to the store has failed.
     fails: AtomicBool,
+    /// When and where the last fold found no space. Each attempt adds rows to the database, so clients that repeat a
+    /// refused write share one attempt in each [`PAUSE`].
+    refusal: Mutex<Option<(Instant, &'static str)>>,
     /// One flush to the store after the other. A manifest that is only used by it, until one fails.
     pub stage: Turn<Option<Stage>>,
     /// Which chunks the store has, a page each.
@@ -273,6 +276,7 @@ impl Disk {
             much: Notify::new(),
             less: Notify::new(),
             fails: AtomicBool::new(false),
+            refusal: Mutex::default(),
             stage: Turn::new(None),
             places: Cache::new(PAGES),
             is_beside: false,
@@ -410,7 +414,14 @@ impl Disk {
     /// Brings everything into the store.
     async fn settle(&self) -> Result<()> {
         let mut stage = self.stage.lock().await;
+        if let Some((_, place)) = self.refusal.lock().filter(|(at, _)| at.elapsed() < PAUSE) {
+            return Err(Error::Full(place));
+        }
+
         let settled = self.bring(&mut stage).await;
+        if let Err(Error::Full(place)) = &settled {
+            *self.refusal.lock() = Some((Instant::now(), *place));
+        }
         self.fails.store(settled.is_err(), Ordering::Relaxed);
         self.less.notify_waiters();
         settled
@@ -554,6 +565,7 @@ impl Device for Editor {
 
     async fn settle(&self) -> Result<()> {
         self.disk.journal.retire();
+        *self.disk.refusal.lock() = None;
         self.disk.settle().await?;
         // A second fold releases the retired ring.
         if self.disk.journal.is_changing() { self.disk.settle().await } else { Ok(()) }

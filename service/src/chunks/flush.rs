@@ -1,6 +1,7 @@
 //! The flush of what was changed in place into the store.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -97,19 +98,9 @@ impl Disk {
             None => Stage { id: self.chunks.begin(self.chunk_size, OWN).await?, renewed: Instant::now() },
         };
         let id = own.id.clone();
-        let positions: Vec<u64> = leaving.keys().copied().collect();
         let allows_deltas = !rings.is_empty() && leaving.len() > SMALL_FOLD;
-        let storing = stream::iter(positions)
-            .map(async |position| {
-                let stored = self.store_one(&id, position, &leaving[&position], allows_deltas).await?;
-                self.changes.lock().is_stored();
-                self.less.notify_waiters();
-                Ok::<_, Error>(stored)
-            })
-            .buffer_unordered(AT_ONCE)
-            .try_collect::<Vec<_>>();
         let stored = tokio::select! {
-            stored = storing => stored?,
+            stored = self.store_all(&id, leaving, allows_deltas) => stored?,
             error = own.live(&self.chunks) => return Err(error),
         };
         let splice = Splice {
@@ -139,6 +130,35 @@ impl Disk {
         self.less.notify_waiters();
         *stage = Some(own);
         Ok(())
+    }
+
+    /// Stores every position. On a full store it finishes the uploads in progress and records the stored chunks, so
+    /// that the next attempt needs space only for the others.
+    async fn store_all(&self, stage: &str, leaving: &Patches, allows_deltas: bool) -> Result<Vec<Folded>> {
+        let refusal = OnceLock::new();
+        let positions: Vec<u64> = leaving.keys().copied().collect();
+        let storing = stream::iter(positions).map(async |position| {
+            if refusal.get().is_some() {
+                return Ok(None);
+            }
+            let stored = match self.store_one(stage, position, &leaving[&position], allows_deltas).await {
+                Err(error @ Error::Full(_)) => {
+                    let _not_the_first = refusal.set(error);
+                    return Ok(None);
+                }
+                stored => stored?,
+            };
+            self.changes.lock().is_stored();
+            self.less.notify_waiters();
+            Ok::<_, Error>(Some(stored))
+        });
+        let results: Vec<Option<Folded>> = storing.buffer_unordered(AT_ONCE).try_collect().await?;
+        let stored: Vec<Folded> = results.into_iter().flatten().collect();
+        let Some(error) = refusal.into_inner() else { return Ok(stored) };
+
+        let new: Vec<(i64, bool)> = stored.iter().filter_map(|it| it.new).collect();
+        self.chunks.0.db.group(new, |new, db| Box::pin(store::set_all_stored(db, new))).await?;
+        Err(error)
     }
 
     /// Stores a position as it is now, unless it is zeros.

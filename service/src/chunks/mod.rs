@@ -49,6 +49,8 @@ mod editor_tests;
 mod expected;
 mod export;
 mod flush;
+#[cfg(test)]
+mod full_tests;
 mod inventory;
 mod journal;
 mod key;

@@ -306,6 +306,7 @@ impl Asked {
             // The gap would pass for zeros.
             None if self.missing > 0 => Err(nonsense()),
             None => Ok(Told { data: self.data, parts: self.parts }),
+            Some(wire::error::NO_SPACE) => Err(Error::Full("for the volume")),
             Some(error) => Err(Error::internal(format!("the NBD server returned error {error}"))),
         };
         // Whoever asked may have given up.
