@@ -1,5 +1,6 @@
 //! The way from a control node to a hypervisor. Whatever comes back from a joined host is untrusted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use kodiak_service::{Error, Result};
 use super::lost::Patience;
 use super::order::{Exchange, Machine, Order, PowerStates, Reply};
 use crate::manager::workflow::OneStep;
-use crate::model::guest::{Command, Guest, PowerState};
+use crate::model::guest::{Command, Guest, PowerState, ServerId};
 use crate::remote::HostSession;
 use crate::tunnel;
 
@@ -33,6 +34,8 @@ pub enum Link {
 pub struct Guests {
     number: Option<u64>,
     pub states: PowerStates,
+    /// Those that are paused for lack of space.
+    pub out_of_space: BTreeSet<ServerId>,
 }
 
 impl Link {
@@ -57,7 +60,9 @@ impl Link {
         // libvirt accepts only a UUID as a domain's id.
         survey.guests.retain(|id, _| uuid::Uuid::try_parse(id).is_ok());
         guests.number = Some(survey.number);
+        guests.out_of_space = std::mem::take(&mut survey.out_of_space);
         survey.apply_to(&mut guests.states);
+        guests.out_of_space.retain(|id| guests.states.get(id) == Some(&PowerState::Paused));
         if matches!(self, Link::Session(_)) && guests.states.len() > MAX_GUESTS {
             *guests = Guests::default();
             return Err(Error::Invalid(format!("The host reports more than {MAX_GUESTS} guests.")));

@@ -1,6 +1,6 @@
 //! What the control plane sends to a hypervisor, and how the hypervisor's machine replies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -58,6 +58,9 @@ pub struct Survey {
     pub is_full: bool,
     /// A guest that is gone has no state.
     pub guests: BTreeMap<ServerId, Option<PowerState>>,
+    /// All guests that are paused for lack of space, even in a partial report.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub out_of_space: BTreeSet<ServerId>,
 }
 
 impl Survey {
@@ -91,7 +94,7 @@ impl Reported {
         let gone = before.keys().filter(|id| !self.guests.contains_key(*id)).map(|id| (id.clone(), None));
         let guests = changed.map(|(id, power)| (id.clone(), Some(*power))).chain(gone).collect();
         self.number += 1;
-        Survey { number: self.number, is_full, guests }
+        Survey { number: self.number, is_full, guests, out_of_space: BTreeSet::new() }
     }
 }
 
@@ -143,11 +146,14 @@ impl Machine {
             if self.is_shutting_down.load(Ordering::SeqCst) {
                 return std::future::pending().await;
             }
-            let guests = guests?;
+            let mut guests = guests?;
+            let mut out_of_space = self.hypervisor.guests_out_of_space();
+            out_of_space.retain(|id| guests.get(id) == Some(&PowerState::Running));
+            guests.extend(out_of_space.iter().map(|id| (id.clone(), PowerState::Paused)));
             {
                 let mut reported = self.reported.lock();
                 if known != Some(reported.number) || guests != reported.guests || started.elapsed() >= wait {
-                    return Ok(reported.next(known, guests));
+                    return Ok(Survey { out_of_space, ..reported.next(known, guests) });
                 }
             }
             sleep(POWER_INTERVAL.min(wait)).await;

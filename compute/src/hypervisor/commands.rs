@@ -230,6 +230,7 @@ impl Operation<'_> {
         }
         // The record comes first, so that a stalled guest is no longer resumed.
         self.record(LastPower::Paused(self.hypervisor.instance().unwrap_or_default())).await?;
+        self.hypervisor.stalls.wait_for_resume().await;
         if self.state().await? == DomainState::Running { self.act(Action::Pause).await } else { Ok(()) }
     }
 

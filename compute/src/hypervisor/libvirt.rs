@@ -1,7 +1,7 @@
 //! The only module that calls libvirt. Every call blocks, so each runs on a blocking thread.
 
 use std::collections::BTreeMap;
-use std::ffi::{CString, c_int};
+use std::ffi::{CString, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
 
@@ -195,6 +195,30 @@ impl Connection {
             Ok(job) => Ok(job.r#type != sys::VIR_DOMAIN_JOB_NONE as c_int),
             Err(_) if !domain.is_active()? => Ok(false),
             Err(error) => Err(error),
+        })
+        .await
+    }
+
+    /// Whether a disk of a stalled guest has failed for lack of space.
+    #[expect(unsafe_code, reason = "the virt crate lacks this call")]
+    pub async fn is_out_of_space(&self, id: &ServerId) -> Result<bool> {
+        const MAX_ERRORS: u32 = 64;
+        unsafe extern "C" {
+            fn free(pointer: *mut c_void);
+        }
+
+        self.on_domain(id, |domain| {
+            let mut errors =
+                [sys::virDomainDiskError { disk: ptr::null_mut(), error: 0 }; MAX_ERRORS as usize];
+            // SAFETY: the domain outlives the call, and libvirt writes at most `MAX_ERRORS` entries.
+            checked(unsafe {
+                sys::virDomainGetDiskErrors(domain.as_ptr(), errors.as_mut_ptr(), MAX_ERRORS, 0)
+            })?;
+            for entry in &errors {
+                // SAFETY: the name is null, or libvirt has allocated it for the caller to free.
+                unsafe { free(entry.disk.cast()) };
+            }
+            Ok(errors.iter().any(|entry| entry.error == sys::VIR_DOMAIN_DISK_ERROR_NO_SPACE as c_int))
         })
         .await
     }

@@ -17,7 +17,6 @@ use super::records::LastPower;
 use super::{Driver, Hypervisor, Inner, image_server, xen};
 use crate::model::guest::ServerId;
 
-const RESUME_INTERVAL: Duration = Duration::from_millis(250);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
 const REPAIR_RETRY: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,32 +89,6 @@ impl Inner {
             tracing::warn!(server = %id, "the guest did not shut down in time; powering it off");
         }
         power::power_off(libvirt, id).await
-    }
-
-    async fn keep_resuming(&self) -> Infallible {
-        loop {
-            if let Err(error) = self.resume_stalled().await {
-                tracing::debug!(%error, "failed to look for stalled guests");
-            }
-            sleep(RESUME_INTERVAL).await;
-        }
-    }
-
-    /// It takes no lock: a command that waits for a guest depends on it.
-    async fn resume_stalled(&self) -> Result<()> {
-        let Some(libvirt) = self.connect_if_running().await? else { return Ok(()) };
-        for (id, state) in libvirt.paused().await? {
-            let record = self.records.get(&id);
-            let is_held = matches!(record.power, LastPower::Paused(_))
-                || matches!(record.transit, Some(Transit::Incoming { .. }));
-            if state == DomainState::Stalled && !is_held && self.owns(&id) {
-                match libvirt.act(&id, Action::Resume).await {
-                    Ok(()) => tracing::debug!(server = %id, "resumed a guest after an I/O error"),
-                    Err(error) => tracing::warn!(server = %id, %error, "failed to resume a guest"),
-                }
-            }
-        }
-        Ok(())
     }
 
     async fn keep_repairing(&self) -> Infallible {

@@ -27,6 +27,7 @@ mod records;
 mod sampler;
 mod sandbox;
 mod snapshot;
+mod stalls;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
 mod tests;
@@ -56,6 +57,7 @@ use self::migration::Transfers;
 use self::networking::Networking;
 pub use self::probe::probe_guest;
 use self::records::Records;
+use self::stalls::Stalls;
 use crate::model::guest::{
     Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,
 };
@@ -157,6 +159,7 @@ struct Inner {
     access: Access,
     epochs: Epochs,
     transfers: Transfers,
+    stalls: Stalls,
     libvirt: Libvirt,
     records: Records,
     networking: Networking,
@@ -196,6 +199,7 @@ impl Hypervisor {
             usage: parking_lot::Mutex::default(),
             epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
             transfers: Transfers::default(),
+            stalls: Stalls::default(),
             test_instance: uuid::Uuid::new_v4().to_string(),
             version: AtomicI64::new(0),
             closing: AtomicBool::new(false),

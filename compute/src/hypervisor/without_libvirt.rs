@@ -57,6 +57,7 @@ unreachable_methods! {
     migratable_xml(&ServerId) -> String;
     migrate(&ServerId, MigrationCall) -> ();
     allow_downtime(&ServerId, u64) -> ();
+    is_out_of_space(&ServerId) -> bool;
     has_job(&ServerId) -> bool;
     act(&ServerId, Action) -> ();
     attach(&ServerId, String) -> ();

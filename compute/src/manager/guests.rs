@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Select;
 use kodiak_service::peer::found;
 use kodiak_service::{Error, Result};
@@ -97,7 +98,7 @@ impl Compute {
         let mut is_settled = !are_more_busy;
         for server in &idle {
             if server.host.as_ref() == Some(&agent.host) {
-                found(self.adopt(agent, server, power_of(&guests.states, &server.id)).await)?;
+                found(self.adopt(agent, server, guests).await)?;
                 is_settled = false;
             } else if guests.states.contains_key(&server.id) {
                 remove_leftover(agent, server).await;
@@ -133,7 +134,8 @@ impl Compute {
     }
 
     /// Acts on a guest's power state, unless the server has changed since `read` was read.
-    async fn adopt(&self, agent: &Agent, read: &Server, power: PowerState) -> Result<()> {
+    async fn adopt(&self, agent: &Agent, read: &Server, guests: &Guests) -> Result<()> {
+        let power = power_of(&guests.states, &read.id);
         if !differs(read.vm_state, read.power_state, power) {
             return Ok(());
         }
@@ -146,6 +148,7 @@ impl Compute {
         }
         let server = &mut edit.server;
         server.power_state = power;
+        server.details.out_of_space_since = guests.out_of_space.contains(&read.id).then(Timestamp::now);
         let Some(verb) = repair(server.vm_state, power) else { return edit.save().await.map(drop) };
         let action = verb.name();
         tracing::info!(server = %read.id, power = power.word(), action, "guest differs from its server");

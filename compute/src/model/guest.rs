@@ -243,7 +243,7 @@ words! {
         /// No domain, or one that stopped because its host did: it should be started again.
         Unknown = "unknown",
         Running = "running",
-        /// Paused by a command. A guest that is paused by an I/O error counts as running.
+        /// Paused by a command, or for lack of space. A guest that is paused by another I/O error counts as running.
         Paused = "paused",
         /// Stopped by a command or by the guest itself.
         Shutdown = "shutdown",

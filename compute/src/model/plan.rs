@@ -142,7 +142,10 @@ impl Change {
         let details = &mut server.details.0;
         match self {
             Change::State(state) => enter(server, state, failure),
-            Change::Power(power) => server.power_state = power,
+            Change::Power(power) => {
+                server.power_state = power;
+                details.out_of_space_since = None;
+            }
             Change::Placed { host, zone } => {
                 server.set_host(Some(host), Some(zone));
                 server.require_handover(Handover::Reconnect);

@@ -122,6 +122,9 @@ pub struct Details {
     pub auto_disk_config: bool,
     pub lock: Option<Lock>,
     pub fault: Option<Fault>,
+    /// Set while the guest is paused because the storage of a disk is full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub out_of_space_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     #[serde(default, rename = "resume_after_restore", skip_serializing_if = "Option::is_none")]
@@ -205,6 +208,7 @@ impl Details {
             auto_disk_config: false,
             lock: None,
             fault: None,
+            out_of_space_since: None,
             recovery: None,
             resume: None,
             actions: 0,

@@ -359,11 +359,6 @@ pub fn view<'a>(call: &Call, server: &'a Server, around: &Surroundings, purpose:
     let is_whole = matches!(purpose, Purpose::Show | Purpose::List) || call.has(UNIFORM_RESPONSES);
     let (is_rebuild, is_admin) = (purpose == Purpose::Rebuild, call.is_admin());
     let shows_hostname = call.has(HOSTNAME) || (is_whole && is_admin && call.has(EXTENDED_ATTRIBUTES));
-    let fault = details.fault.as_ref().map(|fault| FaultView {
-        code: fault.failure.code,
-        message: &fault.failure.message,
-        created: seconds(fault.at),
-    });
     ServerView {
         id: &server.id,
         name: &server.name,
@@ -386,7 +381,7 @@ pub fn view<'a>(call: &Call, server: &'a Server, around: &Surroundings, purpose:
         links: call.links("servers", &server.id),
         progress: matches!(server.vm_state, VmState::Active | VmState::Building | VmState::Resized)
             .then_some(0),
-        fault,
+        fault: fault(server),
         key_name: (is_whole || (is_rebuild && call.has(REBUILD_KEY))).then_some(&server.key_name),
         locked: call.since(LOCKED_FIELD, server.locked),
         locked_reason: call.since(LOCK_REASON, details.lock.as_ref().and_then(|lock| lock.reason.as_deref())),
@@ -418,6 +413,19 @@ fn flavor<'a>(call: &Call, server: &'a Server) -> FlavorView<'a> {
         swap: flavor.swap_mib,
         extra_specs: &flavor.extra_specs,
     }
+}
+
+/// Why the server is in `ERROR`, or why its guest has paused by itself.
+fn fault(server: &Server) -> Option<FaultView<'_>> {
+    if let Some(fault) = &server.details.fault {
+        let failure = &fault.failure;
+        return Some(FaultView { code: failure.code, message: &failure.message, created: seconds(fault.at) });
+    }
+
+    let since = server.details.out_of_space_since.filter(|_| server.power_state == PowerState::Paused)?;
+    let message = "The server is paused because the storage of one of its disks is full. It continues by itself when \
+                   space is available. Delete data, or ask the operator to add capacity.";
+    Some(FaultView { code: 507, message, created: seconds(since) })
 }
 
 fn extended<'a>(call: &Call, server: &'a Server, around: &Surroundings) -> ExtendedView<'a> {
