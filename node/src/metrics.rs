@@ -11,7 +11,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kodiak_cluster::Membership;
+use kodiak_cluster::{Membership, TlsPeers};
 use kodiak_listener::{Connection, Limits, Listener, WhenFull};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
@@ -69,6 +69,8 @@ pub struct Sources {
     pub losses: LossWatch,
     pub inventory: parking_lot::Mutex<Inventory>,
     pub membership: Option<Arc<Membership>>,
+    /// Reaches the other members of a cluster.
+    pub peers: Option<Arc<TlsPeers>>,
     /// Set once the control plane runs, if this node writes checkpoints.
     pub checkpoints: std::sync::OnceLock<Arc<Checkpoints>>,
 }

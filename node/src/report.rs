@@ -62,6 +62,8 @@ pub struct Report {
     pub full_devices: Vec<String>,
     /// The garbage that compaction is due to free on its devices.
     pub reclaimable_bytes: u64,
+    /// The free space above the reserve of each working device.
+    pub spare_bytes: BTreeMap<String, u64>,
 }
 
 impl Report {
@@ -149,6 +151,7 @@ impl Sources {
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),
             full_devices: self.node.full_devices(),
             reclaimable_bytes: self.node.reclaimable_bytes(),
+            spare_bytes: self.node.spare_bytes(),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

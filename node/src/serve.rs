@@ -96,6 +96,7 @@ impl Process<'_> {
             probe: Probe::new(store.clone(), node.clone()),
             losses: LossWatch::new(settings, store.clone(), node.clone()),
             inventory: Inventory::of(settings).into(),
+            peers: member.as_ref().map(|member| member.peers.clone()),
             membership: cluster.map(|(membership, _)| membership),
             time,
             node,

@@ -26,6 +26,7 @@ mod parallel;
 pub mod repair;
 mod replica;
 mod server;
+mod spare;
 mod startup;
 
 pub use engine::disk;

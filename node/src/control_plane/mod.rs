@@ -8,6 +8,7 @@ pub(crate) mod containers;
 pub mod control;
 pub mod dashboard;
 pub mod descriptor;
+mod free_space;
 pub mod identity;
 pub(crate) mod image;
 pub(crate) mod insiders;

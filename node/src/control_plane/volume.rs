@@ -12,6 +12,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
+use crate::control_plane::free_space::Gauge;
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, image};
 use crate::object_plane::users::admin_account;
@@ -136,6 +137,11 @@ async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
     let volumes = kodiak_volume::open_as(deployment, own, dependencies).await?;
     if let Some(compute) = wiring.peer(&compute::SERVICE)? {
         volumes.send_events_to(compute);
+    }
+    if role != Role::Api && section(wiring.settings)?.backends.values().any(is_shared) {
+        let node = wiring.settings.cluster.node.clone();
+        let gauge = Gauge { node, store: store.clone(), sources: wiring.sources.clone() };
+        wiring.tasks.spawn(gauge.keep_reporting(volumes.clone(), wiring.stopped.clone()));
     }
     wiring.volumes = Some(volumes.clone());
     Ok(volumes)

@@ -279,6 +279,8 @@ impl Exports {
     }
 
     /// Serves a volume no longer. What was written through it is on stable storage then.
+    ///
+    /// On a full store that holds only for what the client has flushed. The rest is in the write log.
     pub async fn stop(&self, volume: &str) -> Result<()> {
         self.hold_stopped(volume).await.map(drop)
     }
@@ -291,7 +293,13 @@ impl Exports {
         }
         let own = self.own.lock().await.remove(volume);
         if let Some(server) = own {
-            server.end().await?;
+            match server.end().await {
+                // Deleting the volume may be the only way to free space, and it must be detached first.
+                Err(error @ Error::Full(_)) => {
+                    tracing::warn!(%error, volume, "a detached volume's last writes stay in its write log");
+                }
+                ended => ended?,
+            }
         }
         if let Some(pid) = self.process(volume).map_err(Error::internal)? {
             let lives = || !matches!(self.process(volume), Ok(None));

@@ -160,6 +160,8 @@ impl Server {
         // The next writer has everything that was flushed.
         match device {
             Some(device) if device.is_fenced().await => Ok(()),
+            // The write log or the journal may still have space.
+            Some(device) if matches!(settled, Err(Error::Full(_))) => device.flush().await.and(settled),
             _ => settled,
         }
     }

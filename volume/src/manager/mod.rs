@@ -24,12 +24,14 @@ mod schedules;
 #[cfg(test)]
 mod shared_tests;
 mod snapshots;
+mod store_space;
 mod transfers;
 mod types;
 mod upkeep;
 mod volumes;
 
 use std::ops::Deref;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use kodiak_service::chunks::Chunks;
@@ -113,6 +115,8 @@ pub struct Parts {
     is_isolated: watch::Sender<bool>,
     /// Whether this process has tried once to export each attached volume.
     has_exported: watch::Sender<bool>,
+    /// See [`Volumes::set_store_free_space`]. It is `u64::MAX` until the first measurement.
+    store_free_bytes: AtomicU64,
 }
 
 impl Deref for Volumes {
@@ -180,6 +184,7 @@ impl Volumes {
             silence: resume::Silence::default(),
             is_isolated: watch::Sender::new(false),
             has_exported: watch::Sender::new(false),
+            store_free_bytes: u64::MAX.into(),
             settings,
             db,
             queue,

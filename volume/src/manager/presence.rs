@@ -98,7 +98,7 @@ impl Volumes {
 
     /// A back end that does not respond gets no heartbeat, so it is listed as down after a while.
     async fn available_backends(&self) -> Vec<Service> {
-        let asked = self.backends.iter().map(|backend| timeout(LONGEST, capabilities(backend)));
+        let asked = self.backends.iter().map(|backend| timeout(LONGEST, capabilities(self, backend)));
         let mut rows = Vec::new();
         for (backend, reported) in self.backends.iter().zip(join_all(asked).await) {
             match reported.map_err(|_| late()).flatten() {
@@ -118,7 +118,7 @@ impl Volumes {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "capacities are shown with two digits")]
-async fn capabilities(backend: &Backend) -> Result<Attributes> {
+async fn capabilities(volumes: &Volumes, backend: &Backend) -> Result<Attributes> {
     let room = backend.driver.room().await?;
     let gib = |bytes: u64| (bytes as f64 / GIB as f64 * 100.0).round() / 100.0;
     let capabilities = Capabilities {
@@ -127,7 +127,7 @@ async fn capabilities(backend: &Backend) -> Result<Attributes> {
         driver_version: env!("CARGO_PKG_VERSION").into(),
         storage_protocol: "NBD".into(),
         total_capacity_gb: gib(room.total),
-        free_capacity_gb: gib(room.free),
+        free_capacity_gb: gib(room.free.min(volumes.free_space_limit(backend))),
         provisioned_capacity_gb: 0.0,
         max_over_subscription_ratio: 20.0,
         reserved_percentage: 0,

@@ -68,6 +68,7 @@ impl Volumes {
         workers.spawn(run_while(self.takes_events.subscribe(), stop.clone(), events));
         workers.spawn(self.clone().keep_records(stop.clone()));
         workers.spawn(self.clone().watch_store(stop.clone()));
+        workers.spawn(self.clone().keep_storing_backlogs(stop.clone()));
         let mut turns = tokio::time::interval(TURN);
         let mut strange = HashSet::new();
         for turn in (0..TIDY).cycle() {
@@ -117,7 +118,7 @@ impl Volumes {
     }
 
     /// The exports, unless this process runs no back ends. Their folder may then be another process's.
-    fn active_exports(&self) -> Option<&Exports> {
+    pub(super) fn active_exports(&self) -> Option<&Exports> {
         self.exports.as_deref().filter(|_| *self.runs_backends.borrow())
     }
 

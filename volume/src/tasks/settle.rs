@@ -44,7 +44,7 @@ pub async fn settle_disks(database: &Database, queue: &Queue) -> Result<HashSet<
 }
 
 /// Opens the detached volumes that still have a local log, because their last fold failed.
-async fn open_detached(backend: &Backend) -> Result<Vec<Arc<dyn Device>>> {
+pub async fn open_detached(backend: &Backend) -> Result<Vec<Arc<dyn Device>>> {
     let services = Select::<Service>::new().all(&mut *backend.db.read().await?).await?;
     let mut opened = Vec::new();
     // Opening could fence a peer that has just taken the volume. With peers, flushed writes are in the store anyway.
@@ -64,7 +64,7 @@ async fn open_detached(backend: &Backend) -> Result<Vec<Arc<dyn Device>>> {
         let disk = Disk::Volume(found.get("id")?);
         match backend.driver.open(&disk).await {
             Ok(device) => opened.push(device),
-            Err(error) => tracing::warn!(?error, %disk, "failed to open a volume for a checkpoint"),
+            Err(error) => tracing::warn!(?error, %disk, "failed to open a detached volume"),
         }
     }
     Ok(opened)

@@ -1,0 +1,133 @@
+//! Measures how much more volume data the object store can take.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::future::join_all;
+use kodiak_proxy::store::{Store, StoreError};
+use kodiak_storage_api::{DeviceIndex, ErasureCode, Map, PolicyIndex, StorageNode, Tree};
+use kodiak_volume::Volumes;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::control_plane::control::CHUNKS;
+use crate::control_plane::objects::ACCOUNT;
+use crate::metrics::Sources;
+use crate::report::{Query, Report};
+
+/// The same as between the heartbeats of a volume back end, which publish the result.
+const INTERVAL: Duration = Duration::from_secs(10);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a measurement reads.
+pub struct Gauge {
+    /// The name of this node.
+    pub node: String,
+    pub store: Arc<Store>,
+    pub sources: Arc<Sources>,
+}
+
+impl Gauge {
+    /// Passes each measurement to the volume service until `stop` is set.
+    pub async fn keep_reporting(self, volumes: Volumes, mut stop: watch::Receiver<bool>) {
+        let reporting = async {
+            loop {
+                match self.measure().await {
+                    Ok(bytes) => volumes.set_store_free_space(bytes),
+                    Err(error) => tracing::debug!(%error, "failed to measure the object store's free space"),
+                }
+                sleep(INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = reporting => {}
+        }
+    }
+
+    async fn measure(&self) -> Result<u64> {
+        let policy = match self.store.container(ACCOUNT, CHUNKS).await {
+            Err(StoreError::NoAccount | StoreError::NoContainer) => {
+                self.store.current_map().internal_policy()
+            }
+            info => info?.directory.policy,
+        };
+        let reports = self.reports().await;
+
+        let map = self.store.current_map();
+        tokio::task::spawn_blocking(move || usable_bytes(&map, policy, &reports)).await?
+    }
+
+    /// The reports of the nodes that respond, by name.
+    async fn reports(&self) -> Vec<(String, Report)> {
+        let mut reports = vec![(self.node.clone(), self.sources.report())];
+        let Some(membership) = &self.sources.membership else { return reports };
+        let Some(peers) = &self.sources.peers else { return reports };
+
+        let map = membership.map();
+        let mut queries = Vec::new();
+        for member in map.members.iter().filter(|member| member.name != self.node) {
+            queries.push(async move {
+                let response = timeout(PEER_TIMEOUT, Query::Report.send::<Report>(peers, member));
+                Some((member.name.clone(), response.await.ok()?.ok()??))
+            });
+        }
+        reports.extend(join_all(queries).await.into_iter().flatten());
+        reports
+    }
+}
+
+/// A number for each device, by the address of its node's object and its index there.
+type PerDevice = HashMap<(usize, DeviceIndex), u64>;
+
+fn key(node: &Arc<dyn StorageNode>, device: DeviceIndex) -> (usize, DeviceIndex) {
+    (Arc::as_ptr(node).addr(), device)
+}
+
+/// The bytes of new objects that fit until some partition has no write quorum of devices with space.
+///
+/// A partition with too few reports sets no limit, so an outage or an upgrade does not make the store look full.
+fn usable_bytes(map: &Map, policy: PolicyIndex, reports: &[(String, Report)]) -> Result<u64> {
+    let tree = Tree::Blocks(policy);
+    let mut partitions = Vec::new();
+    let mut held = PerDevice::new();
+    for partition in map.partitions(tree)? {
+        let devices: Vec<_> =
+            map.replicas(tree, partition)?.iter().map(|it| key(&it.node, it.device)).collect();
+        for device in &devices {
+            *held.entry(*device).or_default() += 1;
+        }
+        partitions.push(devices);
+    }
+
+    let mut shares = PerDevice::new();
+    for (name, report) in reports {
+        if let Some(node) = map.node(name) {
+            shares.extend(spare_per_partition(node, report, &held));
+        }
+    }
+
+    let code = map.codec(policy)?.map(|codec| codec.code());
+    let limits = partitions.iter().filter_map(|devices| {
+        let quorum = code.map_or(devices.len() / 2 + 1, ErasureCode::write_quorum);
+        let mut spare: Vec<u64> = devices.iter().filter_map(|device| shares.get(device).copied()).collect();
+        spare.sort_unstable();
+        spare.into_iter().nth_back(quorum - 1)
+    });
+    let data_fragments = partitions.len() * code.map_or(1, ErasureCode::data);
+    Ok(limits.min().unwrap_or(u64::MAX).saturating_mul(data_fragments as u64))
+}
+
+/// The bytes by which each partition on a node's devices can grow. `held` counts the partitions of each device.
+fn spare_per_partition(node: &Arc<dyn StorageNode>, report: &Report, held: &PerDevice) -> PerDevice {
+    let key_of = |name: &str| node.device(name).map(|device| key(node, device));
+    let shares = report.spare_bytes.iter().filter_map(|(device, spare)| {
+        let file_system = report.file_systems.get(device)?;
+        let sharing = report.file_systems.iter().filter(|(_, other)| *other == file_system);
+        let partitions: u64 = sharing.filter_map(|(name, _)| held.get(&key_of(name)?)).sum();
+        Some((key_of(device)?, spare.checked_div(partitions)?))
+    });
+    shares.collect()
+}
