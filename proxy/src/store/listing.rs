@@ -1,5 +1,6 @@
 //! Pages of listings, merged from a majority of replicas.
 
+mod keys;
 mod prefixes;
 #[cfg(test)]
 mod tests;

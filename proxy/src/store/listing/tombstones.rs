@@ -18,9 +18,10 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// The first round includes tombstones, so that a write in progress does not cost a second one.
+    /// The first round includes tombstones, so that a write in progress does not cost a second one. With a delimiter
+    /// it does not: a replica would seek past every deleted prefix, however small the page is.
     pub(super) fn begin(query: &mut ListQuery) -> Rounds {
-        query.tombstones = true;
+        query.tombstones = query.delimiter.as_deref().is_none_or(str::is_empty);
         Rounds { batch: 0 }
     }
 

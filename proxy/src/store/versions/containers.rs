@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, Mode, PolicyIndex};
+use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, Mode, NameRange, PolicyIndex};
 
 use super::{ACCOUNT, Versioning, versions_container};
 use crate::store::transfer::is_importing;
@@ -108,12 +108,9 @@ impl Store {
         let last = names.next_back().unwrap_or(first);
         let (low, high) = if first <= last { (first, last) } else { (last, first) };
         let (low, high) = (versions_container(low), format!("{}\0", versions_container(high)));
-        // The marker itself is not in a page, but the name just before it is in none.
-        let before = low.strip_suffix(|_: char| true).unwrap_or(&low).to_owned();
         let mut query = ListQuery {
             prefix: versions_container(""),
-            marker: Some(before),
-            end_marker: Some(high),
+            names: NameRange { from: low, to: Some(high) },
             limit: PAGE,
             ..ListQuery::default()
         };

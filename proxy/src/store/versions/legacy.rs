@@ -222,11 +222,13 @@ impl Stack<'_> {
     async fn pop(&self) -> Result<bool, WriteError> {
         let (account, copies) = (self.path.account(), self.location.container());
         let prefix = prefix(self.path.object());
-        let mut query = ListQuery { prefix, limit: PAGE, reverse: true, ..ListQuery::default() };
+        // A marker and the copy below it are usually enough.
+        let mut query = ListQuery { prefix, limit: 2, reverse: true, ..ListQuery::default() };
         // The marker on top of the stack, once it is found to be what the name shows.
         let mut top: Option<String> = None;
         loop {
             let page = self.store.list_objects(account, &copies, query.clone()).await?;
+            query.limit = PAGE;
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             for entry in page.entries {
                 let Entry::Row(Row { name, content_type, .. }) = entry else { continue };

@@ -192,10 +192,10 @@ impl Store {
         let versions = match &query.delimiter {
             _ if versioning == Versioning::Never => Vec::new(),
             Some(delimiter) if delimiter.contains(in_ids) => {
-                match self.roll_up_versions((account, &versions_container(container)), query, delimiter).await
-                {
+                let rows = ListQuery { delimiter: None, ..version_query(query) };
+                match self.list_by_keys((account, &versions_container(container)), rows, delimiter).await {
                     Err(StoreError::NoContainer) => Vec::new(),
-                    rolled => rolled?,
+                    page => page?.entries,
                 }
             }
             _ => self.list_version_entries(account, container, version_query(query)).await?,
@@ -224,42 +224,6 @@ impl Store {
             entries.splice(..0, own_entry(Entry::Row(row)));
         }
         Ok(Merged { entries, heads, end })
-    }
-}
-
-impl Store {
-    /// The versions of a page, rolled up here: the delimiter is found in ids too. Forward only.
-    async fn roll_up_versions(
-        &self,
-        (account, container): (&str, &str),
-        query: &VersionQuery,
-        delimiter: &str,
-    ) -> Result<Vec<Entry>, StoreError> {
-        let mut rows = ListQuery { delimiter: None, ..version_query(query) };
-        let mut entries = Vec::new();
-        loop {
-            let page = self.list_objects(account, container, rows.clone()).await?;
-            rows.marker = page.entries.last().map(|entry| entry.name().to_owned());
-            let mut skipped = false;
-            for entry in page.entries {
-                let Some((name, _)) = parse_version(entry.name()) else { continue };
-                let after = name.get(query.prefix.len()..).and_then(|rest| rest.find(delimiter));
-                let Some(after) = after else {
-                    entries.push(entry);
-                    continue;
-                };
-                let prefix = &name[..query.prefix.len() + after + delimiter.len()];
-                if query.marker.as_ref().is_none_or(|(marker, _)| prefix > marker.as_str()) {
-                    entries.push(Entry::Prefix(format!("\0{prefix}")));
-                }
-                rows.marker = Some(format!("\0{prefix}\u{10ffff}"));
-                skipped = true;
-                break;
-            }
-            if (!page.truncated && !skipped) || entries.len() > query.limit {
-                return Ok(entries);
-            }
-        }
     }
 }
 
