@@ -1,10 +1,13 @@
 //! Deleting objects, one or many.
 
+use std::collections::HashMap;
+
 use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
-use kodiak_storage_api::Directory;
+use kodiak_storage_api::{Directory, ObjectPath};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use tokio::sync::Semaphore;
 
 use super::conditions::Target;
 use super::versions::{DELETE_MARKER, Requested, deleted_version, with_version};
@@ -47,6 +50,21 @@ struct Named {
     _namespace: Option<IgnoredAny>,
 }
 
+impl Named {
+    /// Whether both are unconditional deletes of versions of one key.
+    fn can_share_commit(&self, other: &Named) -> bool {
+        let is_plain_version = |named: &Named| {
+            named.version.is_some()
+                && named.etag.is_none()
+                && named.size.is_none()
+                && named.modified.is_none()
+        };
+        self.key == other.key && is_plain_version(self) && is_plain_version(other)
+    }
+}
+
+type Outcome = Result<(Option<Requested>, Deletion), S3Error>;
+
 impl S3Front {
     pub(in crate::s3) async fn delete_object(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
@@ -77,10 +95,12 @@ impl S3Front {
             return Err(S3Error::missing_key());
         }
         let mut xml = Xml::root("DeleteResult");
-        let delete = |named: Named| async { (self.delete_named(call, &bucket, &named).await, named) };
-        let deletes: Vec<_> = wanted.objects.into_iter().map(delete).collect();
-        let mut done = stream::iter(deletes).buffered(AT_ONCE);
-        while let Some((done, named)) = done.next().await {
+        let slots = Semaphore::new(AT_ONCE);
+        let runs: Vec<&[Named]> = wanted.objects.chunk_by(Named::can_share_commit).collect();
+        let deletes: Vec<_> = runs.iter().map(|run| self.delete_run(call, &bucket, run, &slots)).collect();
+        let mut outcomes = stream::iter(deletes).buffered(AT_ONCE).flat_map(stream::iter);
+        for named in &wanted.objects {
+            let done = outcomes.next().await.ok_or_else(S3Error::internal)?;
             self.log_delete(call, &named.key, named.version.as_deref(), done.as_ref().err());
             match done {
                 Ok(_) if wanted.quiet == Some(true) => {}
@@ -105,12 +125,51 @@ impl S3Front {
         xml.answer("DeleteResult")
     }
 
-    async fn delete_named(
+    /// Deletes one entry, or adjacent entries that can share a commit.
+    async fn delete_run(
         &self,
         call: &Call,
         bucket: &Directory,
-        named: &Named,
-    ) -> Result<(Option<Requested>, Deletion), S3Error> {
+        run: &[Named],
+        slots: &Semaphore,
+    ) -> Vec<Outcome> {
+        // The store erases the versions of a run concurrently. The semaphore is never closed.
+        let _slots = slots.acquire_many(run.len().min(AT_ONCE) as u32).await;
+        let mut targets = Vec::new();
+        let mut ids = Vec::new();
+        for named in run {
+            let target = self.authorized_target(call, named).await;
+            if let Ok(Target { version: Some(Requested::Id(id)), .. }) = &target {
+                ids.push(*id);
+            }
+            targets.push(target);
+        }
+
+        let mut removed = HashMap::new();
+        if ids.len() > 1 {
+            let path = ObjectPath::new(call.account(), call.bucket(), &run[0].key);
+            let bypass = self.bypass(call, path.object());
+            removed = Box::pin(self.store.try_remove_versions(call, &path, &ids, bypass)).await;
+        }
+
+        let mut outcomes = Vec::new();
+        for target in targets {
+            let deletion = match &target {
+                Ok(Target { version: Some(Requested::Id(id)), .. }) => removed.remove(id),
+                _ => None,
+            };
+            outcomes.push(match (target, deletion) {
+                (Err(error), _) => Err(error),
+                (Ok(target), Some(deletion)) => Ok((target.version, deletion)),
+                (Ok(target), None) => {
+                    self.delete_target(call, bucket, &target).await.map(|deletion| (target.version, deletion))
+                }
+            });
+        }
+        outcomes
+    }
+
+    async fn authorized_target<'a>(&self, call: &Call, named: &'a Named) -> Result<Target<'a>, S3Error> {
         if named.key.contains('\0') {
             return Err(S3Error::invalid_argument("The key is not valid."));
         }
@@ -120,14 +179,13 @@ impl S3Front {
         // A refused key does no I/O, so a batch of them would otherwise never let other requests run.
         tokio::task::coop::consume_budget().await;
         self.permit_delete(call, &named.key, named.version.as_deref())?;
-        let target = Target {
+        Ok(Target {
             key: &named.key,
             version: named.version.as_deref().map(Requested::parse).transpose()?,
             etags: named.etag.as_deref(),
             size: named.size.as_deref(),
             modified: named.modified.as_deref(),
-        };
-        Ok((target.version, self.delete_target(call, bucket, &target).await?))
+        })
     }
 }
 

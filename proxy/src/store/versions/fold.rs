@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use kodiak_storage_api::{
     ObjectPath, ObjectRecord, PolicyIndex, StoredVersion, Timestamp, Version, VersionId,
 };
 
+use super::batch::CONCURRENT_RECORDS;
 use super::journal::{KeyState, Step};
 use super::version_path;
 use crate::store::register::{Draft, Register};
@@ -101,7 +103,12 @@ impl Store {
     pub(super) async fn apply_steps(&self, key: &KeyState) -> Result<(), StoreError> {
         // Readers tell by the ballot that a version record has changed since they read the head.
         self.clock.observe(key.stamp.unwrap_or_default().ballot);
-        for step in &key.steps {
+        let erases = key.steps.iter().take_while(|step| matches!(step, Step::Erase(_))).count();
+        let (erases, others) = key.steps.split_at(erases);
+        if !erases.is_empty() {
+            self.apply_erases(key, erases).await?;
+        }
+        for step in others {
             match (self.apply(key, step).await, step) {
                 (Err(StoreError::NoContainer), Step::Erase(_)) => {}
                 (Err(StoreError::NoContainer), _) => Box::pin(self.apply_in_new_container(key, step)).await?,
@@ -109,6 +116,13 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Erases are unconditional, so their order does not matter.
+    async fn apply_erases(&self, key: &KeyState, erases: &[Step]) -> Result<(), StoreError> {
+        let writes: Vec<_> = erases.iter().map(|step| self.apply(key, step)).collect();
+        let results: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENT_RECORDS).collect().await;
+        results.into_iter().filter(|result| *result != Err(StoreError::NoContainer)).collect()
     }
 
     /// A bucket deletion that was refused may have removed the container of the versions.

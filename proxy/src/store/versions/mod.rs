@@ -7,6 +7,7 @@
 //! without an id (`null`), or a tombstone. One compare-and-set of the head commits every change to the key or its
 //! versions. `journal` has the format, `change` the protocol, and `docs/design/versioning.md` the argument.
 
+mod batch;
 mod change;
 #[cfg(test)]
 mod change_tests;

@@ -3,22 +3,35 @@
 //! A key has one. Earlier releases could leave several. The newest is then the `null` version, and the others are
 //! ordinary versions that are known by their ids.
 
-use kodiak_storage_api::{ListQuery, ObjectPath, ObjectRecord, Row, VersionId};
+use kodiak_storage_api::{ListQuery, ObjectPath, ObjectRecord, Row, Version, VersionId};
 
 use super::change::Plan;
 use super::edit::keep_modified;
 use super::journal::KeyState;
 use super::{NULL, VersionEntry, is_null, is_null_row};
+use crate::store::transfer::field;
 use crate::store::{Bypass, Store, StoreError};
 
 /// Listing field of a version that was once the `null` version.
 const WAS_NULL: &str = "-was-null";
+/// Listing field of an object whose write left no version record marked as `null`. It holds the object's id, so it has
+/// no effect on a copy.
+const ONLY_NULL: &str = "-only-null";
 /// Versions that are listed at once.
 const PAGE: usize = 1000;
 
 impl Plan {
     pub(super) fn changes_null(&self, key: &KeyState) -> bool {
         self.head.is_some() && key.object().is_some() || self.seen.iter().any(|(_, record)| is_null(record))
+    }
+
+    /// Saves the next overwrite from listing the key's versions. Only a journal record makes this atomic with
+    /// [`Store::replace_null`].
+    pub(super) fn note_only_null(&mut self) {
+        if let Some(Version::Live(object)) = &mut self.head {
+            object.listing.retain(|(name, _)| name != ONLY_NULL);
+            object.listing.push((ONLY_NULL.into(), VersionId(object.timestamp).to_string()));
+        }
     }
 
     fn name(&mut self, id: VersionId, old: ObjectRecord) {
@@ -30,6 +43,12 @@ impl Plan {
     }
 }
 
+/// Every change that adds a `null` version record first replaces the object under the key, unless that has expired.
+fn is_only_null(object: &ObjectRecord) -> bool {
+    let noted = field(&object.listing, ONLY_NULL).and_then(|id| id.parse::<VersionId>().ok());
+    noted == Some(VersionId(object.timestamp)) && object.expires_at.is_none()
+}
+
 fn null_id(key: &KeyState, nulls: &[VersionId]) -> Option<VersionId> {
     key.object().map(|object| VersionId(object.timestamp)).or(nulls.first().copied())
 }
@@ -37,6 +56,9 @@ fn null_id(key: &KeyState, nulls: &[VersionId]) -> Option<VersionId> {
 impl Store {
     /// The version records that are marked as `null`, newest first.
     pub(super) async fn nulls(&self, key: &KeyState) -> Result<Vec<VersionId>, StoreError> {
+        if key.object().is_some_and(is_only_null) {
+            return Ok(Vec::new());
+        }
         self.versions_where(key, is_null_row).await
     }
 

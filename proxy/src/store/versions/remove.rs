@@ -259,7 +259,7 @@ impl Store {
         &self,
         key: &KeyState,
         ids: &[VersionId],
-        Removal { promote, bypass }: Removal,
+        removal: Removal,
         what: Erase,
     ) -> Result<(Plan, bool), WriteError> {
         let mut plan = Plan::default();
@@ -275,25 +275,46 @@ impl Store {
                     record => record?,
                 },
             };
-            self.require_unlocked(&record, bypass)?;
+            self.require_unlocked(&record, removal.bypass)?;
             plan.erase(*id, record);
         }
         let marker = plan.seen.first().is_some_and(|(_, record)| is_delete_marker(record));
-        let and_object = matches!(what, Erase::Nulls) && key.object().is_some();
-        let was_current = and_object || key.linked().is_some_and(|id| ids.contains(&id));
-        if was_current {
+        if matches!(what, Erase::Nulls) && key.object().is_some() {
             plan.head = Some(Version::Deleted(self.clock.now()));
         }
-        let may_uncover = marker && key.head.live().is_none();
-        if promote && (was_current || may_uncover) {
-            let newest = self.newest_versions(key, ids.len() + 1).await?;
-            let was_hiding = newest.first().is_some_and(|(id, _)| ids.contains(id));
-            let next = newest.iter().find(|(id, _)| !ids.contains(id)).filter(|(_, row)| !is_marker_row(row));
-            if let Some((id, _)) = next.filter(|_| was_current || was_hiding) {
-                self.plan_promotion(key, *id, &mut plan).await?;
-            }
-        }
+        self.plan_head_after_erase(key, removal, &mut plan).await?;
         Ok((plan, marker))
+    }
+
+    /// Completes a plan that so far only erases versions, and perhaps the object under the key.
+    pub(super) async fn plan_head_after_erase(
+        &self,
+        key: &KeyState,
+        removal: Removal,
+        plan: &mut Plan,
+    ) -> Result<(), StoreError> {
+        let erased: HashSet<VersionId> = plan.steps.iter().map(Step::id).collect();
+        if key.linked().is_some_and(|id| erased.contains(&id)) {
+            plan.head = Some(Version::Deleted(self.clock.now()));
+        }
+        let was_current = plan.head.is_some();
+        let may_uncover =
+            key.head.live().is_none() && plan.seen.iter().any(|(_, record)| is_delete_marker(record));
+        if !(removal.promote && (was_current || may_uncover)) {
+            return Ok(());
+        }
+
+        let mut is_uncovered = was_current;
+        for (id, row) in self.newest_versions(key, erased.len() + 1).await? {
+            if !erased.contains(&id) {
+                if is_uncovered && !is_marker_row(&row) {
+                    self.plan_promotion(key, id, plan).await?;
+                }
+                break;
+            }
+            is_uncovered |= is_marker_row(&row);
+        }
+        Ok(())
     }
 
     /// What a delete erases of a version that has no record. A lost disk can leave its link and its listing entry.

@@ -170,6 +170,7 @@ impl Store {
         }
         let store = self.clone();
         self.finish_even_if_dropped(async move {
+            let leaves_one_null = mode != Mode::Keep && store.has_journal().await?;
             let mut attempts = store.attempts(&change.path, change.policy).await?;
             loop {
                 let key = attempts.read().await?;
@@ -179,7 +180,12 @@ impl Store {
                 }
                 record.timestamp = change.given.unwrap_or_else(|| store.clock.now());
                 store.clock.observe(record.timestamp);
-                let planned = store.plan_write(&key, mode, record.clone(), change.inline.clone()).await;
+                let mut planned = store.plan_write(&key, mode, record.clone(), change.inline.clone()).await;
+                if let Ok((plan, _)) = &mut planned
+                    && leaves_one_null
+                {
+                    plan.note_only_null();
+                }
                 // From here on the record may be stored, so the blocks stay.
                 blocks.as_mut().map(Blocks::hand_over).transpose()?;
                 if let Some(written) = attempts.commit(&key, planned).await? {

@@ -1,13 +1,14 @@
 //! Removes a user's object or one of its versions.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 
 use super::{Actor, Api, WriteError};
 use crate::store::{
-    Bypass, Deletion, EventAction, Location, Mode, Noncurrent, Precondition, Removal, Store, StoreError,
-    Versioning,
+    Bypass, Deletion, EventAction, EventRules, Location, Mode, Noncurrent, Precondition, Removal, Store,
+    StoreError, Versioning,
 };
 
 type IsDue = Box<dyn Fn(&ObjectRecord) -> bool + Send + Sync>;
@@ -60,6 +61,28 @@ impl Store {
         let event = self.announce(&container, path, what.action(), || actor.origin()).await?;
         let deletion = event.settle(self.remove_announced(actor, &container, path, what).await).await?;
         Ok(Deletion { version: deletion.version.filter(|_| !adds_null), ..deletion })
+    }
+
+    /// A faster way to remove many authorized versions of one key. Returns those that it has removed. The caller must
+    /// pass each of the others to [`Store::remove_object`], which also reports the errors.
+    pub(crate) async fn try_remove_versions(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        path: &ObjectPath,
+        ids: &[VersionId],
+        bypass: Bypass,
+    ) -> HashMap<VersionId, Deletion> {
+        let Ok(container) = self.container_record(path.account(), path.container()).await else {
+            return HashMap::new();
+        };
+        // An event is queued before its own change, and confirmed after it.
+        let may_notify = !matches!(self.setting::<EventRules>(&container), Ok(None));
+        if may_notify || Versioning::of(&container) == Versioning::Never {
+            return HashMap::new();
+        }
+
+        let removal = Removal { promote: actor.api() == Api::S3, bypass };
+        self.delete_versions(path, container.policy, ids, removal).await
     }
 
     async fn remove_announced(
