@@ -9,7 +9,7 @@ use super::bucket::configuration;
 use super::call::Call;
 use super::error::S3Error;
 
-/// An operation that Kodiak serves, under its name in the S3 API.
+/// An operation that Kodiak serves, under its name in the S3 API. Each needs a case in `tests/cost/s3.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     ListBuckets,

@@ -4,10 +4,11 @@
 
 use std::collections::HashMap;
 use std::ops::Bound;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kodiak_storage_api::{Directory, DirectoryInfo, PolicyIndex};
 use parking_lot::RwLock;
+use tokio::time::Instant;
 
 use super::{PARTS, Store, StoreError};
 
