@@ -331,6 +331,9 @@ bench-hosts: build ## Measure a control node with 1,000 simulated hosts and 10,0
 	@scripts/build -p kodiak-compute --bins --example simulated_hosts
 	@$(ENV) scripts/postgres scripts/isolated bench/compute/hosts "$$CARGO_TARGET_DIR/release" $(ARGS)
 
+bench-deletes: build ## Measure listings behind tombstones and deletes of versions on three nodes (ARGS="--before OTHER-KODIAK")
+	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" --deletes --loopback $(ARGS)
+
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" $(ARGS)
