@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use kodiak_storage_api::Clock;
+use kodiak_storage_api::{Clock, Tree};
 use parking_lot::Mutex;
 
 use crate::engine::device::{Context, Found, Lasting};
@@ -13,6 +13,7 @@ use crate::engine::disk::Disk;
 use crate::engine::folder::Folder;
 use crate::engine::health::Failure;
 use crate::engine::index::{self, IndexMemory};
+use crate::engine::recover::bad_sectors::{self, BadSectors};
 use crate::engine::rows;
 use crate::engine::writer::Shared;
 use crate::node::{DeviceSettings, NodeSettings, OpenError};
@@ -86,6 +87,7 @@ impl Opener {
                 Err(error) => failures.add(*number, error)?,
             }
         }
+        self.backfill_lost_listings();
         failures.finish().map(|()| started)
     }
 
@@ -104,8 +106,36 @@ impl Opener {
     }
 
     fn find(&self, number: usize, folder: &Arc<Folder>) -> Result<Found, OpenError> {
-        catch_unwind(AssertUnwindSafe(|| Found::open(number, folder, &self.context)))
-            .unwrap_or_else(|_| Err(OpenError::index(&folder.name, &"panic during open")))
+        *folder.health.bad_sectors.lock() = BadSectors::default();
+        let mut found = catch_unwind(AssertUnwindSafe(|| Found::open(number, folder, &self.context)))
+            .unwrap_or_else(|_| Err(OpenError::index(&folder.name, &"panic during open")))?;
+
+        let skipped = bad_sectors::confirm(&found.shared, folder);
+        found.replayed.lost += skipped.map_err(|error| OpenError::index(&folder.name, &error))?;
+        Ok(found)
+    }
+
+    /// A device serves no listings while it waits for entries in another device's log. If that log has a bad sector, it
+    /// would wait for ever, so it gets them by backfill instead. After an error it keeps waiting.
+    fn backfill_lost_listings(&self) {
+        let devices: Vec<_> = self.context.devices.slots().filter_map(Slot::responsive).collect();
+        for source in &devices {
+            let number = source.shared.number;
+            for target in &devices {
+                if target.shared.sources.awaits(number)
+                    && bad_sectors::is_replicated(&target.shared)
+                    && bad_sectors::confirm(&source.shared, &source.folder).is_ok_and(|count| count > 0)
+                    && target.held.doubt_tree(Tree::Containers).is_ok()
+                {
+                    tracing::error!(
+                        device = target.shared.name,
+                        source = source.shared.name,
+                        "listing entries in another device's log were lost: the containers need backfill"
+                    );
+                    target.shared.sources.replayed(number);
+                }
+            }
+        }
     }
 
     /// Opens a device again while the others keep serving. Its old index must be closed.
@@ -140,7 +170,9 @@ impl Opener {
 
     fn join(&self, slot: &Slot, found: Found, lasting: Lasting) -> Result<(), OpenError> {
         let device = found.start(&self.context, lasting)?;
-        self.catch_up(Some(&device.shared.clone()), || slot.install(device))
+        self.catch_up(Some(&device.shared.clone()), || slot.install(device))?;
+        self.backfill_lost_listings();
+        Ok(())
     }
 
     /// Tells the running devices of those that came or went. Then `admit` puts the device `own` into service.
@@ -197,9 +229,16 @@ impl Failures<'_> {
     fn finish(self) -> Result<(), OpenError> {
         let none_usable = self.slots.iter().all(|slot| slot.device().is_none());
         let Some(slot) = self.slots.first().filter(|_| none_usable) else { return Ok(()) };
+
+        let mut reasons = vec![slot.health.reason().unwrap_or_default()];
+        for other in &self.slots[1..] {
+            reasons.extend(
+                other.health.reason().map(|reason| format!("device {}: {reason}", other.settings.name)),
+            );
+        }
         Err(self.first.unwrap_or_else(|| OpenError::Io {
             device: slot.settings.name.clone(),
-            source: std::io::Error::other(slot.health.reason().unwrap_or_default()),
+            source: std::io::Error::other(reasons.join("\n")),
         }))
     }
 }

@@ -27,6 +27,8 @@ const PROBE: &str = "probe";
 const UNCHECKED: &str = "unchecked";
 /// Marks a device whose log had records that could not be identified. The operator deletes it.
 const LOST_RECORDS: &str = "lost-records";
+/// Marks a device whose data all has other replicas. A replay needs to know that before the device gets the rings.
+pub const REPLICATED: &str = "replicated";
 /// The descriptors that must be free before an index is flushed or opened. Either needs fewer.
 const SPARE_DESCRIPTORS: usize = 16;
 /// The inodes that must be free for the same. A flush creates a table for each column family.
@@ -86,6 +88,7 @@ impl Folder {
         }
         let [is_unchecked, has_lost_records] =
             [UNCHECKED, LOST_RECORDS].map(|name| path.join(name).exists().into());
+        health.deadline.is_replicated.store(path.join(REPLICATED).exists(), Ordering::Relaxed);
         let folder = Folder {
             name,
             path,
@@ -187,12 +190,17 @@ impl Folder {
         if self.health.failure() >= Some(Failure::ReadOnly) {
             return;
         }
-        let _probing = self.probing.lock();
-        if let Err(error) = fault::retry(|| self.disk.replace(&self.path.join(PROBE), b"probe\n"))
+        if let Err(error) = self.write_probe()
             && matches!(Fault::of(&error), Fault::BadBlock | Fault::Device)
         {
             self.health.write_failed(&error);
         }
+    }
+
+    /// Writes and syncs a small file.
+    pub fn write_probe(&self) -> io::Result<()> {
+        let _probing = self.probing.lock();
+        fault::retry(|| self.disk.replace(&self.path.join(PROBE), b"probe\n"))
     }
 
     /// Whether the files that flushing or opening an index creates can get inodes.

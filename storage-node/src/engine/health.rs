@@ -6,6 +6,7 @@ use kodiak_storage_api::NodeError;
 use parking_lot::Mutex;
 
 use crate::engine::deadline::{Deadline, HUNG_TICKS};
+use crate::engine::recover::bad_sectors::BadSectors;
 
 /// How far a device has failed, mildest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,6 +25,8 @@ pub struct Health {
     pub name: String,
     /// Whether its disk responds. That is independent of a [`Failure`].
     pub deadline: Deadline,
+    /// What replays have skipped since the device was opened.
+    pub bad_sectors: Mutex<BadSectors>,
     /// Zero or a [`Failure`]. Changed only while `reason` is locked.
     level: AtomicU8,
     reason: Mutex<Option<String>>,
@@ -39,6 +42,7 @@ impl Health {
         Health {
             name: name.to_owned(),
             deadline: Deadline::default(),
+            bad_sectors: Mutex::default(),
             level: 0.into(),
             reason: Mutex::new(None),
             suspect: false.into(),
@@ -116,6 +120,15 @@ impl Health {
             self.level.store(failure as u8, Ordering::Release);
         }
         is_worse
+    }
+
+    /// Replaces the reason of a device that is out.
+    pub fn explain(&self, reason: &str) {
+        let mut current = self.reason.lock();
+        if self.failure() == Some(Failure::Out) && current.as_deref() != Some(reason) {
+            tracing::error!(device = self.name, reason, "device stays out");
+            *current = Some(reason.to_owned());
+        }
     }
 
     /// Records that the index rejects writes.

@@ -2,6 +2,9 @@
 //!
 //! An external index can be lost, or restored, apart from its log. Every checkpoint therefore writes a new random token
 //! to both, and an index is used only if it has the device's token. Otherwise it is rebuilt.
+//!
+//! Every checkpoint also records the index's sequence number, wherever the index is. RocksDB takes a damaged length in
+//! its manifest for a torn write, and then opens an earlier state without an error.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,6 +19,7 @@ use crate::engine::disk::{Disk, SystemDisk};
 use crate::engine::fault::{self, Fault, StateFile};
 use crate::engine::folder::{Folder, INDEX};
 use crate::engine::private;
+use crate::engine::recover::Checkpoint;
 
 /// A [`Link`], in the device's folder.
 const LINK: &str = "index-link.json";
@@ -50,6 +54,8 @@ struct Link {
 #[derive(Default)]
 pub struct IndexLocation {
     external: Mutex<Option<(PathBuf, Link)>>,
+    /// The link of an index that is on the device.
+    local: Mutex<Option<Link>>,
     /// Why it is not on the configured path.
     pub problem: Mutex<Option<String>>,
 }
@@ -75,10 +81,23 @@ impl Folder {
                 result => return result.and_then(|()| self.remove_local_index()),
             }
         }
-        // The external index falls behind from now on.
-        self.load_link()?
-            .filter(|link| link.token != NO_TOKEN)
-            .map_or(Ok(()), |link| self.save_link(Link { token: NO_TOKEN, ..link }))
+        self.use_local(is_local)
+    }
+
+    fn use_local(&self, exists: bool) -> io::Result<()> {
+        let mut link =
+            self.load_link()?.unwrap_or_else(|| Link { id: rand::random(), token: NO_TOKEN, sequence: 0 });
+        if link.token != NO_TOKEN {
+            // The external index falls behind from now on.
+            link = Link { token: NO_TOKEN, sequence: 0, ..link };
+            self.save_link(link)?;
+        }
+        // An index that is being rebuilt counts from zero again.
+        if !exists || Checkpoint::load(self.disk.as_ref(), &self.path)? == Checkpoint::START {
+            link.sequence = 0;
+        }
+        *self.index.local.lock() = Some(link);
+        Ok(())
     }
 
     fn use_external(&self, root: &Path, is_local: bool) -> io::Result<()> {
@@ -123,13 +142,25 @@ impl Folder {
     /// Call it after a flush of the index, before the device records what has been flushed.
     pub fn renew_index_token(&self, sequence: u64) -> io::Result<()> {
         let mut external = self.index.external.lock();
-        let Some((home, link)) = external.as_mut() else { return Ok(()) };
+        let Some((home, link)) = external.as_mut() else {
+            drop(external);
+            return self.save_local_sequence(sequence);
+        };
         let (_operation, next) =
             (self.health.deadline.operations.begin(), Link { token: rand::random(), sequence, ..*link });
         save_tokens(home, &[link.token, next.token])?;
         self.save_link(next)?;
         *link = next;
         save_tokens(home, &[next.token])
+    }
+
+    fn save_local_sequence(&self, sequence: u64) -> io::Result<()> {
+        let mut local = self.index.local.lock();
+        if let Some(link) = local.as_mut().filter(|link| link.sequence != sequence) {
+            self.save_link(Link { sequence, ..*link })?;
+            link.sequence = sequence;
+        }
+        Ok(())
     }
 
     /// Whether an external index was deleted or unmounted while it is open.
@@ -140,7 +171,8 @@ impl Folder {
 
     /// The sequence number that the index must have reached.
     pub fn flushed_sequence(&self) -> u64 {
-        self.index.external.lock().as_ref().map_or(0, |(_, link)| link.sequence)
+        let external = self.index.external.lock().as_ref().map(|(_, link)| *link);
+        external.or(*self.index.local.lock()).map_or(0, |link| link.sequence)
     }
 
     fn load_link(&self) -> io::Result<Option<Link>> {

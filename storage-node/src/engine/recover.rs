@@ -5,7 +5,10 @@
 //! ([`crate::engine::rows`]). A device without an index is replayed from its first volume.
 //!
 //! Wrong bytes are evidence of damage, and the replay skips them. A read error is no evidence of what is stored,
-//! so it ends the replay, unless the record can be indexed without the unreadable part.
+//! so it ends the replay, unless the record can be indexed without the unreadable part, or backfill can restore it
+//! ([`bad_sectors`]).
+
+pub mod bad_sectors;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -22,11 +25,11 @@ use crate::engine::needle::{
     ALIGN, BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, NeedleError,
     ObjectMeta,
 };
-use crate::engine::scan::{self, Found};
+use crate::engine::scan::Found;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
 use crate::replica::forget;
-use crate::replica::quarantine::Damage;
+use crate::replica::quarantine::{Damage, object_name};
 
 const CHECKPOINT: &str = "checkpoint.json";
 const FORMAT: u32 = 1;
@@ -97,7 +100,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
     for volume in shared.applier.volumes.all() {
         let Some(start) = from.start_in(volume.number) else { continue };
         let (mut failure, mut torn) = (None, Vec::new());
-        let walked = scan::walk(&volume, start, true, |header, found| {
+        let walked = bad_sectors::walk(shared, &volume, start, true, |header, found| {
             replayed.needles += 1;
             if let Ok(found) = &found
                 && let Err(error) = verify(&header, found)
@@ -114,9 +117,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
                 return ControlFlow::Continue(());
             }
             match found {
-                Ok(found) => match ensure_durable(&volume, &header, &found)
-                    .and_then(|()| index_needle(shared, &header, &found, recent))
-                {
+                Ok(found) => match index_if_durable(shared, &volume, &header, &found, recent) {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(error) => {
                         failure = Some(error);
@@ -131,7 +132,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
                 }
             }
         });
-        let mut walked = walked.map_err(|error| unreadable(volume.number, &error))?;
+        let mut walked = walked?;
         if let Some(error) = failure {
             return Err(error);
         }
@@ -145,8 +146,10 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
             replayed.lost += walked.lost();
         }
         // Room that was reserved and never written goes back.
+        let may_hide_records = walked.unreadable.iter().any(|offsets| offsets.end > walked.end);
+        let truncated = if may_hide_records { Ok(()) } else { volume.truncate(walked.end) };
         // The last group of a killed process may be only in the page cache, and the index now depends on it.
-        if let Err(error) = volume.truncate(walked.end).and_then(|()| volume.file.sync()) {
+        if let Err(error) = truncated.and_then(|()| volume.file.sync()) {
             tracing::warn!(device = shared.name, volume = volume.number, %error, "failed to truncate log segment");
         }
     }
@@ -170,8 +173,9 @@ fn quarantine(
     found: &Found<'_>,
     reason: String,
 ) -> Result<bool, NodeError> {
-    tracing::warn!(device = shared.name, at = ?header.location, reason, "found a damaged log record");
-    if header.kind != Kind::Object || !was_synced(volume, header)? {
+    let object = object_name(&found.head);
+    tracing::warn!(device = shared.name, object, at = ?header.location, reason, "found a damaged log record");
+    if header.kind != Kind::Object || !was_synced(shared, volume, header)? {
         return Ok(false);
     }
     let ObjectMeta { key, stamp, .. } = found.head.decode().map_err(crate::engine::apply::damaged)?;
@@ -180,28 +184,41 @@ fn quarantine(
         index_needle(shared, header, found, false)?;
     }
     let mut batch = WriteBatch::default();
-    Damage { key: ItemKey::Object(key), location: header.location, reason: Some(reason) }
+    Damage { key: ItemKey::Object(key), location: header.location, reason: Some(reason), object }
         .apply(shared, &mut batch)?;
     shared.applier.index.write(batch).map(|()| true)
 }
 
 /// Whether a later group shows that a record's write had completed.
-fn was_synced(volume: &Volume, header: &Header) -> Result<bool, NodeError> {
+fn was_synced(shared: &Shared, volume: &Volume, header: &Header) -> Result<bool, NodeError> {
     let offset = header.location.offset;
-    let later = scan::walk(volume, header.location.end(), false, |next, _| {
+    let later = bad_sectors::walk(shared, volume, header.location.end(), false, |next, _| {
         if next.group > offset { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    Ok(later.map_err(|error| unreadable(volume.number, &error))?.synced > offset)
+    Ok(later?.synced > offset)
 }
 
 /// An object whose data is unreadable is indexed, so that reads fail and the auditor quarantines it. That is only
 /// right if its write completed: a torn, unacknowledged version must not replace an acknowledged one.
-fn ensure_durable(volume: &Volume, header: &Header, found: &Found<'_>) -> Result<(), NodeError> {
-    if found.data.is_some() || header.kind == Kind::Block || was_synced(volume, header)? {
-        return Ok(());
+fn index_if_durable(
+    shared: &Shared,
+    volume: &Volume,
+    header: &Header,
+    found: &Found<'_>,
+    recent: bool,
+) -> Result<(), NodeError> {
+    if found.data.is_some() || header.kind == Kind::Block || was_synced(shared, volume, header)? {
+        return index_needle(shared, header, found, recent);
     }
+
     let offset = header.location.offset;
-    Err(unreadable(volume.number, &format!("read error in the last write, at offset {offset}")))
+    let object = object_name(&found.head);
+    tracing::error!(device = shared.name, object, at = ?header.location, "the last write is unreadable");
+    if !bad_sectors::is_replicated(shared) {
+        return Err(unreadable(volume.number, &format!("read error in the last write, at offset {offset}")));
+    }
+    bad_sectors::note(shared, volume.number, offset..offset + header.location.content_len() as u64);
+    Ok(())
 }
 
 /// The error of a replay that cannot read a segment.

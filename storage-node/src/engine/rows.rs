@@ -9,8 +9,8 @@ use crate::account_container::directories::Fence;
 use crate::engine::apply::damaged;
 use crate::engine::index::ObjectEntry;
 use crate::engine::needle::{Header, Kind, ObjectMeta, RowsMeta};
-use crate::engine::recover::{Checkpoint, unreadable};
-use crate::engine::scan::{self, Found};
+use crate::engine::recover::{Checkpoint, bad_sectors};
+use crate::engine::scan::Found;
 use crate::engine::writer::Shared;
 use crate::parallel;
 use crate::replica::forget;
@@ -88,7 +88,7 @@ pub fn exchange(devices: &[&Shared]) -> HashMap<usize, NodeError> {
         for target in targets {
             match target.failure {
                 Some(error) => failures.push((target.index, error)),
-                None if read.is_ok() => target.shared.sources.replayed(source.number),
+                None if read == Ok(true) => target.shared.sources.replayed(source.number),
                 None => target.shared.sources.unreadable(source.number),
             }
         }
@@ -104,23 +104,25 @@ pub fn exchange(devices: &[&Shared]) -> HashMap<usize, NodeError> {
     failures
 }
 
-fn replay(source: &Shared, targets: &mut [Target<'_>]) -> Result<(), NodeError> {
-    let Some(from) = targets.iter().map(|target| target.from).min() else { return Ok(()) };
+/// Returns false if bad sectors hid a part of the log.
+fn replay(source: &Shared, targets: &mut [Target<'_>]) -> Result<bool, NodeError> {
+    let Some(from) = targets.iter().map(|target| target.from).min() else { return Ok(true) };
+    let mut is_complete = true;
     // The source may be running. Its compaction can then move records that were not read yet into a new segment.
     let mut next = 0;
     while let Some((volume, _)) = source.applier.volumes.seek((next, 0)) {
         next = volume.number + 1;
         let Some(start) = from.start_in(volume.number) else { continue };
         let mut failure = None;
-        let walked = scan::walk(&volume, start, false, |header, found| {
+        let walked = bad_sectors::walk(source, &volume, start, false, |header, found| {
             failure = found.ok().and_then(|found| distribute(source, &header, &found, targets).err());
             if failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
-        walked.map_err(|error| unreadable(volume.number, &error))?;
+        is_complete &= walked?.unreadable.is_empty();
         failure.map_or(Ok(()), Err)?;
     }
     targets.iter_mut().for_each(Target::put);
-    Ok(())
+    Ok(is_complete)
 }
 
 fn distribute(

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 
 use crate::engine::fault::Fault;
-use crate::engine::needle::{self, ALIGN, HEADER_LEN, Head, Header, NeedleError};
+use crate::engine::needle::{self, ALIGN, HEADER_LEN, Head, Header, NeedleError, PAGE};
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 
 /// Bytes read ahead.
@@ -26,9 +26,21 @@ struct Window<'v> {
     bytes: Vec<u8>,
     /// There is a bad block before this offset, so nothing is read ahead until then.
     exact_until: u64,
+    /// See [`Walked::unreadable`].
+    unreadable: Vec<Range<u64>>,
+    max_skipped: usize,
 }
 
 impl Window<'_> {
+    /// Notes a failed read of `len` bytes, or returns its error if the walk must end.
+    fn skip(&mut self, offset: u64, len: usize, error: io::Error) -> io::Result<()> {
+        if Fault::of(&error) != Fault::BadBlock || self.unreadable.len() >= self.max_skipped {
+            return Err(error);
+        }
+        self.unreadable.push(offset..offset + len as u64);
+        Ok(())
+    }
+
     /// Makes `len` bytes from `offset` available; whether the file has them.
     fn load(&mut self, offset: u64, len: usize) -> io::Result<bool> {
         loop {
@@ -78,7 +90,17 @@ impl Window<'_> {
 
     /// The next place from `offset` on where a needle may begin, if there is any.
     fn next_candidate(&mut self, mut offset: u64) -> io::Result<Option<u64>> {
-        while self.load(offset, HEADER_LEN)? {
+        loop {
+            match self.load(offset, HEADER_LEN) {
+                Ok(true) => {}
+                Ok(false) => return Ok(None),
+                Err(error) => {
+                    self.skip(offset, HEADER_LEN, error)?;
+                    // The kernel reads whole pages.
+                    offset = (offset + 1).next_multiple_of(PAGE as u64);
+                    continue;
+                }
+            }
             let end = self.start + self.bytes.len() as u64;
             while offset + HEADER_LEN as u64 <= end {
                 if needle::decode_header(
@@ -97,7 +119,6 @@ impl Window<'_> {
                 None => return Ok(None),
             }
         }
-        Ok(None)
     }
 }
 
@@ -109,6 +130,8 @@ pub struct Walked {
     pub damaged: Vec<u64>,
     /// Everything before this was on stable storage once. What is damaged behind it may be a group that a crash has torn.
     pub synced: u64,
+    /// The failed reads that [`walk_skipping`] has passed. They may hide any records.
+    pub unreadable: Vec<Range<u64>>,
 }
 
 impl Walked {
@@ -135,10 +158,29 @@ pub fn walk_range(
     volume: &Volume,
     offsets: Range<u64>,
     with_data: bool,
+    visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
+) -> io::Result<Walked> {
+    walk_skipping(volume, offsets, with_data, 0, visit)
+}
+
+/// Like [`walk_range`], and continues after up to `max_skipped` bad blocks in headers and metadata.
+pub fn walk_skipping(
+    volume: &Volume,
+    offsets: Range<u64>,
+    with_data: bool,
+    max_skipped: usize,
     mut visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
 ) -> io::Result<Walked> {
     let size = volume.file.size()?.min(offsets.end);
-    let mut window = Window { volume, size, start: 0, bytes: Vec::new(), exact_until: 0 };
+    let mut window = Window {
+        volume,
+        size,
+        start: 0,
+        bytes: Vec::new(),
+        exact_until: 0,
+        unreadable: Vec::new(),
+        max_skipped,
+    };
     let mut offset = offsets.start.max(FIRST_NEEDLE);
     let (mut end, mut damaged, mut synced) = (offset, Vec::new(), 0);
     while let Some(at) = window.next_candidate(offset)? {
@@ -154,14 +196,22 @@ pub fn walk_range(
         let (loaded, is_readable) = match window.load(at, wanted) {
             Err(error) if wanted > location.head_len() && Fault::of(&error) == Fault::BadBlock => {
                 wanted = location.head_len();
-                (window.load(at, wanted)?, false)
+                (window.load(at, wanted), false)
             }
-            loaded => (loaded?, true),
+            loaded => (loaded, true),
         };
-        if !loaded {
-            // Cut off by the end of the file: the tail of a group that was never acknowledged.
-            offset = at + ALIGN;
-            continue;
+        match loaded {
+            Ok(true) => {}
+            Ok(false) => {
+                // Cut off by the end of the file: the tail of a group that was never acknowledged.
+                offset = at + ALIGN;
+                continue;
+            }
+            Err(error) => {
+                window.skip(at, wanted, error)?;
+                offset = location.end();
+                continue;
+            }
         }
         let bytes = window.get(at, wanted);
         let found = needle::decode_head(bytes, place, volume.salt)
@@ -171,5 +221,5 @@ pub fn walk_range(
             break;
         }
     }
-    Ok(Walked { end, damaged, synced })
+    Ok(Walked { end, damaged, synced, unreadable: window.unreadable })
 }

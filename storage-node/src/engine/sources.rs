@@ -64,6 +64,12 @@ struct Peer {
     pending: AtomicBool,
 }
 
+impl Peer {
+    fn is_awaited(&self) -> bool {
+        self.pending.load(Ordering::Acquire) && self.flush.load(Ordering::Acquire) != CLEAN
+    }
+}
+
 struct State {
     current: Stored,
     saved: Option<Stored>,
@@ -178,12 +184,14 @@ impl Sources {
         }
     }
 
+    /// Whether the index may lack acknowledged entries from a source's log.
+    pub fn awaits(&self, source: usize) -> bool {
+        self.peer(source).is_some_and(|peer| peer.is_awaited())
+    }
+
     /// Fails if acknowledged listing entries may be only in a log that could not be replayed.
     pub fn ensure_complete(&self) -> Result<(), NodeError> {
-        let is_awaited = |peer: &&Arc<Peer>| {
-            peer.pending.load(Ordering::Acquire) && peer.flush.load(Ordering::Acquire) != CLEAN
-        };
-        match self.peers.read().iter().flatten().find(is_awaited) {
+        match self.peers.read().iter().flatten().find(|peer| peer.is_awaited()) {
             None => Ok(()),
             Some(peer) => Err(NodeError::Unavailable(format!(
                 "container listings on device {} need the log of device {}: restore or replace that device",

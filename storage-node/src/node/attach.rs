@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use kodiak_storage_api::{DeviceIndex, NodeError};
 
-use super::{DeviceSettings, Node, OpenError};
+use super::{DeviceSettings, FailedDevice, Node, OpenError};
 use crate::engine::devices::Slot;
 use crate::engine::health::Failure;
 use crate::monitor;
@@ -55,6 +55,13 @@ impl Node {
                 is_closed && slot.segments.lock().clone().iter().all(|segment| segment.exists())
             }
             Some(Failure::Stalled) | None => false,
+        }
+    }
+
+    /// Updates the reason of a device that is out, for example when a wrong disk is mounted in its place.
+    pub fn explain_failure(&self, device: &FailedDevice) {
+        if let Some(slot) = self.devices.named(&device.name) {
+            slot.health.explain(&device.reason);
         }
     }
 

@@ -254,7 +254,7 @@ impl Repairer {
                 reclaimed = now();
                 self.reclaim(&mut device, &healer, &local).await;
                 if let Err(error) = device.reclaimed.save(&reclaimed).await {
-                    tracing::warn!(%error, "failed to save the time of the last tombstone scan");
+                    tracing::warn!(device = device.device.name, %error, "failed to save the time of the last tombstone scan");
                 }
             }
             rest = next_rest(
@@ -438,7 +438,9 @@ impl Contact {
         };
         match tokio::task::spawn_blocking(save).await {
             Ok(Ok(())) => {}
-            failed => tracing::warn!(?failed, "failed to save the time of the last repair pass"),
+            failed => {
+                tracing::warn!(file = ?self.file, ?failed, "failed to save the time of the last repair pass")
+            }
         }
     }
 }

@@ -62,7 +62,7 @@ pub async fn suspect(device: &std::sync::Arc<Device>, key: ItemKey) -> Result<()
         Ok(match verify(device, &key, &location)? {
             Verdict::Intact => None,
             Verdict::Wrong(reason) | Verdict::Unreadable(reason) => {
-                Some(Damage { key, location, reason: Some(reason) })
+                Some(Damage::new(&device.shared, key, location, Some(reason)))
             }
         })
     };
@@ -158,7 +158,7 @@ fn read_some(device: &Device, from: AuditCursor, limit: u64) -> Result<(Audited,
             // Compaction or a client may have replaced the item meanwhile, so the writer checks its location.
             if reason.is_some() != quarantined && !(quarantined && may_be_deleted(device, &item)) {
                 audited.damaged.extend(reason.is_some().then(|| item.clone()));
-                damages.push(Damage { key: item, location, reason });
+                damages.push(Damage::new(&device.shared, item, location, reason));
             }
             if audited.bytes >= limit || device.stopping() {
                 audited.next = Some(AuditCursor { after: key.to_vec(), ..at });

@@ -6,12 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kodiak_storage_api::{Assignment, NodeError, Numbers, Partition, Place, Share, Tree, checked_json};
+use kodiak_storage_api::{
+    Assignment, Begins, NodeError, Numbers, Partition, Place, Share, Tree, checked_json,
+};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::disk::Disk;
 use crate::engine::fault::{self, StateFile};
+use crate::engine::folder::REPLICATED;
 
 const FILE: &str = "held.json";
 const FORMAT: u32 = 2;
@@ -83,13 +86,51 @@ impl Held {
         })
     }
 
+    /// Like [`Held::doubt`], for one tree that has other replicas.
+    pub fn doubt_tree(&self, tree: Tree) -> io::Result<()> {
+        let adopted = self.adopted.lock();
+        let share = self.share.read().clone();
+        // A device that doubts everything already needs no more.
+        let Some(mut whole) = share.whole().filter(|_| !share.is_doubtful()).cloned() else { return Ok(()) };
+
+        // An absent tree would count as new, and could begin complete.
+        let Some((_, power, ..)) = share.assigned().into_iter().find(|(it, ..)| *it == tree) else {
+            return Ok(());
+        };
+        let nothing =
+            Assignment { tree, power, partitions: Vec::new(), begins: Begins::Lacking, alone: false };
+        whole.extend(Share::default().adopt(&[nothing]).whole().cloned().unwrap_or_default());
+        let reduced = Share::restored(Some(whole));
+        self.replace(match &*adopted {
+            Some(assignments) => reduced.adopt(assignments),
+            None => reduced,
+        })
+    }
+
     /// See [`Share::adopt`]. On stable storage when this returns.
     pub fn adopt(&self, assignments: &[Assignment]) -> io::Result<()> {
         let mut adopted = self.adopted.lock();
+        self.mark_replicated(assignments)?;
         let next = self.share.read().adopt(assignments);
         self.replace(next)?;
         *adopted = Some(assignments.to_vec());
         *self.alone.write() = assignments.iter().filter(|it| it.alone).map(|it| it.tree).collect();
+        Ok(())
+    }
+
+    /// Creates or removes the file [`REPLICATED`].
+    fn mark_replicated(&self, assignments: &[Assignment]) -> io::Result<()> {
+        let marker = self.file.with_file_name(REPLICATED);
+        let is_replicated = !assignments.is_empty() && assignments.iter().all(|it| !it.alone);
+        let is_missing = self.disk.read(&marker).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+
+        if is_replicated && is_missing {
+            // A missing marker is safe, and a full disk must still take the rings.
+            let _ = self.disk.replace(&marker, b"");
+        } else if !is_replicated && !is_missing {
+            // The new tree changes `held.json` next, which syncs the folder.
+            self.disk.remove(&marker)?;
+        }
         Ok(())
     }
 
@@ -165,7 +206,7 @@ impl Held {
 mod tests {
     use super::*;
     use crate::engine::disk::SystemDisk;
-    use kodiak_storage_api::{Begins, PolicyIndex};
+    use kodiak_storage_api::PolicyIndex;
 
     const TREE: Tree = Tree::Containers;
 

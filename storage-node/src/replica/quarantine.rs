@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::index::{
     Family, WriteBatch, block_key, encode, location_bytes, object_key, quarantined_bytes,
 };
-use crate::engine::needle::Location;
+use crate::engine::needle::{self, BlockMeta, Head, Kind, Location, ObjectMeta};
 use crate::engine::writer::Shared;
 use crate::replica::digests::{block_place, object_place};
 
@@ -24,6 +24,8 @@ pub struct Damage {
     pub location: Location,
     /// What is wrong. `None` releases the item from quarantine.
     pub reason: Option<String>,
+    /// The object that the item belongs to, unless its name is damaged too.
+    pub object: Option<String>,
 }
 
 /// Value of the `quarantine` family.
@@ -47,7 +49,28 @@ pub fn block(key: &BlockKey) -> Vec<u8> {
     [&[1], &block_key(key)[..]].concat()
 }
 
+/// The account, container and name of the object that a log record belongs to.
+pub fn object_name(head: &Head<'_>) -> Option<String> {
+    match head.header.kind {
+        Kind::Object => head.decode().ok().map(|meta: ObjectMeta| meta.path.to_string()),
+        Kind::Block => head.decode().ok().map(|meta: BlockMeta| meta.owner.to_string()),
+        _ => None,
+    }
+}
+
+fn read_object_name(shared: &Shared, location: &Location) -> Option<String> {
+    let volume = shared.applier.volumes.get(location.volume)?;
+    let mut bytes = vec![0; location.head_len()];
+    volume.file.read_at(&mut bytes, location.offset).ok()?;
+    object_name(&needle::decode_head(&bytes, (location.volume, location.offset), volume.salt).ok()?)
+}
+
 impl Damage {
+    /// Reads the object's name from the log, so that the writer need not wait for a bad sector.
+    pub fn new(shared: &Shared, key: ItemKey, location: Location, reason: Option<String>) -> Damage {
+        Damage { key, location, reason, object: read_object_name(shared, &location) }
+    }
+
     /// Marks or releases the item, if it still lies there.
     pub fn apply(&self, shared: &Shared, batch: &mut WriteBatch) -> Result<(), NodeError> {
         let (applier, is_damaged) = (&shared.applier, self.reason.is_some());
@@ -75,12 +98,12 @@ impl Damage {
         };
         let family = applier.index.family(Family::Quarantine);
         let Some(reason) = self.reason.clone() else {
-            tracing::info!(device = shared.name, item = ?self.key, "released an intact item from quarantine");
+            tracing::info!(device = shared.name, object = self.object, item = ?self.key, "released an intact item from quarantine");
             batch.sums.add(place, digest);
             batch.delete_cf(family, key);
             return Ok(());
         };
-        tracing::error!(device = shared.name, item = ?self.key, reason, "quarantined a damaged item");
+        tracing::error!(device = shared.name, object = self.object, item = ?self.key, reason, "quarantined a damaged item");
         batch.sums.remove(place, digest);
         let value = Quarantined { key: self.key.clone(), reason, found: shared.clock.now() };
         batch.put_cf(family, key, encode(&value));

@@ -47,14 +47,16 @@ impl LossyDisk {
                 for (i, sector) in bytes.chunks(SECTOR).enumerate() {
                     if random.random_bool(kept) {
                         let at = offset + (i * SECTOR) as u64;
-                        file.write_at(&mut [IoSlice::new(sector)], at).unwrap();
+                        // A full disk loses the sector too.
+                        let _ = file.write_at(&mut [IoSlice::new(sector)], at);
                     }
                 }
             }
         }
         for path in std::mem::take(&mut state.unnamed) {
             if random.random_bool(0.5) {
-                std::fs::remove_file(path).unwrap();
+                // Its creation may have failed.
+                let _ = std::fs::remove_file(path);
             }
         }
     }

@@ -168,8 +168,9 @@ pub fn record(timestamp: Timestamp, size: u64) -> ObjectRecord {
 pub fn copy(from: &Path, to: &Path) {
     for _ in 0..100 {
         let before = files(from);
-        let is_position =
-            |name: &std::ffi::OsStr| name == "checkpoint.json" || name == "listing-sources.json";
+        let is_position = |name: &std::ffi::OsStr| {
+            ["checkpoint.json", "listing-sources.json", "index-link.json"].iter().any(|it| name == *it)
+        };
         copy_some(from, to, &is_position);
         copy_some(from, to, &|name| !is_position(name));
         if files(from) == before {

@@ -79,7 +79,7 @@ impl Progress {
                     verify(device, &item.key, &location)?
             {
                 audited.damaged.push(item.key.clone());
-                damages.push(Damage { key: item.key, location, reason: Some(reason) });
+                damages.push(Damage::new(&device.shared, item.key, location, Some(reason)));
             }
         }
         Ok(damages)
