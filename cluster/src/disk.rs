@@ -89,7 +89,7 @@ pub enum DiskError {
     /// The identity cannot be read.
     #[error(
         "device {device}: cannot parse {path} ({problem}). Keep this disk, which may hold the only copy of \
-         some data, and see `kodiak device replace --help`"
+         some data, and mount an empty one for `kodiak device replace {device}`"
     )]
     Damaged {
         /// The slot.
@@ -103,7 +103,8 @@ pub enum DiskError {
     #[error(
         "device {device}: the disk at {path} belongs to cluster {found}, but this node belongs to {own}. \
          Mount the correct disk, or restore the placement.key and configuration that this one was written \
-         with. It may hold the only copy of that data"
+         with. It may hold the only copy of that data. If this node's disk is gone, mount an empty one for \
+         `kodiak device replace {device}`"
     )]
     OtherCluster {
         /// The slot.
@@ -118,7 +119,7 @@ pub enum DiskError {
     /// The disk is of another machine or slot.
     #[error(
         "device {device}: the disk at {path} is {found_device} of node {found_node}. Mount each disk at \
-         its original path"
+         its original path. If the disk of {device} is gone, mount an empty one for `kodiak device replace {device}`"
     )]
     OtherSlot {
         /// The slot.
@@ -149,8 +150,8 @@ pub enum DiskError {
     #[error(
         "device {device}: the disk at {path} was rolled back or used on another node: its start history \
          ({found} starts) does not match this node's ({known}). A disk restored from a backup is missing \
-         acknowledged writes. Mount the current disk, or an empty one for `kodiak device reset {device}`. Keep \
-         this one until `kodiak check` finds nothing lost"
+         acknowledged writes. Mount the current disk, or an empty one for `kodiak device replace {device}`. To \
+         erase and reuse this one, stop the node and run `kodiak device reset {device}`"
     )]
     Past {
         /// The slot.
@@ -185,6 +186,16 @@ impl DiskError {
     /// Whether the disk is missing or unreadable, as opposed to being the wrong disk.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, DiskError::Io { .. } | DiskError::Missing { .. } | DiskError::Damaged { .. })
+    }
+
+    /// Whether the node must not start on its other disks either. A disk with more starts than the node knows shows
+    /// that the node's own folder was rolled back, and so was any disk that still matches it.
+    pub fn stops_node(&self) -> bool {
+        match self {
+            DiskError::Past { found, known, .. } => found > known,
+            DiskError::Unknown { .. } => true,
+            _ => false,
+        }
     }
 
     fn is_disk_full(&self) -> bool {
@@ -317,10 +328,27 @@ impl Disks {
     /// # Errors
     /// When a slot holds the wrong disk, or the device list cannot be saved.
     pub fn open_available(&mut self, slots: &[Slot]) -> Result<Vec<Result<DiskId, DiskError>>, DiskError> {
+        self.open_unless(slots, |error| !error.is_unavailable())
+    }
+
+    /// Like [`Disks::open_available`], but a wrong disk is an error only in its own position too. Nothing is written to
+    /// it, and the list keeps the disk that belongs there.
+    ///
+    /// # Errors
+    /// When an error [stops the node](DiskError::stops_node), or the device list cannot be saved.
+    pub fn open_matching(&mut self, slots: &[Slot]) -> Result<Vec<Result<DiskId, DiskError>>, DiskError> {
+        self.open_unless(slots, DiskError::stops_node)
+    }
+
+    fn open_unless(
+        &mut self,
+        slots: &[Slot],
+        is_fatal: fn(&DiskError) -> bool,
+    ) -> Result<Vec<Result<DiskId, DiskError>>, DiskError> {
         let mut checked = Vec::new();
         for slot in slots {
             match self.check(slot) {
-                Err(error) if !error.is_unavailable() => return Err(error),
+                Err(error) if is_fatal(&error) => return Err(error),
                 identity => checked.push(identity),
             }
         }

@@ -1,6 +1,7 @@
 /* Preloaded into a node. The symlinks in $FAULTS switch faults on, and can be replaced atomically:
  *   clock -> SECONDS   shifts the wall clock
  *   hang -> PREFIX     blocks reads and syncs of the files below a path
+ *   bad -> FILE        fails reads of the 4 KiB page of that file which holds `offset -> BYTES` with EIO
  *   full -> PREFIX     fails renames below a path with ENOSPC */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -35,6 +36,15 @@ static void await_disk(int file) {
     while (affects("hang", path)) usleep(50000);
 }
 
+static int has_bad_sector(int file, size_t size, off64_t offset) {
+    char number[16], path[PATH_MAX], bad[PATH_MAX];
+    if (!target(getenv("FAULTS"), "offset", bad)) return 0;
+    snprintf(number, sizeof number, "%d", file);
+    target("/proc/self/fd", number, path);
+    off64_t page = atoll(bad) / 4096 * 4096;
+    return affects("bad", path) && offset < page + 4096 && page < offset + (off64_t)size;
+}
+
 int clock_gettime(clockid_t clock, struct timespec *time) {
     char shift[PATH_MAX];
     int result = syscall(SYS_clock_gettime, clock, time);
@@ -44,7 +54,9 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 ssize_t pread64(int file, void *buffer, size_t size, off64_t offset) {
     await_disk(file);
-    return syscall(SYS_pread64, file, buffer, size, offset);
+    if (!has_bad_sector(file, size, offset)) return syscall(SYS_pread64, file, buffer, size, offset);
+    errno = EIO;
+    return -1;
 }
 
 int fsync(int file) {

@@ -91,12 +91,13 @@ impl Disks {
         self.begin(slot).map(drop)
     }
 
-    /// Why a listed device could not be opened now, if there is a reason. Changes nothing.
+    /// Why a device could not be opened now, if there is a reason. Changes nothing.
     pub fn problem(&self, slot: &Slot) -> Option<DiskError> {
-        match self.known.get(&slot.device)? {
-            known if *known != EXPECTED => self.check(slot).err(),
-            _ if slot.has_data() => None,
-            _ => self.read_identity(slot).err(),
+        match self.known.get(&slot.device) {
+            Some(known) if *known != EXPECTED => self.check(slot).err(),
+            _ if exists(&slot.path.join(IDENTITY)) => self.read_identity(slot).err(),
+            Some(_) if !slot.has_data() => self.read_identity(slot).err(),
+            _ => None,
         }
     }
 

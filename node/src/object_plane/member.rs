@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use kodiak_cluster::disk::Slot;
+use anyhow::{Context, Result, anyhow, bail};
+use kodiak_cluster::disk::{DiskError, Slot};
 use kodiak_cluster::home::Opened;
 use kodiak_cluster::membership::{Parts, Report};
 use kodiak_cluster::message::DeviceRoom;
@@ -32,7 +32,7 @@ use crate::object_plane::assignments;
 use crate::object_plane::last_copy::Departure;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
-use crate::recovery::mirror::Mirror;
+use crate::recovery::mirror::{self, Mirror};
 
 /// Between two looks at this node's certificate.
 const RENEWAL: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub struct Machine {
     home: Home,
     opened: Opened,
     devices: Vec<MemberDevice>,
-    /// Devices whose disks are missing or unreadable.
+    /// Devices whose disks are missing, unreadable or wrong.
     pub excluded: Vec<FailedDevice>,
     cluster: ClusterSettings,
     settings: String,
@@ -83,7 +83,9 @@ impl Machine {
         }
         let mut slots = data::slots(settings);
         let mut excluded = super::devices::probe::take_hung(&mut slots);
-        let opened_disks = home.disks(map.cluster, &cluster.node)?.open_available(&slots)?;
+        let mut listed = home.disks(map.cluster, &cluster.node)?;
+        mirror::check_replacements(settings, &listed, &slots)?;
+        let opened_disks = listed.open_matching(&slots).map_err(|error| anyhow!(explain(&error)))?;
         let (mut usable, mut disks) = (Vec::new(), Vec::new());
         for (slot, disk) in slots.into_iter().zip(opened_disks) {
             match disk {
@@ -165,6 +167,19 @@ impl Machine {
         let present = Change::Present { name: cluster.node, address, devices };
         let part = Part { home, membership, node, credentials, own, key, remotes, present, placed };
         Ok(Enlisted { part, server, listener, address, peers })
+    }
+}
+
+/// The message of a disk's error. A disk that is ahead of the node has the newest data, and must not be erased.
+pub fn explain(error: &DiskError) -> String {
+    match error {
+        DiskError::Past { device, path, found, known } if error.stops_node() => format!(
+            "device {device}: the disk at {} has had {found} starts, but this node knows of {known}. The data \
+             directory was rolled back, or a copy of the node has used the disk. Start the current data directory, or \
+             rebuild it with `kodiak recovery restore`",
+            path.display()
+        ),
+        _ => error.to_string(),
     }
 }
 

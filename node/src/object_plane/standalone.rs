@@ -17,6 +17,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::identity::OPENRC;
 use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::object_plane::{assignments, member, open, placement, ring_files};
+use crate::recovery::mirror;
 
 /// The configured devices, and the list of which disk belongs in each.
 struct Devices {
@@ -101,10 +102,14 @@ fn explain(error: &DiskError, list: &Path) -> String {
         DiskError::Missing { device, path } => Slot { device: device.clone(), path: path.clone() }.has_data(),
         _ => false,
     };
+    let text = member::explain(error);
     if holds_data {
-        format!("{error}. To keep the data on this disk instead, delete {} and restart", list.display())
+        format!(
+            "{text}. Only if no other disk has newer data, delete {} and restart to accept this one",
+            list.display()
+        )
     } else {
-        error.to_string()
+        text
     }
 }
 
@@ -112,10 +117,18 @@ fn failed(slot: &Slot, error: &DiskError, list: &Path) -> FailedDevice {
     member::failed_device(slot, &explain(error, list))
 }
 
-/// Verifies each disk's identity and records this start. Returns the devices that are missing or unreadable.
+/// A device that is out because of its disk, of a cluster member too.
+pub fn failed_device(settings: &Settings, slot: &Slot, error: &DiskError) -> Result<FailedDevice> {
+    Ok(match settings.cluster.folder {
+        Some(_) => member::failed_device(slot, &member::explain(error)),
+        None => failed(slot, error, &device_list(settings)?.1),
+    })
+}
+
+/// Verifies each disk's identity and records this start. Returns the devices that are missing, unreadable or wrong.
 ///
 /// # Errors
-/// When a slot holds the wrong disk, or the configuration has dropped a device that was not drained.
+/// When the data directory is older than a disk, or the configuration has dropped a device that was not drained.
 pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let mut devices = Devices::load_for_update(settings)?;
     for name in devices.unconfigured() {
@@ -123,16 +136,15 @@ pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
         devices.disks.unlist(&name)?;
     }
     let Devices { mut slots, mut disks, list } = devices;
-    let wrong_disk = |error: DiskError| anyhow!(explain(&error, &list));
     let (mut listed, mut excluded) = (Vec::new(), super::devices::probe::take_hung(&mut slots));
+    mirror::check_replacements(settings, &disks, &slots)?;
     for slot in slots {
         match disks.adopt(&slot) {
             Ok(()) => listed.push(slot),
-            Err(error) if error.is_unavailable() => excluded.push(failed(&slot, &error, &list)),
-            Err(error) => return Err(wrong_disk(error)),
+            Err(error) => excluded.push(failed(&slot, &error, &list)),
         }
     }
-    let opened = disks.open_available(&listed).map_err(wrong_disk)?;
+    let opened = disks.open_matching(&listed).map_err(|error| anyhow!(explain(&error, &list)))?;
     excluded
         .extend(listed.iter().zip(opened).filter_map(|(slot, disk)| Some(failed(slot, &disk.err()?, &list))));
     Ok(excluded)
@@ -153,8 +165,9 @@ pub fn verify_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     devices.disks.forget_if_replaced(&devices.slots);
     devices.unconfigured().iter().try_for_each(|name| check_unconfigured(settings, name))?;
     let Devices { slots, disks, list } = devices;
+    mirror::check_replacements(settings, &disks, &slots)?;
     let classify = |(slot, error): (&Slot, DiskError)| {
-        ensure!(error.is_unavailable(), explain(&error, &list));
+        ensure!(!error.stops_node(), explain(&error, &list));
         Ok(failed(slot, &error, &list))
     };
     slots.iter().filter_map(|slot| Some((slot, disks.problem(slot)?))).map(classify).collect()

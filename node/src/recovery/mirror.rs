@@ -6,8 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use kodiak_cluster::Home;
+use kodiak_cluster::disk::{DiskError, Disks, Slot};
 use kodiak_storage_api::{Clock, Timestamp};
 use kodiak_storage_node::Node;
 use parking_lot::Mutex;
@@ -55,6 +56,25 @@ impl NodeState {
             file.split_last_chunk().filter(|(content, stored)| checksum(content, key) == **stored)?;
         postcard::from_bytes(content).ok()
     }
+}
+
+/// Fails if the data directory is from before the replacement of a disk. The disks that match it are then the stale ones.
+pub fn check_replacements(settings: &Settings, disks: &Disks, slots: &[Slot]) -> Result<()> {
+    for unknown in
+        slots.iter().filter(|slot| matches!(disks.problem(slot), Some(DiskError::OtherDisk { .. })))
+    {
+        let key = placement::key_bytes(settings)?;
+        let written = |slot: &Slot| NodeState::read(&slot.path, &key).map(|state| state.written);
+        let matching = slots.iter().filter(|slot| disks.holds(slot)).map(written).max();
+        ensure!(
+            matching.is_none_or(|newest| newest >= written(unknown)),
+            "device {}: the disk at {} is newer than the disks that this node knows. The data directory was rolled \
+             back. Start the current one, or rebuild it with `kodiak recovery restore`",
+            unknown.device,
+            unknown.path.display()
+        );
+    }
+    Ok(())
 }
 
 /// Copies the node's state to its devices.

@@ -373,8 +373,12 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
     // The copy's disk is not the machine's any more: both have been started since.
     fs::remove_dir_all(&d1)?;
     copy(&aside.join("d1"), &d1)?;
-    let text = cluster.refused("n2")?;
+    second.restart()?;
+    let status = Command::new(program()?).args(["status", "--data", &cluster.path("n2")]).output()?;
+    let text = String::from_utf8_lossy(&status.stdout);
+    ensure!(text.contains("Device d1 of node n2 has failed"), "{text}");
     ensure!(text.contains("was rolled back") && text.contains("kodiak device reset d1"), "{text}");
+    second.stop()?;
     kodiak(&["device", "reset", "d1", "--data", &cluster.path("n2")])?;
     second.restart()?;
     cluster.wait("n2", |status| settled(status, 3))?;

@@ -215,12 +215,22 @@ async fn a_store_starts_empty_in_new_folders_but_not_on_unmounted_ones() -> Resu
     assert_complete(&store).await
 }
 
+/// Runs the store once without d1, and returns why that is out.
+async fn start_degraded(store: &mut Store) -> Result<String> {
+    store.restart()?;
+    assert!(unavailable_objects(store).await? > 0);
+    let (code, body) = readiness(store)?;
+    assert_eq!(code, 503);
+    store.stop()?;
+    Ok(body["devices"][0]["problem"].as_str().context("d1 is in service")?.to_owned())
+}
+
 #[tokio::test]
-async fn swapped_and_rolled_back_disks_are_refused() -> Result<()> {
+async fn swapped_and_rolled_back_disks_are_taken_out() -> Result<()> {
     let mut store = filled_store(&[]).await?;
     let [d1, d2, old] = ["d1", "d2", "old"].map(|name| store.folder().join(name));
     swap(&d1, &d2)?;
-    let error = store.restart().expect_err("swapped disks").to_string();
+    let error = start_degraded(&mut store).await?;
     assert!(error.contains("is d2 of node local"), "{error}");
     swap(&d1, &d2)?;
 
@@ -229,7 +239,7 @@ async fn swapped_and_rolled_back_disks_are_refused() -> Result<()> {
     store.stop()?;
     swap(&d1, &old)?;
     let list = device_list(&store)?;
-    let error = store.restart().expect_err("a rolled back disk").to_string();
+    let error = start_degraded(&mut store).await?;
     assert!(
         error.contains("was rolled back") && error.contains(&format!("delete {}", list.display())),
         "{error}"

@@ -7,6 +7,7 @@ use kodiak_cluster::Home;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::object_plane::{member, placement, standalone};
+use kodiak_node::recovery::mirror;
 use kodiak_proxy::store::Placement;
 use kodiak_storage_node::FailedDevice;
 
@@ -87,7 +88,7 @@ fn check_rings(settings: &Settings, placement: &Placement, findings: &mut Findin
     }
 }
 
-/// The disks that are missing or unreadable. The node starts without those, but not with a wrong disk.
+/// The disks that are missing, unreadable or wrong. The node starts without those.
 fn unavailable_disks(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let (Some(folder), node) = (&settings.cluster.folder, &settings.cluster.node) else {
         return standalone::verify_devices(settings);
@@ -95,6 +96,7 @@ fn unavailable_disks(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let map = member::stored_map(folder, node)?;
     map.member(node).with_context(|| format!("{node} is no longer a cluster member"))?;
     let disks = Home::new(folder).disks(map.cluster, node)?;
+    mirror::check_replacements(settings, &disks, &data::slots(settings))?;
     let mut unavailable = Vec::new();
     for slot in data::slots(settings) {
         ensure!(
@@ -103,7 +105,7 @@ fn unavailable_disks(settings: &Settings) -> Result<Vec<FailedDevice>> {
             slot.device
         );
         match disks.problem(&slot) {
-            Some(error) if !error.is_unavailable() => return Err(error.into()),
+            Some(error) if error.stops_node() => anyhow::bail!(member::explain(&error)),
             problem => {
                 unavailable.extend(problem.map(|error| member::failed_device(&slot, &error.to_string())))
             }

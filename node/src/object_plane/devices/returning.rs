@@ -54,11 +54,17 @@ impl Devices<'_> {
         let own = slot(&device);
         let is_back = move || {
             probe::touch(&own);
+            if !own.has_data() {
+                return Ok(false);
+            }
+            if let Some(error) = standalone::disks(&settings)?.problem(&own) {
+                if !error.is_unavailable() {
+                    node.explain_failure(&standalone::failed_device(&settings, &own, &error)?);
+                }
+                return Ok(false);
+            }
             let is_writable = || rustix::fs::access(&own.path, rustix::fs::Access::WRITE_OK).is_ok();
-            Ok(node.may_return(&own.device)
-                && own.has_data()
-                && is_writable()
-                && standalone::disks(&settings)?.problem(&own).is_none())
+            Ok(node.may_return(&own.device) && is_writable())
         };
         if !tokio::time::timeout(probe::TIMEOUT, blocking(is_back))
             .await
