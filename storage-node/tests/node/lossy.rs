@@ -113,7 +113,7 @@ impl Disk for LossyDisk {
 
 impl DiskFile for LossyFile {
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
+        let bytes = slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat();
         self.disk.on()?.unsynced.entry(self.path.clone()).or_default().push((offset, bytes));
         Ok(())
     }
