@@ -126,6 +126,10 @@ impl Applier {
 
     /// Makes a version the newest; queues what it leaves behind.
     pub fn put_object(&self, batch: &mut WriteBatch, new: &NewVersion<'_>) -> Result<(), NodeError> {
+        debug_assert!(
+            new.old.is_none_or(|old| old.stamp.ballot <= new.stamp.ballot),
+            "no version replaces a newer one"
+        );
         let key = object_key(new.key);
         if let Some(old) = new.old
             && old.location != new.location
@@ -293,6 +297,7 @@ impl Applier {
     fn punch(&self, location: &Location) -> u64 {
         let Some(Range { start, end }) = whole_pages(location) else { return 0 };
         let Some(volume) = self.volumes.get(location.volume) else { return 0 };
+        debug_assert!(location.data_offset() <= start && end <= location.end(), "a hole spares every header");
         match volume.file.punch(start, end - start) {
             Ok(()) => end - start,
             Err(error) if fault::is_unsupported(&error) => 0,

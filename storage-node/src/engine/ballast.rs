@@ -1,44 +1,98 @@
-//! Disk space that a device holds back, and gives up when another program fills its file system.
+//! Disk space and inodes that a device holds back, and gives up when another program fills its file system.
 //!
 //! A delete must append to the log, and a start must open the index, before either frees anything.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::engine::private;
 
 pub(super) const FILE: &str = "ballast";
 const SIZE: u64 = 4 << 20;
+/// A folder of empty files.
+const INODE_FOLDER: &str = "spare-inodes";
+/// Each flush adds a table to each column family, and RocksDB merges them only after four flushes.
+const INODES: u64 = 128;
 
-/// The file systems that were full and have not had plenty of space since. The first device that frees its ballast
-/// would otherwise hide that from the others on the same file system, each of which needs space of its own.
-static FULL: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+static OUT_OF_SPACE: Shortage = Shortage::new(SIZE);
+static OUT_OF_INODES: Shortage = Shortage::new(INODES);
+
+/// Tracks one resource of all file systems.
+struct Shortage {
+    /// How much of it each device holds back.
+    held: u64,
+    /// The file systems that were full and have not had plenty of space since. The first device that frees its ballast
+    /// would otherwise hide that from the others on the same file system, each of which needs space of its own.
+    full: Mutex<BTreeSet<u64>>,
+}
+
+enum Action {
+    Free,
+    Allocate,
+    Keep,
+}
+
+impl Shortage {
+    const fn new(held: u64) -> Shortage {
+        Shortage { held, full: Mutex::new(BTreeSet::new()) }
+    }
+
+    fn action(&self, file_system: u64, available: u64) -> Action {
+        let mut full = self.full.lock();
+        if available > 4 * self.held {
+            full.remove(&file_system);
+            return Action::Allocate;
+        }
+        if available < self.held / 2 {
+            full.insert(file_system);
+        }
+        if full.contains(&file_system) { Action::Free } else { Action::Keep }
+    }
+}
 
 /// Frees the ballast if the file system is full, and allocates it once there is plenty of space.
 pub fn adjust(folder: &Path, available: u64) {
-    let path = folder.join(FILE);
     // Failures are ignored: a device works without ballast.
     let Ok(file_system) = folder.metadata().map(|folder| folder.dev()) else { return };
-    let is_full = {
-        let mut full = FULL.lock();
-        if available < SIZE / 2 {
-            full.insert(file_system);
-        } else if available > 4 * SIZE {
-            full.remove(&file_system);
-        }
-        full.contains(&file_system)
-    };
+    let _ = adjust_space(&folder.join(FILE), OUT_OF_SPACE.action(file_system, available));
 
-    if is_full {
-        let _ = std::fs::remove_file(path);
-    } else if available > 4 * SIZE
-        && !path.metadata().is_ok_and(|file| file.blocks() > 0)
-        && let Ok(file) = private::create_file(&path)
-    {
-        let _ = fallocate(file, FallocateFlags::KEEP_SIZE, 0, SIZE);
+    // A file system without a fixed number of inodes reports none.
+    if let Some(stat) = statvfs(folder).ok().filter(|stat| stat.f_files > 0) {
+        let _ = adjust_inodes(&folder.join(INODE_FOLDER), OUT_OF_INODES.action(file_system, stat.f_favail));
+    }
+}
+
+/// See [`private::tighten`].
+pub fn tighten(folder: &Path) {
+    let inodes = folder.join(INODE_FOLDER);
+    if inodes.exists() {
+        private::tighten(&inodes, |_| true);
+    }
+}
+
+fn adjust_space(path: &Path, action: Action) -> io::Result<()> {
+    match action {
+        Action::Free => std::fs::remove_file(path),
+        Action::Allocate if !path.metadata().is_ok_and(|file| file.blocks() > 0) => {
+            Ok(fallocate(private::create_file(path)?, FallocateFlags::KEEP_SIZE, 0, SIZE)?)
+        }
+        Action::Allocate | Action::Keep => Ok(()),
+    }
+}
+
+fn adjust_inodes(folder: &Path, action: Action) -> io::Result<()> {
+    let file = |number: u64| folder.join(number.to_string());
+    match action {
+        Action::Free => std::fs::remove_dir_all(folder),
+        Action::Allocate if !file(INODES - 1).exists() => {
+            private::create_folder(folder)?;
+            (0..INODES).try_for_each(|number| private::create_file(&file(number)).map(drop))
+        }
+        Action::Allocate | Action::Keep => Ok(()),
     }
 }

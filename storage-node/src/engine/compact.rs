@@ -6,6 +6,7 @@
 //! `policy` selects the segments, `pass` works through them, and `steps` handles those that are larger than the
 //! free space.
 
+mod damage;
 mod pass;
 mod policy;
 mod steps;
@@ -36,6 +37,7 @@ use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
 use crate::replica::digests::row_timestamp;
+use crate::replica::quarantine::object_name;
 
 /// The end of a segment, or all of it, that nothing refers to after the next checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,6 +158,7 @@ pub fn apply_move(
     to: Location,
     batch: &mut WriteBatch,
 ) -> Result<(), NodeError> {
+    debug_assert!(moved.from.volume < to.volume, "a copy follows its original in a replay");
     let applier = &shared.applier;
     match moved.kind {
         Kind::Object => {
@@ -179,6 +182,7 @@ pub fn apply_move(
         Kind::Block => {
             let meta: BlockMeta = meta(moved)?;
             let old = applier.block(&meta.key)?;
+            debug_assert!(old.is_some(), "a copy never brings a deleted block back");
             applier.put_block(batch, &meta.key, to, old);
         }
         Kind::Directory => {
@@ -249,14 +253,15 @@ fn evacuate(pass: &Pass<'_>, volume: &Volume, scope: Scope) -> Result<bool, Node
     let mut unknown = Vec::new();
     let mut moves = Moves { device, waiting: Vec::new(), bytes: 0 };
     let walked = scan::walk_range(volume, scope.offsets.clone(), true, |header, found| {
-        match found.map(|found| live_needle(device, &header, &found, leaves_earlier_records)) {
+        match found.as_ref().map(|found| live_needle(device, &header, found, leaves_earlier_records)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(moved))) => {
                 copied += header.location.padded_len();
                 failure = moves.send(moved).err();
             }
             Ok(Err(NodeError::Corrupt(what))) => {
-                tracing::error!(device = device.shared.name, at = ?header.location, what, "compaction cannot move a damaged log record");
+                let object = found.as_ref().ok().and_then(|found| object_name(&found.head));
+                tracing::error!(device = device.shared.name, object, at = ?header.location, what, "compaction cannot move a damaged log record");
                 skipped = true;
             }
             Ok(Err(error)) => failure = Some(error),
@@ -278,12 +283,10 @@ fn evacuate(pass: &Pass<'_>, volume: &Volume, scope: Scope) -> Result<bool, Node
     walked.damaged.extend(unknown);
     walked.damaged.extend((walked.end < scope.offsets.end).then_some(walked.end));
     walked.synced = walked.synced.max(scope.synced);
-    // A lost record may be a deletion or a listing entry. The segment shows a later index rebuild that it is lost.
-    if skipped || walked.lost() > 0 || device.stopping() {
+    if skipped || device.stopping() {
         return Ok(false);
     }
-    // Damage in the last group is usually a torn write that the index never took.
-    Ok(walked.damaged.is_empty() || !is_referenced(&device.shared, number, &scope.offsets)?)
+    Ok(walked.damaged.is_empty() || damage::release(&mut moves, number, scope.offsets.start, &walked)?)
 }
 
 fn is_bad_block(error: &io::Error) -> bool {
@@ -302,8 +305,8 @@ fn throttle(device: &Device, begun: Instant, copied: u64, rate: u64) {
     }
 }
 
-/// Whether the index points into a segment, at these offsets or later. Scans the index.
-fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Result<bool, NodeError> {
+/// Whether the index points into a segment, at these offsets. Scans the index.
+pub fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Result<bool, NodeError> {
     let index = &shared.applier.index;
     for family in [Family::Objects, Family::Blocks, Family::Directories] {
         let mut options = rocksdb::ReadOptions::default();
@@ -315,7 +318,7 @@ fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Result<b
                 Family::Directories => decode::<StoredDirectory>(value)?.location,
                 _ => parse_location(value)?,
             };
-            if location.volume == number && location.offset >= offsets.start {
+            if location.volume == number && offsets.contains(&location.offset) {
                 return Ok(true);
             }
             iterator.next();

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::account_container::directories::Directories;
 use crate::engine::apply::Applier;
-use crate::engine::compact::Cut;
+use crate::engine::compact::{Cut, is_referenced};
 use crate::engine::devices::Devices;
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::group::{Done, Request};
@@ -26,7 +26,7 @@ use crate::engine::reserve::Reserve;
 use crate::engine::sources::{Opened, Sources};
 use crate::engine::volume::{FIRST_NEEDLE, Tail, VolumeLimits, VolumeSet};
 use crate::engine::writer::{Shared, Writer, refuse};
-use crate::engine::{private, rows};
+use crate::engine::{ballast, private, rows};
 use crate::node::{NodeSettings, OpenError};
 use crate::object::promise::Ceiling;
 use crate::replica::courtesy::Courtesy;
@@ -156,6 +156,7 @@ impl Found {
         let mut checkpoint = Checkpoint::load(folder.disk.as_ref(), &folder.path).map_err(failed)?;
         let volumes = VolumeSet::open(folder.disk.clone(), &folder.path.join(VOLUMES), checkpoint.volume);
         let volumes = Arc::new(volumes.map_err(failed)?);
+        ballast::tighten(&folder.path);
         folder.locate_index(&context.index).map_err(failed)?;
         let mut index = open_index(folder, &context.memory, &mut checkpoint)?;
         index.load_digests().map_err(node_failed)?;
@@ -175,7 +176,10 @@ impl Found {
             health: folder.health.clone(),
             clock: context.clock.clone(),
         };
-        let replayed = recover::replay_index(&shared, checkpoint).map_err(node_failed)?;
+        let mut replayed = recover::replay_index(&shared, checkpoint).map_err(node_failed)?;
+        if opened.is_rebuilt && shared.applier.volumes.is_incomplete().map_err(failed)? {
+            replayed.lost += 1;
+        }
         rows::replay_own(&shared, checkpoint).map_err(node_failed)?;
         Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone() })
     }
@@ -281,12 +285,20 @@ fn open_index(
     open()?.map_err(|error| OpenError::index(name, &error))
 }
 
+/// Keeps the last damaged index for diagnosis, without its tables: the new index needs their space.
 fn set_aside(folder: &Path) -> std::io::Result<()> {
-    let mut number = 1;
-    while folder.with_extension(format!("damaged-{number}")).exists() {
-        number += 1;
+    let aside = folder.with_extension("damaged");
+    // Files on a damaged file system may be impossible to delete, which must not prevent the rebuild.
+    let _ = std::fs::remove_dir_all(&aside);
+    let numbered = (1..u32::MAX).map(|number| folder.with_extension(format!("damaged-{number}")));
+    let aside = std::iter::once(aside.clone()).chain(numbered).find(|path| !path.exists()).unwrap_or(aside);
+    std::fs::rename(folder, &aside)?;
+
+    let files = std::fs::read_dir(aside).into_iter().flatten().flatten().map(|entry| entry.path());
+    for table in files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")) {
+        let _ = std::fs::remove_file(table);
     }
-    std::fs::rename(folder, folder.with_extension(format!("damaged-{number}")))
+    Ok(())
 }
 
 impl Device {
@@ -424,6 +436,10 @@ impl Device {
         let Some(volume) = applier.volumes.get(cut.volume) else { return Ok(()) };
         let checkpoint = *self.shared.checkpoint.lock();
         assert!(cut.volume < checkpoint.volume, "a start never replays a segment that was cut");
+        debug_assert!(
+            is_referenced(&self.shared, cut.volume, &(cut.offset..volume.sealed_len())) != Ok(true),
+            "the index refers to nothing that is cut"
+        );
 
         if cut.offset == FIRST_NEEDLE {
             applier.volumes.remove(cut.volume).map_err(failed)?;
@@ -442,6 +458,14 @@ impl Device {
         let Shared { sources, applier, name, number, .. } = &*self.shared;
         let failed = |error| NodeError::Unavailable(format!("checkpoint of device {name}: {error}"));
         let position = applied.get(*number).copied().flatten().ok_or_else(stopped)?;
+        debug_assert!(
+            self.shared.checkpoint.lock().volume <= position.volume,
+            "a checkpoint never moves back"
+        );
+        debug_assert!(
+            position <= Checkpoint::at(*self.shared.applied.lock()),
+            "it covers only indexed records"
+        );
         let (covered, sequence) = (sources.begin_flush(), applier.index.sequence());
         applier.index.flush()?;
         self.folder.renew_index_token(sequence).map_err(failed)?;

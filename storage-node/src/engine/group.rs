@@ -187,6 +187,7 @@ const ZEROS: [u8; needle::ALIGN as usize] = [0; needle::ALIGN as usize];
 impl Group {
     /// An empty group at the tail; keeps the buffers of the last one.
     pub fn begin(&mut self, tail: &Tail) {
+        debug_assert!(self.items.is_empty() && self.stored.is_empty(), "every request gets a response");
         self.arena.clear();
         self.pieces.clear();
         self.names.clear();
@@ -251,6 +252,7 @@ impl Group {
 
     /// Writes and syncs the group: after `Ok` every needle of it is on stable storage.
     pub fn write(&self, tail: &mut Tail) -> io::Result<()> {
+        debug_assert_eq!(tail.position().1, self.start, "a group is appended at the end of the log");
         tail.zero_ahead(self.end)?;
         let Some(volume) = tail.volume() else { return Err(io::ErrorKind::NotFound.into()) };
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len());
@@ -271,6 +273,7 @@ impl Group {
             }
             at += bytes.len() as u64;
         }
+        debug_assert_eq!(at, self.end, "records are written where the index will look for them");
         volume.file.write_at(&mut slices, begin)?;
         volume.file.sync()
     }

@@ -6,6 +6,7 @@
 //! | [`Claim`] | May take |
 //! | --- | --- |
 //! | Data | Nothing |
+//! | WriteBack | The first half of the share of metadata |
 //! | Metadata | A quarter |
 //! | Delete | Half of what is left |
 //! | Compaction | A quarter of what is left, for one step, after which it returns at least as much |
@@ -27,6 +28,8 @@ const MAX_INDEX_ALLOWANCE: u64 = 2 << 30;
 pub enum Claim {
     /// An object or a block.
     Data,
+    /// A version that a read must write back. Reads must leave space for delete markers.
+    WriteBack,
     /// A small record that frees nothing, such as a new container or a delete marker.
     Metadata,
     /// A record that turns another one into garbage, or completes a change that was already admitted.
@@ -87,7 +90,8 @@ impl Reserve {
             Claim::Compaction => return Ok(0),
             Claim::Delete => (&self.deletes, free),
             Claim::Metadata if free >= METADATA_FLOOR => (&self.metadata, free / 3),
-            Claim::Metadata | Claim::Data => return Err(NodeError::Full),
+            Claim::WriteBack if free >= METADATA_FLOOR => (&self.metadata, free / 7),
+            Claim::Metadata | Claim::WriteBack | Claim::Data => return Err(NodeError::Full),
         };
         let take = |taken: u64| (taken + len <= limit).then_some(taken + len);
         taken.fetch_update(Relaxed, Relaxed, take).map(|_| 0).map_err(|_| NodeError::Full)
@@ -130,6 +134,14 @@ mod tests {
 
         assert_eq!(exhaust(&reserve, Claim::Metadata, 6 * MIB), 6 * MIB);
         assert_eq!(reserve.admit(Claim::Compaction, MIB, 5 * MIB), Ok(0));
+    }
+
+    #[test]
+    fn write_backs_leave_half_of_the_share_of_metadata() {
+        let reserve = Reserve::new(None, 100 * MIB);
+
+        assert_eq!(exhaust(&reserve, Claim::WriteBack, 16 * MIB), 14 * MIB);
+        assert_eq!(exhaust(&reserve, Claim::Metadata, 14 * MIB), 12 * MIB);
     }
 
     #[test]

@@ -31,6 +31,9 @@ const MAGIC: [u8; 8] = *b"KODIAKV2";
 /// What the magic of all versions begins with.
 const FAMILY: &[u8] = b"KODIAKV";
 
+/// Marks a log from which compaction has removed a record that it could not identify.
+const INCOMPLETE: &str = "incomplete";
+
 /// One volume, open.
 pub struct Volume {
     /// Its number; later volumes have greater ones.
@@ -136,7 +139,8 @@ impl VolumeSet {
             return Err(error);
         }
         let volume = Arc::new(Volume { number, salt, file, sealed_len: FIRST_NEEDLE.into() });
-        self.open.write().insert(number, volume.clone());
+        let replaced = self.open.write().insert(number, volume.clone());
+        assert!(replaced.is_none(), "no segment number is used twice");
         Ok(volume)
     }
 
@@ -166,6 +170,16 @@ impl VolumeSet {
         self.disk.sync_folder(&self.folder)
     }
 
+    /// Records, durably, that a replay of the whole log would miss a record without noticing.
+    pub fn mark_incomplete(&self) -> io::Result<()> {
+        self.disk.replace(&self.folder.join(INCOMPLETE), b"")
+    }
+
+    /// See [`VolumeSet::mark_incomplete`].
+    pub fn is_incomplete(&self) -> io::Result<bool> {
+        self.folder.join(INCOMPLETE).try_exists()
+    }
+
     /// The file of a segment.
     pub fn path(&self, number: u32) -> PathBuf {
         self.folder.join(format!("{number:08x}.vol"))
@@ -190,6 +204,10 @@ fn open_volume(disk: &dyn Disk, path: &Path, number: u32) -> io::Result<Volume> 
         io::ErrorKind::UnexpectedEof => damaged("header is truncated"),
         _ => error,
     })?;
+    if let Some(corrected) = correct_header(&bytes) {
+        tracing::warn!(segment = ?path, "corrected a flipped bit in the header of a log segment");
+        bytes = corrected;
+    }
     let salt = Salt(u32::from_le_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]));
     if bytes != header(number, salt) {
         let crc = crc32fast::hash(&bytes[..60]).to_le_bytes();
@@ -200,6 +218,15 @@ fn open_volume(disk: &dyn Disk, path: &Path, number: u32) -> io::Result<Volume> 
     }
     let sealed_len = file.size()?.into();
     Ok(Volume { number, salt, file, sealed_len })
+}
+
+/// The header with the one bit flipped that makes it match its checksum. No record can be read without the salt.
+fn correct_header(bytes: &[u8; FIRST_NEEDLE as usize]) -> Option<[u8; FIRST_NEEDLE as usize]> {
+    (0..bytes.len() * 8).find_map(|bit| {
+        let mut candidate = *bytes;
+        candidate[bit / 8] ^= 1 << (bit % 8);
+        (candidate[60..] == crc32fast::hash(&candidate[..60]).to_le_bytes()).then_some(candidate)
+    })
 }
 
 fn other_version(path: &Path, magic: &[u8]) -> io::Error {
@@ -331,6 +358,7 @@ impl Tail {
             }
         }
         self.admitted = allocated.min(end.saturating_add(spare));
+        debug_assert!(end <= self.admitted && self.admitted <= self.allocated, "admitted space is allocated");
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! ceiling, which is on stable storage before any ballot up to it is taken: after a start nothing older is
 //! taken or denied. It is raised ahead of time, so that no promise and no write waits for it.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -143,10 +143,30 @@ impl Ceiling {
             Fault::Full => NodeError::Full,
             _ => NodeError::Unavailable(format!("cannot save the timestamp ceiling: {error}")),
         };
-        let bytes = checked_json::to_vec(&Stored { format: FORMAT, ceiling });
-        self.disk.replace(&self.file, &bytes.map_err(|error| failed(error.into()))?).map_err(failed)?;
+        let text =
+            serde_json::to_vec(&Stored { format: FORMAT, ceiling }).map_err(|error| failed(error.into()))?;
+        match self.disk.replace(&self.file, &checked_json::with_checksum(text.clone())) {
+            Err(error) if Fault::of(&error) == Fault::Full => {
+                self.overwrite(text).map_err(|_| NodeError::Full)?
+            }
+            replaced => replaced.map_err(failed)?,
+        }
         self.state.lock().durable = ceiling;
         Ok(())
+    }
+
+    /// Saves it without a new inode or block, which deletes must not depend on. The file is smaller than a sector, so
+    /// a crash leaves its old or its new content.
+    fn overwrite(&self, mut text: Vec<u8>) -> io::Result<()> {
+        let file = self.disk.open(&self.file)?;
+        // A truncation would be a second step, so spaces keep the file's length.
+        let padded = (file.size()? as usize).saturating_sub(checked_json::with_checksum(Vec::new()).len());
+        text.resize(padded.max(text.len()), b' ');
+
+        file.write_at(&mut [IoSlice::new(&checked_json::with_checksum(text))], 0)?;
+        file.sync()?;
+        // The last replacement may have failed after its rename.
+        self.file.parent().map_or(Ok(()), |folder| self.disk.sync_folder(folder))
     }
 }
 

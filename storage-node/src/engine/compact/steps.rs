@@ -10,7 +10,7 @@ use kodiak_storage_api::NodeError;
 
 use super::pass::{Outcome, Pass};
 use super::policy::Policy;
-use super::{Cut, Scope, evacuate, is_live};
+use super::{Cut, Scope, damage, evacuate, is_live};
 use crate::engine::apply::{VolumeUse, whole_pages};
 use crate::engine::group::Move;
 use crate::engine::needle::{Header, Kind};
@@ -142,6 +142,7 @@ fn step(
         copied += stretch.live;
 
         let cut = cut.get_or_insert(Cut::whole(volume.number));
+        debug_assert!([FIRST_NEEDLE, stretch.offsets.end].contains(&cut.offset), "a cut skips no record");
         cut.offset = stretch.offsets.start;
         cut.usage.dead += stretch.usage.dead;
         cut.usage.punched += stretch.usage.punched;
@@ -151,7 +152,7 @@ fn step(
     Ok(Outcome::Done)
 }
 
-/// Reads the metadata of a segment's records. Returns `None` if one of them is lost, or the device stops.
+/// Reads the metadata of a segment's records. Returns `None` if a lost one has to be kept, or the device stops.
 fn survey(pass: &Pass<'_>, volume: &Volume, fits: bool) -> Result<Option<Survey>, NodeError> {
     let failed = |error| unreadable(volume.number, &error);
     let len = volume.file.size().map_err(failed)?.max(FIRST_NEEDLE);
@@ -186,7 +187,7 @@ fn survey(pass: &Pass<'_>, volume: &Volume, fits: bool) -> Result<Option<Survey>
 
     current.offsets.end = len.max(walked.end);
     stretches.push(current);
-    let is_complete = walked.lost() == 0 && !pass.device.stopping();
+    let is_complete = damage::accept_losses(&pass.device.shared, &walked)? && !pass.device.stopping();
     Ok(is_complete.then_some(Survey { stretches, synced: walked.synced }))
 }
 

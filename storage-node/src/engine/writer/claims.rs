@@ -6,9 +6,17 @@
 use kodiak_storage_api::{DirectoryKey, DirectoryWrite, ItemKey, NodeError, ObjectWrite, Pending, Row};
 
 use super::Shared;
-use crate::engine::index::ObjectEntry;
+use crate::engine::index::{BlockEntry, ObjectEntry};
 use crate::engine::reserve::Claim;
 use crate::replica::forget;
+
+/// The claim of data that replaces a damaged record. Compaction cannot free that record's segment before.
+const REPAIR: Claim = Claim::Metadata;
+
+/// The claim of a block that replaces `old`.
+pub(super) fn of_block(old: Option<BlockEntry>) -> Claim {
+    if old.is_some_and(|old| old.quarantined) { REPAIR } else { Claim::Data }
+}
 
 /// The claim of a version that replaces `old`.
 pub(super) fn of_object(write: &ObjectWrite, old: Option<ObjectEntry>) -> Claim {
@@ -23,7 +31,7 @@ pub(super) fn of_object(write: &ObjectWrite, old: Option<ObjectEntry>) -> Claim 
         return Claim::Delete;
     }
     if !write.version.may_use_reserve() {
-        return Claim::Data;
+        return if old.is_some_and(|old| old.quarantined) { REPAIR } else { Claim::Data };
     }
     match Pending::of(&record.listing) {
         Some(Pending::Delete) => Claim::Delete,
