@@ -55,7 +55,7 @@ impl Store {
         }
         let mut attempts = self.attempts(&path, policy).await?;
         loop {
-            let key = attempts.read().await?;
+            let key = self.read_for_erase(&attempts, &path, policy).await?;
             let planned = self.plan_batch(&key, &ids, removal).await;
             if planned.as_ref().is_ok_and(|(_, deleted)| deleted.is_empty()) {
                 return Ok(Deleted::new());

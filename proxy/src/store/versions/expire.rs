@@ -116,7 +116,7 @@ impl Store {
         self.finish_even_if_dropped(async move {
             let mut attempts = store.expiry_attempts(&path, policy).await?;
             loop {
-                let key = attempts.read().await?;
+                let key = store.read_for_erase(&attempts, &path, policy).await?;
                 let record = store.version_record(&key, id).await?;
                 let (marker, mut plan) = (is_delete_marker(&record), Plan::default());
                 let Some(standing) = store.noncurrent(&key, id, &record).await? else {

@@ -11,11 +11,12 @@ use kodiak_storage_api::{
 };
 
 use super::batch::CONCURRENT_RECORDS;
+use super::change::Attempts;
 use super::journal::{KeyState, Step};
 use super::version_path;
 use crate::store::register::{Draft, Register};
 use crate::store::transfer::{ORIGIN, field};
-use crate::store::{Store, StoreError};
+use crate::store::{NewObject, Store, StoreError};
 
 const ATTEMPTS: u32 = 16;
 /// The age at which a reader assumes that the coordinator of a journal record has crashed.
@@ -116,6 +117,36 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// [`Attempts::read`] for a change that erases versions. The write that filled the store must not block it.
+    pub(super) async fn read_for_erase(
+        &self,
+        attempts: &Attempts<'_>,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<KeyState, StoreError> {
+        match attempts.read().await {
+            Err(StoreError::Full) => Box::pin(self.apply_in_reserve(path, policy)).await,
+            read => read,
+        }
+    }
+
+    /// Reads a key, and applies its steps with records that a full device accepts.
+    async fn apply_in_reserve(&self, path: &ObjectPath, policy: PolicyIndex) -> Result<KeyState, StoreError> {
+        let mut key = self.read_key(path, policy, true).await?;
+        self.clock.observe(key.stamp.unwrap_or_default().ballot.max(key.time()));
+
+        for mut step in std::mem::take(&mut key.steps) {
+            if let Step::Add(_, record) | Step::Edit(_, record) = &mut step {
+                record.listing.extend(NewObject::reserved().listing);
+                // A replica may have the record without that field, so this one needs a new ballot.
+                self.rewrite(&key, &step).await?;
+            } else {
+                self.apply_erases(&key, &[step]).await?;
+            }
+        }
+        Ok(key)
     }
 
     /// Erases are unconditional, so their order does not matter.

@@ -200,7 +200,7 @@ impl Store {
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
-                let key = attempts.read().await?;
+                let key = store.read_for_erase(&attempts, &path, policy).await?;
                 let planned = store.plan_erase(&key, &[id], removal, Erase::ById).await;
                 if let Some(marker) = attempts.commit(&key, planned).await? {
                     return Ok(Deletion { existed: true, version: Some(id), marker });
@@ -230,7 +230,7 @@ impl Store {
         self.finish_even_if_dropped(async move {
             let mut attempts = store.attempts(&path, policy).await?;
             loop {
-                let key = attempts.read().await?;
+                let key = store.read_for_erase(&attempts, &path, policy).await?;
                 // If there are several, the commit first unmarks the older ones.
                 let (nulls, object) = (store.nulls(&key).await?, key.object());
                 let planned = match (&nulls[..], object) {
