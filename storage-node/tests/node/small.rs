@@ -19,7 +19,8 @@ pub struct SmallDisk(Arc<State>);
 
 struct State {
     folder: PathBuf,
-    total: u64,
+    /// `None` leaves the limit to the file system.
+    total: Option<u64>,
     lossy: LossyDisk,
     /// What another program has taken.
     foreign: AtomicU64,
@@ -45,10 +46,10 @@ pub fn used(folder: &Path) -> u64 {
 }
 
 impl SmallDisk {
-    pub fn new(folder: &Path, total: u64) -> SmallDisk {
+    pub fn new(folder: &Path, total: impl Into<Option<u64>>) -> SmallDisk {
         SmallDisk(Arc::new(State {
             folder: folder.to_owned(),
-            total,
+            total: total.into(),
             lossy: LossyDisk::default(),
             foreign: 0.into(),
             lowest: u64::MAX.into(),
@@ -58,7 +59,8 @@ impl SmallDisk {
     }
 
     pub fn available(&self) -> u64 {
-        let available = self.0.total.saturating_sub(used(&self.0.folder) + self.0.foreign.load(SeqCst));
+        let Some(total) = self.0.total else { return u64::MAX };
+        let available = total.saturating_sub(used(&self.0.folder) + self.0.foreign.load(SeqCst));
         self.0.lowest.fetch_min(available, SeqCst);
         available
     }
@@ -70,7 +72,7 @@ impl SmallDisk {
 
     /// Lets another program take all but this many bytes, or give some back.
     pub fn leave(&self, available: u64) {
-        self.0.foreign.store(self.0.total - used(&self.0.folder) - available, SeqCst);
+        self.0.foreign.store(self.0.total.unwrap() - used(&self.0.folder) - available, SeqCst);
     }
 
     /// Cuts the power at the start of the change after the next `count`.
@@ -127,13 +129,19 @@ impl Disk for SmallDisk {
         self.0.lossy.replace(path, content)
     }
 
-    fn space(&self, _: &Path) -> io::Result<Space> {
-        Ok(Space { available: self.available(), total: self.0.total })
+    fn space(&self, folder: &Path) -> io::Result<Space> {
+        match self.0.total {
+            Some(total) => Ok(Space { available: self.available(), total }),
+            None => self.0.lossy.space(folder),
+        }
     }
 }
 
 impl DiskFile for SmallFile {
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        if slices.is_empty() {
+            return Ok(());
+        }
         self.disk.change();
         self.inner.write_at(slices, offset)
     }
