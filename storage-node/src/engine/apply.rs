@@ -316,6 +316,16 @@ impl Applier {
         });
     }
 
+    /// Counts bytes that a replay has skipped as dead, such as the copies of a compaction that a crash has torn.
+    pub fn count_skipped(&self, volume: u32, bytes: u64) -> Result<(), NodeError> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        self.change_usage(&mut batch, volume, |usage| usage.dead += bytes);
+        self.index.write(batch)
+    }
+
     /// Counts metadata records that were written to a segment.
     pub fn count_metadata(&self, batch: &mut WriteBatch, volume: u32, bytes: u64) {
         self.change_usage(batch, volume, |usage| usage.metadata += bytes);

@@ -100,6 +100,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
     for volume in shared.applier.volumes.all() {
         let Some(start) = from.start_in(volume.number) else { continue };
         let (mut failure, mut torn) = (None, Vec::new());
+        let mut indexed = 0;
         let walked = bad_sectors::walk(shared, &volume, start, true, |header, found| {
             replayed.needles += 1;
             if let Ok(found) = &found
@@ -118,7 +119,10 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
             }
             match found {
                 Ok(found) => match index_if_durable(shared, &volume, &header, &found, recent) {
-                    Ok(()) => ControlFlow::Continue(()),
+                    Ok(()) => {
+                        indexed += header.location.padded_len();
+                        ControlFlow::Continue(())
+                    }
                     Err(error) => {
                         failure = Some(error);
                         ControlFlow::Break(())
@@ -136,6 +140,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
         if let Some(error) = failure {
             return Err(error);
         }
+        shared.applier.count_skipped(volume.number, walked.end - start - indexed)?;
         walked.damaged.extend(torn);
         if walked.lost() > 0 {
             tracing::error!(

@@ -3,6 +3,7 @@
 //! Segments have their default size, which is far more than the whole disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use kodiak_storage_api::{DeviceIndex, DirectoryChange, NodeError, PolicyIndex, StorageNode};
@@ -315,6 +316,21 @@ async fn a_power_cut_at_any_step_of_a_compaction_loses_nothing() {
             break;
         }
     }
+}
+
+#[tokio::test]
+async fn a_torn_write_is_garbage() {
+    let full = Full::new(7, 8 * MIB).await;
+    full.rig.put("a/c/torn", &[7; 200_000]).await.unwrap();
+    let (segment, offset) = crate::rig::locate(&full.folder.path().join("d1"), &[7; 512]);
+    let segment = std::fs::File::options().write(true).open(segment).unwrap();
+    segment.write_all_at(&[0; 512], offset).unwrap();
+
+    let full = full.crash(true);
+    full.compact().await.unwrap();
+
+    assert!(!full.folder.path().join("d1/volumes/00000001.vol").exists());
+    full.verify().await;
 }
 
 /// Fills the device, deletes from it, and cuts the power during the compaction, again and again.

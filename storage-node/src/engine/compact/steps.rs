@@ -42,6 +42,14 @@ impl Stretch {
         Stretch { offsets: offset..offset, live: 0, dead: 0, usage: VolumeUse::default() }
     }
 
+    /// Ends it. Bytes that belong to no record are garbage, as a replay counts them.
+    fn close(&mut self, end: u64) {
+        self.offsets.end = end;
+        let unidentified = end - self.offsets.start - self.usage.dead - self.usage.metadata;
+        self.dead += unidentified;
+        self.usage.dead += unidentified;
+    }
+
     fn on_disk(&self) -> u64 {
         self.offsets.end - self.offsets.start - self.usage.punched
     }
@@ -165,7 +173,7 @@ fn survey(pass: &Pass<'_>, volume: &Volume, fits: bool) -> Result<Option<Survey>
     let walked = scan::walk(volume, FIRST_NEEDLE, false, |header, found| {
         let location = header.location;
         if location.offset > current.offsets.start && location.end() - current.offsets.start > stretch_len {
-            current.offsets.end = location.offset;
+            current.close(location.offset);
             stretches.push(std::mem::replace(&mut current, Stretch::starting_at(location.offset)));
         }
         match found {
@@ -185,7 +193,7 @@ fn survey(pass: &Pass<'_>, volume: &Volume, fits: bool) -> Result<Option<Survey>
     };
     walked.damaged.extend(unknown);
 
-    current.offsets.end = len.max(walked.end);
+    current.close(len.max(walked.end));
     stretches.push(current);
     let is_complete = damage::accept_losses(&pass.device.shared, &walked)? && !pass.device.stopping();
     Ok(is_complete.then_some(Survey { stretches, synced: walked.synced }))
