@@ -158,6 +158,9 @@ def test_a_volume_that_was_detached_from_a_full_store_loses_no_write(new_node, d
     count = fill(url, root)
     cinder("DELETE", attachment)
     node.kill()
+    # Other members would serve the volume without its last writes.
+    refused = node.cli("cluster", "convert", "--cluster-listen", "127.0.0.1:0", check=False)
+    assert refused.returncode and "device d1 is too full for them" in refused.stderr
     cinder = node.up().cinder(node.admin_token())
 
     def logged():

@@ -5,6 +5,7 @@
 
 mod configuration;
 mod rings;
+mod write_logs;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,7 @@ pub fn run(arguments: Convert) -> Result<()> {
     let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = configuration::of_member(&text, &settings, &arguments)?;
     let rings = Rings::load(&settings)?;
+    write_logs::ensure_they_fit(&settings)?;
     standalone::prepare_for_ring_change(&settings)?;
     let map = create_cluster(&Home::new(&folder.join(FOLDER)), &settings, rings, &arguments)?;
     data::write_secret(&file, text.as_bytes())?;
