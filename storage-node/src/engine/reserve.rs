@@ -28,7 +28,7 @@ const MAX_INDEX_ALLOWANCE: u64 = 2 << 30;
 pub enum Claim {
     /// An object or a block.
     Data,
-    /// A version that a read must write back. Reads must leave space for delete markers.
+    /// A version that a read must write back, or whose blocks are stored. These must leave space for delete markers.
     WriteBack,
     /// A small record that frees nothing, such as a new container or a delete marker.
     Metadata,

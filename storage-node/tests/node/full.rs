@@ -6,14 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use kodiak_storage_api::{DeviceIndex, DirectoryChange, NodeError, PolicyIndex, StorageNode};
+use kodiak_storage_api::{
+    DeviceIndex, DirectoryChange, Extent, Layout, NodeError, ObjectPath, ObjectRecord, ObjectWrite,
+    PolicyIndex, Stamp, StorageNode, Version,
+};
 use kodiak_storage_node::NodeSettings;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
-use crate::rig::{Rig, block, put_block, settings};
+use crate::rig::{Rig, block, object_key, put_block, record, settings};
 use crate::small::{SmallDisk, used};
 
 const MIB: u64 = 1 << 20;
@@ -230,6 +233,30 @@ async fn refused_writes_cost_no_space_and_new_names_cannot_block_deletes() {
     full.compact().await.unwrap();
     assert!(full.put_new(MIB as usize).await);
     full.verify().await;
+}
+
+#[tokio::test]
+async fn the_record_of_stored_blocks_is_accepted() {
+    let mut full = Full::new(2, 8 * MIB).await;
+    full.fill(&[1000, 100_000]).await;
+
+    let path = ObjectPath::new("a", "c", "large");
+    let extents = Layout::Extents(vec![Extent { data: block(0).data, len: MIB }]);
+    for (layout, expected) in [(Layout::Inline, Err(NodeError::Full)), (extents, Ok(()))] {
+        let stamp = Stamp::first(full.rig.clock.now());
+        let version =
+            Version::Live(ObjectRecord { layout, etag: "e".repeat(2000), ..record(stamp.ballot, 0) });
+        let write = ObjectWrite {
+            key: object_key(&path),
+            path: path.clone(),
+            version,
+            stamp,
+            expect: None,
+            inline: Vec::new(),
+            row: None,
+        };
+        assert_eq!(full.rig.node.write_object(DEVICE, write).await, expected);
+    }
 }
 
 #[tokio::test]

@@ -3,7 +3,9 @@
 //! A small record that replaces another one is paid for by the garbage that it leaves. A record under a new name is
 //! not, and a client can send any number of those.
 
-use kodiak_storage_api::{DirectoryKey, DirectoryWrite, ItemKey, NodeError, ObjectWrite, Pending, Row};
+use kodiak_storage_api::{
+    DirectoryKey, DirectoryWrite, ItemKey, Layout, NodeError, ObjectWrite, Pending, Row,
+};
 
 use super::Shared;
 use crate::engine::index::{BlockEntry, ObjectEntry};
@@ -31,7 +33,12 @@ pub(super) fn of_object(write: &ObjectWrite, old: Option<ObjectEntry>) -> Claim 
         return Claim::Delete;
     }
     if !write.version.may_use_reserve() {
-        return if old.is_some_and(|old| old.quarantined) { REPAIR } else { Claim::Data };
+        return match &record.layout {
+            _ if old.is_some_and(|old| old.quarantined) => REPAIR,
+            // Its blocks are stored already. If this small record were refused, each retry would leave more of them.
+            Layout::Extents(extents) if !extents.is_empty() => Claim::WriteBack,
+            _ => Claim::Data,
+        };
     }
     match Pending::of(&record.listing) {
         Some(Pending::Delete) => Claim::Delete,
