@@ -115,13 +115,16 @@ def test_status_shows_the_space_that_is_about_to_return(new_node, disk):
 def test_a_repeated_refused_write_leaves_the_reserve(new_node, disk):
     disks = [disk(f"disk{number}", 48) for number in range(3)]
     node = new_node().up("--services", "none", "--device", *disks)
-    stored = fill(node, [300_000, 10_000])
+    undecided = set()
+    stored = fill(node, [300_000, 10_000], undecided)
 
     swift = node.swift()
     for _ in range(300):
         assert not try_put(swift, "refused", MIB)
 
     assert min(free([disk]) for disk in disks) > 15 * MIB
+    # One disk may have had space for the last small object. Deleting it must work on the full store.
+    node.s3().delete_object(Bucket="full", Key=max(undecided))
     assert_stored(node, stored)
 
 
