@@ -32,7 +32,7 @@ use crate::engine::needle::{
     BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, ObjectMeta, PAGE, RowsMeta,
 };
 use crate::engine::pool::POOL;
-use crate::engine::recover::unreadable;
+use crate::engine::recover::{bad_sectors, unreadable};
 use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
@@ -252,7 +252,8 @@ fn evacuate(pass: &Pass<'_>, volume: &Volume, scope: Scope) -> Result<bool, Node
     let (begun, mut copied, mut skipped, mut failure) = (Instant::now(), 0u64, false, None);
     let mut unknown = Vec::new();
     let mut moves = Moves { device, waiting: Vec::new(), bytes: 0 };
-    let walked = scan::walk_range(volume, scope.offsets.clone(), true, |header, found| {
+    let max_skipped = bad_sectors::max_skipped(&device.shared);
+    let walked = scan::walk_skipping(volume, scope.offsets.clone(), true, max_skipped, |header, found| {
         match found.as_ref().map(|found| live_needle(device, &header, found, leaves_earlier_records)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(moved))) => {

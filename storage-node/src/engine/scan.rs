@@ -150,20 +150,10 @@ pub fn walk(
     with_data: bool,
     visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
 ) -> io::Result<Walked> {
-    walk_range(volume, from..u64::MAX, with_data, visit)
+    walk_skipping(volume, from..u64::MAX, with_data, 0, visit)
 }
 
-/// Like [`walk`], for the records that lie within `offsets`.
-pub fn walk_range(
-    volume: &Volume,
-    offsets: Range<u64>,
-    with_data: bool,
-    visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
-) -> io::Result<Walked> {
-    walk_skipping(volume, offsets, with_data, 0, visit)
-}
-
-/// Like [`walk_range`], and continues after up to `max_skipped` bad blocks in headers and metadata.
+/// Like [`walk`], for the records within `offsets`. Continues after up to `max_skipped` bad blocks in headers and metadata.
 pub fn walk_skipping(
     volume: &Volume,
     offsets: Range<u64>,

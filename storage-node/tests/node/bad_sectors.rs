@@ -1,4 +1,4 @@
-//! Log records that a start cannot read.
+//! Log records that a start or a compaction cannot read.
 
 use std::path::{Path, PathBuf};
 
@@ -146,4 +146,46 @@ async fn a_read_error_that_ends_before_the_next_write_gives_up_no_record() {
     });
 
     crashed.assert_is_taken_out_and_loses_nothing(&disk).await;
+}
+
+#[tokio::test]
+async fn compaction_drops_an_unreadable_header_only_if_it_is_garbage_on_a_replicated_device() {
+    for (replicas, is_garbage) in
+        [(Replicas::Several, true), (Replicas::Several, false), (Replicas::One, true)]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = FaultyDisk::default();
+        let rig = Rig::open_on(settings(folder.path(), 1), disk.shared());
+        assign(&rig, replicas);
+        rig.create("a/c").await;
+        let objects = rig.paths_on(0, "a/c/o", 3);
+        for path in &objects {
+            rig.put(path, &body(path)).await.unwrap();
+        }
+        for _ in 0..4 {
+            rig.put("a/c/garbage", &vec![1; 100_000]).await.unwrap();
+        }
+        if is_garbage {
+            rig.delete(&objects[1]).await.unwrap();
+        }
+        rig.stop();
+
+        let stopped = Crashed { folder, container: "a/c".into(), objects, replicas };
+        let rig = Rig::open_on(settings(stopped.folder.path(), 1), disk.shared());
+        assign(&rig, replicas);
+        rig.delete("a/c/garbage").await.unwrap();
+        let (segment, header) = stopped.record(1);
+        disk.bad_block((segment.clone(), header));
+        let node = rig.node.clone();
+        tokio::task::spawn_blocking(move || node.compact(0)).await.unwrap().unwrap();
+        rig.stop();
+
+        let is_dropped = is_garbage && replicas == Replicas::Several;
+        assert_eq!(segment.exists(), !is_dropped);
+        let rig = Rig::open(settings(stopped.folder.path(), 1));
+        for (number, path) in stopped.objects.iter().enumerate() {
+            let expected = (number != 1 || !is_garbage).then(|| body(path).into());
+            assert_eq!(rig.get(path).await, Ok(expected));
+        }
+    }
 }

@@ -18,7 +18,7 @@ use crate::engine::writer::Shared;
 /// Prepares the removal of the lost records that a walk has found. Returns false for an only replica, because what is
 /// left of them exists nowhere else.
 pub(super) fn accept_losses(shared: &Shared, walked: &Walked) -> Result<bool, NodeError> {
-    if walked.lost() == 0 {
+    if walked.lost() == 0 && walked.unreadable.is_empty() {
         return Ok(true);
     }
     if !is_replicated(shared) {

@@ -14,7 +14,7 @@ use super::{Cut, Scope, damage, evacuate, is_live};
 use crate::engine::apply::{VolumeUse, whole_pages};
 use crate::engine::group::Move;
 use crate::engine::needle::{Header, Kind};
-use crate::engine::recover::unreadable;
+use crate::engine::recover::{bad_sectors, unreadable};
 use crate::engine::scan::{self, Found};
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 
@@ -170,7 +170,8 @@ fn survey(pass: &Pass<'_>, volume: &Volume, fits: bool) -> Result<Option<Survey>
     let mut current = Stretch::starting_at(FIRST_NEEDLE);
     let mut unknown = Vec::new();
     let mut failure = None;
-    let walked = scan::walk(volume, FIRST_NEEDLE, false, |header, found| {
+    let max_skipped = bad_sectors::max_skipped(&pass.device.shared);
+    let walked = scan::walk_skipping(volume, FIRST_NEEDLE..u64::MAX, false, max_skipped, |header, found| {
         let location = header.location;
         if location.offset > current.offsets.start && location.end() - current.offsets.start > stretch_len {
             current.close(location.offset);

@@ -33,6 +33,11 @@ pub fn is_replicated(shared: &Shared) -> bool {
     shared.health.deadline.is_replicated.load(Ordering::Relaxed)
 }
 
+/// How many unreadable places a walk through one segment may pass.
+pub fn max_skipped(shared: &Shared) -> usize {
+    if is_replicated(shared) { MAX_SKIPPED } else { 0 }
+}
+
 /// [`scan::walk`] for a replay. What it skips is noted for [`confirm`].
 pub fn walk(
     shared: &Shared,
@@ -41,8 +46,7 @@ pub fn walk(
     with_data: bool,
     visit: impl FnMut(Header, Result<Found<'_>, NeedleError>) -> ControlFlow<()>,
 ) -> Result<Walked, NodeError> {
-    let max_skipped = if is_replicated(shared) { MAX_SKIPPED } else { 0 };
-    let mut walked = scan::walk_skipping(volume, from..u64::MAX, with_data, max_skipped, visit)
+    let mut walked = scan::walk_skipping(volume, from..u64::MAX, with_data, max_skipped(shared), visit)
         .map_err(|error| unreadable(volume.number, &error))?;
 
     for offsets in &walked.unreadable {
