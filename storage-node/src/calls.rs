@@ -128,8 +128,9 @@ impl StorageNode for Node {
 
     async fn note(&self, index: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
         let device = self.at(index)?;
+        let is_question = matches!(note, Note::WriteBack(_, ballot) if ballot == Timestamp::ZERO);
         // Readers must not depend on the writer, which may be busy or have failed.
-        if let Some(reply) = device.shared.notes.lock().handle(&note) {
+        if !is_question && let Some(reply) = device.shared.notes.lock().handle(&note) {
             return Ok(reply);
         }
         match note {

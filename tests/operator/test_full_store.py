@@ -160,3 +160,28 @@ def test_a_disk_is_added_to_a_full_store(new_node, disk):
         wait_until("a write succeeds", lambda key=key: try_put(node.swift(), key, SMALL))
         stored[key] = SMALL
     assert_stored(node, stored)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_versioned", [False, True], ids=["plain", "versioned and encrypted"])
+def test_refused_overwrites_leave_a_mirror_of_unequal_disks_readable(new_node, disk, is_versioned):
+    small, large = disk("small", 48), disk("large", 160)
+    node = new_node().up("--services", "none", "--device", small, large)
+    s3 = node.s3()
+    s3.create_bucket(Bucket="full")
+    if is_versioned:
+        s3.put_bucket_versioning(Bucket="full", VersioningConfiguration={"Status": "Enabled"})
+        rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+        s3.put_bucket_encryption(Bucket="full", ServerSideEncryptionConfiguration={"Rules": [rule]})
+    stored = fill(node, [SMALL])
+
+    # Together these are larger than the small disk's reserve.
+    swift = node.swift()
+    for key in stored:
+        if try_put(swift, key, SMALL + 1):
+            stored[key] = SMALL + 1
+    assert list(stored.values()).count(SMALL) > 20
+
+    for key, size in stored.items():
+        assert s3.get_object(Bucket="full", Key=key)["Body"].read() in (body(key, size), body(key, SMALL + 1))
+    delete(node, stored, 100)

@@ -1,6 +1,6 @@
 //! What can go wrong in the store, by meaning.
 
-use kodiak_storage_api::{NodeError, Timestamp};
+use kodiak_storage_api::{NodeError, ObjectPath, Timestamp};
 
 /// Why an operation of the store was refused or failed; each front renders it in its own protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +47,16 @@ pub enum StoreError {
     /// Other nodes have a newer map than this proxy, and it did not come in time. Nothing was done.
     #[error("the cluster map has changed")]
     OldMap,
+}
+
+impl StoreError {
+    /// Names the object in an error about damage.
+    pub(super) fn about(self, object: &ObjectPath) -> StoreError {
+        match self {
+            StoreError::Corrupt(what) => StoreError::Corrupt(format!("{:?}: {what}", object.to_string())),
+            other => other,
+        }
+    }
 }
 
 impl From<NodeError> for StoreError {

@@ -39,6 +39,7 @@ use tokio::time::Instant;
 
 pub use collector::{Collector, GarbageCursor};
 
+use super::free::ByObject;
 use super::register::Register;
 use super::versions::{Versioning, object_of, version_path, versions_of};
 use super::{Store, StoreError, Weakness};
@@ -187,29 +188,54 @@ impl Store {
         Ok(free)
     }
 
-    /// Of the extents that a part left behind, those that no completed object references. An UploadPart or an abort
-    /// that races with the completion replaces a part whose blocks the object has taken over.
-    pub(super) async fn without_completed(
+    /// The objects that may have taken over the extents that a part left behind. An UploadPart or an abort that races
+    /// with the completion replaces such a part. Removes the extents that their upload may still need.
+    pub(super) async fn heirs_of_part(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
-        extents: Vec<Extent>,
-    ) -> Result<Vec<Extent>, StoreError> {
+        extents: &mut Vec<Extent>,
+    ) -> Result<HashMap<DataId, ObjectPath>, StoreError> {
+        let mut heirs = HashMap::new();
         if !path.account().starts_with(super::PARTS) {
-            return Ok(extents);
+            return Ok(heirs);
         }
-        let mut free = Vec::with_capacity(extents.len());
-        for extent in extents {
-            let named = match self.owner_of(policy, &extent).await? {
-                Some(owner) if parse(&owner).is_some() => self.ask_owner(&owner, policy).await?,
-                _ => Some(HashSet::new()),
-            };
-            // In doubt the blocks are left to the garbage collector.
-            if named.is_some_and(|named| !named.contains(&extent.data)) {
-                free.push(extent);
+        for extent in std::mem::take(extents) {
+            if let Some(owner) = self.owner_of(policy, &extent).await?.filter(|owner| parse(owner).is_some())
+            {
+                // In doubt the blocks are left to the garbage collector.
+                let asked = self.ask_record(&owner, policy).await?;
+                let Some((object, _)) = asked.filter(|(_, named)| !named.contains(&extent.data)) else {
+                    continue;
+                };
+                heirs.insert(extent.data, object);
+            }
+            extents.push(extent);
+        }
+        Ok(heirs)
+    }
+
+    /// The extents that their heirs do not reference. Everything in `known` must have been read after `heirs`.
+    pub(super) async fn without_inherited(
+        &self,
+        heirs: &HashMap<DataId, ObjectPath>,
+        policy: PolicyIndex,
+        mut extents: Vec<Extent>,
+        known: &mut ByObject,
+    ) -> Result<Vec<Extent>, StoreError> {
+        for extent in extents.clone() {
+            let Some(object) = heirs.get(&extent.data) else { continue };
+            let key = (object.clone(), policy);
+            if !known.contains_key(&key)
+                && let Some(named) = self.ask_object(object, policy, HashSet::new()).await?
+            {
+                known.insert(key.clone(), named);
+            }
+            if known.get(&key).is_none_or(|named| named.contains(&extent.data)) {
+                extents.retain(|other| other.data != extent.data);
             }
         }
-        Ok(free)
+        Ok(extents)
     }
 
     /// Whom the blocks of an extent were uploaded for; none if there are no blocks.
@@ -345,6 +371,16 @@ impl Store {
         owner: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<Option<HashSet<DataId>>, StoreError> {
+        let Some((object, named)) = self.ask_record(owner, policy).await? else { return Ok(None) };
+        self.ask_object(&object, policy, named).await
+    }
+
+    /// The owner's object, and the uploads that its own record names if that is another one. `None` in doubt.
+    async fn ask_record(
+        &self,
+        owner: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<Option<(ObjectPath, HashSet<DataId>)>, StoreError> {
         let Some((record, object)) = parse(owner) else { return Ok(None) };
         let upload = upload_of(&record, &object);
         let object = match self.weakness {
@@ -360,12 +396,22 @@ impl Store {
         if self.is_completing(upload, policy).await? {
             return Ok(None);
         }
-        let first = self.newest_of_all(&object, policy).await?;
+        Ok(Some((object, named)))
+    }
+
+    /// Adds the uploads that an object and its versions name. `None` in doubt.
+    async fn ask_object(
+        &self,
+        object: &ObjectPath,
+        policy: PolicyIndex,
+        mut named: HashSet<DataId>,
+    ) -> Result<Option<HashSet<DataId>>, StoreError> {
+        let first = self.newest_of_all(object, policy).await?;
         add(&mut named, first.as_ref());
-        if !self.add_versions(&object, policy, &mut named).await? {
+        if !self.add_versions(object, policy, &mut named).await? {
             return Ok(None);
         }
-        let last = self.newest_of_all(&object, policy).await?;
+        let last = self.newest_of_all(object, policy).await?;
         let write = |stored: Option<StoredVersion>| stored.map(|stored| stored.stamp.origin);
         Ok((write(first) == write(last)).then_some(named))
     }
@@ -413,7 +459,7 @@ impl Store {
     }
 }
 
-fn add(named: &mut HashSet<DataId>, stored: Option<&StoredVersion>) {
+pub(super) fn add(named: &mut HashSet<DataId>, stored: Option<&StoredVersion>) {
     if let Some(record) = stored.and_then(|stored| stored.version.live())
         && let Layout::Extents(extents) = &record.layout
     {

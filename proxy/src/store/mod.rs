@@ -17,6 +17,7 @@ mod events;
 mod fence;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod free;
 mod garbage;
 mod handoff;
 mod hedge;
@@ -202,7 +203,7 @@ pub struct Store {
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
     readers: Arc<Readers>,
-    marking: register::Marking,
+    recently_full: register::RecentlyFull,
     shards: Shards,
     living: Living,
     events: events::Events,
@@ -314,7 +315,7 @@ impl Store {
             encryption: Default::default(),
             hashers: OnceLock::new(),
             readers: Arc::new(Readers::default()),
-            marking: register::Marking::default(),
+            recently_full: register::RecentlyFull::default(),
             shards: Shards::new(),
             living: Living::default(),
             events: events::Events::default(),

@@ -139,7 +139,8 @@ impl Store {
         policy: PolicyIndex,
         data: bool,
     ) -> Result<Option<StoredVersion>, StoreError> {
-        let stored = Register::read_newest(self, path, policy, data).await?;
+        let stored =
+            Register::read_newest(self, path, policy, data).await.map_err(|error| error.about(path))?;
         if is_versioned_head(stored.as_ref()) {
             return Ok(KeyState::decode(path, policy, stored)?.into_stored());
         }
@@ -175,6 +176,7 @@ impl Store {
             }
         })
         .await
+        .map_err(|error| error.about(object))
     }
 }
 

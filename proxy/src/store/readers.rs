@@ -2,6 +2,7 @@
 //!
 //! A node counts its own readers. For the other nodes, a reader renews a lease on the replicas of the partition
 //! that the object's first upload ID falls into. That place stays the same when the blocks move to another record.
+//! A replaced part does not tell which part is the first, so the reader of several parts also leases the object's name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::download::Piece;
+use super::versions::object_of;
 use super::{Store, StoreError, quorum};
 
 /// A shorter download needs no lease, because replaced blocks always stay for longer.
@@ -40,7 +42,7 @@ pub(super) struct Reading {
     path: ObjectPath,
     policy: PolicyIndex,
     data: Vec<DataId>,
-    renewal: Option<JoinHandle<()>>,
+    renewals: Vec<JoinHandle<()>>,
     has_begun: AtomicBool,
 }
 
@@ -58,14 +60,15 @@ impl Reading {
         }
         drop(counts);
 
-        let leased = data.first().filter(|_| store.has_other_nodes());
-        let renewal = leased.map(|first| tokio::spawn(store.clone().renew_lease(policy, *first)));
+        let name = data.get(1).and_then(|_| store.lease_of_name(&object_of(path), policy));
+        let leased = data.first().copied().into_iter().chain(name).filter(|_| store.has_other_nodes());
+        let renewals = leased.map(|id| tokio::spawn(store.clone().renew_lease(policy, id))).collect();
         Arc::new(Reading {
             store: store.clone(),
             path: path.clone(),
             policy,
             data,
-            renewal,
+            renewals,
             has_begun: false.into(),
         })
     }
@@ -89,7 +92,7 @@ impl Reading {
 
 impl Drop for Reading {
     fn drop(&mut self) {
-        if let Some(renewal) = &self.renewal {
+        for renewal in &self.renewals {
             renewal.abort();
         }
         let mut counts = self.store.readers.counts.lock();
@@ -105,11 +108,13 @@ impl Drop for Reading {
 }
 
 impl Store {
-    /// Whether a reader on any node keeps the extents of an object that was replaced at this time.
+    /// Whether a reader on any node keeps the extents of an object that was replaced at this time. For a part, `heir`
+    /// is the object that it was uploaded for.
     pub(super) async fn is_being_read(
         &self,
         policy: PolicyIndex,
         extents: &[Extent],
+        heir: Option<&ObjectPath>,
         replaced: Timestamp,
     ) -> bool {
         if self.now().saturating_sub(replaced.seconds()) > MAX_KEPT.as_secs() {
@@ -121,7 +126,19 @@ impl Store {
         let Some(&Extent { data, .. }) = extents.first().filter(|_| self.has_other_nodes()) else {
             return false;
         };
+        if let Some(name) = heir.and_then(|heir| self.lease_of_name(heir, policy))
+            && self.is_leased(policy, name).await
+        {
+            return true;
+        }
+        self.is_leased(policy, data).await
+    }
 
+    fn lease_of_name(&self, object: &ObjectPath, policy: PolicyIndex) -> Option<DataId> {
+        self.map().object(object, policy).ok().map(|key| DataId(key.hash.0))
+    }
+
+    async fn is_leased(&self, policy: PolicyIndex, data: DataId) -> bool {
         let ask = |_, replica: Replica| async move {
             replica.node.note(replica.device, Note::IsLeased(data)).await
         };
@@ -150,7 +167,7 @@ impl Store {
         self.map().object_replicas(policy, KeyHash(data.0).place()).unwrap_or_default()
     }
 
-    fn has_other_nodes(&self) -> bool {
+    pub(super) fn has_other_nodes(&self) -> bool {
         self.has_peers() || !self.map().has_one_node()
     }
 }
@@ -167,7 +184,7 @@ mod tests {
         let _reading = Reading::new(&store, &ObjectPath::new("a", "c", "o"), POLICY, &extents);
         let hours_ago = |hours: u64| Timestamp::from_micros((store.now() - hours * 3600) * 1_000_000, 0);
 
-        assert!(store.is_being_read(POLICY, &extents, hours_ago(23)).await);
-        assert!(!store.is_being_read(POLICY, &extents, hours_ago(25)).await);
+        assert!(store.is_being_read(POLICY, &extents, None, hours_ago(23)).await);
+        assert!(!store.is_being_read(POLICY, &extents, None, hours_ago(25)).await);
     }
 }

@@ -286,6 +286,12 @@ impl Upload {
         let Some(partial) = self.partial.take() else { return Ok(()) };
         let (digest, data) = Box::pin(partial.finish()).await?.freeze();
         self.blocks.drain(BLOCKS_AT_ONCE - 1).await?;
+        if self.blocks.begun == 0 {
+            let allowed =
+                Box::pin(self.blocks.store.require_space_for_record(&self.path, self.blocks.policy));
+            // Without this block the upload must not be finished.
+            allowed.await.inspect_err(|_| self.md5 = None)?;
+        }
         if self.blocks.begun == BlockKey::MAX_BLOCKS {
             return Err(StoreError::Refused("an upload has too many blocks".into()));
         }

@@ -9,7 +9,6 @@ use kodiak_storage_api::{DeviceIndex, Replica, StorageNode, Work, WorkId, WorkIt
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::register::Register;
 use super::{Deletion, EventAction, Precondition, Store, StoreError};
 
 /// How soon an account knows its containers' totals.
@@ -20,9 +19,6 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 const REAP_EVERY: Duration = Duration::from_secs(1);
 /// How often replaced blocks are deleted.
 const FREE_EVERY: Duration = Duration::from_secs(1);
-/// Replaced blocks are left for so long at least: a reader that has just found its record announces
-/// itself within this time.
-const FREE_GRACE: Duration = Duration::from_secs(2);
 /// How often rows are looked for that may be lacking.
 const ROWS_EVERY: Duration = Duration::from_secs(5);
 /// Items of one round.
@@ -208,33 +204,23 @@ impl Worker {
         if !std::mem::replace(begun, true) {
             self.job.begin(None);
         }
-        if *kind == WorkKind::Free {
-            tokio::time::sleep(FREE_GRACE).await;
-        }
         let mut done = Vec::with_capacity(items.len());
-        let there = store.with_rows(&items).await;
-        for WorkItem { id, work } in items {
-            if there.contains(&id) {
-                self.job.advance(1);
-                done.push(id);
-                continue;
+        if *kind == WorkKind::Free {
+            for (id, outcome) in store.free_batch(items, &self.pace).await {
+                done.extend(self.count(outcome, &mut round).then_some(id));
             }
-            self.pace.take(1).await;
-            let mut tally = Tally::default();
-            match store.perform(&id, work, replica.device).await {
-                Ok(true) => {
+        } else {
+            let there = store.with_rows(&items).await;
+            for WorkItem { id, work } in items {
+                if there.contains(&id) {
+                    self.job.advance(1);
                     done.push(id);
-                    tally.changed = 1;
+                    continue;
                 }
-                Ok(false) => tally.waiting = 1,
-                Err(error) => {
-                    tally.failed = 1;
-                    tracing::debug!(?kind, %error, "background job item failed");
-                    round.failure = Some(error);
-                }
+                self.pace.take(1).await;
+                let outcome = store.perform(work, replica.device).await;
+                done.extend(self.count(outcome, &mut round).then_some(id));
             }
-            self.job.advance(1);
-            self.job.count(tally);
         }
         metrics::counter!("kodiak_background_items_total", "kind" => format!("{kind:?}").to_lowercase())
             .increment(done.len() as u64);
@@ -242,16 +228,29 @@ impl Worker {
         replica.node.finish_work(replica.device, *kind, done).await?;
         Ok(round)
     }
+
+    /// Reports an item's outcome, and returns whether it is done.
+    fn count(&self, outcome: Result<bool, StoreError>, round: &mut Round) -> bool {
+        let is_done = outcome == Ok(true);
+        let mut tally = Tally::default();
+        match outcome {
+            Ok(true) => tally.changed = 1,
+            Ok(false) => tally.waiting = 1,
+            Err(error) => {
+                tally.failed = 1;
+                tracing::debug!(kind = ?self.kind, %error, "background job item failed");
+                round.failure = Some(error);
+            }
+        }
+        self.job.advance(1);
+        self.job.count(tally);
+        is_done
+    }
 }
 
 impl Store {
     /// Whether the item is done.
-    async fn perform(
-        self: &Arc<Self>,
-        id: &WorkId,
-        work: Work,
-        device: DeviceIndex,
-    ) -> Result<bool, StoreError> {
+    async fn perform(self: &Arc<Self>, work: Work, device: DeviceIndex) -> Result<bool, StoreError> {
         match work {
             Work::Totals { info } => {
                 self.look_at_size(&info);
@@ -283,21 +282,8 @@ impl Store {
                     Err(error) => Err(error),
                 }
             }
-            Work::Free { path, policy, extents } => {
-                let replaced = id.replaced_at().unwrap_or_else(|| self.clock.now());
-                let register = Register::of(self, &path, policy)?;
-                if !Box::pin(register.close(replaced)).await? {
-                    return Ok(false);
-                }
-                // Extents move from parts to their object, so the parts are read first.
-                let extents = self.without_parts(&path, policy, extents).await?;
-                let extents = self.without_kept(&path, policy, extents).await?;
-                let extents = self.without_completed(&path, policy, extents).await?;
-                if self.is_being_read(policy, &extents, replaced).await {
-                    return Ok(false);
-                }
-                self.delete_extents(policy, &extents).await.map(|()| true)
-            }
+            // See `free_batch`.
+            Work::Free { .. } => Ok(false),
         }
     }
 }

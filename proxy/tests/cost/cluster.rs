@@ -10,12 +10,13 @@ use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
 use kodiak_proxy::http::{Front, RequestBody, RequestContext, ResponseBody};
 use kodiak_proxy::s3::{Remote, S3Front, Transport};
-use kodiak_proxy::store::{SharedStore, Store};
+use kodiak_proxy::store::{SharedStore, Store, Waits};
 use kodiak_proxy::swift::SwiftFront;
 use kodiak_ring::{NewDevice, PlacementKey, RingBuilder};
+use kodiak_storage_api::jobs::{Jobs, LocalDevice};
 use kodiak_storage_api::memory::{Faults, MemoryNode};
 use kodiak_storage_api::{
-    Clock, DeviceIndex, Nodes, Placement, Policy, PolicyIndex, Protection, StorageNode,
+    Clock, DeviceIndex, KeyHash, Nodes, Placement, Policy, PolicyIndex, Protection, StorageNode, WorkKind,
 };
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ pub struct Cost {
     pub calls: usize,
     /// Listing entries that were read or written, including tombstones.
     pub rows: usize,
+    pub deleted_blocks: usize,
     pub time: Duration,
 }
 
@@ -57,6 +59,10 @@ macro_rules! count {
     ($counted:ident, write_rows($device:ident, $key:ident, $rows:ident, $durability:ident)) => {{
         $counted.cost.lock().rows += $rows.len();
         count!(@call $counted, write_rows($device, $key, $rows, $durability))
+    }};
+    ($counted:ident, delete_blocks($device:ident, $keys:ident)) => {{
+        $counted.cost.lock().deleted_blocks += $keys.len();
+        count!(@call $counted, delete_blocks($device, $keys))
     }};
     ($counted:ident, write_object($device:ident, $write:ident)) => {{
         $counted.cost.lock().rows += usize::from($write.row.is_some());
@@ -201,6 +207,33 @@ impl Cluster {
 
     pub async fn create_versioned(&self, bucket: &str) {
         self.ok(&format!("PUT /v1/AUTH_t/{bucket}\n> x-versions-enabled: true")).await;
+    }
+
+    /// Runs one node's background workers until they have freed the queued blocks.
+    pub async fn measure_freeing(&self) -> Cost {
+        let replica = self
+            .store
+            .current_map()
+            .object_replicas(PolicyIndex(0), KeyHash([0; 16]).place())
+            .unwrap()
+            .remove(0);
+        let queued = async || {
+            replica.node.next_work(replica.device, WorkKind::Free, u32::MAX.into(), 1).await.unwrap()
+        };
+        sleep(IDLE).await;
+        assert!(!queued().await.is_empty());
+        *self.cost.lock() = Cost::default();
+
+        let (_stop, stopped) = watch::channel(false);
+        let device = LocalDevice { index: replica.device, name: "d1".into(), folder: None };
+        let jobs = Jobs::new(self.store.shared_clock());
+        self.store.run_queues(&replica.node, &[device], (&jobs, 1 << 30), Waits::default(), &stopped);
+        let start = Instant::now();
+        while !queued().await.is_empty() {
+            assert!(start.elapsed() < IDLE, "blocks are still queued");
+            sleep(Duration::from_secs(1)).await;
+        }
+        *self.cost.lock()
     }
 
     /// Sends the requests one after the other.

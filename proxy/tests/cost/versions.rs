@@ -107,3 +107,25 @@ async fn a_batch_spares_a_version_that_a_policy_or_a_condition_protects() {
     assert_eq!(response.elements("Code"), ["AccessDenied", "PreconditionFailed"]);
     assert_eq!(cluster.ok("GET /bucket?versions").await.elements("VersionId"), ids[2..]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn freeing_deleted_versions_and_aborted_parts_lists_their_key_once_for_all() {
+    const COUNT: usize = 40;
+    let cluster = Cluster::new().await;
+    cluster.create_versioned("bucket").await;
+    let upload = cluster.ok("POST /bucket/key?uploads").await.elements("UploadId").remove(0);
+    let data = "x".repeat(kodiak_storage_api::INLINE_MAX + 1);
+    let mut ids = Vec::new();
+    for part in 1..=COUNT {
+        ids.push(cluster.ok(&format!("PUT /bucket/key\n{data}")).await.header("x-amz-version-id"));
+        cluster.ok(&format!("PUT /bucket/key?uploadId={upload}&partNumber={part}\ndata")).await;
+    }
+    cluster.ok(&delete_request("bucket", &version_entries("key", &ids[1..]))).await;
+    cluster.ok(&format!("DELETE /bucket/key?uploadId={upload}")).await;
+
+    let cost = cluster.measure_freeing().await;
+
+    assert!(cost.rows < 20 * COUNT, "{cost:?}");
+    assert_eq!(cost.deleted_blocks, 3 * (2 * COUNT - 1));
+    assert_eq!(cluster.ok("GET /bucket/key").await.body, data);
+}

@@ -22,6 +22,10 @@ use kodiak_storage_api::NodeError;
 const METADATA_FLOOR: u64 = 2 << 20;
 /// RocksDB limits the size of one compaction, so a larger index needs no more temporary space than this.
 const MAX_INDEX_ALLOWANCE: u64 = 2 << 30;
+/// Write-backs may take the space that stays free divided by this.
+const WRITE_BACK_DIVISOR: u64 = 7;
+/// Enough for the record of an object with much metadata and no inline data.
+const LARGE_RECORD: u64 = 32 << 10;
 
 /// What a log record is for, which decides whether a full device takes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,11 +94,18 @@ impl Reserve {
             Claim::Compaction => return Ok(0),
             Claim::Delete => (&self.deletes, free),
             Claim::Metadata if free >= METADATA_FLOOR => (&self.metadata, free / 3),
-            Claim::WriteBack if free >= METADATA_FLOOR => (&self.metadata, free / 7),
+            Claim::WriteBack if free >= METADATA_FLOOR => (&self.metadata, free / WRITE_BACK_DIVISOR),
             Claim::Metadata | Claim::WriteBack | Claim::Data => return Err(NodeError::Full),
         };
         let take = |taken: u64| (taken + len <= limit).then_some(taken + len);
         taken.fetch_update(Relaxed, Relaxed, take).map(|_| 0).map_err(|_| NodeError::Full)
+    }
+
+    /// Whether [`Reserve::admit`] would take the record of a large object now.
+    pub fn has_space_for_write_back(&self, free: u64) -> bool {
+        let free = free.saturating_sub(LARGE_RECORD);
+        let taken = self.metadata.load(Relaxed) + LARGE_RECORD;
+        free >= self.size() || free >= METADATA_FLOOR && taken <= free / WRITE_BACK_DIVISOR
     }
 
     /// Whether deletes have used so much of their share that they need compaction to continue.

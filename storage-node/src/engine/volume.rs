@@ -332,6 +332,13 @@ impl Tail {
         (self.current.as_ref().map_or(0, |v| v.number), self.position)
     }
 
+    /// Whether a small record of [`Claim::WriteBack`] would be admitted now.
+    pub fn has_space_for_write_back(&self) -> Result<bool, NodeError> {
+        let space = self.set.disk.space(&self.set.folder).map_err(|error| fault::response(&error))?;
+        let unused = self.current.as_ref().map_or(0, |_| self.allocated - self.position);
+        Ok(self.limits.reserve.has_space_for_write_back(space.available.saturating_add(unused)))
+    }
+
     /// Allocates the space of a record, if its claim admits it.
     pub fn ensure(&mut self, record: &Location, claim: Claim) -> Result<(), NodeError> {
         let end = record.end();

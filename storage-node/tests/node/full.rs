@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use kodiak_storage_api::{
-    DeviceIndex, DirectoryChange, Extent, Layout, NodeError, ObjectPath, ObjectRecord, ObjectWrite,
-    PolicyIndex, Stamp, StorageNode, Version,
+    DeviceIndex, DirectoryChange, Extent, Layout, NodeError, Note, NoteReply, ObjectPath, ObjectRecord,
+    ObjectWrite, PolicyIndex, Stamp, StorageNode, Timestamp, Version,
 };
 use kodiak_storage_node::NodeSettings;
 use rand::rngs::StdRng;
@@ -399,4 +399,30 @@ async fn a_device_that_is_filled_and_emptied_between_power_cuts_matches_its_mode
         }
         assert!(cuts >= 4, "only {cuts} compactions were interrupted");
     }
+}
+
+#[tokio::test]
+async fn a_device_tells_whether_a_write_back_would_fit() {
+    let mut full = Full::new(2, 8 * MIB).await;
+    full.fill(&[1000, 100_000]).await;
+    let announce = async |rig: &Rig, name: &str, ballot| {
+        let key = object_key(&ObjectPath::parse(name).unwrap());
+        rig.node.note(DEVICE, Note::WriteBack(key, ballot)).await.unwrap()
+    };
+
+    let mut accepted = 0;
+    loop {
+        let (name, ballot) = (format!("a/c/back-{accepted}"), full.rig.clock.now());
+        if announce(&full.rig, &name, Timestamp::ZERO).await == NoteReply::No {
+            break;
+        }
+        announce(&full.rig, &name, ballot).await;
+        full.rig.write(&name, ballot, Some(&[1; 20_000])).await.unwrap();
+        accepted += 1;
+    }
+    assert!(accepted > 50, "{accepted}");
+
+    full.delete(75).await;
+    full.compact().await.unwrap();
+    assert_eq!(announce(&full.rig, "a/c/again", Timestamp::ZERO).await, NoteReply::Yes);
 }

@@ -4,18 +4,53 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use kodiak_storage_api::{Note, StoredVersion, Timestamp};
+use kodiak_storage_api::{
+    Note, NoteReply, ObjectPath, PolicyIndex, Replica, StoredVersion, Timestamp, Version,
+};
+use parking_lot::Mutex;
 
 use super::Register;
 use super::rounds::{Promises, Round};
-use crate::store::StoreError;
+use crate::store::{Store, StoreError};
 
 /// Writes that are marked after a replica was seen to be full. Its refusal often arrives after the quorum.
 const MARKED_WRITES: u32 = 1000;
 
-/// How many more writes this coordinator marks as chosen.
+/// The replicas that this coordinator has recently seen to be full.
 #[derive(Default)]
-pub(in crate::store) struct Marking(AtomicU32);
+pub(in crate::store) struct RecentlyFull {
+    /// How many more writes that counts for.
+    writes_left: AtomicU32,
+    replicas: Mutex<Vec<Replica>>,
+}
+
+impl RecentlyFull {
+    fn is_empty(&self) -> bool {
+        self.writes_left.load(Relaxed) == 0
+    }
+}
+
+impl Store {
+    /// Refuses an upload whose record would be refused. Otherwise each retry would leave its blocks on other devices.
+    pub(in crate::store) async fn require_space_for_record(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<(), StoreError> {
+        if self.recently_full.is_empty() {
+            return Ok(());
+        }
+        let register = Register::of(self, path, policy)?;
+        // No write has this ballot, so the note only asks.
+        let question = Note::WriteBack(register.key, Timestamp::ZERO);
+        let full = register.count_replies(register.blocking_replicas(), question, NoteReply::No).await;
+        if full + register.majority() <= register.replicas.len() {
+            return Ok(());
+        }
+        self.recently_full.writes_left.store(MARKED_WRITES, Relaxed);
+        Err(StoreError::Full)
+    }
+}
 
 /// How a read gets its version onto a majority. A full replica makes it take the next way.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,13 +74,32 @@ impl ReadMode {
 }
 
 impl Register<'_> {
-    /// Whether the round chose a version that a full replica may lack.
-    pub(super) fn needs_mark(&self, round: &Round) -> bool {
-        let Marking(left) = &self.store.marking;
+    /// Remembers the round's full replicas. Returns whether any replica has been full recently.
+    pub(super) fn note_full_replicas(&self, round: &Round, version: &Version) -> bool {
+        let RecentlyFull { writes_left, replicas } = &self.store.recently_full;
         if round.met_full() {
-            left.store(MARKED_WRITES, Relaxed);
+            let mut known = replicas.lock();
+            if writes_left.swap(MARKED_WRITES, Relaxed) == 0 {
+                known.clear();
+            }
+            let proves_space = version.is_inline() && !version.may_use_reserve();
+            for index in round.acceptors().iter().filter(|_| proves_space).chain(&round.full) {
+                known.retain(|replica| !replica.is(&self.replicas[*index]));
+            }
+            known.extend(round.full.iter().map(|index| self.replicas[*index].clone()));
         }
-        left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() && round.chosen()
+        writes_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+
+    /// The replicas that were full recently, if the others are no majority. Otherwise none.
+    pub(super) fn blocking_replicas(&self) -> Vec<usize> {
+        if self.store.recently_full.is_empty() || self.available {
+            return Vec::new();
+        }
+        let known = self.store.recently_full.replicas.lock();
+        let was_full = |index: &usize| known.iter().any(|replica| replica.is(&self.replicas[*index]));
+        let full: Vec<usize> = (0..self.replicas.len()).filter(was_full).collect();
+        if full.len() + self.majority() > self.replicas.len() { full } else { Vec::new() }
     }
 
     /// Repair sets the marks that fail here.

@@ -23,7 +23,7 @@ use kodiak_storage_api::{
     StoredVersion, Timestamp, Tree, Version,
 };
 
-pub(super) use full::Marking;
+pub(super) use full::RecentlyFull;
 pub(super) use retry::Retries;
 pub(super) use swap::Draft;
 

@@ -30,12 +30,16 @@ impl Register<'_> {
 
     /// Sends a note to some replicas, and counts those that respond with yes.
     pub(super) async fn confirmations(&self, replicas: Vec<usize>, note: Note) -> usize {
+        self.count_replies(replicas, note, NoteReply::Yes).await
+    }
+
+    pub(super) async fn count_replies(&self, replicas: Vec<usize>, note: Note, wanted: NoteReply) -> usize {
         let mut replies = Vec::with_capacity(replicas.len());
         for index in replicas {
             let Replica { node, device } = &self.replicas[index];
             replies.push(timeout(NOTE_TIMEOUT, node.note(*device, note.clone())));
         }
-        join_all(replies).await.into_iter().filter(|reply| *reply == Ok(Ok(NoteReply::Yes))).count()
+        join_all(replies).await.into_iter().filter(|reply| *reply == Ok(Ok(wanted))).count()
     }
 
     /// Decides every write that began before the ballot `before`: it has been chosen, or never will be.

@@ -28,11 +28,18 @@ pub(super) struct Round {
     rows: Vec<bool>,
     refusals: Vec<Refusal>,
     errors: Vec<NodeError>,
+    /// The replicas that had no space.
+    pub(super) full: Vec<usize>,
 }
 
 impl Round {
     fn count(&self) -> usize {
         self.accepted.iter().filter(|accepted| **accepted).count()
+    }
+
+    /// The replicas that could not store the version, whatever the cluster map.
+    fn failures(&self) -> usize {
+        self.errors.iter().filter(|error| **error != NodeError::OldMap).count()
     }
 
     /// Whether the listing entry lacks a majority, and `more` replicas would complete it.
@@ -90,12 +97,12 @@ impl Round {
 
     /// Whether any replica had no space for the version.
     pub(super) fn met_full(&self) -> bool {
-        self.errors.contains(&NodeError::Full)
+        !self.full.is_empty()
     }
 
     /// Whether so many replicas had no space that the others are no majority.
     pub(super) fn lacks_space(&self) -> bool {
-        self.errors.iter().filter(|error| **error == NodeError::Full).count() + self.needed > self.replicas
+        self.full.len() + self.needed > self.replicas
     }
 
     pub(super) fn error(&self) -> NodeError {
@@ -163,26 +170,30 @@ impl Register<'_> {
             rows: vec![false; self.containers.len()],
             refusals: Vec::new(),
             errors: Vec::new(),
+            full: Vec::new(),
         };
         have.iter().for_each(|index| round.accepted[*index] = true);
-        let others = self.replicas.iter().enumerate().filter(|(index, _)| !have.contains(index));
         if let [only] = self.replicas.as_slice() {
             let answer = self.offer(only, 0, proposal).await;
             self.count(&mut round, proposal, 0, answer);
+            self.note_full_replicas(&round, &proposal.version);
             return round;
         }
         // Tasks, not bare futures: a write that has begun is finished even when the majority is reached.
-        let offer = |(index, replica): (usize, &Replica)| {
-            let answer = tokio::spawn(self.offer(replica, index, proposal));
+        let offer = |index: usize| {
+            let answer = tokio::spawn(self.offer(&self.replicas[index], index, proposal));
             async move { (index, answer.await) }
         };
-        let mut asked: FuturesUnordered<_> = others.map(offer).collect();
+        let mut deferred = self.deferred_replicas(proposal, have);
+        let first =
+            (0..self.replicas.len()).filter(|index| !have.contains(index) && !deferred.contains(index));
+        let mut asked: FuturesUnordered<_> = first.map(offer).collect();
         let mut paired_pending =
             (0..self.paired.len()).filter(|it| self.paired[*it].is_some() && !have.contains(it)).count();
         while !round.chosen() || round.rows_would_suffice_with(paired_pending) {
             let next = if round.chosen() {
                 timeout(PAIRED_WAIT, asked.next()).await
-            } else if round.count() + asked.len() < self.majority() {
+            } else if round.count() + asked.len() + deferred.len() < self.majority() {
                 timeout(GRACE, asked.next()).await
             } else {
                 Ok(asked.next().await)
@@ -191,11 +202,24 @@ impl Register<'_> {
             paired_pending -= usize::from(self.paired[index].is_some());
             let broken = |error: tokio::task::JoinError| Err(NodeError::Unavailable(error.to_string()));
             self.count(&mut round, proposal, index, answer.unwrap_or_else(broken));
+            if round.failures() + asked.len() + round.needed <= round.replicas {
+                asked.extend(deferred.drain(..).map(offer));
+            }
         }
-        if self.needs_mark(&round) {
+        if self.note_full_replicas(&round, &proposal.version) && round.chosen() {
             Box::pin(self.mark_chosen(proposal.stamp.ballot, &round)).await;
         }
         round
+    }
+
+    /// The replicas that get a new version only once full ones can no longer deny it a majority. A version that
+    /// only they have would take their space, appear in listings and make reads depend on a write-back.
+    fn deferred_replicas(&self, proposal: &Proposal, have: &[usize]) -> Vec<usize> {
+        let blocking = self.blocking_replicas();
+        if blocking.is_empty() || !have.is_empty() || proposal.version.live().is_none() {
+            return Vec::new();
+        }
+        (0..self.replicas.len()).filter(|index| !blocking.contains(index)).collect()
     }
 
     fn offer(
@@ -245,6 +269,10 @@ impl Register<'_> {
                 round.voting += 1;
             }
             Err(NodeError::Stale(refusal)) => round.refusals.push(refusal),
+            Err(NodeError::Full) => {
+                round.full.push(index);
+                round.errors.push(NodeError::Full);
+            }
             Err(error) => round.errors.push(error),
         }
     }

@@ -194,12 +194,21 @@ async fn a_fence_on_the_version_record_does_not_lose_the_version() {
         .write(Version::Deleted(id.0), Vec::new(), None)
         .await
         .unwrap();
-    assert_eq!(store.without_kept(&record, POLICY, extents.clone()).await, Ok(Vec::new()));
+    assert_eq!(
+        store.without_kept(&record, POLICY, extents.clone(), &mut Default::default()).await,
+        Ok(Vec::new())
+    );
     store.fold(&key).await.unwrap();
-    assert_eq!(store.without_kept(&record, POLICY, extents.clone()).await, Ok(Vec::new()));
+    assert_eq!(
+        store.without_kept(&record, POLICY, extents.clone(), &mut Default::default()).await,
+        Ok(Vec::new())
+    );
     assert_eq!(length(store.open_version(&path(), POLICY, id).await).await, LARGE);
     store.delete_version(&path(), POLICY, id, true).await.unwrap();
-    assert_eq!(store.without_kept(&record, POLICY, extents.clone()).await, Ok(extents));
+    assert_eq!(
+        store.without_kept(&record, POLICY, extents.clone(), &mut Default::default()).await,
+        Ok(extents)
+    );
 }
 
 #[tokio::test]
@@ -480,5 +489,5 @@ async fn a_former_null_version_keeps_the_blocks_that_it_shares_with_the_replaced
     store.edit_version(&path(), POLICY, WhichVersion::Current, |_| Ok(())).await.unwrap();
     put_as(&store, Mode::Replace, 1).await;
     assert_eq!(page_after(&store, None).await, [(1, true), (LARGE as u64, false)]);
-    assert_eq!(store.without_kept(&path(), POLICY, extents).await, Ok(Vec::new()));
+    assert_eq!(store.without_kept(&path(), POLICY, extents, &mut Default::default()).await, Ok(Vec::new()));
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use kodiak_storage_api::{DataId, Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, Version, VersionId};
+use kodiak_storage_api::{Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, Version, VersionId};
 
 use super::change::{Plan, link_to};
 use super::edit::keep_modified;
@@ -14,6 +14,8 @@ use super::{
     version_path,
 };
 use crate::store::commit::new_record;
+use crate::store::free::ByObject;
+use crate::store::garbage::add;
 use crate::store::register::Register;
 use crate::store::{Bypass, NewObject, Precondition, Store, StoreError, WriteError};
 
@@ -351,34 +353,30 @@ impl Store {
     }
 
     /// Of the extents that a record of this name has left behind, those that no other record names. Extents move
-    /// from a key's head to its versions, so the head is read first.
+    /// from a key's head to its versions, so the head is read first. `known` holds the keys that this batch has read.
     pub(in crate::store) async fn without_kept(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
         mut extents: Vec<Extent>,
+        known: &mut ByObject,
     ) -> Result<Vec<Extent>, StoreError> {
-        let mut kept: HashSet<DataId> = HashSet::new();
-        let mut keep = |record: Option<&ObjectRecord>| {
-            if let Some(Layout::Extents(named)) = record.map(|record| &record.layout) {
-                kept.extend(named.iter().map(|extent| extent.data));
-            }
-        };
         let object = object_of(path);
-        // A replica that was behind leaves behind what the name holds now: the write came at another ballot.
-        let head = self.newest_of_all(&object, policy).await?;
-        keep(head.as_ref().and_then(|stored| stored.version.live()));
-        if self.may_have_versions(path).await? {
-            let moved = self.moved_versions(&KeyState::decode(&object, policy, head)?).await?;
-            let records = moved.into_iter().map(|id| version_path(&object, id));
-            for record in records.chain((*path != object).then(|| path.clone())) {
-                keep(
-                    self.newest(&record, policy, false)
-                        .await?
-                        .as_ref()
-                        .and_then(|stored| stored.version.live()),
-                );
+        let key = (object.clone(), policy);
+        let mut kept = known.get(&key).cloned().unwrap_or_default();
+        if !known.contains_key(&key) {
+            // A replica that was behind leaves behind what the name holds now: the write came at another ballot.
+            let head = self.newest_of_all(&object, policy).await?;
+            add(&mut kept, head.as_ref());
+            if self.may_have_versions(path).await? {
+                for id in self.moved_versions(&KeyState::decode(&object, policy, head)?).await? {
+                    add(&mut kept, self.newest(&version_path(&object, id), policy, false).await?.as_ref());
+                }
+                known.insert(key, kept.clone());
             }
+        }
+        if *path != object {
+            add(&mut kept, self.newest(path, policy, false).await?.as_ref());
         }
         extents.retain(|extent| !kept.contains(&extent.data));
         Ok(extents)

@@ -72,8 +72,9 @@ async fn with_refused_writes(with_space: usize) -> Cluster {
     for (number, node) in cluster.nodes.iter().enumerate() {
         node.set_full(number != with_space).await;
     }
-    for key in ["old", "new"] {
-        assert_eq!(put(&cluster.proxies[0], key, "refused", Data::Inline).await, Err(StoreError::Full));
+    // Only a proxy's first refused write reaches the node with space.
+    for (key, proxy) in [("old", 0), ("new", 2)] {
+        assert_eq!(put(&cluster.proxies[proxy], key, "refused", Data::Inline).await, Err(StoreError::Full));
     }
     cluster
 }
@@ -111,5 +112,40 @@ fn a_read_uses_the_reserve_when_no_replica_knows_the_outcome() {
             cluster.set(Script { down: Some(down), ..Script::default() });
             assert_eq!(get(&cluster.proxies[1], "old").await, Ok("refused".into()));
         }
+    });
+}
+
+#[test]
+fn further_refused_writes_reach_no_replica_until_space_returns() {
+    simulate(async {
+        let cluster = with_refused_writes(0).await;
+        let proxy = &cluster.proxies[0];
+        assert_eq!(put(proxy, "later", "refused", Data::Inline).await, Err(StoreError::Full));
+
+        // As with two replicas, the read has to ask both the full one and the one with space.
+        cluster.set(without_reserve(Some(2)));
+        assert_eq!(get(&cluster.proxies[1], "later").await, Err(StoreError::NoObject));
+
+        cluster.nodes[1].set_full(false).await;
+        put(proxy, "later", "stored", Data::Inline).await.expect("stored");
+        assert_eq!(get(&cluster.proxies[1], "later").await, Ok("stored".into()));
+    });
+}
+
+#[test]
+fn an_upload_stores_no_blocks_while_its_record_would_be_refused() {
+    simulate(async {
+        let cluster = with_refused_writes(0).await;
+        // In a larger cluster the blocks go to other devices, which have space.
+        for node in &cluster.nodes {
+            node.set_full(false).await;
+        }
+
+        cluster.set(without_reserve(None));
+        assert_eq!(put(&cluster.proxies[0], "large", "data", Data::Blocks).await, Err(StoreError::Full));
+        assert_eq!(cluster.blocks().await, 0);
+
+        cluster.set(Script::default());
+        put(&cluster.proxies[0], "large", "data", Data::Blocks).await.expect("stored");
     });
 }

@@ -1,6 +1,7 @@
 //! Downloads through another node than the one that frees their blocks.
 
 use kodiak_proxy::store::OpenObject;
+use kodiak_storage_api::{ObjectWrite, Stamp, Version};
 
 use super::*;
 
@@ -47,4 +48,49 @@ fn a_download_that_has_begun_waits_for_overloaded_nodes() {
         cluster.set(Script { is_overloaded: true, ..Script::default() });
         assert_eq!(read(&object).await, Err(StoreError::Overloaded));
     });
+}
+
+/// Leaves "old" as a retry does: one node has replaced its first attempt, and so has queued its blocks.
+async fn put_with_retry(cluster: &Cluster) {
+    let proxy = &cluster.proxies[0];
+    put(proxy, "key", "old", Data::Blocks).await.expect("stored");
+    sleep(Duration::from_millis(100)).await;
+
+    let key = proxy.current_map().object(&path("key"), POLICY).expect("a key");
+    let stored =
+        cluster.nodes[0].read_object(DeviceIndex(0), key, false).await.expect("read").expect("stored");
+    let write = |version, stamp| ObjectWrite {
+        key,
+        path: path("key"),
+        version,
+        stamp,
+        expect: None,
+        inline: Vec::new(),
+        row: None,
+    };
+    let rival = proxy.shared_clock().now();
+    let rival = write(Version::Deleted(rival), Stamp::first(rival));
+    cluster.nodes[0].write_object(DeviceIndex(0), rival).await.expect("accepted");
+
+    let retry = stored.stamp.again(proxy.shared_clock().now());
+    for node in &cluster.nodes {
+        node.write_object(DeviceIndex(0), write(stored.version.clone(), retry)).await.expect("accepted");
+    }
+}
+
+#[test]
+fn a_reader_keeps_blocks_that_were_queued_before_it_began() {
+    for delay in (2000..5000).step_by(150) {
+        simulate(async {
+            let cluster = Cluster::start(1).await;
+            put_with_retry(&cluster).await;
+            sleep(Duration::from_millis(delay)).await;
+
+            let object = cluster.proxies[1].open(&path("key"), POLICY).await.expect("opened");
+            put(&cluster.proxies[0], "key", "new", Data::Inline).await.expect("stored");
+            sleep(Duration::from_secs(10)).await;
+
+            assert_eq!(read(&object).await, Ok("old".into()), "opened after {delay} ms");
+        });
+    }
 }
