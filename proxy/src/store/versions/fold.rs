@@ -106,7 +106,10 @@ impl Store {
         self.clock.observe(key.stamp.unwrap_or_default().ballot);
         let erases = key.steps.iter().take_while(|step| matches!(step, Step::Erase(_))).count();
         let (erases, others) = key.steps.split_at(erases);
-        if !erases.is_empty() {
+        // A deleted key is listed only by its versions. If its `null` version were erased before the delete marker
+        // that replaces it is added, its bucket could look empty.
+        let adds_marker = key.head.live().is_none() && matches!(others, [Step::Add(..)]);
+        if !erases.is_empty() && !adds_marker {
             self.apply_erases(key, erases).await?;
         }
         for step in others {
@@ -115,6 +118,9 @@ impl Store {
                 (Err(StoreError::NoContainer), _) => Box::pin(self.apply_in_new_container(key, step)).await?,
                 (applied, _) => applied?,
             }
+        }
+        if !erases.is_empty() && adds_marker {
+            self.apply_erases(key, erases).await?;
         }
         Ok(())
     }
