@@ -202,6 +202,15 @@ def test_lost_versions_and_full_quotas_are_reported(owner, s3, swift, bucket):
     assert "lifecycle" in done.stderr and "2 skipped" in done.stderr and contents(s3, bucket) == {}
 
 
+def test_the_delete_of_a_key_that_never_existed_is_no_loss(owner, s3, bucket):
+    to = moment()
+    for _ in range(2):
+        s3.delete_object(Bucket=bucket, Key="single")
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "batch"}]})
+    outcome = step(owner, bucket=bucket, to=to).json()
+    assert (outcome["changes"], outcome["unchanged"]) == ([], 2)
+
+
 def test_customer_keys(tls_store):
     import boto3
 

@@ -93,7 +93,8 @@ pub use versions::{
     VersionPage, VersionQuery, VersionRow, Versioning, Written, is_delete_marker, is_null, is_null_row,
 };
 pub(crate) use versions::{
-    Edited, LISTED_MODIFIED, MAX_RETAINED, MODIFIED, Noncurrent, Removal, WhichVersion, restored_at,
+    Edited, HID_NOTHING, LISTED_MODIFIED, MAX_RETAINED, MODIFIED, Noncurrent, Removal, WhichVersion,
+    restored_at,
 };
 pub use workers::Waits;
 pub(crate) use write_path::{Actor, Api, Internal, Prepared, Remove, Write, WriteError};

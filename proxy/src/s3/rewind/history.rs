@@ -6,8 +6,8 @@ use super::Rewind;
 use crate::s3::error::S3Error;
 use crate::s3::object::metadata::row_modified;
 use crate::store::{
-    LISTED_MODIFIED, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning,
-    WhichVersion, restored_at, written_at,
+    HID_NOTHING, LISTED_MODIFIED, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow,
+    Versioning, WhichVersion, restored_at, written_at,
 };
 
 const PAGE: usize = 1000;
@@ -48,7 +48,7 @@ impl Rewind<'_> {
                 complete.extend(open.take_if(|history| history.key != *key));
                 let history = open.get_or_insert_with(|| History { key: key.clone(), ..History::default() });
                 history.has_latest |= version.latest;
-                history.starts_deleted = version.marker;
+                history.starts_deleted = version.marker && version.row.extra(HID_NOTHING).is_none();
                 let time = self.written(&version).await?;
                 let is_edited = !version.marker && version.row.extra(LISTED_MODIFIED).is_some();
                 if is_edited && self.includes(time) && history.edited.len() < MAX_EDITED {

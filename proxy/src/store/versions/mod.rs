@@ -39,7 +39,7 @@ pub(super) use journal::{KeyState, is_versioned_head};
 pub use legacy::{LOCATION, LOCATION_MODE, Location};
 pub use list::{VersionEntry, VersionMarker, VersionPage, VersionQuery, VersionRow};
 pub use remove::Deletion;
-pub(crate) use remove::Removal;
+pub(crate) use remove::{HID_NOTHING, Removal};
 
 use super::object_lock::has_object_lock;
 #[cfg(doc)]

@@ -21,6 +21,8 @@ use crate::store::{Bypass, NewObject, Precondition, Store, StoreError, WriteErro
 
 /// MD5 of nothing.
 const EMPTY: &str = "d41d8cd98f00b204e9800998ecf8427e";
+/// Listing field of a delete marker whose key had no record, so that it has never hidden a version.
+pub(crate) const HID_NOTHING: &str = "-hid-nothing";
 const NOTHING: Deletion = Deletion { existed: false, version: None, marker: false };
 
 /// What a deletion has done.
@@ -112,6 +114,9 @@ impl Store {
             return Ok((plan, Deletion { existed, ..NOTHING }));
         }
         let mut marker = NewObject { content_type: DELETE_MARKER.into(), ..NewObject::reserved() };
+        if key.stamp.is_none() {
+            marker.listing.push((HID_NOTHING.into(), "true".into()));
+        }
         if mode == Mode::ReplaceNull {
             marker.listing.push((NULL.into(), "true".into()));
             self.replace_null(key, true, &mut plan).await?;
