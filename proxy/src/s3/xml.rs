@@ -126,15 +126,33 @@ pub(super) async fn body(body: &mut RequestBody) -> Result<Bytes, S3Error> {
 
 /// Parses a request's XML, whatever its root element is called.
 pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, S3Error> {
-    deserialize(text, None).ok_or_else(S3Error::malformed_xml)
+    deserialize(text, None)
 }
 
 /// Parses a request's XML, whose root element must be `root`.
 pub(super) fn parse_root<T: DeserializeOwned>(text: &[u8], root: &str) -> Result<T, S3Error> {
-    deserialize(text, Some(root)).ok_or_else(S3Error::malformed_xml)
+    deserialize(text, Some(root))
 }
 
-fn deserialize<T: DeserializeOwned>(bytes: &[u8], root: Option<&str>) -> Option<T> {
+fn deserialize<T: DeserializeOwned>(bytes: &[u8], root: Option<&str>) -> Result<T, S3Error> {
+    let element = checked_root(bytes, root).ok_or_else(S3Error::malformed_xml)?;
+    quick_xml::de::from_str(&element).map_err(|error| match unknown_element(&error.to_string()) {
+        Some(name) => S3Error::new(
+            StatusCode::BAD_REQUEST,
+            "MalformedXML",
+            format!("The element {name:.64} is not supported in this place."),
+        ),
+        None => S3Error::malformed_xml(),
+    })
+}
+
+/// serde reports the name only in the text of its error.
+fn unknown_element(error: &str) -> Option<&str> {
+    let (name, _) = error.strip_prefix("unknown field `")?.split_once('`')?;
+    name.chars().all(|c| c.is_ascii_alphanumeric()).then_some(name)
+}
+
+fn checked_root(bytes: &[u8], root: Option<&str>) -> Option<String> {
     let text = decode_text_as(bytes, declared_encoding(bytes)?)?;
     // XML cannot represent NUL, so a stored value that contained one could not be parsed again.
     if text.contains('\0') {
@@ -143,7 +161,7 @@ fn deserialize<T: DeserializeOwned>(bytes: &[u8], root: Option<&str>) -> Option<
     if memchr::memchr_iter(b'<', text.as_bytes()).count() > MAX_TAGS {
         return None;
     }
-    quick_xml::de::from_str(&root_element(&text, root)?).ok()
+    root_element(&text, root)
 }
 
 /// The encoding in the XML declaration, UTF-8 without one, and `None` if it is unknown.

@@ -103,7 +103,7 @@ struct TransitionXml {
 pub(in crate::s3) fn parse(text: &[u8]) -> Result<Lifecycle, S3Error> {
     // Some SDKs name the root element after the API's data type.
     let document: ConfigurationXml = xml::parse_root(text, "LifecycleConfiguration")
-        .or_else(|_| xml::parse_root(text, "BucketLifecycleConfiguration"))?;
+        .or_else(|error| xml::parse_root(text, "BucketLifecycleConfiguration").map_err(|_| error))?;
     if document.rules.len() > MAX_RULES {
         return Err(S3Error::invalid_request(format!(
             "A bucket can have at most {MAX_RULES} lifecycle rules."
