@@ -203,6 +203,8 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
         "start far/data --storage-policy gold": "gold",
         "start far/data --skip-setting colour": "colour",
         "start --local used --to used": "itself",
+        "finish --all": "nothing was verified",
+        "scan far /missing": "format.json",
         "finish used": "has no import",
         "finish --all --force": "cannot be used with",
     }.items():
@@ -211,8 +213,10 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
     limited = json.loads(near.run("key create --bucket used --json"))
     callers = [OWNER, STRANGER, near.user("all", "*", resource="*"), (limited["access_key"], limited["secret_key"])]
     bodies = dict.fromkeys(["status", "is-replica", "finish", "verify", "promote", "demote"], {"bucket": "used"})
+    bodies["scan"] = {"bucket": "used"}
     bodies |= dict.fromkeys(["plan", "start"], {"remote": "far", "source": "data", "bucket": "data"})
-    for action, body in (bodies | {"buckets": {"remote": "far"}}).items():
+    bodies |= dict.fromkeys(["buckets", "missing-buckets"], {"remote": "far"})
+    for action, body in bodies.items():
         path = f"/?kodiak-transfer={action}"
         assert {near.send("POST", path, json.dumps(body), keys).status_code for keys in callers} == {403}, action
         assert Api(near.url).send("POST", path, json=body).status_code == 403
@@ -280,3 +284,38 @@ def test_a_null_version_keeps_the_id_that_swift_shows(near, far):
     assert oldest != "null"
     assert swift(near.node)("GET", f"/data/key?version-id={oldest}").content == b"old"
     assert near.versions() == far.versions()
+
+
+def test_a_finish_of_all_names_buckets_that_never_started(near, far):
+    for bucket in "data", "refused", "renamed":
+        far.create(bucket)
+    for bucket in "refused", "renamed":
+        near.create(bucket)
+        near.put("key", Bucket=bucket)
+    near.run("import start far/renamed --to other")
+    assert "not imported: data, refused." in near.node.cli("import", "finish", "--all").stderr
+
+    assert "not empty" in near.fails("import start far")
+    assert "not imported: refused." in near.fails("import finish --all")
+    assert near.node.cli("import", "finish", "--all", "--leave-behind", "refused").stderr == ""
+    far.kill()
+    assert "cannot tell" in near.fails("import finish --all --leave-behind refused")
+
+
+@pytest.mark.long
+def test_a_bucket_is_not_empty_while_its_null_marker_is_replaced(near):
+    near.create("source", versioned=True)
+    near.create()
+    near.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Suspended"})
+    near.s3.delete_object(**B, Key="key")
+
+    def replace():
+        for _ in range(400):
+            near.s3.delete_object(**B, Key="key")
+
+    job = json.dumps({"source": "source", "bucket": "data"})
+    with ThreadPoolExecutor() as pool:
+        replacing = pool.submit(replace)
+        while not replacing.done():
+            assert "not empty" in near.send("POST", "/?kodiak-transfer=plan", job).text
+        replacing.result()

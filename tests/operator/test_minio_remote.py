@@ -1,5 +1,6 @@
 """The cases in which a real MinIO, as a remote, differs from S3."""
 
+import json
 import random
 from datetime import timedelta
 
@@ -130,3 +131,87 @@ def test_a_write_that_lands_after_a_newer_one_is_corrected_even_after_a_crash(ne
     far.put("key", b"1", Metadata=label)
     wait_until("the newer version is current again", lambda: far.get("key") == b"2")
     near.run("replication verify data")
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, versioned):
+    far.create()
+    far.put("a/read", b"before versioning")
+    if versioned:
+        far.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Enabled"})
+    for key in "a/read", "a/b c+é", "a/deep/er", "a/deleted", "open/key":
+        for body in b"1", b"2", b"3":
+            far.put(key, body, Tagging="a=b")
+    far.s3.delete_object(**B, Key="a/deleted")
+    far.put("a/folder/", b"")
+    far.put_parts("a/parts")
+    expected = far.contents()
+    far.put("a", bytes(1 << 20))
+    if versioned:
+        far.s3.delete_object(**B, Key="a")
+    assert list(far.versions()) == ["a", "open/key"]
+    expected |= far.contents()
+
+    near.run("import start far")
+    assert near.get("a/read") == b"3"
+    for _ in range(2):
+        found = map(json.loads, near.run(f"import scan far {far.folder}/drive --json").splitlines())
+        hidden = {key: len(versions) for key, versions in expected.items() if key.startswith("a/")}
+        assert {it["key"]: it["versions"] for it in found} == hidden
+    done = near.node.cli("import", "finish", "--all", "--deep")
+    far.kill()
+
+    count = sum(it is not None for versions in expected.values() for it in versions)
+    assert f"{count} by reading both sides" in done.stdout and "Not checked" not in done.stderr
+    assert near.contents() == expected
+
+
+def test_what_no_scan_has_covered_is_named(near, far):
+    scan = f"import scan far {far.folder}/drive"
+    far.create("empty")
+    far.create(versioned=True)
+    for key in "a/b", "a/b", "a":
+        far.put(key)
+    assert near.node.cli("import", "start", "far").stderr.count("a/b") == 1
+    near.s3.delete_object(**B, Key="a/b")
+    assert '"a/b": ' in (output := near.fails(scan)) and "A client has deleted" in output
+    near.run("import start far")
+    assert "Not checked in data:" in near.node.cli("import", "finish", "--all").stderr
+    assert '"a/b": the import has finished' in near.fails(scan)
+
+
+def test_a_scan_needs_every_erasure_set_and_refuses_damaged_metadata(near, far, root):
+    for bucket in "data", "second":
+        far.create(bucket)
+        far.put("a", Bucket=bucket)
+        for drive in "one", "two":
+            (root / drive / bucket / "a/b").mkdir(parents=True)
+    for drive in "one", "two":
+        (root / drive / ".minio.sys").mkdir()
+        layout = {"xl": {"this": drive, "sets": [["one"], ["two"]]}}
+        (root / drive / ".minio.sys/format.json").write_text(json.dumps(layout))
+    near.run("import start far")
+    assert "1 of 2 erasure sets" in near.node.cli("import", "scan", "far", root / "one").stderr
+    assert "Not checked" in near.node.cli("import", "finish", "second").stderr
+
+    metadata = (far.folder / "drive/data/a/xl.meta").read_bytes()
+    (root / "two/data/a/xl.meta").write_bytes(metadata)
+    for content, reason in (metadata[:30], "damaged"), (metadata, "does not serve"):
+        (root / "two/data/a/b/xl.meta").write_bytes(content)
+        assert reason in near.fails(f"import scan far {root}/two")
+    (root / "two/data/a/b/xl.meta").unlink()
+    near.run(f"import scan far {root}/two")
+    assert "Not checked" not in near.node.cli("import", "finish", "data").stderr
+
+
+def test_a_lifecycle_element_of_minio_is_refused_by_its_name(near, far):
+    def extend(params, **_):
+        element = b"<ExpiredObjectAllVersions>true</ExpiredObjectAllVersions>"
+        params["body"] = params["body"].replace(b"</Days>", b"</Days>" + element)
+
+    far.create(versioned=True)
+    far.s3.meta.events.register_first("before-call.s3.PutBucketLifecycleConfiguration", extend)
+    rule = {"ID": "all", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    far.s3.put_bucket_lifecycle_configuration(**B, LifecycleConfiguration={"Rules": [rule]})
+    assert "ExpiredObjectAllVersions" in near.fails("import start far --dry-run")
+    near.run("import start far --skip-setting lifecycle")

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use anyhow::ensure;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,16 @@ pub struct Problem {
     reason: String,
 }
 
+/// The number of versions by the strongest check that their content has passed.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Checks {
+    bytes: u64,
+    checksum: u64,
+    etag: u64,
+    size: u64,
+}
+
 /// One walk through a bucket's listing.
 #[derive(Serialize, Deserialize)]
 pub struct Pass {
@@ -46,6 +57,13 @@ pub struct Pass {
     pub seen: Totals,
     pub problem_count: u64,
     problems: Vec<Problem>,
+    #[serde(default)]
+    deep: bool,
+    #[serde(default)]
+    checks: Checks,
+    /// Whether the source is a MinIO whose drives have not all been scanned.
+    #[serde(default)]
+    pub may_hide_keys: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -59,6 +77,12 @@ pub struct Report {
     /// Why it makes no progress.
     pub error: Option<String>,
     warning: Option<String>,
+    /// Whether its rules were stored by a release that did not check who may use the remote.
+    #[serde(default)]
+    pub unconfirmed: bool,
+    /// Whether the import was started together with all other buckets of its remote.
+    #[serde(default)]
+    pub of_all: bool,
     pub total: Option<Totals>,
     pub pass: Option<Pass>,
     pub verification: Option<Pass>,
@@ -99,6 +123,24 @@ impl Report {
     pub fn has_problems(&self) -> bool {
         let differs = self.checked_pass().is_some_and(|pass| pass.problem_count > 0);
         self.state != State::Finished && (self.error.is_some() || self.failed > 0 || differs)
+    }
+
+    /// An import reports its verification in place of its copy.
+    fn last_verification(&self) -> Option<&Pass> {
+        match self.kind {
+            Kind::Import => self.pass.as_ref(),
+            Kind::Replication => self.verification.as_ref(),
+        }
+    }
+
+    /// Fails unless the last verification has read both sides.
+    pub fn require_deep(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.last_verification().is_some_and(|pass| pass.deep),
+            "{:?} was verified without --deep, by another command or by a node that needs an upgrade",
+            self.bucket
+        );
+        Ok(())
     }
 
     fn headline(&self) -> String {
@@ -150,6 +192,21 @@ impl fmt::Display for Problem {
     }
 }
 
+fn list_checks(f: &mut fmt::Formatter<'_>, checks: &Checks) -> fmt::Result {
+    let kinds = [
+        (checks.bytes, "by reading both sides"),
+        (checks.checksum, "by checksum"),
+        (checks.etag, "by ETag"),
+        (checks.size, "by size only"),
+    ];
+    let used: Vec<_> = kinds
+        .iter()
+        .filter(|(versions, _)| *versions > 0)
+        .map(|(versions, how)| format!("{versions} {how}"))
+        .collect();
+    if used.is_empty() { Ok(()) } else { write!(f, "\n  Content checked: {}", used.join(", ")) }
+}
+
 fn list(f: &mut fmt::Formatter<'_>, problems: &[Problem], total: u64) -> fmt::Result {
     problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))?;
     match total.saturating_sub(problems.len() as u64) {
@@ -168,6 +225,9 @@ impl fmt::Display for Report {
         if let Some(Pass { done, seen, problem_count, .. }) = &self.verification {
             let which = if *done { "Last" } else { "Running" };
             write!(f, "\n  {which} verification: {seen}, {}", count(*problem_count as usize, "difference"))?;
+        }
+        if let Some(pass) = self.last_verification() {
+            list_checks(f, &pass.checks)?;
         }
         self.checked_pass().map_or(Ok(()), |pass| list(f, &pass.problems, pass.problem_count))
     }

@@ -1,14 +1,17 @@
 //! `kodiak import`: moves buckets from another S3 store, or into another storage policy.
 
+mod drive;
+mod finish;
 mod plan;
+mod scan;
 mod start;
 mod users;
+mod warnings;
+mod xl_meta;
 
-use anyhow::{Result, ensure};
-use clap::{Args, Subcommand};
-use kodiak_node::output::complain;
+use anyhow::Result;
+use clap::Subcommand;
 use kodiak_node::transfers::{Client, Kind, Report, State};
-use serde_json::json;
 
 const REMEDY: &str = "Fix the cause and run `kodiak import start` again. If `finish` lists only keys that you can give up, add --force";
 
@@ -28,30 +31,12 @@ pub enum ImportCommand {
         #[command(flatten)]
         client: Client,
     },
+    /// Search MinIO's drives for keys that it does not list, and import them.
+    Scan(scan::Scan),
     /// Verify every version against the source, and end the import if none differs.
-    Finish(Finish),
+    Finish(finish::Finish),
     /// Import the users, keys, groups and policies of MinIO's IAM export.
     Users(users::Users),
-}
-
-/// See `kodiak import finish --help`.
-#[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  kodiak import finish photos\n  kodiak import finish --all")]
-pub struct Finish {
-    /// The bucket in this store.
-    #[arg(required_unless_present = "all")]
-    bucket: Option<String>,
-    /// Finish every import.
-    #[arg(long, conflicts_with_all = ["bucket", "force"])]
-    all: bool,
-    /// End the import at once, unverified. Objects that were not copied stay missing or unreadable.
-    #[arg(long)]
-    force: bool,
-    /// Do not wait for the verification.
-    #[arg(long, short)]
-    detach: bool,
-    #[command(flatten)]
-    client: Client,
 }
 
 /// Runs the command.
@@ -61,7 +46,8 @@ pub fn run(command: ImportCommand) -> Result<()> {
         ImportCommand::Status { bucket, wait, client } => {
             conclude(&client, &mut client.reports(Kind::Import, bucket.as_deref())?, wait)
         }
-        ImportCommand::Finish(arguments) => finish(arguments),
+        ImportCommand::Finish(arguments) => finish::run(arguments),
+        ImportCommand::Scan(arguments) => scan::run(arguments),
         ImportCommand::Users(arguments) => users::run(arguments),
     }
 }
@@ -85,22 +71,5 @@ fn conclude(client: &Client, reports: &mut [Report], wait: bool) -> Result<()> {
     } else {
         "These buckets no longer use their sources."
     });
-    Ok(())
-}
-
-fn finish(Finish { bucket, force, detach, client, .. }: Finish) -> Result<()> {
-    let mut reports = client.reports(Kind::Import, bucket.as_deref())?;
-    for report in reports.iter_mut().filter(|report| report.state != State::Finished) {
-        *report = client
-            .call("finish", json!({ "account": report.account, "bucket": report.bucket, "force": force }))?;
-    }
-    if force {
-        complain(format_args!("Warning: objects that were not copied stay missing or unreadable."));
-    } else if reports.iter().any(|report| report.state == State::Copying) {
-        client.advise("The finish is queued. The verification starts when the copy ends.");
-    }
-    conclude(&client, &mut reports, !detach)?;
-    let is_finished = reports.iter().all(|report| report.state == State::Finished);
-    ensure!(detach || is_finished, "the verification was interrupted. Run this command again");
     Ok(())
 }

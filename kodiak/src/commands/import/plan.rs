@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::start::Job;
+use super::warnings::Warnings;
 
 /// Further unreadable versions of a bucket are only counted.
 const MAX_NAMED: usize = 10_000;
@@ -56,7 +57,6 @@ impl Plan {
         if !self.settings.is_empty() {
             say!("  Settings: {}", self.settings.join(", "));
         }
-        self.warnings.iter().for_each(|text| say!("  Warning: {}", printable(text)));
         self.errors.iter().for_each(|text| say!("  Error: {}", printable(text)));
         self.unreadable.iter().for_each(|problem| say!("  Cannot copy {problem}"));
         if self.unreadable_count > MAX_NAMED {
@@ -67,6 +67,7 @@ impl Plan {
 
 pub(super) fn run(client: &Client, jobs: &[Job]) -> Result<()> {
     let (mut plans, mut failed) = (Vec::new(), Vec::new());
+    let mut warnings = Warnings::default();
     for job in jobs {
         let mut plan = Plan { bucket: job.bucket.clone(), ..Plan::default() };
         if let Err(error) = plan.read(client, job) {
@@ -75,8 +76,10 @@ pub(super) fn run(client: &Client, jobs: &[Job]) -> Result<()> {
         if !plan.errors.is_empty() || plan.unreadable_count > 0 {
             failed.push(printable(&job.bucket));
         }
+        warnings.add(&job.bucket, &plan.warnings);
         if client.json { plans.push(plan) } else { plan.print() }
     }
+    warnings.lines().for_each(|line| client.advise(&line));
     if client.json {
         say!("{}", serde_json::to_string_pretty(&plans)?);
     }

@@ -8,6 +8,8 @@ use kodiak_node::transfers::{Client, Kind, Report, State, printable};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::warnings::Warnings;
+
 const EXAMPLES: &str = "Examples:
   kodiak import start minio --dry-run       what cannot be carried over from [proxy.remote.minio]
   kodiak import start minio                 all of its buckets
@@ -37,7 +39,7 @@ pub struct Start {
     /// Leave out a bucket setting, by its name in the dry run. Can be repeated.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
     skip_setting: Vec<String>,
-    /// Accept content that does not match its ETag, for a source whose ETags are not MD5 digests.
+    /// Accept content that does not match its ETag or checksum, as from a source whose ETags are not MD5 digests.
     #[arg(long)]
     ignore_checksum: bool,
     /// Change nothing. Count the objects, and say what cannot be carried over.
@@ -104,16 +106,14 @@ impl Start {
         Ok(names.iter().map(|bucket| job(Some(source), bucket)).collect())
     }
 
-    fn start(&self, job: &Job) -> Result<Report> {
+    fn start(&self, job: &Job) -> Result<Started> {
         let mut request = json!(job);
         request["rate"] = json!(self.rate.map_or(0, |rate| rate.as_u64()));
         request["ignore_checksum"] = json!(self.ignore_checksum);
-        let Started { report, warnings } =
-            self.client.call("start", request).with_context(|| format!("cannot import {}", job.source))?;
-        warnings
-            .iter()
-            .for_each(|text| complain(format_args!("Warning: {}: {}", job.bucket, printable(text))));
-        Ok(report)
+        if self.source.as_deref().is_some_and(|source| !source.trim_end_matches('/').contains('/')) {
+            request["of_all"] = json!(true);
+        }
+        self.client.call("start", request).with_context(|| format!("cannot import {}", job.source))
     }
 }
 
@@ -123,12 +123,17 @@ pub(super) fn run(arguments: Start) -> Result<()> {
         return super::plan::run(client, &jobs);
     }
     let (mut reports, mut refused) = (Vec::new(), Vec::new());
+    let mut warnings = Warnings::default();
     for job in &jobs {
         match arguments.start(job) {
-            Ok(report) => reports.push(report),
+            Ok(started) => {
+                warnings.add(&job.bucket, &started.warnings);
+                reports.push(started.report);
+            }
             Err(error) => refused.push(printable(&with_causes(&error))),
         }
     }
+    warnings.lines().for_each(|line| complain(format_args!("{line}")));
     // Applications are stopped at this point, so a refusal must not wait for the other buckets' copies.
     let wait = refused.is_empty() && !arguments.detach;
     if refused.is_empty() && !reports.is_empty() {

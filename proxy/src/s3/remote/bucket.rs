@@ -8,13 +8,15 @@ use http::{Method, Response, StatusCode};
 use serde::Deserialize;
 
 use super::client::{ErrorXml, Pairs, READ_TIMEOUT, collect, document, succeeded, target};
+use super::digest::{digest, has_digest_etag};
 use super::download::Download;
+use super::upload::split;
 use super::{Client, Result, error_code, failure};
 use crate::http::{ResponseBody, header};
 use crate::store::ByteStream;
 use crate::store::transfer::{
-    Attached, Content, Description, Listed, Offer, Outcome, RemoteBucket, RemotePage, RemoteQuery,
-    TransferError,
+    Attached, Check, Content, Description, Digest, Listed, Offer, Outcome, RemoteBucket, RemotePage,
+    RemoteQuery, TransferError,
 };
 
 /// MinIO's code for `.` or `..` between slashes, in the path or in any parameter.
@@ -89,8 +91,10 @@ impl Bucket {
         }
         let target = target(&self.name, object.key, &object.query(&[]))?;
         loop {
-            let response =
-                self.client.open(method.clone(), &target, &[("x-amz-checksum-mode", "ENABLED")]).await?;
+            let response = self
+                .client
+                .open_stored(method.clone(), &target, &[("x-amz-checksum-mode", "ENABLED")])
+                .await?;
             if response.status() == StatusCode::OK {
                 return Ok(Some(response));
             }
@@ -119,10 +123,14 @@ impl Bucket {
             status: Option<String>,
         }
         let response = self.call(Method::GET, "", &[("versioning", "")], &[]).await?;
-        let Versioning { status } = document("GetBucketVersioning", "VersioningConfiguration", &response)?;
+        let Versioning { status } = match response.status() {
+            StatusCode::NOT_IMPLEMENTED => Versioning { status: None },
+            _ => document("GetBucketVersioning", "VersioningConfiguration", &response)?,
+        };
         if status.as_deref() != Some("Enabled") {
             return Err(TransferError::Rejected(format!(
-                "enable versioning on the target bucket {:?}",
+                "enable versioning on the target bucket {:?}. A store without versioning, such as Garage or \
+                 Cloudflare R2, cannot be a target",
                 self.name
             )));
         }
@@ -145,6 +153,14 @@ impl RemoteBucket for Bucket {
         self.list_page(query).await
     }
 
+    async fn hides_keys(&self) -> Result<bool> {
+        match self.is_minio().await {
+            // MinIO would have responded with its own error code.
+            Err(TransferError::Rejected(_)) => Ok(false),
+            is_minio => is_minio,
+        }
+    }
+
     async fn versions_of(&self, key: &str, limit: usize) -> Result<Vec<Listed>> {
         self.list_key(key, limit).await
     }
@@ -153,7 +169,9 @@ impl RemoteBucket for Bucket {
         let object = Object { key, version };
         let Some(response) = self.open(Method::HEAD, object).await? else { return Ok(None) };
         let (head, _) = response.into_parts();
-        self.description(Method::HEAD, object, &head.headers).await.map(Some)
+        let mut description = self.description(Method::HEAD, object, &head.headers).await?;
+        description.has_digest_etag = has_digest_etag(&head.headers, &description.etag);
+        Ok(Some(description))
     }
 
     async fn check_permissions(&self, key: &str, version: Option<&str>) -> Result<()> {
@@ -165,6 +183,7 @@ impl RemoteBucket for Bucket {
         let Some(response) = self.open(Method::GET, object).await? else { return Ok(None) };
         let (head, body) = response.into_parts();
         let mut description = self.description(Method::GET, object, &head.headers).await?;
+        description.has_digest_etag = has_digest_etag(&head.headers, &description.etag);
         description.parts = self.part_sizes(object, &description).await?;
         let download = Download::new(self, object, &description.etag, 0..description.size)?;
         Ok(Some((description, download.into_stream(body))))
@@ -180,6 +199,14 @@ impl RemoteBucket for Bucket {
         let download = Download::new(self, Object { key, version }, etag, range)?;
         let body = download.request().await?;
         Ok(download.into_stream(body))
+    }
+
+    fn digest(&self, description: &Description, check: Check) -> Option<Box<dyn Digest>> {
+        digest(description, check)
+    }
+
+    fn upload_parts(&self, description: &Description) -> Vec<u64> {
+        split(description).iter().map(|part| part.end - part.start).collect()
     }
 
     async fn attach(&self, is_kodiak: bool) -> Result<Attached> {

@@ -8,7 +8,7 @@ use http::{Method, Response, StatusCode};
 use serde::Deserialize;
 
 use super::bucket::{Bucket, Object};
-use super::client::{READ_TIMEOUT, collect, malformed, next_piece, succeeded, target};
+use super::client::{Pairs, READ_TIMEOUT, collect, malformed, next_piece, succeeded, target};
 use super::metadata::{content_length, etag};
 use super::upload::MAX_PARTS;
 use super::{Client, Result, failure};
@@ -18,6 +18,35 @@ use crate::store::transfer::{Description, TransferError};
 use crate::store::{ByteStream, StoreError};
 
 const HEADS_AT_ONCE: usize = 8;
+
+impl Client {
+    /// A GET or HEAD of an object's stored bytes. Google Cloud Storage and Cloudflare R2 decompress an object with
+    /// `Content-Encoding: gzip` unless the request accepts gzip. Accepting it always would let gateways compress others.
+    pub(super) async fn open_stored(
+        &self,
+        method: Method,
+        target: &str,
+        headers: Pairs<'_>,
+    ) -> Result<Response<ResponseBody>> {
+        let response = self.open(method.clone(), target, headers).await?;
+        let is_decompressed = response.status() == StatusCode::OK
+            && header(response.headers(), "etag").is_some_and(|etag| {
+                etag.starts_with("W/") || !response.headers().contains_key("content-length")
+            });
+        if !is_decompressed {
+            return Ok(response);
+        }
+
+        drop(response);
+        let headers = [headers, &[("accept-encoding", "gzip")]].concat();
+        let response = self.open(method, target, &headers).await?;
+        // A weak ETag now means that a gateway has compressed the content.
+        if header(response.headers(), "etag").is_some_and(|etag| etag.starts_with("W/")) {
+            return Err(malformed("strong ETag"));
+        }
+        Ok(response)
+    }
+}
 
 /// A range of an object. After a broken response it resumes, provided that the response brought some bytes.
 pub(super) struct Download {
@@ -44,8 +73,10 @@ impl Download {
         let Range { start, end } = self.left;
         let span = format!("{start}-{}", end.saturating_sub(1));
         let (range, quoted) = (format!("bytes={span}"), format!("\"{}\"", self.etag));
-        let response =
-            self.client.open(Method::GET, &self.target, &[("range", &range), ("if-match", &quoted)]).await?;
+        let response = self
+            .client
+            .open_stored(Method::GET, &self.target, &[("range", &range), ("if-match", &quoted)])
+            .await?;
         let status = response.status();
         if !status.is_success() && status != StatusCode::PRECONDITION_FAILED {
             return Err(failure("GetObject", &collect(response, READ_TIMEOUT).await?));
@@ -172,6 +203,6 @@ impl Bucket {
         let number = number.to_string();
         let response =
             self.call(Method::HEAD, object.key, &object.query(&[("partNumber", &number)]), &[]).await?;
-        optional("HeadObject", response)?.map(|response| content_length(response.headers())).transpose()
+        Ok(optional("HeadObject", response)?.and_then(|response| content_length(response.headers()).ok()))
     }
 }

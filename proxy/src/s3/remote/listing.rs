@@ -8,13 +8,15 @@ use bytes::Bytes;
 use http::{Method, Response};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::bucket::{Bucket, DOT_COMPONENT, IMPOSSIBLE_NAME, Object};
 use super::client::{document, malformed};
 use super::{Result, error_code, failure, metadata};
 use crate::http::header;
 use crate::s3::lock::parse_date;
-use crate::store::transfer::{Description, Listed, RemoteBucket, RemotePage, RemoteQuery};
+use crate::s3::xml;
+use crate::store::transfer::{Description, Listed, RemoteBucket, RemotePage, RemoteQuery, TransferError};
 
 /// The request header that asks a Kodiak for the ids that its `null` versions have in Swift.
 pub(in crate::s3) const NULL_IDS: &str = "x-kodiak-null-ids";
@@ -97,6 +99,7 @@ impl ListingXml {
             })
         };
         let (mut page, mut is_truncated, mut next) = (RemotePage::default(), None, <[String; 2]>::default());
+        let mut key_marker = None;
         for item in self.items {
             match item {
                 Item::Contents(entry) | Item::Version(entry) => page.objects.push(listed(entry, false)?),
@@ -106,12 +109,15 @@ impl ListingXml {
                 }
                 Item::IsTruncated(value) => is_truncated = Some(value),
                 Item::NextContinuationToken(token) => next[0] = token,
-                Item::NextKeyMarker(key) => next[0] = decode(key)?,
+                Item::NextKeyMarker(key) => key_marker = Some(key),
                 Item::NextVersionIdMarker(id) => next[1] = id,
                 Item::EncodingType(_) | Item::Other => {}
             }
         }
         if is_truncated? {
+            if let Some(raw) = key_marker {
+                next[0] = next_marker(&page, &raw, decode(raw.clone()));
+            }
             page.next = Some(serde_json::to_string(&next).ok().filter(|_| !next[0].is_empty())?);
         }
         // Some stores list the delete markers apart from the versions. Kodiak does not, but any of its versions can be current.
@@ -126,6 +132,16 @@ impl ListingXml {
     }
 }
 
+/// Older versions of Ceph encode the keys but not `NextKeyMarker`. Of the two readings, the first one that is not
+/// before the end of the page neither skips nor repeats a key.
+fn next_marker(page: &RemotePage, raw: &str, decoded: Option<String>) -> String {
+    let Some(decoded) = decoded else { return raw.to_owned() };
+    let last = page.objects.iter().map(|it| &it.key).chain(&page.prefixes).max();
+    let is_raw = !decoded.contains(MINIO_TAG)
+        && last.is_some_and(|last| raw >= last.as_str() && (decoded < *last || raw < decoded.as_str()));
+    if is_raw { raw.to_owned() } else { decoded }
+}
+
 /// The text before the first component that is `.` or `..`.
 fn before_dots(text: &str) -> &str {
     const SEPARATORS: [char; 2] = ['/', '\\'];
@@ -135,6 +151,13 @@ fn before_dots(text: &str) -> &str {
 
 fn parse_page(query: &RemoteQuery, response: &Response<Bytes>) -> Result<RemotePage> {
     let listing: ListingXml = match query.versions {
+        true if xml::parse_root::<IgnoredAny>(response.body(), "ListBucketResult").is_ok() => {
+            return Err(TransferError::Rejected(
+                "the remote does not list versions in S3's format. A versioned bucket of Google Cloud Storage is \
+                 not supported"
+                    .into(),
+            ));
+        }
         true => document("ListObjectVersions", "ListVersionsResult", response)?,
         false => document("ListObjects", "ListBucketResult", response)?,
     };

@@ -7,19 +7,19 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::{Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response};
 use md5_simd::Md5;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::Result;
 use super::bucket::Bucket;
-use super::client::{Pairs, UNSIGNED, document, succeeded, target};
+use super::client::{ErrorXml, Pairs, UNSIGNED, document, succeeded, target};
+use super::digest::has_digest_etag;
 use super::download::adds_up;
-use super::metadata::{ENCRYPTION, etag, upload_headers};
+use super::metadata::{etag, upload_headers};
 use crate::s3::body::MAX_PUT;
 use crate::s3::xml::Xml;
-use crate::store::transfer::{Content, Description};
+use crate::store::transfer::{Content, Description, TransferError, etag_parts};
 use crate::store::{ByteStream, StoreError};
 
 pub(super) const MAX_PARTS: usize = 10_000;
@@ -28,6 +28,26 @@ const DEFAULT_PART: u64 = 64 << 20;
 const PARTS_AT_ONCE: usize = 2;
 /// `Content-MD5` precedes the content, so anything longer is read twice.
 const MAX_BUFFERED: u64 = 1 << 20;
+const TAGGING: &str = "x-amz-tagging";
+
+/// The MD5 of a request's body. It is attached to the response.
+#[derive(Clone, Copy)]
+struct SentMd5([u8; 16]);
+
+fn sent_md5(response: &Response<Bytes>) -> [u8; 16] {
+    response.extensions().get::<SentMd5>().map_or_else(|| md5_simd::digest(b""), |sent| sent.0)
+}
+
+/// Not every store checks `Content-MD5`. The key's next attempt compares the bytes, and replaces a damaged copy.
+fn check_etag(headers: &HeaderMap, stored: &str, sent: &str) -> Result<()> {
+    let is_comparable = has_digest_etag(headers, stored) && etag_parts(stored) == etag_parts(sent);
+    if is_comparable && !stored.eq_ignore_ascii_case(sent) {
+        return Err(TransferError::Rejected(format!(
+            "the target has stored other content than was sent: its ETag is {stored} instead of {sent}"
+        )));
+    }
+    Ok(())
+}
 
 /// The ranges of the parts, or none for a single PUT. The original parts give the original ETag.
 pub(super) fn split(Description { size, parts, .. }: &Description) -> Vec<Range<u64>> {
@@ -82,38 +102,75 @@ impl Bucket {
         struct Initiated {
             upload_id: String,
         }
-        static WARNING: Once = Once::new();
-        let (parts, headers) = (split(description), upload_headers(description, self.client.now_millis()));
-        let mut encryption = description.is_encrypted.then_some((ENCRYPTION, "AES256"));
-        let response = loop {
+        let parts = split(description);
+        let headers = upload_headers(description, self.client.now_millis());
+        let whole = parts.is_empty().then_some(description.size);
+        let send = |encryption: Option<(&'static str, &'static str)>| {
             let headers: Vec<_> =
                 headers.iter().map(|(name, value)| (&**name, &**value)).chain(encryption).collect();
-            let response = match parts.is_empty() {
-                true => self.put_range(key, &[], &headers, content, 0..description.size).await?,
-                false => self.call(Method::POST, key, &[("uploads", "")], &headers).await?,
-            };
-            if response.status() != StatusCode::NOT_IMPLEMENTED || encryption.take().is_none() {
-                break response;
-            }
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    bucket = self.name,
-                    "a replication target lacks SSE-S3 and stores objects unencrypted"
-                );
-            });
+            self.create(key, headers, content, whole)
         };
+        let response = self.with_encryption(description, send).await?;
         if parts.is_empty() {
-            return etag(succeeded("PutObject", response)?.headers()).map(drop);
+            let response = succeeded("PutObject", response)?;
+            return check_etag(
+                response.headers(),
+                etag(response.headers())?,
+                &hex::encode(sent_md5(&response)),
+            );
         }
+
         let Initiated { upload_id } =
             document("CreateMultipartUpload", "InitiateMultipartUploadResult", &response)?;
         let mut abort = Abort(Some((self.clone(), key.to_owned(), upload_id.clone())));
-        self.put_parts(key, &upload_id, content, parts).await?;
+        let (stored, sent) = self.put_parts(key, &upload_id, content, parts).await?;
         abort.0.take();
-        Ok(())
+        check_etag(response.headers(), &stored, &sent)
     }
 
-    async fn put_parts(&self, key: &str, id: &str, content: &Content, parts: Vec<Range<u64>>) -> Result<()> {
+    /// Sends a PutObject of the `whole` size, or else a CreateMultipartUpload.
+    async fn create(
+        &self,
+        key: &str,
+        mut headers: Vec<(&str, &str)>,
+        content: &Content,
+        whole: Option<u64>,
+    ) -> Result<Response<Bytes>> {
+        static WARNING: Once = Once::new();
+        loop {
+            let response = match whole {
+                Some(size) => self.put_range(key, &[], &headers, content, 0..size).await?,
+                None => self.call(Method::POST, key, &[("uploads", "")], &headers).await?,
+            };
+            // Backblaze B2 has no tags. A copy without them is better than none, and a verification names it.
+            let lacks_tags = response.status().is_client_error()
+                && ErrorXml::of(&response).message.contains("Unsupported header 'x-amz-tagging'");
+            let tags = headers.iter().position(|(name, _)| lacks_tags && *name == TAGGING);
+            let Some(tags) = tags else { return Ok(response) };
+            headers.remove(tags);
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    bucket = self.name,
+                    "a replication target refuses tags and stores objects without them"
+                );
+            });
+        }
+    }
+
+    /// Returns the ETag that the target reports, and the one that the sent parts give.
+    async fn put_parts(
+        &self,
+        key: &str,
+        id: &str,
+        content: &Content,
+        parts: Vec<Range<u64>>,
+    ) -> Result<(String, String)> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Completed {
+            #[serde(default)]
+            e_tag: String,
+        }
         const ROOT: &str = "CompleteMultipartUpload";
         let uploads = stream::iter(parts.into_iter().zip(1u32..)).map(|(range, number)| async move {
             let text = number.to_string();
@@ -123,8 +180,11 @@ impl Bucket {
             )
         });
         let (mut uploads, mut xml) = (uploads.buffered(PARTS_AT_ONCE), Xml::root(ROOT));
+        let mut digests = Vec::new();
         while let Some((number, response)) = uploads.next().await {
-            let quoted = format!("\"{}\"", etag(succeeded("UploadPart", response?)?.headers())?);
+            let response = succeeded("UploadPart", response?)?;
+            digests.push(sent_md5(&response));
+            let quoted = format!("\"{}\"", etag(response.headers())?);
             xml.within("Part", |xml| {
                 xml.value("PartNumber", number);
                 xml.element("ETag", &quoted);
@@ -135,7 +195,9 @@ impl Bucket {
             .client
             .call(Method::POST, &self.name, key, &[("uploadId", id)], &[], xml.finish().into())
             .await?;
-        document::<IgnoredAny>(ROOT, "CompleteMultipartUploadResult", &response).map(drop)
+        let Completed { e_tag } = document(ROOT, "CompleteMultipartUploadResult", &response)?;
+        let sent = format!("{}-{}", hex::encode(md5_simd::digest(digests.as_flattened())), digests.len());
+        Ok((e_tag.trim_matches('"').to_owned(), sent))
     }
 
     async fn put_range(
@@ -162,10 +224,13 @@ impl Bucket {
             true => exactly(content(range), length),
             false => stream::iter([Ok(buffer.into())]).boxed(),
         };
-        let md5 = STANDARD.encode(Md5::finalize(md5));
+        let digest = Md5::finalize(md5);
+        let md5 = STANDARD.encode(digest);
         let headers = [headers, &[("content-md5", md5.as_str())]].concat();
         let (head, _) =
             self.client.sign(Method::PUT, &target(&self.name, key, query)?, &headers, UNSIGNED)?;
-        self.client.stream(head, length, body).await
+        let mut response = self.client.stream(head, length, body).await?;
+        response.extensions_mut().insert(SentMd5(digest));
+        Ok(response)
     }
 }

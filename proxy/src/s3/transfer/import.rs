@@ -36,6 +36,8 @@ pub(super) struct Request {
     rate: u64,
     #[serde(default)]
     ignore_checksum: bool,
+    #[serde(default)]
+    of_all: bool,
     /// Continues a dry run.
     token: Option<String>,
 }
@@ -111,8 +113,13 @@ impl S3Front {
         self.apply_settings(call, &to, survey.settings).await?;
         let bucket = self.managed_bucket(call, Some(&to.account), &to.name).await?;
         let Request { rate, ignore_checksum, .. } = request;
-        let import =
-            ImportRequest { source: request.address(), source_time: source.time, rate, ignore_checksum };
+        let import = ImportRequest {
+            source: request.address(),
+            source_time: source.time,
+            rate,
+            ignore_checksum,
+            is_of_all: request.of_all,
+        };
         let report = self.store.start_import(&bucket, import).await?;
         respond(json!({"report": report, "warnings": survey.warnings}))
     }

@@ -1,6 +1,7 @@
 //! Brings a bucket's settings from the source of an import. They pass through the same handlers as a client's.
 
 use http::{HeaderMap, Method};
+use kodiak_auth::Principal;
 
 use super::import::Destination;
 use super::source::Source;
@@ -55,7 +56,7 @@ pub(super) fn check_names(skipped: &[String]) -> Result<(), S3Error> {
 
 fn refusal(name: &str, error: &S3Error) -> String {
     let reason = error.message().trim_end_matches('.');
-    format!("The setting {name} cannot be imported: {reason}. Fix that, or skip the setting.")
+    format!("The setting {name} cannot be imported: {reason}. Fix that, or add --skip-setting {name}.")
 }
 
 impl S3Front {
@@ -110,7 +111,11 @@ impl S3Front {
         to: &Destination,
     ) -> Result<(), S3Error> {
         let claims_name = match operation {
-            Operation::PutBucketPolicy => policy::parse_body(text, &to.name)?.0.allows_anonymous(),
+            Operation::PutBucketPolicy => {
+                let parsed = policy::parse_body(text, &to.name)?.0;
+                self.refuse_unmatched_denials(&parsed, &Principal::default()).await?;
+                parsed.allows_anonymous()
+            }
             Operation::PutBucketCors => cors::Cors::parse(text).map(|_| true)?,
             Operation::PutBucketWebsite => website::Website::parse(text).map(|_| true)?,
             Operation::PutObjectLockConfiguration => return lock::parse_configuration(text).map(drop),

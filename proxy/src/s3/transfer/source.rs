@@ -167,7 +167,7 @@ impl Source {
             (!is_minio, "The ACLs and owners of objects are not imported."),
             (
                 is_minio,
-                "MinIO does not list a/b while an object a exists, so such keys are not imported. Rename a first.",
+                "MinIO does not list a/b while any version of a exists. `kodiak import scan` finds such keys.",
             ),
         ];
         for (subresource, element, warning) in NOT_IMPORTED {

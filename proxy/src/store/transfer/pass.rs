@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::check::{Checks, Finding};
 use super::job::{Job, POLL};
 use super::remote::Result;
 use super::table::PAGE;
@@ -57,6 +58,11 @@ pub(super) struct Pass {
     pub(super) stage: u8,
     pub(super) position: Option<String>,
     pub(super) repair: bool,
+    /// Whether a verification reads both sides. An older node that takes the job over drops this field.
+    pub(super) deep: bool,
+    pub(super) checks: Checks,
+    /// Whether an import's source can have keys that neither its listing nor a scan of its drives has shown.
+    pub(super) may_hide_keys: bool,
 }
 
 /// One key of a listing.
@@ -170,7 +176,7 @@ impl Job {
         &self,
         pass: &mut Pass,
         keys: Keys,
-        visit: impl Fn(Key) -> BoxFuture<'static, Result<Option<String>>> + Send + Sync,
+        visit: impl Fn(Key) -> BoxFuture<'static, Result<Finding>> + Send + Sync,
     ) -> Result<()> {
         let start = |key: Key| {
             let (name, count, bytes) = (key.name.clone(), key.count, key.bytes);
@@ -179,9 +185,9 @@ impl Job {
             task.spawn(visit(key));
             async move {
                 let joined = task.join_next().await.and_then(|joined| joined.ok());
-                let problem =
+                let finding =
                     joined.ok_or_else(|| StoreError::Unavailable("a transfer task failed".into()))??;
-                Result::Ok((name, count, bytes, problem))
+                Result::Ok((name, count, bytes, finding))
             }
         };
         let mut visited = keys.map_ok(start).map(|started| async { started?.await }).buffered(WINDOW).boxed();
@@ -197,7 +203,7 @@ impl Job {
                 }
                 next = visited.next() => next,
             };
-            let (key, count, bytes, problem) = match next {
+            let (key, count, bytes, Finding { problem, checks }) = match next {
                 Some(Ok(visited)) => visited,
                 Some(Err(error)) => {
                     drop((visited, saving));
@@ -205,6 +211,7 @@ impl Job {
                 }
                 None => break,
             };
+            pass.checks += checks;
             if pass.stage == 0 {
                 pass.versions += count;
                 pass.bytes = pass.bytes.saturating_add(bytes);
@@ -231,7 +238,10 @@ impl Job {
     pub(super) async fn save(&self, pass: &Pass) -> Result<()> {
         let saved = self.update(|state| {
             for stored in state.pass.iter_mut().chain(&mut state.verification) {
-                if stored.number == pass.number && !stored.done && stored != pass {
+                if (stored.number, stored.since) == (pass.number, pass.since)
+                    && !stored.done
+                    && stored != pass
+                {
                     stored.clone_from(pass);
                     state.error = None;
                 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use super::{Description, Offer, Outcome};
+use super::{Check, Description, Digest, Link, Offer, Outcome};
 use crate::store::{ByteStream, StoreError};
 
 /// The text is shown to the operator and the bucket's owner, so it holds no secret and no URL.
@@ -83,6 +83,9 @@ pub(crate) struct Attached {
     pub(crate) incarnation: String,
     /// Whether the remote's key could make a Kodiak target writable.
     pub(crate) is_admin: bool,
+    /// The bucket's identity. Only a Kodiak that keeps ACLs and SSE-KMS tells it.
+    #[serde(default)]
+    pub(crate) identity: Option<String>,
 }
 
 /// Every call and every read of a stream ends in a bounded time without progress. A stream has its full length or
@@ -95,6 +98,9 @@ pub(crate) trait RemoteBucket: Send + Sync {
     async fn probe(&self) -> Result<()>;
 
     async fn list(&self, query: &RemoteQuery) -> Result<RemotePage>;
+
+    /// Whether the store omits `a/b` from its listings while it has any version of `a`, as MinIO does.
+    async fn hides_keys(&self) -> Result<bool>;
 
     /// The versions and delete markers of exactly this key, newest first. Stops after `limit`.
     async fn versions_of(&self, key: &str, limit: usize) -> Result<Vec<Listed>>;
@@ -117,6 +123,12 @@ pub(crate) trait RemoteBucket: Send + Sync {
         range: Range<u64>,
     ) -> Result<ByteStream>;
 
+    /// Recomputes the description's ETag or checksum, if it has one that can be derived from the content.
+    fn digest(&self, description: &Description, check: Check) -> Option<Box<dyn Digest>>;
+
+    /// The sizes of the parts in which `put` sends this version.
+    fn upload_parts(&self, description: &Description) -> Vec<u64>;
+
     /// Checks that a replication target keeps versions. An empty bucket of a Kodiak becomes a replica.
     async fn attach(&self, is_kodiak: bool) -> Result<Attached>;
 
@@ -137,6 +149,12 @@ pub(crate) trait RemoteBucket: Send + Sync {
 pub(crate) trait Remotes: Send + Sync {
     /// Does no I/O. Fails if the remote is unknown or `account` may not use it.
     fn open(&self, account: &str, address: &Address) -> Result<Arc<dyn RemoteBucket>>;
+
+    /// Like `open`, for the bucket that replicates to `address`.
+    fn open_target(&self, account: &str, address: &Address, link: Link) -> Result<Arc<dyn RemoteBucket>>;
+
+    /// Whether the remotes of both addresses have one endpoint.
+    fn is_same_store(&self, first: &Address, second: &Address) -> bool;
 
     /// The number of queued changes of one bucket above which a comparison replaces the queue.
     fn max_backlog(&self, address: &Address) -> u64;

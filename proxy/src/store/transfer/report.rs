@@ -10,8 +10,7 @@ use super::replication::Backlog;
 use super::{Import, optional};
 use crate::store::{BucketSetting, Store, StoreError};
 
-const ADMIN_KEY: &str = "The remote's key is an administrator's, so this site could erase the copy. \
-                         Use a key that has only s3:ReplicateObject and s3:ReplicateDelete.";
+const UNVERIFIED: &str = "It was ended with --force, so objects can be missing.";
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
@@ -22,7 +21,10 @@ pub(crate) struct Report {
     remote_bucket: String,
     state: &'static str,
     error: Option<String>,
-    warning: Option<&'static str>,
+    warning: Option<String>,
+    unconfirmed: bool,
+    /// Whether the import was started together with all other buckets of its remote.
+    of_all: bool,
     total: Option<Total>,
     pass: Option<Pass>,
     verification: Option<Pass>,
@@ -30,6 +32,17 @@ pub(crate) struct Report {
     oldest_seconds: u64,
     failed: u64,
     failures: Vec<Problem>,
+}
+
+impl Report {
+    pub(crate) fn is_import(&self) -> bool {
+        self.kind == "import"
+    }
+
+    /// The source or the target, if it is a bucket of this remote.
+    pub(crate) fn bucket_at(&self, remote: &str) -> Option<&str> {
+        (self.remote.as_deref() == Some(remote)).then_some(self.remote_bucket.as_str())
+    }
 }
 
 impl Store {
@@ -61,9 +74,11 @@ impl Job {
         if let Some(Active::Replication(_, replication)) = &active {
             let Backlog { state, changes, oldest_seconds, failed, failures, .. } =
                 self.backlog(replication).await?;
-            let (backlog, warning) = (changes + failed, state.has_admin_key.then_some(ADMIN_KEY));
+            let backlog = changes + failed;
+            let warning = replication.warning(&state);
+            let unconfirmed = replication.rules.approval.is_none();
             let common = self.common("replication", "replicating", state);
-            return Ok(Report { backlog, warning, oldest_seconds, failed, failures, ..common });
+            return Ok(Report { backlog, warning, unconfirmed, oldest_seconds, failed, failures, ..common });
         }
         let (mut state, _) = self.read().await?;
         let stage = match (&active, &state.verification) {
@@ -76,10 +91,11 @@ impl Job {
         if let (Some(pass), Some(total)) = (state.pass.as_mut().filter(|pass| !pass.done), state.total) {
             pass.bytes = pass.bytes.max(pass.received.min(total.bytes));
         }
+        let warning = (state.is_finished && !state.is_verified()).then(|| UNVERIFIED.to_owned());
         if let Some(verification) = state.verification.take().filter(|_| state.due_pass().is_none()) {
             state.pass = Some(verification);
         }
-        Ok(self.common("import", stage, state))
+        Ok(Report { warning, ..self.common("import", stage, state) })
     }
 
     /// False if the bucket has been deleted since.
@@ -99,6 +115,7 @@ impl Job {
             remote_bucket: state.address.bucket,
             state: stage,
             error: state.error.filter(|_| !state.is_finished),
+            of_all: state.is_of_all,
             total: state.total,
             pass: state.pass,
             verification: state.verification,

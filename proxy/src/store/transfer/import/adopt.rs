@@ -14,11 +14,13 @@ use crate::store::transfer::description::{ENCRYPTED, EXACT_TIME, field, set};
 use crate::store::transfer::incoming::{IMPORT, ORIGIN};
 use crate::store::transfer::job::{COVERAGE, EVERYTHING};
 use crate::store::transfer::remote::Result;
-use crate::store::transfer::{Description, Incoming, Listed, TransferError, names, optional};
+use crate::store::transfer::{Check, Description, Incoming, Listed, TransferError, names, optional};
 use crate::store::{DELETE_MARKER, LISTED_MODIFIED, NewObject, Precondition, Staged, StoreError};
 
 /// The source's [`Description::fingerprint`] when the record was imported. Missing if the source would not tell.
 pub(super) const FINGERPRINT: &str = "x-object-sysmeta-transfer-fingerprint";
+/// The name of the check that the content passed while it was copied.
+pub(super) const CHECKED: &str = "x-object-sysmeta-transfer-checked";
 const MAX_VERSIONS: usize = 100_000;
 const MAX_KEY: usize = 1024;
 const ATTEMPTS: u32 = 16;
@@ -133,6 +135,7 @@ impl Importer {
     pub(super) async fn wanted(&self, key: &str, mut listed: Vec<Listed>) -> Result<Vec<Wanted>> {
         if listed.is_empty() && self.import.has_versions {
             listed = self.source()?.versions_of(key, MAX_VERSIONS + 1).await?;
+            listed = Box::pin(self.with_unlisted(key, listed)).await?;
         } else if listed.is_empty() {
             listed.extend(self.current(key).await?.map(|(listed, _)| listed));
         }
@@ -213,7 +216,7 @@ impl Importer {
         &self,
         wanted: &Wanted,
         description: Option<Description>,
-        staged: Option<Staged>,
+        content: Option<(Staged, Check)>,
     ) -> Result<()> {
         if self.import.has_versions && description.as_ref().is_some_and(Description::is_marker) {
             return Err(TransferError::Rejected("the content type is reserved for delete markers".into()));
@@ -224,9 +227,11 @@ impl Importer {
             listed_modified: Some(listed.modified),
             ..description.unwrap_or_else(|| wanted.outline())
         };
+        let (staged, check) = content.unzip();
         let is_complete = staged.is_some() || listed.is_marker;
         let mut incoming = Incoming::new(&description, IMPORT, id.0, staged);
         incoming.record.headers.extend(fingerprint.map(|fingerprint| (FINGERPRINT.into(), fingerprint)));
+        incoming.record.headers.extend(check.map(|check| (CHECKED.into(), check.name().into())));
         set(&mut incoming.record.listing, EXACT_TIME, true);
         if !is_complete {
             incoming
@@ -302,7 +307,9 @@ impl Incoming {
 }
 
 fn describes_content(header: &str) -> bool {
-    header.starts_with("x-object-sysmeta-encryption") || header == crate::store::transfer::description::PARTS
+    header.starts_with("x-object-sysmeta-encryption")
+        || header == crate::store::transfer::description::PARTS
+        || header == CHECKED
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Copies and verifies one key.
+//! Copies one key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,16 +8,13 @@ use kodiak_storage_api::jobs::Pace;
 use parking_lot::Mutex;
 
 use super::Importer;
-use super::adopt::{FINGERPRINT, Wanted, is_imported, vanished};
-use super::checksum::{MultipartEtag, is_md5};
+use super::adopt::{Wanted, is_imported, vanished};
 use super::stub::is_stub;
+use crate::store::transfer::check::remote_failure;
 use crate::store::transfer::pass::Key;
 use crate::store::transfer::remote::Result;
-use crate::store::transfer::{Description, TransferError};
+use crate::store::transfer::{Check, Description, TransferError, etag_parts};
 use crate::store::{ByteStream, Staged};
-
-/// The source's `Date` header is rounded down and can be cached, while its listings can round up. In microseconds.
-const ROUNDING: u64 = 2_000_000;
 
 pub(super) struct Options {
     pub(super) pace: Option<Arc<Pace>>,
@@ -25,8 +22,23 @@ pub(super) struct Options {
     pub(super) received: Arc<AtomicU64>,
 }
 
-fn differs(reason: &str) -> Result<()> {
-    Err(TransferError::Rejected(reason.into()))
+impl Options {
+    /// Counts the source's bytes, and limits their rate.
+    pub(super) fn throttle(&self, content: ByteStream) -> ByteStream {
+        let received = self.received.clone();
+        let pace = self.pace.clone();
+        let paced = content.and_then(move |bytes| {
+            received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            let pace = pace.clone();
+            async move {
+                if let Some(pace) = pace {
+                    pace.take(bytes.len()).await;
+                }
+                Ok(bytes)
+            }
+        });
+        paced.boxed()
+    }
 }
 
 impl Importer {
@@ -75,82 +87,56 @@ impl Importer {
         description: &Description,
         content: ByteStream,
         options: &Options,
-    ) -> Result<Staged> {
-        // The ETag of an encrypted object need not be a digest of its content.
-        let checks = !options.ignore_checksum && !description.is_encrypted;
-        let multipart = Arc::new(Mutex::new(MultipartEtag::of(description).filter(|_| checks)));
-        let (broken, received) = (Arc::new(Mutex::new(None)), options.received.clone());
-        let (hash, failure, pace) = (multipart.clone(), broken.clone(), options.pace.clone());
-        let content =
-            content.inspect_err(move |error| *failure.lock() = Some(error.clone())).and_then(move |bytes| {
-                hash.lock().iter_mut().for_each(|hash| hash.update(&bytes));
-                received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                let pace = pace.clone();
-                async move {
-                    if let Some(pace) = pace {
-                        pace.take(bytes.len()).await;
-                    }
-                    Ok(bytes)
-                }
-            });
-        let (path, needs_md5) = (self.path(key), checks && is_md5(&description.etag));
+    ) -> Result<(Staged, Check)> {
+        // The upload computes the MD5 of a whole object itself, on other threads.
+        let needs_md5 = !options.ignore_checksum && etag_parts(&description.etag) == Some(0);
+        let source = self.source()?;
+        let mut digests = Vec::new();
+        for check in [Check::Etag, Check::Checksum] {
+            if !(options.ignore_checksum || check == Check::Etag && needs_md5) {
+                digests.extend(source.digest(description, check).map(|digest| (check, digest)));
+            }
+        }
+
+        let digests = Arc::new(Mutex::new(digests));
+        let broken = Arc::new(Mutex::new(None));
+        let content = options.throttle(content).inspect({
+            let digests = digests.clone();
+            let broken = broken.clone();
+            move |piece| match piece {
+                Ok(bytes) => digests.lock().iter_mut().for_each(|(_, digest)| digest.update(bytes)),
+                Err(error) => *broken.lock() = Some(error.clone()),
+            }
+        });
+        let path = self.path(key);
         let staged =
             self.store.stage_incoming((&self.bucket, &path), description, content.boxed(), needs_md5).await;
-        match broken.lock().take() {
-            Some(crate::store::StoreError::Unavailable(why)) => return Err(TransferError::Unavailable(why)),
-            Some(error) => return Err(TransferError::Unavailable(error.to_string())),
-            None => {}
+        if let Some(error) = broken.lock().take() {
+            return Err(remote_failure(error));
         }
         let staged = staged?;
-        let computed = multipart.lock().take().map(MultipartEtag::finish);
-        let computed = computed.or_else(|| needs_md5.then(|| hex::encode(staged.md5())));
-        if computed.is_some_and(|computed| !computed.eq_ignore_ascii_case(&description.etag)) {
-            differs(
-                "the content at the source does not match its ETag; --ignore-checksum copies it as it is",
-            )?;
-        }
-        Ok(staged)
-    }
 
-    /// Fails unless each of the source's versions has a record here, or a client has replaced or deleted it.
-    pub(super) async fn verify(&self, key: &Key) -> Result<()> {
-        for wanted in self.wanted(&key.name, key.versions.clone()).await? {
-            let listed = &wanted.listed;
-            let held = match self.local(&wanted).await? {
-                Some(held) if is_imported(&held) => held,
-                None if !self.is_claimed(&key.name).await? => return differs("it has not been copied"),
-                _ if listed.modified > self.import.source_time + ROUNDING => {
-                    return differs(
-                        "it changed at the source after the start, and was also replaced or deleted here",
-                    );
-                }
-                _ => continue,
-            };
-            if listed.is_marker {
-                continue;
-            }
-            let now =
-                self.source()?.describe(&key.name, listed.version.as_deref()).await?.ok_or_else(vanished)?;
-            if (now.size, &now.etag) != (held.size, &held.etag) {
-                return differs("its content changed at the source after it was copied");
-            }
-            self.source()?.check_permissions(&key.name, listed.version.as_deref()).await?;
-            // An operator resolves a difference by making the same change here.
-            let fingerprint = now.fingerprint();
-            if held.header(FINGERPRINT) != Some(&fingerprint)
-                && Description::of(&held).fingerprint() != fingerprint
-            {
-                return differs("its metadata, tags or lock changed at the source after it was copied");
-            }
+        let mut results: Vec<_> =
+            digests.lock().drain(..).map(|(check, digest)| (check, digest.matches())).collect();
+        if needs_md5 {
+            results.push((Check::Etag, hex::encode(staged.md5()).eq_ignore_ascii_case(&description.etag)));
         }
-        Ok(())
+        Ok((staged, strongest(description, &results)?))
     }
+}
 
-    /// Fails if the source has fewer versions of a key than were imported.
-    pub(super) async fn verify_kept(&self, key: &Key) -> Result<()> {
-        if (self.wanted(&key.name, Vec::new()).await?.len() as u64) < key.count {
-            return differs("it was deleted at the source after it was copied");
+/// The strongest check that has passed. Fails if another shows that the content is damaged.
+fn strongest(description: &Description, results: &[(Check, bool)]) -> Result<Check> {
+    let mut strongest = Check::Size;
+    for &(check, has_passed) in results {
+        if has_passed {
+            strongest = strongest.max(check);
+        } else if check != Check::Etag || description.has_digest_etag {
+            return Err(TransferError::Rejected(format!(
+                "the content at the source does not match its {}; --ignore-checksum copies it as it is",
+                check.name()
+            )));
         }
-        Ok(())
     }
+    Ok(strongest)
 }

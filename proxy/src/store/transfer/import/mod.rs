@@ -4,11 +4,12 @@
 //! Every request then works on local records, and a stub's content is read from the source.
 
 mod adopt;
-mod checksum;
 mod copy;
 mod listing;
 mod run;
 mod stub;
+mod unlisted;
+mod verify;
 
 use std::sync::Arc;
 
@@ -18,8 +19,10 @@ use serde::{Deserialize, Serialize};
 pub(in crate::store) use adopt::may_be_imported;
 pub(super) use run::run;
 pub(in crate::store) use stub::is_stub;
+pub(crate) use unlisted::{Drive, Unlisted};
 
 use super::job::{Job, State};
+use super::pass::Pass;
 use super::table::JobId;
 use super::{Address, RemoteBucket, Report, encode, names, refuse_on_replica, remote};
 use crate::store::{BucketSetting, Store, StoreError, VersionQuery, Versioning, WriteError};
@@ -55,6 +58,18 @@ pub(crate) struct ImportRequest {
     /// Bytes a second, or 0 for no limit.
     pub(crate) rate: u64,
     pub(crate) ignore_checksum: bool,
+    /// Whether the operator has asked for all buckets of the remote.
+    pub(crate) is_of_all: bool,
+}
+
+impl State {
+    pub(super) fn is_verified(&self) -> bool {
+        self.verification.as_ref().is_some_and(|pass| pass.done && pass.problem_count == 0)
+    }
+}
+
+fn not_importing(bucket: &Directory) -> StoreError {
+    StoreError::Refused(format!("The bucket {} is not being imported.", names(bucket).1))
 }
 
 #[derive(Clone)]
@@ -83,7 +98,18 @@ impl Importer {
 impl Store {
     pub(crate) async fn is_empty_bucket(&self, bucket: &Directory) -> Result<bool, StoreError> {
         let query = VersionQuery { limit: 1, ..VersionQuery::default() };
-        Ok(self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?.entries.is_empty())
+        // One listing can omit a key while an object replaces its `null` version. The next one shows that object.
+        for _ in 0..2 {
+            if !self
+                .list_own_versions(names(bucket), Versioning::of(bucket), &query)
+                .await?
+                .entries
+                .is_empty()
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Starts an import. For one that has started, it changes the options and repeats a copy that has ended.
@@ -92,7 +118,7 @@ impl Store {
         bucket: &Directory,
         request: ImportRequest,
     ) -> Result<Report, WriteError> {
-        let ImportRequest { source, source_time, rate, ignore_checksum } = request;
+        let ImportRequest { source, source_time, rate, ignore_checksum, is_of_all } = request;
         let (name, now) = (names(bucket).1, self.clock.now().micros());
         let refused =
             |why: &str| Err(StoreError::Refused(format!("Cannot import into {name}: {why}.")).into());
@@ -102,6 +128,7 @@ impl Store {
                 (state.verification, state.total) = (None, None);
             }
             (state.rate, state.ignore_checksum) = (rate, ignore_checksum);
+            state.is_of_all |= is_of_all;
         };
         if let Some(import) = self.setting::<Import>(bucket)? {
             if import.source != source {
@@ -133,26 +160,22 @@ impl Store {
         self: &Arc<Self>,
         bucket: &Directory,
         force: bool,
+        deep: bool,
     ) -> Result<Report, StoreError> {
-        let Some(import) = self.setting::<Import>(bucket)? else {
-            return Err(StoreError::Refused(format!(
-                "The bucket {} is not being imported.",
-                names(bucket).1
-            )));
-        };
+        let import = self.setting::<Import>(bucket)?.ok_or_else(|| not_importing(bucket))?;
         let (job, now) = (Job::of(self, bucket, &import.job), self.clock.now().micros());
         if force {
             end(&job, bucket).await?;
             return job.report().await;
         }
         let schedule = |state: &mut State| {
-            if state.due_verification().is_some() {
+            if state.due_verification().is_some_and(|pass| pass.deep || !deep) {
                 return;
             }
             if state.pass.as_ref().is_some_and(|pass| pass.done && pass.problem_count > 0) {
                 state.restart(now);
             }
-            state.verification = Some(state.next_pass(now));
+            state.verification = Some(Pass { deep: deep || state.needs_deep, ..state.next_pass(now) });
         };
         job.update(schedule).await?;
         job.report().await

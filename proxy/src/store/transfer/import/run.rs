@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::jobs::Pace;
 use kodiak_storage_api::{Directory, Row};
 use tokio::time::sleep;
 
 use super::copy::Options;
 use super::stub::STUB;
+use super::verify::NO_CONTENT;
 use super::{Import, Importer, end};
 use crate::store::StoreError;
 use crate::store::transfer::TransferError;
+use crate::store::transfer::check::{Comparison, Finding};
 use crate::store::transfer::incoming::{IMPORT, ORIGIN};
 use crate::store::transfer::job::{Job, POLL, State, Total};
 use crate::store::transfer::pass::{Key, Pass, Slots, local_keys, remote_keys};
@@ -30,6 +32,8 @@ enum Stage {
     Verify,
     FindStubs,
     FindDeleted,
+    /// The keys that a scan of the source's drives has found.
+    VerifyUnlisted,
 }
 
 struct Worker {
@@ -57,14 +61,13 @@ pub(in crate::store::transfer) async fn run(
 
 async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> {
     let (state, _) = job.read().await?;
-    let is_verified = state.verification.as_ref().is_some_and(|pass| pass.done && pass.problem_count == 0);
-    if state.is_finished || is_verified {
+    if state.is_finished || state.is_verified() {
         end(job, &importer.bucket).await?;
     }
     let (pass, stages) = match (state.due_pass(), state.due_verification()) {
         (Some(pass), _) if !state.is_finished => (pass, &[Stage::Copy, Stage::CopyStubs][..]),
         (_, Some(pass)) if !state.is_finished => {
-            (pass, &[Stage::Verify, Stage::FindStubs, Stage::FindDeleted][..])
+            (pass, &[Stage::Verify, Stage::FindStubs, Stage::FindDeleted, Stage::VerifyUnlisted][..])
         }
         _ => {
             sleep(POLL).await;
@@ -82,8 +85,12 @@ async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> 
         Ok(())
     };
     let work = futures_util::future::try_join(count, worker.run(job, pass.clone(), stages));
-    let command =
-        |state: &State| (state.rate, state.ignore_checksum, state.pass.as_ref().map(|pass| pass.number));
+    let command = |state: &State| {
+        // A verification that is only queued must not interrupt the copy.
+        let verification = state.verification.as_ref().filter(|_| state.due_pass().is_none());
+        let copy = state.pass.as_ref().map(|pass| pass.number);
+        (state.rate, state.ignore_checksum, copy, verification.map(|pass| pass.since))
+    };
     job.while_unchanged(&state, command, async { work.await.map(drop) }).await
 }
 
@@ -112,17 +119,30 @@ impl Worker {
                     remote_keys(self.importer.source()?, import.has_versions, pass.position.clone())
                 }
                 Stage::CopyStubs | Stage::FindStubs => local(|row| row.extra(STUB).is_some()),
-                Stage::FindDeleted if Some(pass.versions) == copied && pass.problem_count == 0 => break,
+                Stage::FindDeleted if Some(pass.versions) == copied && pass.problem_count == 0 => {
+                    stream::empty().boxed()
+                }
                 Stage::FindDeleted => local(|row| row.extra(ORIGIN) == Some(IMPORT)),
+                Stage::VerifyUnlisted => self.importer.unlisted_keys(pass.position.clone()).await?,
             };
-            job.visit_keys(&mut pass, keys, |key| self.clone().visit(stage, key).boxed()).await?;
+            let is_deep = pass.deep;
+            job.visit_keys(&mut pass, keys, |key| {
+                self.clone().visit(stage, key, Comparison::new(is_deep)).boxed()
+            })
+            .await?;
+        }
+        if stages.contains(&Stage::Verify) && pass.versions > 0 {
+            pass.may_hide_keys = self.importer.may_hide_keys().await?;
+        }
+        if pass.deep && pass.problem_count > 0 {
+            job.update(|state| state.needs_deep = true).await?;
         }
         job.save(&Pass { done: true, ..pass }).await
     }
 
-    async fn visit(self: Arc<Self>, stage: Stage, mut key: Key) -> Result<Option<String>> {
-        let copies = matches!(stage, Stage::Copy | Stage::CopyStubs);
-        let _slot = self.slots.take(if copies { key.bytes } else { 0 }).await;
+    async fn visit(self: Arc<Self>, stage: Stage, mut key: Key, comparison: Comparison) -> Result<Finding> {
+        let downloads = comparison.is_deep || matches!(stage, Stage::Copy | Stage::CopyStubs);
+        let _slot = self.slots.take(if downloads { key.bytes } else { 0 }).await;
         let mut attempt = 1;
         let problem = loop {
             if attempt > 1 && self.importer.import.has_versions || stage == Stage::CopyStubs {
@@ -130,12 +150,14 @@ impl Worker {
             }
             let result = match stage {
                 Stage::Copy | Stage::CopyStubs => Box::pin(self.importer.copy(&key, &self.options)).await,
-                Stage::Verify => Box::pin(self.importer.verify(&key)).await,
+                Stage::Verify | Stage::VerifyUnlisted => {
+                    Box::pin(self.importer.verify(&key, &self.options, &comparison)).await
+                }
                 Stage::FindDeleted => Box::pin(self.importer.verify_kept(&key)).await,
-                Stage::FindStubs => break "its content has not been copied".to_owned(),
+                Stage::FindStubs => break NO_CONTENT.to_owned(),
             };
             match result {
-                Ok(()) => return Ok(None),
+                Ok(()) => return Ok(comparison.finding(None)),
                 Err(TransferError::Store(error @ (StoreError::Refused(_) | StoreError::Corrupt(_)))) => {
                     break error.to_string();
                 }
@@ -154,6 +176,6 @@ impl Worker {
         // The copy knows why a key is missing.
         let cause =
             self.state.pass.iter().flat_map(|pass| &pass.problems).find(|known| known.key == key.name);
-        Ok(Some(cause.map_or(problem, |cause| cause.reason.clone())))
+        Ok(comparison.finding(Some(cause.map_or(problem, |cause| cause.reason.clone()))))
     }
 }

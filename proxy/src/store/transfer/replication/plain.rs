@@ -29,6 +29,8 @@ struct Held {
     floor: Option<VersionId>,
     is_visible: bool,
     current: Option<VersionId>,
+    /// The version whose upload has just failed. The target may have stored it all the same.
+    failed: Option<VersionId>,
 }
 
 fn parse_label(copy: &Description) -> Option<(VersionId, VersionId)> {
@@ -76,7 +78,7 @@ impl Sender {
             && if source.is_hidden || is_delete_marker(&record) {
                 held.is_visible
             } else {
-                held.current != Some(id)
+                held.current != Some(id) && held.failed != Some(id)
             }
         {
             failure.note(match task {
@@ -139,11 +141,13 @@ impl Sender {
             return if is_due { self.send(source, (id, record), held).await } else { Ok(()) };
         }
         let wanted = self.describe(source, id, record).await?;
+        let is_intact = match held.copies.get(&id) {
+            Some(copy) => Box::pin(self.has_same_content(source, (id, record), &wanted, copy)).await?,
+            None => false,
+        };
         let difference = match held.copies.get(&id) {
             None => "is missing",
-            Some((_, copy)) if copy.size != wanted.size || has_other_digest(copy, &wanted) => {
-                "has other content"
-            }
+            Some(_) if !is_intact => "has other content",
             // Only Swift's POST changes metadata, and it also changes the record's time.
             Some((_, copy)) if record.timestamp != id.0 && user_metadata(copy) != user_metadata(&wanted) => {
                 "has other metadata"
@@ -196,15 +200,11 @@ impl Sender {
                 newer.map_or_else(|| id.to_string(), |newest| format!("{id} {newest}")),
             );
             let content = self.content(source, id, record).await?;
-            self.write_plain(source.name, self.target.put(source.name, &description, content)).await?;
+            let put = self.target.put(source.name, &description, content);
+            self.write_plain(source.name, put).await.inspect_err(|_| held.failed = Some(id))?;
         }
         (held.newest, held.current, held.is_visible) =
             (held.newest.max(Some(id)), Some(id), !description.is_marker());
         Ok(())
     }
-}
-
-fn has_other_digest(copy: &Description, wanted: &Description) -> bool {
-    let is_md5 = |object: &Description| !object.is_encrypted && object.etag.len() == 32;
-    is_md5(copy) && is_md5(wanted) && copy.etag != wanted.etag
 }

@@ -1,0 +1,130 @@
+//! The ways in which a copy's content is compared with the original, and their counts.
+
+use futures_util::future::try_join;
+use futures_util::{TryFutureExt, TryStreamExt};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::TransferError;
+use super::remote::Result;
+use crate::store::{ByteStream, StoreError};
+
+/// From the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    Size,
+    Etag,
+    /// An `x-amz-checksum-*` header.
+    Checksum,
+    /// Both sides were read.
+    Bytes,
+}
+
+impl Check {
+    /// Imported records store this name.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Check::Size => "size",
+            Check::Etag => "ETag",
+            Check::Checksum => "checksum",
+            Check::Bytes => "bytes",
+        }
+    }
+}
+
+/// Recomputes an ETag or a checksum that a remote has reported.
+pub(crate) trait Digest: Send {
+    fn update(&mut self, bytes: &[u8]);
+
+    /// Call it after the last byte.
+    fn matches(self: Box<Self>) -> bool;
+}
+
+/// The number of parts in an ETag that looks like an MD5 digest. It is 0 for an object without parts.
+pub(crate) fn etag_parts(etag: &str) -> Option<usize> {
+    let (digest, count) = match etag.split_once('-') {
+        Some((digest, count)) => (digest, count.parse().ok().filter(|count| *count > 0)?),
+        None => (etag, 0),
+    };
+    (digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(count)
+}
+
+/// The number of versions by the strongest check that each has passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Checks {
+    size: u64,
+    etag: u64,
+    checksum: u64,
+    bytes: u64,
+}
+
+impl std::ops::AddAssign for Checks {
+    fn add_assign(&mut self, other: Checks) {
+        self.size += other.size;
+        self.etag += other.etag;
+        self.checksum += other.checksum;
+        self.bytes += other.bytes;
+    }
+}
+
+/// The result of a pass for one key.
+pub(super) struct Finding {
+    pub(super) problem: Option<String>,
+    pub(super) checks: Checks,
+}
+
+/// The verification of one key.
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// Whether to read both sides.
+    pub(super) is_deep: bool,
+    checks: Mutex<Checks>,
+}
+
+impl Comparison {
+    pub(super) fn new(is_deep: bool) -> Comparison {
+        Comparison { is_deep, checks: Mutex::default() }
+    }
+
+    pub(super) fn passed(&self, check: Check) {
+        let mut checks = self.checks.lock();
+        match check {
+            Check::Size => checks.size += 1,
+            Check::Etag => checks.etag += 1,
+            Check::Checksum => checks.checksum += 1,
+            Check::Bytes => checks.bytes += 1,
+        }
+    }
+
+    /// Call it before each attempt, so that no version counts twice.
+    pub(super) fn reset(&self) {
+        *self.checks.lock() = Checks::default();
+    }
+
+    pub(super) fn finding(&self, problem: Option<String>) -> Finding {
+        Finding { problem, checks: *self.checks.lock() }
+    }
+}
+
+/// Blames the remote for an error in a stream of its content.
+pub(super) fn remote_failure(error: StoreError) -> TransferError {
+    match error {
+        StoreError::Unavailable(why) => TransferError::Unavailable(why),
+        error => TransferError::Unavailable(error.to_string()),
+    }
+}
+
+pub(super) async fn has_same_bytes(local: ByteStream, remote: ByteStream) -> Result<bool> {
+    let (local, remote) =
+        try_join(hash(local).map_err(TransferError::Store), hash(remote).map_err(remote_failure)).await?;
+    Ok(local == remote)
+}
+
+async fn hash(mut content: ByteStream) -> std::result::Result<blake3::Hash, StoreError> {
+    let mut hasher = Box::new(blake3::Hasher::new());
+    while let Some(piece) = content.try_next().await? {
+        hasher.update(&piece);
+    }
+    Ok(hasher.finalize())
+}
