@@ -123,7 +123,7 @@ impl Process<'_> {
             .proxy
             .map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone()));
         let (proxy, hooks) = (proxy.transpose()?, webhooks::build(&settings.proxy.webhooks)?);
-        let remotes = remote_stores::build(&settings.proxy.remotes)?;
+        let remotes = remote_stores::build(settings)?;
         configure(&store, settings);
 
         let (stop, stopped) = watch::channel(false);

@@ -24,6 +24,7 @@ from probes import iam_client
 from stores import configure
 
 MINIO_VERSION = "2025.01.20.14.49.07"
+MC_VERSION = "2025.08.13.08.35.41"
 B = {"Bucket": "data"}
 ACCOUNT = "AUTH_kodiak"
 #: Owns the account, but is no reseller administrator.
@@ -182,24 +183,30 @@ class Site(Store):
         self.run("replication status data --wait")
 
 
+def installed(package, version, program):
+    prefix = Path(os.environ["KODIAK_CACHE"], f"{package}-{version}")
+    if not (prefix / "bin" / program).exists():
+        if not shutil.which("micromamba"):
+            pytest.skip("needs micromamba, to install MinIO from conda-forge")
+        source = ["--override-channels", "-c", "conda-forge", f"{package}={version}"]
+        subprocess.run(["micromamba", "create", "-q", "-y", "-p", prefix, *source], check=True)
+    return prefix / "bin" / program
+
+
 class Minio(Store):
     keys = ("minio-root", "the-secret-of-minio")
 
-    def __init__(self, folder):
+    def __init__(self, folder, has_kms=True):
         super().__init__()
+        self.has_kms = has_kms
         self.folder, self.s3 = folder, self.client(self.keys)
-        prefix = Path(os.environ["KODIAK_CACHE"], f"minio-server-{MINIO_VERSION}")
-        self.program = prefix / "bin/minio"
-        if not self.program.exists():
-            if not shutil.which("micromamba"):
-                pytest.skip("needs micromamba, to install MinIO from conda-forge")
-            package = ["--override-channels", "-c", "conda-forge", f"minio-server={MINIO_VERSION}"]
-            subprocess.run(["micromamba", "create", "-q", "-y", "-p", prefix, *package], check=True)
+        self.program = installed("minio-server", MINIO_VERSION, "minio")
 
     def start(self):
         environment = dict.fromkeys(["MINIO_BROWSER", "MINIO_UPDATE", "MINIO_CALLHOME_ENABLE"], "off")
         environment |= {"MINIO_ROOT_USER": self.keys[0], "MINIO_ROOT_PASSWORD": self.keys[1], "HOME": str(self.folder)}
-        environment["MINIO_KMS_SECRET_KEY"] = f"test:{'A' * 43}="
+        if self.has_kms:
+            environment["MINIO_KMS_SECRET_KEY"] = f"test:{'A' * 43}="
         command = [self.program, "server", "--quiet", "--address", self.address, self.folder / "drive"]
         self.process = subprocess.Popen(command, env=environment)
 
@@ -213,6 +220,21 @@ class Minio(Store):
         wait_until("MinIO is up", is_up)
         return self
 
+    def user(self, name, policy):
+        """The keys of a new user with this policy document."""
+        alias = {"url": self.url, "accessKey": self.keys[0], "secretKey": self.keys[1], "api": "s3v4", "path": "auto"}
+        (self.folder / "config.json").write_text(json.dumps({"version": "10", "aliases": {"it": alias}}))
+        (self.folder / "policy.json").write_text(policy)
+        admin = [installed("minio-client", MC_VERSION, "mc"), "--config-dir", self.folder, "admin"]
+        for line in (
+            f"policy create it {name} policy.json",
+            f"user add it {name} secret-of-{name}",
+            f"policy attach it {name} --user {name}",
+        ):
+            environment = {"HOME": str(self.folder), "MC_UPDATE": "off"}
+            subprocess.run([*admin, *line.split()], cwd=self.folder, env=environment, check=True)
+        return name, f"secret-of-{name}"
+
     def kill(self):
         self.process.kill()
         self.process.wait()
@@ -225,6 +247,12 @@ def rules(*changes):
     rule |= {"DeleteMarkerReplication": enabled, "ExistingObjectReplication": enabled}
     numbered = [rule | {"ID": f"rule{at}", "Priority": at} | change for at, change in enumerate(changes or [{}])]
     return {"Role": "arn:aws:iam:::role/far", "Rules": numbered}
+
+
+def documented_policy(heading):
+    """The policy under a heading of the manual, for the bucket `data` and the remote `far`."""
+    section = (Path(__file__).parents[2] / "docs/remotes.md").read_text().split(f"## {heading}\n")[1]
+    return section.split("```")[1].removeprefix("json\n").replace("photos", "data").replace("offsite", "far")
 
 
 def status_of(call, *arguments, **options):

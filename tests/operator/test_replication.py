@@ -174,6 +174,9 @@ def test_a_compromised_or_empty_source_erases_nothing(near, far, buckets, new_no
     near.kill()
     empty = Site.standalone(new_node("empty")).connect(far)
     empty.create(versioned=True)
+    with pytest.raises(empty.s3.exceptions.ClientError, match="replica of another bucket"):
+        empty.replicate()
+    far.run("replication demote data")
     empty.replicate()
     empty.run("replication verify data --repair")
     assert [far.get("key", VersionId=it) for it in versions] == [b"1", b"2"]
@@ -238,6 +241,45 @@ def test_failover_and_the_way_back(near, far, buckets):
     assert (near.get("key"), near.names()) == (b"2", ["key", "unsent"])
     near.put("key", b"3")
     assert_caught_up(near, far)
+
+
+def test_the_way_back_leaves_out_permanently_deleted_versions_until_a_refill(near, far, buckets):
+    far.connect(near)
+    near.replicate()
+    versions = {key: near.put(key) for key in ("erased", "erased-unsent", "hidden-unsent")}
+    near.catch_up()
+    near.s3.delete_object(**B, Key="erased", VersionId=versions["erased"])
+    near.catch_up()
+    far.run("replication promote data")
+    near.s3.delete_object(**B, Key="erased-unsent", VersionId=versions["erased-unsent"])
+    near.s3.delete_object(**B, Key="hidden-unsent")
+    far.put("new")
+
+    near.run("replication demote data")
+    far.replicate()
+    far.catch_up()
+    far.run("replication demote data")
+    near.catch_up()
+    assert "kodiak replication refill" in far.run("replication verify data --repair")
+    assert sorted(near.versions()) == ["hidden-unsent", "new"] and near.names() == ["new"]
+
+    assert "Warning" not in far.run("replication refill data")
+    assert near.versions() == far.versions()
+
+
+@pytest.mark.long
+def test_the_way_back_fills_a_bucket_that_was_created_again(near, far, buckets):
+    far.connect(near)
+    near.replicate()
+    version = near.put("key")
+    near.catch_up()
+    far.run("replication promote data")
+    near.s3.delete_object(**B, Key="key", VersionId=version)
+    near.s3.delete_bucket(**B)
+
+    near.create(versioned=True)
+    far.replicate()
+    assert_caught_up(far, near)
 
 
 def test_unfit_targets_and_callers_without_permission_are_refused(near, far, buckets):

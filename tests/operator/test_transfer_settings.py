@@ -89,7 +89,7 @@ def test_rules_are_honoured_or_refused(near, far):
 def test_a_rule_cannot_export_what_its_author_cannot_read(near, far):
     for site in near, far:
         site.create(versioned=True)
-    author = near.client(near.user("author", "s3:PutReplicationConfiguration", resource="arn:aws:s3:::data"))
+    author = near.client(near.user("author", "s3:PutReplicationConfiguration", "iam:PassRole", resource="*"))
 
     def attempt(prefix, *statements):
         iam_client(near.node).put_user_policy(UserName="author", PolicyName="read", PolicyDocument=policy(*statements))

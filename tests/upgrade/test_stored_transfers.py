@@ -37,6 +37,14 @@ def assert_bucket_holds(s3, bucket, keys):
         assert_has_versions(s3, bucket, key, sizes)
 
 
+def status_text(node):
+    """The command fails while a restarted cluster repairs itself. The error then has its output."""
+    try:
+        return node.cli("status")
+    except RuntimeError as error:
+        return str(error)
+
+
 def test_copied_keys_are_served_without_the_source(client, manifest):
     for key in COPIED_KEYS:
         assert_has_contents(client.s3, IMPORTED, key, manifest["transfers"]["imported"][key])
@@ -67,6 +75,10 @@ def test_both_transfers_resume_when_the_remote_site_returns(deployment, runner, 
     assert_bucket_holds(remote, REPLICATED, stored["replicated"])
     assert remote.get_object_tagging(Bucket=REPLICATED, Key="tagged")["TagSet"] == TAGS
     assert client.s3.head_object(Bucket=REPLICATED, Key="new")["ReplicationStatus"] == "COMPLETED"
+
+    assert "is unconfirmed" in status_text(deployment.first)
+    deployment.first.cli("replication", "confirm", REPLICATED)
+    assert report(client, REPLICATED)["unconfirmed"] is False
 
     remote_node.stop()
     assert_bucket_holds(client.s3, IMPORTED, stored["imported"])

@@ -36,6 +36,28 @@ pub enum ReplicationCommand {
         /// Send what the target lacks.
         #[arg(long)]
         repair: bool,
+        /// Also read every version on both sides, and compare the bytes.
+        #[arg(long)]
+        deep: bool,
+        #[command(flatten)]
+        client: Client,
+    },
+    /// Confirm a bucket's rules, and choose what its copies may lose. Run it at the source.
+    #[command(after_help = "Example: kodiak replication confirm photos --allow-loss acl")]
+    Confirm {
+        /// The source bucket.
+        bucket: String,
+        /// Also send objects whose ACL or encryption the target cannot keep. Replaces the earlier choice.
+        #[arg(long, value_name = "WHAT", value_delimiter = ',', value_parser = ["acl", "encryption"])]
+        allow_loss: Vec<String>,
+        #[command(flatten)]
+        client: Client,
+    },
+    /// After a failover, also send back the versions that the old source has deleted or lost.
+    #[command(after_help = "Example: kodiak replication refill photos")]
+    Refill {
+        /// The promoted bucket, which replicates to its old source.
+        bucket: String,
         #[command(flatten)]
         client: Client,
     },
@@ -47,7 +69,7 @@ pub enum ReplicationCommand {
         #[command(flatten)]
         client: Client,
     },
-    /// Make a versioned bucket a read-only replica. It still sends its own backlog.
+    /// Make a versioned bucket a read-only replica, or free a replica for another source. It still sends its own backlog.
     #[command(after_help = "Example: kodiak replication demote photos")]
     Demote {
         /// The bucket.
@@ -82,16 +104,40 @@ pub fn run(command: ReplicationCommand) -> Result<()> {
             }
             client.show(&reports, REMEDY)
         }
-        ReplicationCommand::Verify { bucket, repair, client } => {
-            let mut reports: [Report; 1] =
-                [client.call("verify", json!({ "bucket": bucket, "repair": repair }))?];
+        ReplicationCommand::Verify { bucket, repair, deep, client } => {
+            let mut request = json!({ "bucket": bucket, "repair": repair });
+            // An older server refuses the field.
+            if deep {
+                request["deep"] = json!(true);
+            }
+            let mut reports: [Report; 1] = [client.call("verify", request)?];
             client
                 .follow(&mut reports, |report| report.verification.as_ref().is_some_and(|pass| pass.done))?;
+            client.show(&reports, REMEDY)?;
+            if deep { reports[0].require_deep() } else { Ok(()) }
+        }
+        ReplicationCommand::Confirm { bucket, allow_loss, client } => confirm(&client, &bucket, &allow_loss),
+        ReplicationCommand::Refill { bucket, client } => {
+            let mut reports: [Report; 1] = [client.call("refill", json!({ "bucket": bucket }))?];
+            catch_up(&client, &mut reports)?;
             client.show(&reports, REMEDY)
         }
         ReplicationCommand::Promote { bucket, client } => set_replica(&client, &bucket, false),
         ReplicationCommand::Demote { bucket, client } => set_replica(&client, &bucket, true),
     }
+}
+
+fn confirm(client: &Client, bucket: &str, allow_loss: &[String]) -> Result<()> {
+    let report: Report = client.call("confirm", json!({ "bucket": bucket, "allow_loss": allow_loss }))?;
+    if client.json {
+        say!("{}", serde_json::to_string_pretty(&report)?);
+        return Ok(());
+    }
+
+    let target = format!("{}/{}", report.remote.unwrap_or_default(), report.remote_bucket);
+    let losses = if allow_loss.is_empty() { "none".to_owned() } else { allow_loss.join(", ") };
+    say!("Confirmed the replication of {bucket} to {}. Allowed losses: {losses}.", printable(&target));
+    Ok(())
 }
 
 /// Waits for the backlog to drain, or for the retries of the last keys to stay unsuccessful.

@@ -33,6 +33,7 @@ use tokio::task::spawn_blocking;
 use super::relocate::Uncovered;
 use super::snapshot::Scratch;
 use crate::config::settings::Settings;
+use crate::transfers::printable;
 
 pub const FORMAT: u32 = 1;
 pub const VERSIONED: &str = "the checkpoint bucket is versioned, so expired checkpoints keep using space. \
@@ -185,20 +186,28 @@ impl Remote {
             Error::Internal(cause) => cause.to_string(),
             error => error.to_string(),
         };
-        let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
+        let said = match (element(&text, "Code"), element(&text, "Message")) {
+            (Some(code), Some(message)) => format!("{code}: {}", message.trim_end_matches('.')),
+            (code, _) => code.unwrap_or(&text).to_owned(),
+        };
         let hint = match text.contains("invalid peer certificate") {
+            true if text.contains("CaUsedAsEndEntity") => {
+                ". The remote's certificate is marked as a CA. Give it one with CA:FALSE, and name that in ca_file"
+            }
             true => ". Check the remote's certificate, and set its ca_file for a private CA",
             false if text.contains("NoSuchBucket") => {
                 ". Correct checkpoint.bucket, or create the bucket to write checkpoints to it"
             }
             false => "",
         };
-        anyhow::anyhow!(
-            "cannot {verb} {}: {:.500}{hint}",
-            self.name,
-            code.map_or(text.as_str(), |(code, _)| code)
-        )
+        anyhow::anyhow!("cannot {verb} {}: {:.500}{hint}", self.name, printable(&said))
     }
+}
+
+/// The content of an element of the S3 error that a text quotes.
+fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(&format!("<{name}>"))?;
+    rest.split_once('<').map(|(content, _)| content).filter(|content| !content.is_empty())
 }
 
 /// The client does not repeat a request that has stalled for long, and one stall must not end a transfer of hours.

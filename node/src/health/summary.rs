@@ -174,6 +174,9 @@ impl Summary {
             }
             self.advice.splice(at..at, advice.drain(..));
         }
+        if let Some(transfers) = &mut self.transfers {
+            self.advice.append(&mut transfers.reminders);
+        }
         self
     }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::config::settings::Settings;
 use crate::layout::count;
 use crate::s3_client::Target;
-use crate::transfers::{Client, Kind, Report, State, age};
+use crate::transfers::{Client, Kind, Report, State, age, printable};
 
 /// The rest of the status must not wait long for a store that is unwell.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +26,9 @@ pub struct Transfers {
     error: Option<String>,
     #[serde(skip)]
     pub advice: Vec<String>,
+    /// Advice that does not make the store degraded.
+    #[serde(skip)]
+    pub reminders: Vec<String>,
 }
 
 impl Transfers {
@@ -49,6 +52,14 @@ impl Transfers {
             is_late = report.oldest_seconds > MAX_LAG_SECONDS;
         } else if report.state != State::Finished {
             self.unfinished_imports += 1;
+        }
+        if report.unconfirmed {
+            let Report { account, remote_bucket, .. } = report;
+            let remote = report.remote.as_deref().unwrap_or("");
+            self.reminders.push(printable(&format!(
+                "The replication of {bucket:?} ({account}) to {remote}/{remote_bucket} is unconfirmed. \
+                 If it is intended, run `kodiak replication confirm`."
+            )));
         }
         if is_late || report.has_problems() {
             let state = if report.has_problems() { "has a problem" } else { "is behind" };

@@ -1,10 +1,12 @@
 //! The S3 stores that buckets can be imported from or replicated to.
 
+mod trust;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use async_trait::async_trait;
 use http_body_util::BodyExt;
 use hyper::{Request, Response};
@@ -15,12 +17,9 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kodiak_proxy::http::ResponseBody;
 use kodiak_proxy::s3::{Remote, Transport};
 use kodiak_proxy::store::StoreError;
-use reqwest::Url;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
-use crate::config::settings::RemoteSettings;
+use crate::config::settings::{RemoteSettings, Settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shorter than servers usually keep an idle connection, because a write on a closed one is not repeated at once.
@@ -30,27 +29,14 @@ const MAX_IDLE: usize = 128;
 const MAX_HEADERS: usize = 1024;
 
 impl RemoteSettings {
-    fn roots(&self, url: &Url) -> Result<RootCertStore> {
-        let mut roots = RootCertStore::empty();
-        if let Some(file) = &self.ca_file {
-            let certificates =
-                CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            roots.add_parsable_certificates(
-                certificates.with_context(|| format!("cannot read {}", file.display()))?,
-            );
-            ensure!(!roots.is_empty(), "{} has no PEM certificate", file.display());
-        } else if url.scheme() == "https" {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            ensure!(!roots.is_empty(), "the system has no CA certificates: install them or name a file");
-        }
-        Ok(roots)
-    }
-
     fn build(&self, name: &str) -> Result<Remote> {
         let url = self.url(name)?;
+        let verifier = trust::Verifier::new(self.ca_file.as_deref(), url.scheme())
+            .with_context(|| format!("proxy.remote.{name}.ca_file"))?;
         let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(self.roots(&url).with_context(|| format!("proxy.remote.{name}.ca_file"))?)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
@@ -64,7 +50,13 @@ impl RemoteSettings {
             .http1_max_headers(MAX_HEADERS)
             .build(HttpsConnector::from((tcp, tls)));
         let transport = Arc::new(Http { client, origin: url.origin().ascii_serialization() });
-        let remote = Remote::new(url.authority(), &self.access_key, self.secret_key.clone(), transport);
+        let mut remote = Remote::new(url.authority(), &self.access_key, self.secret_key.clone(), transport);
+        if self.read_only {
+            remote = remote.read_only();
+        }
+        if let Some(buckets) = &self.buckets {
+            remote = remote.for_buckets(buckets.clone());
+        }
         Ok(remote
             .in_region(&self.region)
             .for_accounts(self.accounts.clone())
@@ -73,8 +65,20 @@ impl RemoteSettings {
 }
 
 /// Builds the remotes of a configuration. Nothing is contacted yet.
-pub fn build(sections: &BTreeMap<String, RemoteSettings>) -> Result<BTreeMap<String, Remote>> {
-    sections.iter().map(|(name, settings)| Ok((name.clone(), settings.build(name)?))).collect()
+pub fn build(settings: &Settings) -> Result<BTreeMap<String, Remote>> {
+    let sections = &settings.proxy.remotes;
+    let mut remotes = BTreeMap::new();
+    for (name, section) in sections {
+        let mut remote = section.build(name)?;
+        if let Some(checkpoint) = &settings.checkpoint
+            && let Some(of_checkpoints) = sections.get(&checkpoint.remote)
+            && of_checkpoints.url(&checkpoint.remote)? == section.url(name)?
+        {
+            remote = remote.with_checkpoints_in(&checkpoint.bucket);
+        }
+        remotes.insert(name.clone(), remote);
+    }
+    Ok(remotes)
 }
 
 /// Uses hyper directly, because reqwest would turn the key `a/../b` into `b`.
@@ -84,7 +88,13 @@ struct Http {
 }
 
 fn root_cause(error: impl Into<anyhow::Error>) -> String {
-    error.into().root_cause().to_string()
+    let cause = error.into().root_cause().to_string();
+    if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
+        return format!(
+            "{cause}. Put the remote's certificate, or that of its CA, into the remote's ca_file"
+        );
+    }
+    cause
 }
 
 #[async_trait]

@@ -183,6 +183,23 @@ impl Acl {
         object.header(OBJECT_ACL).is_some_and(|stored| stored.starts_with(WITH_READERS))
     }
 
+    /// An object's stored ACL without its public grants.
+    pub(crate) fn without_public(stored: &str) -> String {
+        let mut acl = Acl::decode(stored);
+        acl.grants.retain(|grant| !grant.grantee.is_public());
+        acl.encode_as(if stored.starts_with(WITH_READERS) { WITH_READERS } else { PLAIN })
+    }
+
+    /// Whether the object's ACL admits other users than it would without one.
+    pub(crate) fn differs_from_inherited(bucket: &Directory, object: &ObjectRecord) -> bool {
+        let shared = |acl: Acl| {
+            let mut acl = acl.effective(bucket);
+            acl.grants.retain(|grant| !matches!(grant.grantee, Grantee::Owner | Grantee::BucketOwner));
+            acl
+        };
+        !shared(Acl::of_object(bucket, object)).same_as(&shared(Acl::inherited(bucket)))
+    }
+
     fn encode_as(&self, kind: &str) -> String {
         let mut text = kind.to_owned();
         for Grant { grantee, permission } in &self.grants {

@@ -205,6 +205,29 @@ pub(crate) fn may_assume(
         && trust.evaluate(&request) == Decision::Allow
 }
 
+/// Decides `iam:PassRole` on a remote that the operator has given to `account`. No bucket policy can grant it.
+pub(crate) fn may_use_remote(
+    requester: &Requester<'_>,
+    account: &str,
+    arn: &str,
+    context: &dyn Context,
+) -> bool {
+    let Some(principal) = requester.principal.filter(|_| requester.scope.is_none()) else { return false };
+    let caller = Caller::of(requester.identity);
+    let request = policy::Request {
+        principal: Some(principal),
+        caller,
+        action: Action::PassRole,
+        account,
+        bucket: arn,
+        key: None,
+        context,
+    };
+    let Ok(own) = caller.permissions(&request) else { return false };
+
+    !own.exceeds_session && (principal.owns(account) || own.grant.is_some() && principal.account == account)
+}
+
 /// Whether only the bucket's own account may perform the action.
 pub(crate) fn manages_policy(action: Action) -> bool {
     matches!(action, Action::GetBucketPolicy | Action::PutBucketPolicy | Action::DeleteBucketPolicy)

@@ -24,7 +24,7 @@ macro_rules! actions {
 
 // Actions of features that Kodiak lacks are listed too, so that a policy written for AWS is valid here.
 actions! {
-    role: AssumeRole AssumeRoleWithWebIdentity TagSession SetSourceIdentity;
+    role: AssumeRole AssumeRoleWithWebIdentity TagSession SetSourceIdentity PassRole;
     account: ListAllMyBuckets;
     bucket:
         CreateBucket DeleteBucket GetBucketLocation ListBucket ListBucketVersions ListBucketMultipartUploads
@@ -54,6 +54,10 @@ actions! {
         GetObjectVersionForReplication InitiateReplication ObjectOwnerOverrideToBucketOwner
         ReplicateDelete ReplicateObject ReplicateTags;
 }
+
+/// Of the actions on a role, one belongs to the service `iam`, and the others to `sts`.
+const OF_IAM: Actions = Actions(1 << Action::PassRole as u32);
+const OF_STS: Actions = Actions(ON_ROLE.0 & !OF_IAM.0);
 
 const LISTINGS: [Action; 3] =
     [Action::ListBucket, Action::ListBucketVersions, Action::ListBucketMultipartUploads];
@@ -108,7 +112,8 @@ impl Actions {
         let value = value.to_ascii_lowercase();
         let (service, glob) = match value.split_once(':') {
             Some(("s3", glob)) => (ON_ROLE.complement(), glob),
-            Some(("sts", glob)) => (ON_ROLE, glob),
+            Some(("sts", glob)) => (OF_STS, glob),
+            Some(("iam", glob)) => (OF_IAM, glob),
             None if value == "*" => (Actions(u128::MAX), "*"),
             _ => return Actions::default(),
         };
@@ -125,6 +130,10 @@ impl Actions {
         self.0 == 0
     }
 
+    pub(super) fn without_iam(self) -> Actions {
+        Actions(self.0 & !OF_IAM.0)
+    }
+
     pub(super) fn union(self, other: Actions) -> Actions {
         Actions(self.0 | other.0)
     }
@@ -138,7 +147,7 @@ impl Actions {
     }
 
     pub(super) fn any_on_role(self) -> bool {
-        self.0 & ON_ROLE.0 != 0
+        self.0 & OF_STS.0 != 0
     }
 
     pub(super) fn any_on_bucket(self) -> bool {

@@ -130,7 +130,12 @@ impl Statement {
                 Principals::parse(principal.value, principal.negated)?
             }
         };
-        let actions = parse_actions(&Element::find(statement, "Action")?, kind)?;
+        let action = Element::find(statement, "Action")?;
+        let mut actions = parse_actions(&action, kind)?;
+        if allows && action.negated {
+            // Policies that were imported from MinIO have this form, and mean only S3.
+            actions = actions.without_iam();
+        }
         let (resources, other_resources) = match kind {
             PolicyKind::Trust => prohibit(statement, "Resource").map(|()| (Resources::default(), true))?,
             _ => {
@@ -198,7 +203,7 @@ fn parse_actions(element: &Element<'_>, kind: PolicyKind) -> Result<Actions, Mal
             .split_once(':')
             .is_some_and(|(service, action)| is_word(service, "-") && is_word(action, "*?"));
         let is_valid = match kind {
-            PolicyKind::Bucket => !named.is_empty(),
+            PolicyKind::Bucket => !named.without_iam().is_empty(),
             PolicyKind::Trust => named.any_on_role(),
             // As on AWS, an unknown action matches nothing. The policies of backup products list several.
             PolicyKind::Identity => !named.is_empty() || is_well_formed,

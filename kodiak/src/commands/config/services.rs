@@ -94,7 +94,7 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     findings.record(proxy.encryption.check().context("proxy.encryption.root_key"));
     findings.record(webhooks::build(&proxy.webhooks));
     findings.record(issuers::build(&proxy.issuers));
-    findings.record(remote_stores::build(&proxy.remotes));
+    findings.record(remote_stores::build(settings));
     if let Some(keystone) = &proxy.keystone {
         findings.record(Keystone::new(keystone.clone()).map_err(explain).context("[proxy.keystone]"));
     }

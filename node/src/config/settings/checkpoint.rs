@@ -1,6 +1,6 @@
 //! The `[checkpoint]` section.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
@@ -41,9 +41,17 @@ impl CheckpointSettings {
             all.identity.is_some(),
             "[checkpoint] requires [identity], whose key encrypts the checkpoints"
         );
+        let Some(limits) = all.proxy.remotes.get(remote) else {
+            bail!("checkpoint.remote is {remote:?}: add a section [proxy.remote.{remote}]");
+        };
+        // Checkpoints have a client of their own, which reaches only this bucket.
         ensure!(
-            all.proxy.remotes.contains_key(remote),
-            "checkpoint.remote is {remote:?}: add a section [proxy.remote.{remote}]"
+            !limits.read_only,
+            "checkpoint.remote is {remote:?}, which has read_only = true: use another remote"
+        );
+        ensure!(
+            limits.buckets.as_ref().is_none_or(|allowed| allowed.contains(bucket)),
+            "checkpoint.bucket is {bucket:?}: add it to proxy.remote.{remote}.buckets"
         );
         let is_plain = |it: char| it.is_ascii_alphanumeric();
         ensure!(

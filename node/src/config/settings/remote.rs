@@ -21,6 +21,11 @@ pub struct RemoteSettings {
     /// The storage accounts that may use the remote. `*` allows all.
     #[serde(default)]
     pub(crate) accounts: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) read_only: bool,
+    /// The only buckets that Kodiak sends requests for. Default: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) buckets: Option<Vec<String>>,
     #[serde(default = "default_region")]
     pub(crate) region: String,
     /// PEM certificates to trust in place of the system's.
@@ -59,6 +64,12 @@ impl RemoteSettings {
             ensure!(
                 account == "*" || account.contains('_') && !account.contains('*'),
                 "proxy.remote.{name}.accounts has {account:?}: use a storage account such as \"AUTH_test\", or \"*\""
+            );
+        }
+        for bucket in self.buckets.iter().flatten() {
+            ensure!(
+                !bucket.is_empty() && !bucket.contains(['/', '*']),
+                "proxy.remote.{name}.buckets has {bucket:?}: use a bucket's name, without a path or wildcard"
             );
         }
         let is_https = self.url(name)?.scheme() == "https";
@@ -110,6 +121,7 @@ mod tests {
             ("secret_key", "''"),
             ("region", "''"),
             ("accounts", "['test']"),
+            ("buckets", "['logs-*']"),
             ("ca_file", "'ca.pem'"),
             ("max_backlog", "0"),
         ] {

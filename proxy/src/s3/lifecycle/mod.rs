@@ -26,7 +26,8 @@ use super::object::metadata::modified;
 use super::response::gone;
 use super::xml::Xml;
 use crate::http::{RequestBody, empty};
-use rules::{Day, Expiry, Lifecycle, Subject};
+use crate::policy::Action;
+use rules::{Day, Expiration, Expiry, Lifecycle, Subject};
 
 /// The size limit of a stored configuration: about 260 bytes for each of 1,000 rules.
 const MAX_STORED: usize = 256 << 10;
@@ -66,6 +67,7 @@ impl S3Front {
     pub(super) async fn put_lifecycle(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_record(call).await?;
         let mut lifecycle = parse(&self.receive_xml(call, body).await?)?;
+        self.permit_rules(call, &lifecycle)?;
         lifecycle.transition_minimum = call.header(TRANSITION_MINIMUM).map(str::to_owned);
         if !TRANSITION_MINIMUMS.contains(&transition_minimum(&lifecycle)) {
             let values = TRANSITION_MINIMUMS.join(" or ");
@@ -85,6 +87,18 @@ impl S3Front {
         self.store.schedule_scan(&bucket.name).await?;
         let builder = Response::builder().header(TRANSITION_MINIMUM, transition_minimum(&lifecycle));
         Ok(builder.header("content-length", 0).body(empty())?)
+    }
+
+    fn permit_rules(&self, call: &Call, lifecycle: &Lifecycle) -> Result<(), S3Error> {
+        for rule in lifecycle.rules.iter().filter(|rule| rule.enabled) {
+            if matches!(rule.expiration, Some(Expiration::Days(_) | Expiration::Date(_))) {
+                self.permit_expiring(call, Action::DeleteObject, rule.filter.prefix())?;
+            }
+            if rule.noncurrent.is_some() {
+                self.permit_expiring(call, Action::DeleteObjectVersion, rule.filter.prefix())?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn delete_lifecycle(&self, call: &Call) -> Answer {

@@ -20,9 +20,10 @@ use tokio::time::timeout;
 
 use super::{Remote, Result};
 use crate::http::{ResponseBody, empty, full, header, streamed};
+use crate::s3::access::split_qualified;
 use crate::s3::auth::sigv4::Verified;
 use crate::s3::xml;
-use crate::store::transfer::TransferError;
+use crate::store::transfer::{Link, TransferError};
 use crate::store::{ByteStream, StoreError};
 
 /// The longest silence during a read, for which a client may be waiting.
@@ -52,6 +53,8 @@ pub(in crate::s3) struct Client {
     pub(super) remote: Arc<Remote>,
     pub(super) clock: Arc<Clock>,
     pub(super) is_local: bool,
+    /// Set if it sends for a replicated bucket.
+    pub(super) link: Option<Arc<Link>>,
 }
 
 /// The path and query of a request.
@@ -72,6 +75,16 @@ pub(super) fn target(bucket: &str, key: &str, query: Pairs<'_>) -> Result<String
 }
 
 impl Client {
+    /// The buckets to which the operator has limited the remote.
+    pub(in crate::s3) fn named_buckets(&self) -> Option<&[String]> {
+        self.remote.limits.buckets.as_deref()
+    }
+
+    pub(in crate::s3) fn holds_checkpoints(&self, bucket: &str) -> bool {
+        let bare = |name: &str| split_qualified(name).map_or(name, |(_, bucket)| bucket).to_owned();
+        self.remote.checkpoint_bucket.as_deref().is_some_and(|reserved| bare(reserved) == bare(bucket))
+    }
+
     /// A request with both bodies in memory. Any status is `Ok`.
     #[expect(clippy::too_many_arguments, reason = "the parts of an HTTP request, in their order")]
     pub(in crate::s3) async fn call(
@@ -157,9 +170,10 @@ impl Client {
         if self.is_local {
             return Ok((head, Verified::without_chunks()));
         }
+        let encoding = head.headers.remove(ACCEPT_ENCODING);
         let signed = self.remote.signer.sign(&mut head, self.now_millis() / 1000).ok_or_else(invalid)?;
         // Not signed, because gateways rewrite them.
-        head.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        head.headers.insert(ACCEPT_ENCODING, encoding.unwrap_or(HeaderValue::from_static("identity")));
         head.headers
             .insert(USER_AGENT, HeaderValue::from_static(concat!("kodiak/", env!("CARGO_PKG_VERSION"))));
         Ok((head, signed))
@@ -169,7 +183,9 @@ impl Client {
         self.clock.wall_micros() / 1000
     }
 
+    /// Every request to a remote passes through here.
     async fn send(&self, head: Parts, body: ResponseBody) -> Result<Response<ResponseBody>> {
+        self.remote.limits.check(&head.method, head.uri.path())?;
         let sent = self.remote.transport.send(Request::from_parts(head, body)).await;
         sent.map_err(|why| TransferError::Unavailable(format!("cannot reach the remote: {why}")))
     }
@@ -235,8 +251,14 @@ pub(in crate::s3) fn error_code(response: &Response<Bytes>) -> String {
 /// The error for a failed response to the operation `what`.
 pub(in crate::s3) fn failure(what: &str, response: &Response<Bytes>) -> TransferError {
     let (ErrorXml { code, mut message }, status) = (ErrorXml::of(response), response.status().as_u16());
-    if response.status().is_redirection() {
-        message = "Redirects are not followed. Check the remote's endpoint and region.".into();
+    let region = header(response.headers(), "x-amz-bucket-region");
+    let is_misdirected = response.status().is_redirection() || code == "AuthorizationHeaderMalformed";
+    if let Some(region) = region.filter(|_| is_misdirected) {
+        message = format!(
+            "The bucket is in the region {region:.64}. Use a remote with that region and its endpoint. {message}"
+        );
+    } else if response.status().is_redirection() {
+        message = format!("Redirects are not followed. Check the remote's endpoint and region. {message}");
     }
     let said: String =
         format!("{code}: {message}").chars().filter(|c| !c.is_control()).take(MAX_MESSAGE).collect();

@@ -5,7 +5,10 @@
 
 mod bucket;
 mod client;
+mod digest;
 mod download;
+mod encryption;
+mod limits;
 mod listing;
 mod local;
 mod metadata;
@@ -31,7 +34,7 @@ pub(super) use replica::ROUTE as REPLICA_ROUTE;
 use super::S3Front;
 use super::auth::outgoing::Signer;
 use crate::http::ResponseBody;
-use crate::store::transfer::{Address, RemoteBucket, Remotes, TransferError};
+use crate::store::transfer::{Address, Link, RemoteBucket, Remotes, TransferError};
 
 type Result<T, E = TransferError> = std::result::Result<T, E>;
 
@@ -55,6 +58,8 @@ pub struct Remote {
     signer: Signer,
     transport: Arc<dyn Transport>,
     accounts: Vec<String>,
+    limits: limits::Limits,
+    checkpoint_bucket: Option<String>,
     max_backlog: u64,
     checked: Cache<String, metadata::Checked>,
 }
@@ -70,6 +75,8 @@ impl Remote {
             signer: Signer::new(access_key, secret_key),
             transport,
             accounts: Vec::new(),
+            limits: limits::Limits::default(),
+            checkpoint_bucket: None,
             max_backlog: Remote::DEFAULT_BACKLOG,
             checked: Cache::new(CHECKED_BUCKETS),
         }
@@ -78,6 +85,23 @@ impl Remote {
     /// Sets the storage accounts that may use it. `*` allows all.
     pub fn for_accounts(self, accounts: Vec<String>) -> Remote {
         Remote { accounts, ..self }
+    }
+
+    /// Refuses to send any request that could change the remote.
+    pub fn read_only(mut self) -> Remote {
+        self.limits.read_only = true;
+        self
+    }
+
+    /// Refuses to send requests for other buckets than these.
+    pub fn for_buckets(mut self, buckets: Vec<String>) -> Remote {
+        self.limits.buckets = Some(buckets);
+        self
+    }
+
+    /// Names the bucket that holds the operator's checkpoints, so that no new replication rule can write to it.
+    pub fn with_checkpoints_in(self, bucket: &str) -> Remote {
+        Remote { checkpoint_bucket: Some(bucket.to_owned()), ..self }
     }
 
     /// Sets the region that signatures name.
@@ -108,7 +132,7 @@ impl Registry {
                 Arc::new(Remote::new("", "", Secret::new(String::new()), Arc::new(local)))
             }
         };
-        Ok(Client { remote, clock: self.clock.clone(), is_local: name.is_none() })
+        Ok(Client { remote, clock: self.clock.clone(), is_local: name.is_none(), link: None })
     }
 
     fn permitted(&self, account: &str, name: &str) -> Result<Arc<Remote>> {
@@ -129,6 +153,19 @@ impl Remotes for Registry {
     fn open(&self, account: &str, address: &Address) -> Result<Arc<dyn RemoteBucket>> {
         let client = self.client(account, address.remote.as_deref())?;
         Ok(Arc::new(bucket::Bucket { client, name: address.bucket.clone() }))
+    }
+
+    fn open_target(&self, account: &str, address: &Address, link: Link) -> Result<Arc<dyn RemoteBucket>> {
+        let mut client = self.client(account, address.remote.as_deref())?;
+        // The job then reports one error and keeps its queue, instead of failing each key.
+        client.remote.limits.check_writable()?;
+        client.link = Some(Arc::new(link));
+        Ok(Arc::new(bucket::Bucket { client, name: address.bucket.clone() }))
+    }
+
+    fn is_same_store(&self, first: &Address, second: &Address) -> bool {
+        let [first, second] = [first, second].map(|address| self.remotes.get(address.remote.as_ref()?));
+        first.zip(second).is_some_and(|(first, second)| first.host == second.host)
     }
 
     fn max_backlog(&self, address: &Address) -> u64 {

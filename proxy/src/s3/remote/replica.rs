@@ -6,6 +6,8 @@
 //! | `same` | GET | Nothing: it is sent only to a Kodiak |
 //! | `attach`, `offer` | POST | An invalid request |
 //!
+//! `attach` and `offer` name the sending bucket in `source`. With `claim`, `attach` makes that the replica's only source.
+//!
 //! An offer's body is JSON, whose length and SHA-256 are in the signed query. With the parameter `content`, the
 //! content and its BLAKE3 digest follow. That digest is keyed by the signing key and the request's signature.
 
@@ -27,7 +29,9 @@ use crate::s3::auth::sigv4::{Verified, sign};
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::{S3Front, audit};
-use crate::store::transfer::{Attached, Offer, Outcome, TransferError, is_replica};
+use crate::store::transfer::{
+    Attached, Offer, Outcome, Peer, TransferError, identity, is_identity, is_replica,
+};
 use crate::store::{ByteStream, LockConfiguration, StoreError};
 
 pub(in crate::s3) const ROUTE: &str = "kodiak-replica";
@@ -75,7 +79,13 @@ impl Client {
 
 impl Bucket {
     pub(super) async fn attach_replica(&self) -> Result<Attached> {
-        from_json(self.call(Method::POST, "", &[(ROUTE, "attach")], &[]).await?)
+        let mut query = vec![(ROUTE, "attach")];
+        if let Some(link) = &self.client.link {
+            query.push(("source", link.source.as_str()));
+            query.extend(link.claims_target.then_some(("claim", "")));
+            query.extend(link.needs_object_lock.then_some(("locked", "true")));
+        }
+        from_json(self.call(Method::POST, "", &query, &[]).await?)
     }
 
     pub(super) async fn send_offer(&self, offer: &Offer, content: Option<ByteStream>) -> Result<Outcome> {
@@ -85,6 +95,7 @@ impl Bucket {
         let (length, hash) = (json.len().to_string(), hex::encode(Sha256::digest(&json)));
         let mut query = vec![(ROUTE, "offer"), ("key", &offer.key), ("length", &length), ("sha256", &hash)];
         query.extend(content.is_some().then_some(("content", "")));
+        query.extend(self.client.link.as_ref().map(|link| ("source", link.source.as_str())));
         let (head, signed) =
             self.client.sign(Method::POST, &target(&self.name, "", &query)?, &[], UNSIGNED)?;
         let (mut total, mut body) = (json.len() as u64, stream::iter([Ok(Bytes::from(json))]).boxed());
@@ -157,6 +168,14 @@ impl Drop for Reader {
     }
 }
 
+fn peer(call: &Call) -> Result<Peer<'_>, S3Error> {
+    let source = call.query("source");
+    if source.is_some_and(|source| !is_identity(source)) {
+        return Err(S3Error::invalid_argument("The source is not the identity of a bucket."));
+    }
+    Ok(Peer { source, user: &call.principal.user })
+}
+
 impl S3Front {
     pub(in crate::s3) async fn serve_replica(&self, call: &mut Call, body: &mut RequestBody) -> Answer {
         if !call.signature.is_some_and(|signature| signature.v4 && signature.place == SignaturePlace::Header)
@@ -185,11 +204,19 @@ impl S3Front {
         // The whole bucket becomes read-only, so a permission for a prefix is not enough.
         self.permit_replication(call, Action::ReplicateObject, "*")?;
         if call.has("locked") && self.store.setting::<LockConfiguration>(&bucket)?.is_none() {
-            let message = "The source has object lock, and this bucket does not.";
+            let message = "The source has object lock. Enable it on the target bucket too.";
             return Err(S3Error::new(StatusCode::NOT_FOUND, "ObjectLockConfigurationNotFoundError", message));
         }
-        let incarnation = self.store.attach_replica(&bucket).await?;
-        to_json(&Attached { incarnation, is_admin: call.principal.reseller_admin && !call.is_restricted() })
+        let peer = peer(call)?;
+        let incarnation = self.store.attach_replica(&bucket, peer).await?;
+        if call.has("claim") {
+            self.store.claim_replica(&bucket, peer).await?;
+        }
+        to_json(&Attached {
+            incarnation,
+            is_admin: call.principal.reseller_admin && !call.is_restricted(),
+            identity: Some(identity(&bucket)),
+        })
     }
 
     async fn serve_offer(&self, call: &Call, bucket: &Directory, body: &mut RequestBody) -> Answer {
@@ -218,7 +245,7 @@ impl S3Front {
         }
         let content =
             call.has("content").then(|| reader.into_content(offer.description.size, &call.verified));
-        to_json(&self.store.receive(call, bucket, offer, content).await?)
+        to_json(&self.store.receive(call, peer(call)?, bucket, offer, content).await?)
     }
 
     fn permit_replication(&self, call: &Call, action: Action, key: &str) -> Result<(), S3Error> {

@@ -70,7 +70,7 @@ impl Link {
     fn bucket(self: &Arc<Self>, access_key: &str, secret: &str) -> Bucket {
         let remote = Arc::new(Remote::new("remote", access_key, Secret::new(secret), self.clone()));
         Bucket {
-            client: Client { remote, clock: self.front.store.shared_clock(), is_local: false },
+            client: Client { remote, clock: self.front.store.shared_clock(), is_local: false, link: None },
             name: "data".into(),
         }
     }

@@ -16,14 +16,17 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::is_user_account;
-use crate::store::transfer::is_replica;
+use crate::store::transfer::{Approval, Loss, is_replica};
 
 const MAX_BODY: usize = 64 << 10;
 /// The actions that change something, and their names in the audit trail.
-const CHANGES: [(&str, &str); 5] = [
+const CHANGES: [(&str, &str); 8] = [
     ("start", "StartImport"),
+    ("scan", "ScanImportSource"),
     ("finish", "FinishImport"),
     ("verify", "VerifyReplication"),
+    ("confirm", "ConfirmReplication"),
+    ("refill", "RefillReplica"),
     ("promote", "PromoteReplica"),
     ("demote", "DemoteToReplica"),
 ];
@@ -51,6 +54,16 @@ struct BucketRequest {
     force: bool,
     #[serde(default)]
     repair: bool,
+    #[serde(default)]
+    deep: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConfirmRequest {
+    account: Option<String>,
+    bucket: String,
+    allow_loss: Vec<Loss>,
 }
 
 pub(super) fn is_admin(call: &Call) -> bool {
@@ -88,7 +101,8 @@ impl S3Front {
         if let Some((_, name)) = change {
             crate::s3::audit::describe(call, name, "");
         }
-        if !is_admin(call) {
+        let is_owner = call.principal.owner && !call.is_restricted();
+        if !(is_admin(call) || is_owner && action == "confirm") {
             return Err(S3Error::denied("Only a reseller administrator can manage imports and replicas."));
         }
         if call.method != Method::POST {
@@ -103,17 +117,23 @@ impl S3Front {
                 let request: RemoteRequest = parse(&body)?;
                 let client = self
                     .remote_client(account(call, request.account.as_deref())?, request.remote.as_deref())?;
-                respond(source::list_buckets(&client).await?)
+                match client.named_buckets() {
+                    Some(names) => respond(names),
+                    None => respond(source::list_buckets(&client).await?),
+                }
             }
             "plan" => Box::pin(self.plan_import(call, parse(&body)?)).await,
             "start" => Box::pin(self.start_import(call, parse(&body)?)).await,
             "status" => self.report_transfers(call, parse(&body)?).await,
+            "confirm" => self.confirm_rules(call, parse(&body)?).await,
             "is-replica" => {
                 let request: StatusRequest = parse(&body)?;
                 let name = request.bucket.unwrap_or_default();
                 let bucket = self.managed_bucket(call, request.account.as_deref(), &name).await?;
                 respond(is_replica(&bucket))
             }
+            "scan" => Box::pin(self.record_scan(call, parse(&body)?)).await,
+            "missing-buckets" => Box::pin(self.missing_buckets(call, parse(&body)?)).await,
             _ if change.is_some() => self.change_transfer(call, action, parse(&body)?).await,
             _ => Err(S3Error::invalid_argument(format!("{ROUTE} has no action {action:?}."))),
         }
@@ -148,14 +168,33 @@ impl S3Front {
         respond(self.store.transfer_reports(bucket.as_deref().map(account_of).or(named), name).await?)
     }
 
+    async fn confirm_rules(&self, call: &Call, request: ConfirmRequest) -> Answer {
+        let mut named = request.account.as_deref();
+        if !is_admin(call) && !call.principal.owns(named.get_or_insert(call.principal.account.as_str())) {
+            return Err(S3Error::denied("Only the bucket's owner can confirm its replication rules."));
+        }
+        let bucket = self.managed_bucket(call, named, &request.bucket).await?;
+        audit_bucket(account_of(&bucket), &request.bucket);
+        let losses: Vec<_> = request.allow_loss.iter().map(|loss| loss.name()).collect();
+        audit::detail("allow_loss", &losses.join(","));
+
+        let approval = Approval { allowed_losses: request.allow_loss };
+        respond(self.store.confirm_replication(&bucket, approval).await?)
+    }
+
     async fn change_transfer(&self, call: &Call, action: &str, request: BucketRequest) -> Answer {
         let bucket = self.managed_bucket(call, request.account.as_deref(), &request.bucket).await?;
         audit_bucket(account_of(&bucket), &request.bucket);
         audit::detail("force", if request.force { "true" } else { "" });
         audit::detail("repair", if request.repair { "true" } else { "" });
         match (action, request.force, request.repair) {
-            ("finish", force, false) => respond(self.store.finish_import(&bucket, force).await?),
-            ("verify", false, repair) => respond(self.store.verify_replication(&bucket, repair).await?),
+            ("finish", force, false) => {
+                respond(self.store.finish_import(&bucket, force, request.deep).await?)
+            }
+            ("verify", false, repair) => {
+                respond(self.store.verify_replication(&bucket, repair, request.deep).await?)
+            }
+            ("refill", false, false) => respond(self.store.refill_target(&bucket).await?),
             ("promote" | "demote", false, false) => {
                 self.store.set_replica(&bucket, action == "demote").await?;
                 respond(json!({}))

@@ -119,7 +119,7 @@ struct Destination {
     metrics: Option<IgnoredAny>,
 }
 
-/// A rule without an ID gets a random one. The caller sets `is_kodiak`.
+/// A rule without an ID gets a random one. The caller sets `is_kodiak` and `approval`.
 pub(in crate::s3) fn parse(text: &[u8]) -> Result<Rules, S3Error> {
     let Configuration { role, mut rules } = xml::parse_root(text, ROOT)?;
     let first = rules.first().ok_or_else(S3Error::malformed_xml)?;
@@ -154,7 +154,13 @@ pub(in crate::s3) fn parse(text: &[u8]) -> Result<Rules, S3Error> {
     }
     rules.retain(|rule| rule.status == Status::Enabled);
     rules.sort_by_key(|rule| Reverse(rule.priority));
-    Ok(Rules { target, is_kodiak: false, rules: rules.iter().map(RuleXml::compile).collect(), document })
+    Ok(Rules {
+        target,
+        is_kodiak: false,
+        rules: rules.iter().map(RuleXml::compile).collect(),
+        document,
+        approval: None,
+    })
 }
 
 fn address(role: &str, destination: &str) -> Result<Address, S3Error> {

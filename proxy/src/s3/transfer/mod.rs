@@ -4,6 +4,7 @@ mod admin;
 pub(super) mod document;
 mod import;
 mod loopback;
+mod missing;
 mod replication;
 mod settings;
 mod source;

@@ -12,9 +12,9 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
-use crate::s3::remote::{REPLICA_ROUTE, error_code, failure};
+use crate::s3::remote::error_code;
 use crate::s3::response::gone;
-use crate::store::transfer::{Address, Replication, is_replica};
+use crate::store::transfer::{Replication, Rules, is_replica};
 use crate::store::{LockConfiguration, Versioning};
 
 /// The source holds a key to its replica. With these operations, a stolen key could destroy versions or stop the copying.
@@ -67,54 +67,57 @@ impl S3Front {
         let mut rules = document::parse(&self.receive_xml(call, body).await?)?;
         audit::detail("remote", rules.target.remote.as_deref().unwrap_or(""));
         audit::detail("destination", &rules.target.bucket);
+        self.permit_remote(call, rules.target.remote.as_deref().unwrap_or(""))?;
+        rules.rules.iter().try_for_each(|rule| self.permit_reading_all(call, &rule.prefix))?;
         if Versioning::of(&bucket) != Versioning::Enabled {
             // Terraform retries on these words.
             return Err(S3Error::invalid_request(
                 "Versioning must be 'Enabled' on the bucket before it can replicate.",
             ));
         }
-        rules.rules.iter().try_for_each(|rule| self.permit_reading_all(call, &rule.prefix))?;
-        rules.is_kodiak = match self.store.setting::<Replication>(&bucket)? {
+
+        let old = self.store.setting::<Replication>(&bucket)?.filter(|old| old.rules.target == rules.target);
+        // Consent to a loss holds for one target.
+        rules.approval = Some(old.as_ref().and_then(|old| old.rules.approval.clone()).unwrap_or_default());
+        match old {
             // Rules can be disabled while the target is down.
-            Some(old) if rules.rules.is_empty() && old.rules.target == rules.target => old.rules.is_kodiak,
-            _ => self.attach_target(call, &bucket, &rules.target).await?,
-        };
+            Some(old) if rules.rules.is_empty() => rules.is_kodiak = old.rules.is_kodiak,
+            _ => {
+                rules.is_kodiak = self.inspect_target(call, &bucket, &rules).await?;
+                self.store.attach_target(&bucket, &rules).await?;
+            }
+        }
         self.store.set_replication(&bucket, Some(rules)).await?;
         Ok(Response::builder().header("content-length", 0).body(empty())?)
     }
 
-    /// Returns whether the target is a Kodiak. Attaching makes that read-only, so every other check comes first.
-    async fn attach_target(
-        &self,
-        call: &Call,
-        bucket: &Directory,
-        target: &Address,
-    ) -> Result<bool, S3Error> {
+    /// Refuses an unfit target without changing it. Returns whether it is a Kodiak.
+    async fn inspect_target(&self, call: &Call, bucket: &Directory, rules: &Rules) -> Result<bool, S3Error> {
+        let target = &rules.target;
         let client = self.remote_client(call.account(), target.remote.as_deref())?;
+        if client.holds_checkpoints(&target.bucket) {
+            return Err(S3Error::invalid_request(format!(
+                "The bucket {} holds this cloud's checkpoints. Choose another destination.",
+                target.bucket
+            )));
+        }
         let is_kodiak = client.is_kodiak(&target.bucket).await?;
         if is_kodiak && client.is_same_bucket(&target.bucket, bucket).await? {
             return Err(S3Error::invalid_request(
                 "A bucket cannot replicate to itself. Choose another destination.",
             ));
         }
-        if self.store.setting::<LockConfiguration>(bucket)?.is_some() {
-            // A key that may only replicate cannot read the setting, so a Kodiak checks it as it attaches.
-            let (method, query) = match is_kodiak {
-                true => (Method::POST, vec![(REPLICA_ROUTE, "attach"), ("locked", "true")]),
-                false => (Method::GET, vec![("object-lock", "")]),
-            };
-            let lock = client.call(method, &target.bucket, "", &query, &[], Bytes::new()).await?;
+        // A key that may only replicate cannot read the setting, so a Kodiak checks it as it attaches.
+        if !is_kodiak && self.store.setting::<LockConfiguration>(bucket)?.is_some() {
+            let query = [("object-lock", "")];
+            let lock = client.call(Method::GET, &target.bucket, "", &query, &[], Bytes::new()).await?;
             if error_code(&lock) == "ObjectLockConfigurationNotFoundError" {
                 return Err(S3Error::invalid_request(format!(
                     "The bucket has object lock. Enable it on the destination {} too.",
                     target.bucket
                 )));
             }
-            if is_kodiak && !lock.status().is_success() {
-                return Err(failure("ReplicateObject", &lock).into());
-            }
         }
-        self.store.open_remote(call.account(), target)?.attach(is_kodiak).await?;
         Ok(is_kodiak)
     }
 

@@ -3,6 +3,7 @@
 use kodiak_storage_api::{Layout, ObjectRecord};
 use serde::{Deserialize, Serialize};
 
+use super::replication::Protection;
 use crate::store::encryption::{is_encrypted, part_size};
 use crate::store::{DELETE_MARKER, LISTED_MODIFIED, MODIFIED};
 
@@ -14,7 +15,7 @@ pub(crate) const EXACT_TIME: &str = "-transfer-exact-time";
 pub(super) const ENCRYPTED: &str = "x-object-sysmeta-transfer-encrypted";
 pub(super) const TAGS: &str = "x-object-sysmeta-s3-tagging";
 
-/// Owners and ACLs stay behind, because they name the users of one store. So do data keys.
+/// Data keys stay behind. Owners and ACLs move only as a [`Protection`].
 const HEADER_PREFIXES: [&str; 3] =
     ["x-object-meta-", "x-object-sysmeta-s3-checksum-", "x-object-sysmeta-symlink-"];
 const HEADERS: [&str; 11] = [
@@ -51,6 +52,12 @@ pub(crate) struct Description {
     pub(crate) is_encrypted: bool,
     /// Empty unless it is a multipart object.
     pub(crate) parts: Vec<u64>,
+    /// Whether the remote that described it is known to derive such an object's ETag from the content.
+    #[serde(skip)]
+    pub(crate) has_digest_etag: bool,
+    /// Set only by replication.
+    #[serde(default)]
+    pub(crate) protection: Protection,
 }
 
 fn is_portable(name: &str) -> bool {
@@ -101,6 +108,8 @@ impl Description {
             expires_at: record.expires_at,
             is_encrypted: is_encrypted(record) || record.header(ENCRYPTED).is_some(),
             parts: part_sizes(record),
+            has_digest_etag: false,
+            protection: Protection::default(),
         }
     }
 

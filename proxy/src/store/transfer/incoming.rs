@@ -8,7 +8,7 @@ use kodiak_storage_api::{Directory, Layout, ObjectPath, ObjectRecord, Row, Times
 use super::Description;
 use super::description::set;
 use crate::store::commit::new_record;
-use crate::store::encryption::Scheme;
+use crate::store::encryption::{KeyError, KmsOptions, Scheme};
 use crate::store::upload::Blocks;
 use crate::store::{ByteStream, LISTED_MODIFIED, NewObject, Staged, Store, StoreError};
 
@@ -65,6 +65,26 @@ impl Incoming {
 }
 
 impl Store {
+    /// SSE-KMS stays SSE-KMS. Its key is the bucket's, or else the one of the same name, or else the default key.
+    async fn incoming_scheme(
+        &self,
+        bucket: &Directory,
+        description: &Description,
+    ) -> Result<Option<Scheme>, StoreError> {
+        let default = self.default_scheme(bucket)?;
+        let kms = description.protection.kms.as_ref().filter(|_| !matches!(default, Some(Scheme::Kms(_))));
+        let Some(kms) = kms else {
+            return Ok(default.or(description.is_encrypted.then_some(Scheme::Managed)));
+        };
+
+        let key_id = match Box::pin(self.new_data_key(Scheme::Kms(kms.clone()), None)).await {
+            Ok(_) => kms.key_id.clone(),
+            Err(KeyError::NoSuchKey(_)) => String::new(),
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Some(Scheme::Kms(KmsOptions { key_id, ..kms.clone() })))
+    }
+
     /// Stores the content, encrypted if the source's was or the bucket's default says so.
     pub(super) async fn stage_incoming(
         self: &Arc<Self>,
@@ -73,7 +93,7 @@ impl Store {
         content: ByteStream,
         needs_md5: bool,
     ) -> Result<Staged, StoreError> {
-        let scheme = self.default_scheme(bucket)?.or(description.is_encrypted.then_some(Scheme::Managed));
+        let scheme = self.incoming_scheme(bucket, description).await?;
         let upload = self.upload(path.clone(), bucket.policy, false).with_scheme(scheme);
         let mut upload = if needs_md5 { upload } else { upload.with_own_etag() };
         upload.write_all(content).await?;

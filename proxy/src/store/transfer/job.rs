@@ -42,6 +42,10 @@ pub(super) struct State {
     pub(super) rate: u64,
     pub(super) ignore_checksum: bool,
     pub(super) total: Option<Total>,
+    /// Whether it was started together with all other buckets of its remote.
+    pub(super) is_of_all: bool,
+    /// Whether a deep verification has failed. An ordinary one could overlook the cause.
+    pub(super) needs_deep: bool,
     /// Set before the bucket's setting is removed.
     pub(super) is_finished: bool,
 
@@ -52,6 +56,12 @@ pub(super) struct State {
     pub(super) is_resync: bool,
     pub(super) incarnation: Option<String>,
     pub(super) has_admin_key: bool,
+    /// Whether the target has been sent the ACLs of earlier versions, or `pass` will do that.
+    pub(super) sends_acls: bool,
+    /// Whether the target also gets the versions that came from it and that it no longer has.
+    pub(super) refills: bool,
+    /// Whether such a version has been left out.
+    pub(super) has_left_out: bool,
     /// Where a search for the oldest queue entry starts, in microseconds since 1970.
     pub(super) cursor: u64,
 }

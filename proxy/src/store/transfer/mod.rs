@@ -1,5 +1,6 @@
 //! Imports from other stores, and replication to them. `docs/design/transfers.md` has the protocols.
 
+mod check;
 mod description;
 mod hooks;
 mod import;
@@ -14,17 +15,21 @@ mod table;
 
 use std::sync::{Arc, OnceLock, Weak};
 
+pub(crate) use check::{Check, Digest, etag_parts};
 pub(super) use description::field;
 pub(crate) use description::{Description, EXACT_TIME, part_sizes};
-pub(crate) use import::{Import, ImportRequest, is_importing};
+pub(crate) use import::{Drive, Import, ImportRequest, Unlisted, is_importing};
 pub(super) use import::{Importer, is_stub, may_be_imported};
 pub(crate) use incoming::original_time;
 pub(super) use incoming::{Incoming, ORIGIN, REPLICA, forget_origin};
 pub(crate) use remote::{
     Address, Attached, Content, Listed, RemoteBucket, RemotePage, RemoteQuery, Remotes, TransferError,
 };
+pub(crate) use replication::{
+    Approval, Link, Loss, Offer, Outcome, Peer, Replication, Rule, Rules, has_replication, identity,
+    is_identity, is_replica,
+};
 pub(super) use replication::{Change, date_edit, needs_versions, refuse_on_replica};
-pub(crate) use replication::{Offer, Outcome, Replication, Rule, Rules, has_replication, is_replica};
 pub(crate) use report::Report;
 pub(super) use table::ACCOUNT;
 

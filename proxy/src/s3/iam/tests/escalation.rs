@@ -1,5 +1,7 @@
 //! No sequence of calls gives a session more than its role or its caller has, and removing either ends it.
 
+mod jobs;
+
 use http::{Method, Request, StatusCode};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -312,6 +314,7 @@ async fn a_session_never_exceeds_or_outlives_its_role_or_caller() {
             world.check(&mut coverage).await;
         }
         world.check_other_routes().await;
+        world.check_jobs().await;
     }
     assert!(coverage.narrower > 10 && coverage.ended > 10 && coverage.chained > 10, "{coverage:?}");
 }

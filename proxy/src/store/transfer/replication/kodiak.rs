@@ -1,6 +1,6 @@
 //! Sends versions to another Kodiak, which takes them in any order and any number of times.
 
-use kodiak_storage_api::VersionId;
+use kodiak_storage_api::{ObjectRecord, VersionId};
 
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
 use super::{Offer, Outcome};
@@ -33,6 +33,17 @@ impl Sender {
         }
     }
 
+    /// Whether a version that the target lacks came from that very bucket, which must then have deleted it.
+    async fn stays_deleted(&self, record: &ObjectRecord) -> Result<bool> {
+        let sender = record.header(super::replica::SENDER);
+        if sender.is_none() || sender != self.target_identity.lock().as_deref() {
+            return Ok(false);
+        }
+        // Only the operator knows whether the target was restored from a backup instead, so the report says so.
+        let state = Box::pin(self.job.update(|state| state.has_left_out = !state.refills)).await?;
+        Ok(state.has_left_out)
+    }
+
     async fn offer(&self, source: &Source<'_>, id: VersionId, task: Task<'_>) -> Result<()> {
         let slot = self.slots.take(0).await;
         let Some(record) = self.selected(source, id).await? else { return Ok(()) };
@@ -61,16 +72,22 @@ impl Sender {
         let mut outcome =
             if is_new && size <= SMALL { Outcome::Missing } else { self.target.offer(&offer, None).await? };
         drop(slot);
+        if outcome == Outcome::Missing && self.stays_deleted(&record).await? {
+            return Ok(());
+        }
         if outcome == Outcome::Missing && !offer.is_comparison {
             let _slot = self.slots.take(size).await;
             let content = self.content(source, id, &record).await?;
             outcome = self.target.offer(&offer, Some(content(0..size))).await?;
         }
         match outcome {
+            Outcome::Equal if offer.is_comparison => {
+                Box::pin(self.check_replica(source, &offer, &record)).await
+            }
             Outcome::Equal => Ok(()),
             Outcome::Missing => Err(differs(id, "is missing")),
             Outcome::OtherContent => Err(differs(id, "has other content")),
-            Outcome::OtherMetadata => Err(differs(id, "has other metadata, tags or locks")),
+            Outcome::OtherMetadata => Err(differs(id, "has other metadata, tags, locks or grants")),
             Outcome::NotCurrent => Err(differs(id, "is not the current one")),
         }
     }

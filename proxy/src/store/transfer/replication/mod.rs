@@ -1,8 +1,11 @@
 //! Replicates a versioned bucket to another store.
 
+mod content;
 mod feed;
 mod kodiak;
+mod pairing;
 mod plain;
+mod protection;
 mod queue;
 mod recheck;
 mod replica;
@@ -17,6 +20,8 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use feed::Batches;
 pub(in crate::store) use feed::Change;
+pub(crate) use pairing::{Link, Peer, identity, is_identity};
+pub(crate) use protection::{Loss, Protection};
 pub(super) use queue::Backlog;
 pub(crate) use replica::{Offer, Outcome, is_replica};
 pub(in crate::store) use replica::{date_edit, refuse_on_replica};
@@ -24,14 +29,22 @@ pub(super) use run::run;
 
 use super::description::{field, tags};
 use super::incoming::{ORIGIN, REPLICA};
-use super::job::{Active, COVERAGE, Job, NOTHING, State};
+use super::job::{COVERAGE, Job, NOTHING, State};
 use super::pass::Pass;
 use super::table::JobId;
-use super::{Address, Report, encode, names};
+use super::{Address, Attached, Report, encode, names};
 use crate::store::{BucketSetting, Store, StoreError, Versioning, is_delete_marker};
 
 /// The header of a version with the job and the queue entry of its last change, separated by a space.
 const ENTRY: &str = "x-object-sysmeta-transfer-entry";
+
+const ADMIN_KEY: &str = "The remote's key is an administrator's, so this site could erase the copy. \
+                         Use a key that has only s3:ReplicateObject and s3:ReplicateDelete.";
+const UNCONFIRMED: &str = "An earlier release stored these rules without checking that their author may use the \
+                           remote. Check the target, and run `kodiak replication confirm`.";
+const UNPROTECTED: &str = "Until then, copies lose their ACLs, and any encryption that the target lacks.";
+const LEFT_OUT: &str = "Versions that were permanently deleted at the target are not sent back. If the target was \
+                        restored from a backup or has lost data, run `kodiak replication refill`.";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rule {
@@ -49,6 +62,22 @@ pub(crate) struct Rules {
     pub(crate) rules: Vec<Rule>,
     /// What GetBucketReplication returns.
     pub(crate) document: String,
+    /// `None` if an earlier release stored the rules, and no owner has confirmed them.
+    #[serde(default)]
+    pub(crate) approval: Option<Approval>,
+}
+
+/// Records that a caller who may use the remote has set or confirmed the rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Approval {
+    pub(crate) allowed_losses: Vec<Loss>,
+}
+
+impl Rules {
+    /// Unconfirmed rules keep sending what they always have.
+    fn allows(&self, loss: Loss) -> bool {
+        self.approval.as_ref().is_none_or(|approval| approval.allowed_losses.contains(&loss))
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,6 +116,18 @@ fn require_versioning(bucket: &Directory) -> Result<(), StoreError> {
 }
 
 impl Replication {
+    pub(super) fn warning(&self, state: &State) -> Option<String> {
+        let is_unconfirmed = self.rules.approval.is_none();
+        let warnings = [
+            is_unconfirmed.then_some(UNCONFIRMED),
+            (is_unconfirmed && !state.sends_acls).then_some(UNPROTECTED),
+            state.has_admin_key.then_some(ADMIN_KEY),
+            state.has_left_out.then_some(LEFT_OUT),
+        ];
+        let warnings: Vec<&str> = warnings.into_iter().flatten().collect();
+        (!warnings.is_empty()).then(|| warnings.join(" "))
+    }
+
     pub(in crate::store) fn covers(&self, key: &str) -> bool {
         self.rules.rules.iter().any(|rule| key.starts_with(&rule.prefix))
     }
@@ -127,6 +168,21 @@ impl State {
         }
     }
 
+    /// Schedules the pass that the target needs if it is another bucket than before, or has begun to take ACLs.
+    fn follow_target(&mut self, target: &Attached, now: u64) {
+        let takes_acls = target.identity.is_some();
+        match self.incarnation.replace(target.incarnation.clone()) {
+            Some(old) if old != target.incarnation => self.resync(now),
+            Some(_) if takes_acls && !self.sends_acls => {
+                self.is_resync &= self.due_pass().is_some();
+                self.restart(now);
+            }
+            _ => {}
+        }
+        self.sends_acls = takes_acls;
+        self.has_admin_key = target.is_admin;
+    }
+
     /// Schedules a comparison of every key.
     fn resync(&mut self, since: u64) {
         self.is_resync = true;
@@ -147,28 +203,49 @@ impl Store {
         let (job, revision) = match self.setting::<Replication>(bucket)? {
             Some(old) if old.rules.target == rules.target => (old.job.clone(), now.max(old.revision + 1)),
             _ => {
-                self.refuse_shared_target(&rules.target).await?;
                 let state = State { address: rules.target.clone(), cursor: now, ..State::default() };
                 let job = Job::create(self, bucket, &state).await?.id;
                 job.queue().create(self).await?;
                 (job, now)
             }
         };
-        self.put_setting::<Replication>(bucket, encode(&Replication { rules, job, revision })?).await
+        let headers = vec![
+            (Replication::HEADER.into(), encode(&Replication { rules, job, revision })?),
+            (pairing::IDENTITY.into(), identity(bucket)),
+        ];
+        let (account, name) = names(bucket);
+        self.update_container(account, name, headers).await
     }
 
-    /// Otherwise a caller who controls any bucket could write into the copy of another.
-    async fn refuse_shared_target(self: &Arc<Self>, target: &Address) -> Result<(), StoreError> {
-        for job in Job::all(self, String::new()).await? {
-            if matches!(job.active().await?, Some(Active::Replication(_, other)) if other.rules.target == *target)
-            {
-                return Err(StoreError::Refused(format!(
-                    "Another bucket already replicates to {}.",
-                    target.bucket
-                )));
-            }
-        }
-        Ok(())
+    fn replication_of(&self, bucket: &Directory) -> Result<Arc<Replication>, StoreError> {
+        let missing =
+            || StoreError::Refused(format!("The bucket {} has no replication rules.", names(bucket).1));
+        self.setting::<Replication>(bucket)?.ok_or_else(missing)
+    }
+
+    /// Replaces any earlier approval of the bucket's rules.
+    pub(crate) async fn confirm_replication(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        approval: Approval,
+    ) -> Result<Report, StoreError> {
+        let replication = self.replication_of(bucket)?;
+        let rules = Rules { approval: Some(approval), ..replication.rules.clone() };
+        self.set_replication(bucket, Some(rules)).await?;
+        Job::of(self, bucket, &replication.job).report().await
+    }
+
+    /// Schedules a pass that also sends the versions that came from the target.
+    pub(crate) async fn refill_target(self: &Arc<Self>, bucket: &Directory) -> Result<Report, StoreError> {
+        let job = Job::of(self, bucket, &self.replication_of(bucket)?.job);
+        let now = self.clock.wall_micros();
+        let refill = |state: &mut State| {
+            state.refills = true;
+            state.has_left_out = false;
+            state.resync(now);
+        };
+        job.update(refill).await?;
+        job.report().await
     }
 
     /// Schedules a pass for versions that were stored without a queue entry.
@@ -187,15 +264,16 @@ impl Store {
         self: &Arc<Self>,
         bucket: &Directory,
         repair: bool,
+        deep: bool,
     ) -> Result<Report, StoreError> {
-        let Some(replication) = self.setting::<Replication>(bucket)? else {
-            return Err(StoreError::Refused(format!(
-                "The bucket {} has no replication rules.",
-                names(bucket).1
-            )));
-        };
+        let replication = self.replication_of(bucket)?;
         let (job, now) = (Job::of(self, bucket, &replication.job), self.clock.now().micros());
-        job.update(|state| state.verification = Some(Pass { repair, ..state.next_pass(now) })).await?;
+        let schedule = |state: &mut State| {
+            // A job that still runs with earlier rules must leave the verification to its successor.
+            state.follow(&replication);
+            state.verification = Some(Pass { repair, deep, ..state.next_pass(now) });
+        };
+        job.update(schedule).await?;
         job.report().await
     }
 

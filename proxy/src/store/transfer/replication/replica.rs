@@ -6,12 +6,14 @@ use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Timestamp, Version
 use serde::{Deserialize, Serialize};
 
 use super::feed::{entry_name, parse_entry};
+use super::pairing::{IDENTITY, Peer, identity};
 use super::require_versioning;
+use crate::access::OBJECT_ACL;
 use crate::large;
 use crate::store::object_lock::has_object_lock;
 use crate::store::quota::Growth;
-use crate::store::transfer::description::set;
-use crate::store::transfer::incoming::REPLICA;
+use crate::store::transfer::description::{field, set};
+use crate::store::transfer::incoming::{ORIGIN, REPLICA};
 use crate::store::transfer::{Description, Incoming, is_importing, names};
 use crate::store::{
     Actor, Bypass, ByteStream, LockMode, ObjectLock, Store, StoreError, WriteError, is_delete_marker,
@@ -22,6 +24,8 @@ pub(super) const ROLE: &str = "x-container-sysmeta-replica";
 const PROMOTED: &str = "promoted";
 /// The header of a version with the [`Offer::revision`] of its metadata.
 const REVISION: &str = "x-object-sysmeta-transfer-revision";
+/// The header of a version with the [`identity`] of the bucket that sent it.
+pub(super) const SENDER: &str = "x-object-sysmeta-transfer-sender";
 const READ_ONLY: &str = "The bucket is a read-only replica. An administrator can make it writable with `kodiak replication promote`.";
 /// This store's clocks move ahead to a version's id, so a source may lead them only by these microseconds.
 const MAX_AHEAD: u64 = 5_000_000;
@@ -62,13 +66,20 @@ pub(super) fn revision_of(version: &ObjectRecord, id: VersionId) -> Timestamp {
 
 /// Dates an edit that replication carries, so that an older state from another site cannot undo it.
 pub(in crate::store) fn date_edit(old: &ObjectRecord, new: &mut ObjectRecord, now: Timestamp) {
-    if Description::of(old).fingerprint() != Description::of(new).fingerprint() {
+    if Description::of(old).fingerprint() != Description::of(new).fingerprint()
+        || old.header(OBJECT_ACL) != new.header(OBJECT_ACL)
+    {
         set(&mut new.headers, REVISION, entry_name(now));
     }
 }
 
 pub(crate) fn is_replica(bucket: &Directory) -> bool {
     bucket.header(ROLE) == Some(REPLICA)
+}
+
+/// A text that changes whenever a bucket of this name becomes a replica.
+pub(super) fn incarnation(replica: &Directory) -> String {
+    replica.headers.get(ROLE).map(|role| entry_name(role.timestamp)).unwrap_or_default()
 }
 
 pub(in crate::store) fn refuse_on_replica(bucket: &Directory) -> Result<(), WriteError> {
@@ -107,6 +118,9 @@ impl Offer {
         if listed + etag.len() + content_type.len() > MAX_LISTED {
             return Err("The version's metadata is too large.".into());
         }
+        if !self.description.protection.is_valid() {
+            return Err("The version's owner or encryption options are not valid.".into());
+        }
         let times = [Some(self.id.0), self.current_since, Some(self.revision)];
         if times.into_iter().flatten().any(|time| time.micros() > now + MAX_AHEAD) {
             return Err("The version is from the future. Synchronize the clocks of the two sites.".into());
@@ -124,6 +138,24 @@ impl Offer {
         store: &Store,
         held: &ObjectRecord,
     ) -> Result<Option<ObjectRecord>, Outcome> {
+        let edited = self.edit_metadata(store, held)?;
+
+        // A copy can lack the ACL of its revision, because an earlier release sent none. An original cannot.
+        let revision = revision_of(held, self.id);
+        let is_copy = field(&held.listing, ORIGIN) == Some(REPLICA);
+        let is_newer = self.revision > revision || self.revision == revision && is_copy;
+        if !is_newer || self.description.protection.is_in(held) {
+            return Ok(edited);
+        }
+        if self.is_comparison {
+            return Err(Outcome::OtherMetadata);
+        }
+        let mut record = edited.unwrap_or_else(|| held.clone());
+        self.description.protection.write_to(&mut record);
+        Ok(Some(record))
+    }
+
+    fn edit_metadata(&self, store: &Store, held: &ObjectRecord) -> Result<Option<ObjectRecord>, Outcome> {
         let mut record = held.clone();
         self.description.write_metadata(&mut record);
         // On the way back, a static large object returns as the whole object that was sent for it.
@@ -181,21 +213,35 @@ impl Store {
             self.require_current_level("replication").await?;
         }
         let role = if replica { REPLICA } else { PROMOTED };
-        self.update_container(account, name, vec![(ROLE.into(), role.into())]).await
+        self.update_container(
+            account,
+            name,
+            vec![(ROLE.into(), role.into()), (IDENTITY.into(), identity(bucket))],
+        )
+        .await
     }
 
-    /// Makes an unused bucket a replica. Returns a text that changes whenever a bucket of this name becomes one.
-    pub(crate) async fn attach_replica(&self, bucket: &Directory) -> Result<String, StoreError> {
+    /// Makes an unused bucket a replica. Returns its [`incarnation`].
+    pub(crate) async fn attach_replica(
+        &self,
+        bucket: &Directory,
+        peer: Peer<'_>,
+    ) -> Result<String, StoreError> {
         if bucket.header(ROLE).is_none() && self.is_empty_bucket(bucket).await? {
             self.set_replica(bucket, true).await?;
         }
-        let bucket = self.replica_record(bucket).await?;
-        Ok(bucket.headers.get(ROLE).map(|role| entry_name(role.timestamp)).unwrap_or_default())
+        Ok(incarnation(&*self.replica_record(bucket, peer).await?))
     }
 
-    async fn replica_record(&self, bucket: &Directory) -> Result<Arc<Directory>, StoreError> {
+    /// The bucket's current record, if it is a replica that takes changes from this peer.
+    pub(super) async fn replica_record(
+        &self,
+        bucket: &Directory,
+        peer: Peer<'_>,
+    ) -> Result<Arc<Directory>, StoreError> {
         let (account, name) = names(bucket);
         let now = self.container_record(account, name).await?;
+        peer.check(&now)?;
         if is_replica(&now) && now.policy == bucket.policy { Ok(now) } else { Err(not_a_replica(&now)) }
     }
 
@@ -203,13 +249,15 @@ impl Store {
     pub(crate) async fn receive(
         self: &Arc<Self>,
         actor: &dyn Actor,
+        peer: Peer<'_>,
         bucket: &Directory,
-        offer: Offer,
+        mut offer: Offer,
         content: Option<ByteStream>,
     ) -> Result<Outcome, WriteError> {
         if !offer.is_comparison {
-            self.replica_record(bucket).await?;
+            self.replica_record(bucket, peer).await?;
         }
+        offer.description.protection.restrict_to(bucket);
         offer.check(bucket, self.clock.wall_micros()).map_err(WriteError::Invalid)?;
         let ((account, name), description) = (names(bucket), &offer.description);
         let path = ObjectPath::new(account, name, &offer.key);
@@ -228,11 +276,15 @@ impl Store {
             };
             let version = incoming.insert(Incoming::new(description, REPLICA, offer.id.0, staged));
             set(&mut version.record.headers, REVISION, entry_name(offer.revision));
+            description.protection.write_to(&mut version.record);
+            if let Some(source) = peer.source {
+                set(&mut version.record.headers, SENDER, source);
+            }
             if !description.is_marker() {
                 self.lock_new_version(&path, &mut version.record).await?;
             }
             // The bucket may have been promoted during the upload.
-            self.replica_record(bucket).await?;
+            self.replica_record(bucket, peer).await?;
         }
         let (store, policy) = (self.clone(), bucket.policy);
         Ok(self

@@ -13,8 +13,9 @@ use tokio::time::sleep;
 use super::feed::entry_time;
 use super::queue::{Cursor, MINUTE};
 use super::sender::{Sender, Task};
-use super::{Change, Replication, retries};
+use super::{Change, Link, Replication, retries};
 use crate::store::transfer::TransferError;
+use crate::store::transfer::check::Comparison;
 use crate::store::transfer::job::{Job, POLL, State};
 use crate::store::transfer::pass::{Key, Pass, Slots, local_keys};
 use crate::store::transfer::remote::Result;
@@ -102,7 +103,8 @@ async fn send(
     slots: &Arc<Slots>,
 ) -> Result<()> {
     let sender = Arc::new(Sender {
-        target: job.store.open_remote(job.names().0, &replication.rules.target)?,
+        target: job.store.open_target(bucket, &replication.rules, Link::of(bucket, &replication.rules))?,
+        target_identity: Default::default(),
         job: job.clone(),
         bucket: bucket.clone(),
         replication: replication.clone(),
@@ -144,17 +146,12 @@ async fn repeat<F: Future<Output = Result<()>>>(job: &Job, work: impl Fn() -> F)
 impl Sender {
     async fn attach(&self) -> Result<State> {
         let target = self.target.attach(self.replication.rules.is_kodiak).await?;
+        self.target_identity.lock().clone_from(&target.identity);
         let now = self.job.store.clock.wall_micros();
         let state = self.job.update(|state| {
             state.follow(&self.replication);
-            if state
-                .incarnation
-                .replace(target.incarnation.clone())
-                .is_some_and(|old| old != target.incarnation)
-            {
-                state.resync(now);
-            }
-            (state.has_admin_key, state.error) = (target.is_admin, None);
+            state.follow_target(&target, now);
+            state.error = None;
         });
         Ok(Box::pin(state).await?)
     }
@@ -229,14 +226,20 @@ impl Sender {
                 wait = RETRY;
                 continue;
             }
-            let mut rows = keys.rows(store, None, PAGE).await?;
-            while let Some(last) = rows.last().map(|row| row.name.clone()) {
-                let retries = stream::iter(rows).map(|row| self.retry_key(row.name));
-                retries.buffer_unordered(CONCURRENT_KEYS).boxed().try_collect::<()>().await?;
-                rows = keys.rows(store, Some(last), PAGE).await?;
-            }
+            self.retry_each_key().await?;
             wait = (wait * 2).min(MAX_RETRY);
         }
+    }
+
+    async fn retry_each_key(&self) -> Result<()> {
+        let keys = self.job.id.keys();
+        let mut rows = keys.rows(&self.job.store, None, PAGE).await?;
+        while let Some(last) = rows.last().map(|row| row.name.clone()) {
+            let retries = stream::iter(rows).map(|row| self.retry_key(row.name));
+            retries.buffer_unordered(CONCURRENT_KEYS).boxed().try_collect::<()>().await?;
+            rows = keys.rows(&self.job.store, Some(last), PAGE).await?;
+        }
+        Ok(())
     }
 
     async fn retry_key(&self, key: String) -> Result<()> {
@@ -269,9 +272,13 @@ impl Sender {
     }
 
     async fn pass(self: &Arc<Self>, mut pass: Pass, verifies: bool) -> Result<()> {
-        let (since, repair) = (pass.since, pass.repair);
+        let Pass { since, repair, deep, .. } = pass;
         while verifies && self.has_work_before(since).await? {
             sleep(QUEUE_POLL).await;
+        }
+        if verifies {
+            // Otherwise its report could list failures that are over.
+            Box::pin(self.retry_each_key()).await?;
         }
         let keys = local_keys(&self.job.store, &self.bucket, pass.position.clone(), true, |_| true);
         // Most of the remote's slots stay free for new changes.
@@ -280,10 +287,12 @@ impl Sender {
             let (this, turns) = (self.clone(), turns.clone());
             async move {
                 let _turn = turns.acquire().await;
-                match verifies {
-                    true => Box::pin(this.verify(&key.name, since, repair)).await,
+                let comparison = Comparison::new(deep);
+                let problem = match verifies {
+                    true => Box::pin(this.verify(&key.name, since, repair, &comparison)).await,
                     false => Box::pin(this.send_key(&key.name, Task::All, since)).await.map(|()| None),
-                }
+                };
+                problem.map(|problem| comparison.finding(problem))
             }
             .boxed()
         };
@@ -296,18 +305,24 @@ impl Sender {
         Ok(backlog.state.due_pass().is_some() || backlog.first_entry.is_some_and(|first| first <= time))
     }
 
-    async fn verify(&self, key: &str, since: u64, repair: bool) -> Result<Option<String>> {
-        if self.sync(key, Task::Compare).await.is_ok() {
+    async fn verify(
+        &self,
+        key: &str,
+        since: u64,
+        repair: bool,
+        comparison: &Comparison,
+    ) -> Result<Option<String>> {
+        if self.sync_with(key, Task::Compare, comparison).await.is_ok() {
             return Ok(None);
         }
         // A key that waits for a retry gets it now.
         if (repair || self.job.id.keys().get(&self.job.store, key).await?.is_some())
-            && let Err(error) = self.sync(key, Task::All).await
+            && let Err(error) = self.sync_with(key, Task::All, comparison).await
         {
             self.attach().await?;
             return Ok(Some(error.to_string()));
         }
-        let Err(difference) = self.sync(key, Task::Compare).await else { return Ok(None) };
+        let Err(difference) = self.sync_with(key, Task::Compare, comparison).await else { return Ok(None) };
         if matches!(difference, TransferError::Unavailable(_)) {
             self.attach().await?;
         }
@@ -315,7 +330,7 @@ impl Sender {
         let changed =
             self.job.store.own_key(&self.path(key), self.bucket.policy).await?.origin().micros() > since;
         if changed {
-            return Ok(self.sync(key, Task::All).await.err().map(|error| error.to_string()));
+            return Ok(self.sync_with(key, Task::All, comparison).await.err().map(|error| error.to_string()));
         }
         Ok(Some(difference.to_string()))
     }

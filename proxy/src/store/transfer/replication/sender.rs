@@ -7,10 +7,12 @@ use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Change, Replication};
+use super::{Change, Loss, Protection, Replication};
+use crate::access::{Acl, OBJECT_ACL, OBJECT_OWNER, ObjectOwner};
 use crate::http::Payload;
 use crate::large;
 use crate::store::encryption::refuse_customer_key;
+use crate::store::transfer::check::Comparison;
 use crate::store::transfer::job::Job;
 use crate::store::transfer::pass::Slots;
 use crate::store::transfer::remote::Result;
@@ -36,6 +38,8 @@ pub(super) struct Sender {
     pub(super) bucket: Arc<Directory>,
     pub(super) replication: Arc<Replication>,
     pub(super) target: Arc<dyn RemoteBucket>,
+    /// Known only of a Kodiak that keeps a [`Protection`].
+    pub(super) target_identity: Mutex<Option<String>>,
     pub(super) slots: Arc<Slots>,
     pub(super) busy: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -48,6 +52,7 @@ pub(super) struct Source<'a> {
     pub(super) current: Option<VersionId>,
     /// Whether `current` is only the newest version, because Swift has removed the key without a delete marker.
     pub(super) is_hidden: bool,
+    pub(super) comparison: &'a Comparison,
 }
 
 pub(super) fn differs(id: VersionId, how: &str) -> TransferError {
@@ -74,6 +79,12 @@ impl Sender {
     }
 
     pub(super) async fn sync(&self, name: &str, task: Task<'_>) -> Result<()> {
+        self.sync_with(name, task, &Comparison::default()).await
+    }
+
+    /// Afterwards `comparison` holds the checks of this call.
+    pub(super) async fn sync_with(&self, name: &str, task: Task<'_>, comparison: &Comparison) -> Result<()> {
+        comparison.reset();
         let _turn = self.lock(name).await;
         let source = {
             let _slot = self.slots.take(0).await;
@@ -84,7 +95,7 @@ impl Sender {
                 let rule = newest.and_then(|newest| self.replication.rule(name, &newest));
                 current = current.filter(|_| rule.is_some_and(|rule| rule.delete_markers));
             }
-            Source { name, state, current, is_hidden }
+            Source { name, state, current, is_hidden, comparison }
         };
         match self.replication.rules.is_kodiak {
             true => Box::pin(self.sync_kodiak(&source, task)).await,
@@ -106,12 +117,41 @@ impl Sender {
         record: &ObjectRecord,
     ) -> Result<Description> {
         refuse_customer_key(record).map_err(|_| TransferError::CustomerKey)?;
-        let description = Description { expires_at: None, ..Description::of(record) };
+        let protection = self.protection(record).await?;
+        let description = Description { expires_at: None, protection, ..Description::of(record) };
         if record.header(large::STATIC).is_none() {
             return Ok(description);
         }
         let large = Box::pin(self.segments(source, id)).await?;
         Ok(Description { size: large.segments.length(), etag: large.etag + LARGE_ETAG_SUFFIX, ..description })
+    }
+
+    /// Fails if the target would drop a part of it without the owner's consent.
+    async fn protection(&self, record: &ObjectRecord) -> Result<Protection> {
+        let has_own_access = record.header(OBJECT_ACL).or(record.header(OBJECT_OWNER)).is_some();
+        let mut bucket = self.bucket.clone();
+        if has_own_access {
+            // The bucket's settings may have changed since the job began.
+            let (account, name) = self.job.names();
+            bucket = Box::pin(self.job.store.container_record(account, name)).await?;
+        }
+        let protection = Protection::of(&bucket, record)?;
+        if self.target_identity.lock().is_some() {
+            return Ok(protection);
+        }
+
+        let rules = &self.replication.rules;
+        let needs_acl = has_own_access
+            && (Acl::differs_from_inherited(&bucket, record) || ObjectOwner::of(&bucket, record).is_some());
+        if needs_acl && !rules.allows(Loss::Acl) {
+            return Err(Loss::Acl.refusal("The copy would lose the object's ACL or owner."));
+        }
+        if rules.is_kodiak && protection.kms.is_some() && !rules.allows(Loss::Encryption) {
+            return Err(
+                Loss::Encryption.refusal("Until it is upgraded, the target turns SSE-KMS into SSE-S3.")
+            );
+        }
+        Ok(protection)
     }
 
     pub(super) async fn content(

@@ -1,0 +1,103 @@
+//! A version's ACL, owner and kind of encryption on their way to a replica, and the consent to lose them.
+
+use std::fmt::Display;
+
+use kodiak_storage_api::{Directory, ObjectRecord};
+use serde::{Deserialize, Serialize};
+
+use crate::access::{Acl, LISTED_OWNER, OBJECT_ACL, OBJECT_OWNER, ObjectOwner, Ownership, PublicAccessBlock};
+use crate::store::StoreError;
+use crate::store::encryption::{Envelope, KmsOptions, Scheme};
+use crate::store::transfer::TransferError;
+use crate::store::transfer::description::set;
+
+/// The longest owner, key ID or encryption context, in bytes.
+const MAX_TEXT: usize = 8192;
+
+/// What a target may be unable to keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Loss {
+    Acl,
+    Encryption,
+}
+
+impl Loss {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Loss::Acl => "acl",
+            Loss::Encryption => "encryption",
+        }
+    }
+
+    /// The remedy comes first, because reports shorten a long reason.
+    pub(crate) fn refusal(self, cause: impl Display) -> TransferError {
+        TransferError::Rejected(format!(
+            "not sent without `kodiak replication confirm --allow-loss {}`. {cause}",
+            self.name()
+        ))
+    }
+}
+
+/// No request removes a version's ACL or owner, so a missing one leaves the target's in place.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Protection {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acl: Option<String>,
+    /// Set if another account than the bucket's owns the version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kms: Option<KmsOptions>,
+}
+
+impl Protection {
+    /// A grant that the bucket's settings suspend is left out, because the target may lack those settings.
+    pub(super) fn of(bucket: &Directory, record: &ObjectRecord) -> Result<Protection, StoreError> {
+        let acl = record.header(OBJECT_ACL).map(|stored| {
+            if Ownership::disables_acls(bucket) {
+                Acl::private().encode()
+            } else if PublicAccessBlock::of(bucket).ignore_public_acls {
+                Acl::without_public(stored)
+            } else {
+                stored.to_owned()
+            }
+        });
+        let kms = match Envelope::of(record)?.map(|envelope| envelope.scheme) {
+            Some(Scheme::Kms(options)) => Some(options),
+            _ => None,
+        };
+        Ok(Protection { acl, owner: ObjectOwner::of(bucket, record).map(ObjectOwner::encode), kms })
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let is_header =
+            |text: &str| text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic());
+        self.owner.as_ref().is_none_or(|owner| owner.len() <= MAX_TEXT)
+            && self.kms.as_ref().is_none_or(|kms| is_header(&kms.key_id) && is_header(&kms.context))
+    }
+
+    /// Drops the grants that the replica blocks.
+    pub(super) fn restrict_to(&mut self, replica: &Directory) {
+        if PublicAccessBlock::of(replica).block_public_acls {
+            self.acl = self.acl.as_deref().map(Acl::without_public);
+        }
+    }
+
+    /// Whether the record has this ACL and owner.
+    pub(super) fn is_in(&self, record: &ObjectRecord) -> bool {
+        let has = |name: &str, value: Option<&str>| value.is_none() || record.header(name) == value;
+        has(OBJECT_ACL, self.acl.as_deref()) && has(OBJECT_OWNER, self.owner.as_deref())
+    }
+
+    pub(super) fn write_to(&self, record: &mut ObjectRecord) {
+        if let Some(acl) = &self.acl {
+            set(&mut record.headers, OBJECT_ACL, acl);
+        }
+        if let Some(owner) = self.owner.as_deref().and_then(ObjectOwner::decode) {
+            set(&mut record.headers, OBJECT_OWNER, owner.encode());
+            set(&mut record.listing, LISTED_OWNER, owner.user);
+        }
+    }
+}
