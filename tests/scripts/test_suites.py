@@ -89,6 +89,8 @@ def checkout(tmp_path):
     ("proxy/src/lib.rs", {"lint", "unit-all", "histories", "swift-functional"}, {"hypervisor", "licenses"}),
     ("docs/a guide.md", {"clients"}, {"histories", "server-test"}),
     ("docs/install.md", {"server-test"}, {"histories"}),
+    ("tests/operator/test_new.py", {"lint", "operator"}, {"clients", "histories"}),
+    ("tests/operator/nodes.py", set(TABLE["suites"]), set()),
     ("proxy/Cargo.toml", set(TABLE["suites"]), set()),
     ("unknown/file", set(TABLE["suites"]), set()),
 ])
@@ -112,7 +114,7 @@ def test_an_unknown_revision_is_an_error(checkout):
 def test_the_table_names_real_targets_areas_and_paths():
     assert set(TABLE["suites"]) <= set(TARGETS)
     assert {area for areas in TABLE["suites"].values() for area in areas} == {"*", *TABLE["areas"]}
-    assert [path for paths in TABLE["areas"].values() for path in paths if not (ROOT / path).exists()] == []
+    assert [path for paths in TABLE["areas"].values() for path in paths if not any(ROOT.glob(f"{path}*"))] == []
 
 
 def test_help_lists_every_target_and_the_suites_of_test_all():
