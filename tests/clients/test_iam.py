@@ -296,7 +296,7 @@ def test_only_an_owners_unlimited_key_can_call_any_action(owner, iam):
             assert error(getattr(caller.iam, method), **parameters) == refusal, (action, kind)
     for kind, caller in others.items():
         assert outcome(caller.iam.create_access_key, UserName=user.name) != "ok", kind
-        for route in ("kodiak-keys", "kodiak-keyring", "kodiak-explain"):
+        for route in ("kodiak-keys", "kodiak-keyring", "kodiak-explain", "kodiak-credentials", "kodiak-check-access"):
             assert caller.post(route).status_code == 403, (route, kind)
     assert len(iam.list_access_keys(UserName=user.name)["AccessKeyMetadata"]) == 1
     login = {"X-Auth-User": user.access, "X-Auth-Key": user.secret}

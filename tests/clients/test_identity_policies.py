@@ -258,3 +258,47 @@ def test_conditions_see_the_location_of_a_new_bucket(limited_to):
     caller = limited_to(allow("s3:CreateBucket", StringEquals={"s3:LocationConstraint": "eu-west-1"}))
     for region, expected in (("eu-west-1", "ok"), ("us-west-2", DENIED)):
         assert outcome(caller.bucket, CreateBucketConfiguration={"LocationConstraint": region}) == expected
+
+
+def test_a_deny_must_match_somebody(owner):
+    def deny_reads(principal):
+        statement = deny("s3:GetObject", f"{bucket}/*") | {"Principal": principal}
+        return outcome(owner.s3.put_bucket_policy, Bucket=bucket, Policy=policy(statement))
+
+    def deny_role(principal):
+        document = policy({"Effect": "Deny", "Action": "sts:*", "Principal": principal})
+        return outcome(owner.iam.update_assume_role_policy, RoleName="desk", PolicyDocument=document)
+
+    bucket = owner.bucket("a")
+    user = owner.user(allow(), name="clerk")
+    owner.iam.update_user(UserName="clerk", NewPath="/office/")
+    session = owner.assume(owner.role(trust(owner.arn), allow(), name="desk"))
+    iam, sts = (f"arn:aws:{service}::{owner.number}" for service in ("iam", "sts"))
+
+    names = [f"{iam}:{it}" for it in ("user/clerk", "user/office/Clerk", "user/ada", "role/x", "assumed-role/desk/job")]
+    names += [f"{sts}:{it}" for it in ("assumed-role/desk", "assumed-role/x/job", "role/desk", "federated-user/x")]
+    names += ["clerk", "one:clerk", "arn:aws:iam::one:user/clerk", "arn:aws:iam::111122223333:user/x"]
+    unmatched = [{"AWS": [user.arn, name]} for name in names]
+    for principal in [*unmatched, {"Service": "s3.amazonaws.com"}, {"Federated": f"{iam}:oidc-provider/x"}]:
+        assert deny_reads(principal) == "MalformedPolicy", principal
+    assert deny_role(unmatched[0]) == "MalformedPolicyDocument"
+    assert outcome(owner.role, trusted=trust(names[0]) | {"Effect": "Deny"}) == "MalformedPolicyDocument"
+
+    for caller, spellings in (
+        (owner, [owner.arn, "one:ada", "arn:aws:iam::one:user/ada", "arn:aws:iam:::user/one:ada", "one", owner.number]),
+        (session, [session.arn, f"{iam}:role/desk", "arn:aws:iam::one:role/desk"]),
+        (user, ["arn:aws:iam::one:user/office/clerk", user.arn]),
+    ):
+        for name in spellings:
+            assert deny_reads({"AWS": name}) == "ok", name
+            assert outcome(caller.s3.get_object, Bucket=bucket, Key="a") == DENIED, name
+    assert deny_role({"AWS": "arn:aws:iam::one:user/office/clerk"}) == "ok"
+    assert owner.key_command("check").returncode == 0
+
+    owner.iam.update_user(UserName="clerk", NewPath="/")
+    done = owner.key_command("check", "--json")
+    assert done.returncode == 3
+    assert [it["subject"] for it in json.loads(done.stdout)] == [f"bucket {bucket}", "role desk"]
+    assert f"The user clerk is {iam}:user/clerk." in done.stdout
+    assert Caller(owner.url, "two:bob").key_command("check").returncode == 0
+    assert "Only an owner" in user.key_command("check").stderr

@@ -136,11 +136,62 @@ def test_what_cannot_be_translated_grants_nothing(run, admin):
         run(export(name := unique("narrow"), *statements))
         assert access(holder(admin, name), bucket) == ("ok", DENIED)
     files = export("member") | {"groups": {"staff": {"status": "enabled", "members": ["member"]}}}
-    files["policies"]["no writes"] = document(deny("s3:PutObject"))
+    files["policies"]["no writes"] = document(deny("s3:PutObject") | {"Unknown": "element"})
     assert run(files | {"group_mappings": {"staff": {"policy": "no writes"}}})["member"] == "skip"
-    run(export("uploader"))
-    put = holder(admin, "uploader").s3.put_object
-    assert [outcome(put, Bucket=bucket, Key="k", ACL=it) for it in ("private", "public-read")] == ["ok", DENIED]
+
+
+def test_a_disabled_group_locks_its_members_out_until_it_is_enabled(run, admin):
+    bucket = admin.bucket("k")
+    files = export("contractor", laptop=service("contractor"))
+    files["policies"]["read-only"] = document(deny("s3:PutObject"))
+    files["groups"] = {"former": {"status": "disabled", "members": ["contractor"]}}
+    run(files | {"group_mappings": {"former": {"policy": "read-only"}}})
+    callers = [holder(admin, "contractor"), holder(admin, "laptop").assume()]
+    assert [access(it, bucket) for it in callers] == [(DENIED, DENIED)] * 2
+
+    admin.iam.delete_group_policy(GroupName="former", PolicyName="disabled-in-minio")
+    assert [access(it, bucket) for it in callers] == [("ok", DENIED)] * 2
+
+
+def test_groups_and_policies_get_names_that_iam_allows(run, admin):
+    files = export("nurse")
+    files["policies"]["쓰기 금지"] = document(deny("s3:PutObject"))
+    names = ["night shift", "night/shift", "night-shift", "n" * 200]
+    files["groups"] = {name: {"status": "enabled", "members": ["nurse"]} for name in names}
+    files["group_mappings"] = {"night shift": {"policy": "쓰기 금지"}}
+
+    assert set(run(files).values()) == {"create"}
+    assert set(run(files).values()) == {"keep"}
+    assert len(admin.iam.list_groups_for_user(UserName="nurse")["Groups"]) == len(names)
+    assert access(holder(admin, "nurse"), admin.bucket("k")) == ("ok", DENIED)
+
+
+def test_an_upload_keeps_its_tags_and_publishes_nothing(run, admin):
+    place = {"Bucket": admin.bucket(), "Key": "k"}
+    options = [{"ACL": "public-read"}, {"Tagging": "kind=scan"}]
+    run(export("everything"))
+    run(export("uploader", allow("s3:PutObject"), deny("s3:PutObjectTagging", "*/plain")))
+    for name in ("everything", "uploader"):
+        s3 = holder(admin, name).s3
+        s3.put_object(**place, **options[0], **options[1])
+        assert outcome(s3.put_object_acl, **place, **options[0]) == DENIED
+        assert [it["Permission"] for it in admin.s3.get_object_acl(**place)["Grants"]] == ["FULL_CONTROL"]
+        assert admin.s3.get_object_tagging(**place)["TagSet"] == [{"Key": "kind", "Value": "scan"}]
+
+    assert outcome(s3.put_object_tagging, **place, Tagging={"TagSet": []}) == DENIED
+    assert outcome(s3.put_object, **place | {"Key": "plain"}, **options[1]) == DENIED
+    admin.iam.untag_user(UserName="uploader", TagKeys=["minio-compatible"])
+    assert [outcome(s3.put_object, **place, **it) for it in options] == [DENIED, DENIED]
+
+
+def test_a_user_sees_only_its_own_buckets(run, admin):
+    own = sorted(admin.bucket() for _ in range(4))[::2]
+    run(export("tenant", *(allow("s3:*", f"{bucket}/*") for bucket in own)))
+    tenant = holder(admin, "tenant")
+
+    pages = tenant.s3.get_paginator("list_buckets").paginate(PaginationConfig={"PageSize": 1})
+    assert [[it["Name"] for it in page["Buckets"]] for page in pages] == [own[:1], own[1:]]
+    assert outcome(tenant.assume(SELF, allow("s3:GetObject")).s3.list_buckets) == DENIED
 
 
 def test_only_an_administrator_imports(admin):

@@ -203,6 +203,15 @@ def test_web_identity(owner, bucket):
     assert readable(owner.holder(response), bucket) == "b"
     assert outcome(owner.holder(assume(token())).iam.list_users) == outcome(owner.assume, role=role) == DENIED
 
+    # Keycloak's access tokens have the audience `account`, or none.
+    keycloak = {subject: "ada", "localhost/pods:aud": "kodiak", "localhost/pods:oaud": "account"}
+    strict = owner.role(trust(provider, action, StringEquals=keycloak))
+    assert assume(token(aud="account", azp="kodiak"), RoleArn=strict)["Audience"] == "kodiak"
+    assert assume(token(aud=None, azp="kodiak"))["Audience"] == assume(token(azp="other"))["Audience"] == "kodiak"
+    assert outcome(assume, token=token(aud=None, azp="kodiak", oaud="account"), RoleArn=strict) == DENIED
+    for foreign in (token(aud="account", azp="other"), token(aud=None)):
+        assert outcome(assume, token=foreign) == "InvalidIdentityToken"
+
     text = token(alg="HS256").rsplit(".", 1)[0]
     symmetric = f"{text}.{encode(hmac.digest(json.dumps(SIGNER.jwks).encode(), text.encode(), 'sha256'))}"
     claims = [{"alg": "none"}, {"aud": "other"}, {"aud": []}, {"iss": ISSUER + "2"}, {"sub": None}, {"exp": None}]

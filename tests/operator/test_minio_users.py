@@ -2,18 +2,28 @@
 
 import json
 import os
+import random
+import re
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from minio_permissions import (
+    DISABLED_GROUP,
+    SECRET,
+    Request,
+    bucket_requests,
+    enumerate_simple,
+    generate,
+    object_requests,
+)
 from probes import iam_client, list_status, s3_client
 from sites import B, Minio, Site, status_of
 from stores import cluster
 
 pytestmark = pytest.mark.long
 MC_VERSION = "2025.08.13.08.35.41"
-SECRET = "a secret/of+MinIO"
 APP = "APPLICATION000000001"
 
 
@@ -43,7 +53,7 @@ POLICIES = {
     "no-http": all_but("*", Bool={"aws:SecureTransport": ["false"]}),
     "no-userid": all_but("PutObject", StringEquals={"aws:userid": ["no-userid"]}),
 }
-#: What only MinIO allows, besides a filtered list of buckets.
+#: What only MinIO allows.
 LOST = {"usual": {"delete_object version"}, "no-usual": {"list_object_versions"}}
 
 
@@ -73,7 +83,7 @@ def populate(admin, root):
         (root / f"{name}.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": statements}))
         admin(f"policy create old {name} {name}.json")
     users = {name: name for name in [*BUILT_IN, *POLICIES]}
-    users |= {"member": "writeonly diagnostics", "former": "diagnostics", "disabled": "readwrite"}
+    users |= {"member": "writeonly diagnostics", "former": "readwrite", "disabled": "readwrite"}
     for name, policies in users.items():
         admin(f"user add old {name}", SECRET)
         admin(f"policy attach old {policies} --user {name}")
@@ -132,13 +142,72 @@ def test_keys_keep_their_permissions_and_gain_none(old, admin, root, new_node):
     for index, key in enumerate(keys):
         there = allowed(old.s3, old.client((key, SECRET)))
         here = allowed(owner, s3_client(nodes[index % 3], key, SECRET))
-        gained[key], lost[key] = here - there, there - here - {"list_buckets"}
+        gained[key], lost[key] = here - there, there - here
     assert [{key: it for key, it in found.items() if it} for found in (gained, lost)] == [{}, LOST]
 
     nodes[0].kill()
     assert list(map(list_status, apps[1:])) == [200] * 2
     iam_client(nodes[1]).delete_access_key(UserName="readwrite", AccessKeyId=APP)
     assert list(map(list_status, apps[1:])) == [403] * 2
+
+
+def permitted(address, owner, key, user):
+    """The kind and description of each request that a store allows for the access key."""
+    found = set()
+
+    def probe(requests, **ids):
+        for request in requests:
+            status, body, _ = request.send(address, (key, SECRET), **ids)
+            # A batch delete reports a refusal for each key.
+            is_denied = status == 403 or re.search("<Code>(AccessDenied|InvalidAccessKeyId)<", body)
+            assert is_denied or status in (200, 204, 404, 409) or "<Code>NoSuch" in body, (request, body)
+            if not is_denied:
+                found.add((request.kind, f"{request.method} {request.target} {request.headers} {request.body}"))
+            if request.method == "POST" and "<UploadId>" in body:
+                # AWS gives further permissions to the caller that has started an upload.
+                ids["upload"] = re.search("<UploadId>(.*?)<", body)[1]
+            if request.target == "/":
+                found.update((request.kind, name) for name in re.findall("<Name>(.*?)<", body))
+
+    for name in (f"home/{key}", f"{user}/{key}.txt"):
+        _, _, version = Request("", "PUT", f"/data/{name}", {"x-amz-tagging": "team=a"}, "x").send(address, owner)
+        _, begun, _ = Request("", "POST", f"/data/{name}?uploads").send(address, owner)
+        probe(object_requests(name), version=version, upload=re.search("<UploadId>(.*?)<", begun)[1])
+    probe(bucket_requests())
+    return found
+
+
+@pytest.mark.parametrize("seed", os.environ.get("KODIAK_MINIO_SEEDS", "simple 1 6").split())
+def test_generated_users_gain_nothing_and_the_report_names_their_losses(old, admin, root, new_node, seed):
+    archive = root / "generated.zip"
+    sources = enumerate_simple(archive) if seed == "simple" else generate(random.Random(int(seed)), archive)
+    admin("cluster iam import old generated.zip")
+    if seed != "simple":
+        admin("group disable old", DISABLED_GROUP)
+    admin("cluster iam export old")
+    new = Site.standalone(new_node()).start()
+    report = json.loads(new.node.cli("import", "users", root / "old-iam-info.zip", "--json").stdout)["entries"]
+    for store in old, new:
+        store.create(locked=True)
+        store.create("other")
+        store.put("keeps-the-bucket")
+
+    faults = []
+    kept = 0
+    for key, names in sources.items():
+        there, here = (permitted(store.address, store.keys, key, names[0]) for store in (old, new))
+        entries = [entry for entry in report if entry["name"] in names]
+        named = {kind for entry in entries for kind in entry["newly_denied"]}
+        if "requests on buckets that a wildcard names" in named:
+            named |= {request.kind for request in bucket_requests()}
+        faults += [f"{key} gains {request}" for request in sorted(here - there)]
+        if not any(kind.startswith("requests that statement") for kind in named):
+            faults += [f"{key} loses {kind}: {request}" for kind, request in sorted(there - here) if kind not in named]
+        kept += len(here & there)
+        print(key, names, f"keeps {len(here & there)} of {len(there)}")
+
+    assert not faults, "\n".join(faults)
+    assert kept > 10 * len(sources)
 
 
 @pytest.mark.parametrize("actions", ["GetObjectTagging GetObjectVersionTagging", "GetObjectLegalHold"])

@@ -126,7 +126,8 @@ impl Issuer {
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[self.url.clone(), format!("{}/", self.url)]);
         validation.set_audience(audience.as_slice());
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
+        let required: &[&str] = if audience.is_some() { &["exp", "iss", "aud"] } else { &["exp", "iss"] };
+        validation.set_required_spec_claims(required);
         (validation.validate_nbf, validation.validate_aud) = (true, audience.is_some());
         Ok(decode(token, &key, &validation)?.claims)
     }

@@ -1,5 +1,6 @@
 //! `kodiak key`: S3 access keys that are limited to one bucket or prefix, and access checks for any key.
 
+mod check;
 mod explain;
 
 use anyhow::{Context, Result, ensure};
@@ -41,6 +42,9 @@ pub enum KeyCommand {
     /// Say why a request would be allowed or denied, without performing it.
     #[command(after_help = explain::HELP)]
     Explain(explain::Explain),
+    /// List the Deny statements that match nobody, and the imported keys that a configured key hides.
+    #[command(after_help = check::HELP)]
+    Check(Common),
 }
 
 /// The options of every `kodiak key` command.
@@ -102,6 +106,7 @@ pub fn run(command: KeyCommand) -> Result<()> {
         KeyCommand::Create(arguments) => create(arguments),
         KeyCommand::List(common) => list(&common),
         KeyCommand::Explain(arguments) => explain::run(arguments),
+        KeyCommand::Check(common) => check::run(&common),
         KeyCommand::Revoke { access_key, common } => {
             common.target.call(Method::DELETE, KEYS_ROUTE, &access_key, Vec::new())?;
             if common.json {

@@ -1,5 +1,7 @@
 //! `kodiak keyring`: the master keys of encryption at rest.
 
+mod credentials;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -66,11 +68,15 @@ First give every node the new key: see proxy.encryption.root_key.")]
         #[command(flatten)]
         target: Target,
     },
+    /// Rotate the key that derives the secrets of access keys and encrypts session tokens.
+    #[command(subcommand)]
+    Credentials(credentials::CredentialsCommand),
 }
 
 /// Runs the command.
 pub fn run(command: KeyringCommand) -> Result<()> {
     match command {
+        KeyringCommand::Credentials(command) => credentials::run(command)?,
         KeyringCommand::Create { name, target } => add_version(&target, "create", &name)?,
         KeyringCommand::Rotate { name, target } => add_version(&target, "rotate", &name)?,
         KeyringCommand::List { json, target } => print(&list(&target)?, json),

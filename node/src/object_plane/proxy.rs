@@ -52,6 +52,7 @@ impl Proxy {
         let swift = SwiftFront::new(store.clone(), users.clone(), proxy.swift.clone());
         let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
         s3.enable_limited_keys(&key);
+        s3.reserve_access_keys(settings.users.iter().filter_map(|user| user.access_key.clone()).collect());
         s3.trust_issuers(Arc::new(issuers::build(&proxy.issuers)?));
         s3.serve_websites(proxy.website.front());
         s3.serve_website_hosts(proxy.website.hosts.clone());

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Action, Decision, Fact, Policy, Request};
 
+/// With the value `true`, this tag of an IAM user or role selects the rules in `s3/access/minio.rs`.
+pub(crate) const MINIO_TAG: &str = "minio-compatible";
+
 /// Tags by their lowercase keys.
 pub(crate) type Tags = BTreeMap<String, String>;
 

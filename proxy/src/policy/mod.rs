@@ -22,10 +22,12 @@ use kodiak_auth::Principal;
 use kodiak_storage_api::Timestamp;
 
 pub(crate) use action::Action;
-pub(crate) use identity::{Caller, Entity, Identity, Limit, Match, NamedPolicy, SessionFacts, Tags};
+pub(crate) use identity::{
+    Caller, Entity, Identity, Limit, MINIO_TAG, Match, NamedPolicy, SessionFacts, Tags,
+};
 pub(crate) use json::minify;
 pub(crate) use parse::{MAX_BYTES, Malformed, PolicyKind};
-pub(crate) use principal::{MEMBER_PATH, account_id, account_number, member_arn};
+pub(crate) use principal::{Listed, MEMBER_PATH, account_id, account_number, is_number, member_arn};
 pub(crate) use scope::Scope;
 
 use crate::http::Client;
@@ -183,6 +185,17 @@ impl Policy {
     /// Whether the decision on `action` can depend on `fact`.
     pub(crate) fn uses(&self, fact: Fact, action: Action) -> bool {
         self.facts[fact as usize].contains(action)
+    }
+
+    /// Each principal that a Deny statement names, with the statement's label.
+    pub(crate) fn denied_principals(&self) -> Vec<(&str, &Listed)> {
+        let mut denied = Vec::new();
+        for statement in self.statements.iter().filter(|statement| !statement.allows) {
+            denied.extend(
+                statement.principals.targets().iter().map(|listed| (statement.label.as_str(), listed)),
+            );
+        }
+        denied
     }
 
     /// Whether the policy is public by the definition of S3 Block Public Access.

@@ -10,9 +10,18 @@ use super::{Entity, Identity, Request};
 pub(crate) const MEMBER_PATH: &str = "/kodiak/";
 const NUMBER_DIGITS: usize = 12;
 
+/// One principal, as the policy spells it.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    /// `AWS`, `CanonicalUser`, `Service` or `Federated`.
+    pub(crate) kind: String,
+    pub(crate) name: String,
+}
+
 /// The principals that a statement lists. Services are valid but never send requests.
 #[derive(Debug, Default)]
 pub(super) struct Principals {
+    listed: Vec<Listed>,
     everyone: bool,
     accounts: Vec<String>,
     /// Each is `account:user`.
@@ -44,7 +53,7 @@ pub(crate) fn account_number(account: &str) -> u64 {
     100_000_000_000 + u64::from_le_bytes([a, b, c, d, e, f, g, h]) % 900_000_000_000
 }
 
-fn is_number(account: &str) -> bool {
+pub(crate) fn is_number(account: &str) -> bool {
     account.len() == NUMBER_DIGITS && account.bytes().all(|byte| byte.is_ascii_digit())
 }
 
@@ -95,6 +104,7 @@ impl Principals {
                 if !valid {
                     return Err(invalid(value));
                 }
+                principals.listed.push(Listed { kind: kind.clone(), name: value.to_owned() });
             }
         }
         if negated {
@@ -132,6 +142,11 @@ impl Principals {
         let list = if id.contains(':') { &mut self.users } else { &mut self.accounts };
         list.push(id.to_owned());
         id.split(':').all(|part| !part.is_empty())
+    }
+
+    /// The principals that the statement applies to only because it lists them.
+    pub(super) fn targets(&self) -> &[Listed] {
+        if self.everyone || self.negated { &[] } else { &self.listed }
     }
 
     pub(super) fn has_everyone(&self) -> bool {

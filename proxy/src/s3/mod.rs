@@ -65,7 +65,7 @@ use operation::Operation;
 
 pub use access::explain::ROUTE as EXPLAIN_ROUTE;
 pub use auth::client::AdminClient;
-pub use iam::{IMPORT_USERS_ROUTE, Issuers, WebTokenError};
+pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE, Issuers, WebTokenError};
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
 pub use minio::HealthCheck;
 pub use remote::{Remote, Transport};
@@ -74,6 +74,17 @@ pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
+const ADMIN_ROUTES: [&str; 9] = [
+    REWIND_ROUTE,
+    IMPORT_USERS_ROUTE,
+    KEYRING_ROUTE,
+    CREDENTIALS_ROUTE,
+    keys::ROUTE,
+    EXPLAIN_ROUTE,
+    CHECK_ACCESS_ROUTE,
+    crate::audit::ROUTE,
+    transfer::ROUTE,
+];
 
 /// Settings of the S3 front.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -97,7 +108,6 @@ pub struct S3Front {
     authenticator: Arc<dyn Authenticator>,
     settings: S3Settings,
     keys: SigningKeys,
-    root_key: OnceLock<keys::RootKey>,
     iam: iam::State,
     websites: OnceLock<WebsiteSettings>,
     website_hosts: OnceLock<BTreeMap<String, String>>,
@@ -118,7 +128,6 @@ impl S3Front {
             authenticator,
             settings,
             keys: SigningKeys::default(),
-            root_key: OnceLock::new(),
             iam: iam::State::default(),
             websites: OnceLock::new(),
             website_hosts: OnceLock::new(),
@@ -172,19 +181,7 @@ impl S3Front {
         if call.is_read() {
             crate::stages::next().await;
         }
-        let is_admin = call.bucket.is_none()
-            && [
-                REWIND_ROUTE,
-                IMPORT_USERS_ROUTE,
-                KEYRING_ROUTE,
-                keys::ROUTE,
-                EXPLAIN_ROUTE,
-                crate::audit::ROUTE,
-                transfer::ROUTE,
-            ]
-            .iter()
-            .any(|route| call.has(route));
-        if is_admin {
+        if call.bucket.is_none() && ADMIN_ROUTES.iter().any(|route| call.has(route)) {
             return Box::pin(self.answer_admin(&call, body)).await;
         }
         if call.key.is_none() && call.has(remote::REPLICA_ROUTE) {
@@ -226,6 +223,12 @@ impl S3Front {
         if call.has(KEYRING_ROUTE) {
             audit::key_route(call);
             return Box::pin(self.manage_keyring(call, body)).await;
+        }
+        if call.has(CREDENTIALS_ROUTE) {
+            return Box::pin(self.manage_credential_key(call)).await;
+        }
+        if call.has(CHECK_ACCESS_ROUTE) {
+            return Box::pin(self.check_access(call)).await;
         }
         if call.has(REWIND_ROUTE) {
             return Box::pin(self.rewind(call, body)).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use kodiak_storage_api::{ObjectPath, Timestamp};
+use kodiak_storage_api::{ListQuery, ObjectPath, Page, Timestamp};
 
 use super::{NewObject, Precondition, Store, StoreError};
 use crate::policy::account_number;
@@ -12,12 +12,44 @@ use crate::policy::account_number;
 /// Clients cannot address an account whose name begins with a dot.
 pub(super) const ACCOUNT: &str = ".iam";
 const CONTAINER: &str = "accounts";
+const PAGE: usize = 1000;
+
+/// Adds a page's names, and returns the query for the next page.
+fn collect(page: &Page, names: &mut Vec<String>) -> Option<ListQuery> {
+    names.extend(page.entries.iter().map(|entry| entry.name().to_owned()));
+    let last = page.entries.last().filter(|_| page.truncated)?;
+    Some(ListQuery { limit: PAGE, marker: Some(last.name().to_owned()), ..ListQuery::default() })
+}
 
 fn path(number: u64) -> ObjectPath {
     ObjectPath::new(ACCOUNT, CONTAINER, &number.to_string())
 }
 
 impl Store {
+    /// The numbers under which records are stored.
+    pub(crate) async fn iam_numbers(&self) -> Result<Vec<u64>, StoreError> {
+        let mut names = Vec::new();
+        let container = self.find_bucket(ACCOUNT, CONTAINER).await?;
+        let mut next = container.map(|_| ListQuery { limit: PAGE, ..ListQuery::default() });
+        while let Some(query) = next {
+            next = collect(&self.list_objects(ACCOUNT, CONTAINER, query).await?, &mut names);
+        }
+        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// Empty for an account that does not exist.
+    pub(crate) async fn container_names(&self, account: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = Vec::new();
+        let mut next = Some(ListQuery { limit: PAGE, ..ListQuery::default() });
+        while let Some(query) = next {
+            next = match self.list_containers(account, query).await {
+                Err(StoreError::NoAccount) => None,
+                page => collect(&page?, &mut names),
+            };
+        }
+        Ok(names)
+    }
+
     /// When the records of the account with this number were last written.
     pub(crate) async fn iam_revision(&self, number: u64) -> Result<Option<Timestamp>, StoreError> {
         let Some(container) = self.find_bucket(ACCOUNT, CONTAINER).await? else { return Ok(None) };

@@ -100,6 +100,18 @@ impl Store {
         self.require_level(IAM, feature).await
     }
 
+    /// Fails until every member has this build's level. It reads the levels on each call.
+    pub(crate) async fn require_latest_level(&self, feature: &str) -> Result<(), StoreError> {
+        let known = self.upgrade.0.load_full();
+        let nodes = behind(self.levels().await?.as_ref(), &known.peers, LEVEL).join(", ");
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        Err(StoreError::Refused(format!(
+            "Not every node supports {feature} yet. Upgrade and start these nodes, or remove them: {nodes}."
+        )))
+    }
+
     async fn require_level(&self, level: u32, feature: &str) -> Result<(), StoreError> {
         let known = self.upgrade.0.load_full();
         let seen = if level == PROTECTIONS { &known.upgraded } else { &known.current };

@@ -51,6 +51,8 @@ struct Entry {
     kind: String,
     name: String,
     notes: Vec<String>,
+    #[serde(default)]
+    newly_denied: Vec<String>,
 }
 
 /// Runs the command.
@@ -70,9 +72,12 @@ pub fn run(Users { file, dry_run, replace, root_user, json, target }: Users) -> 
     if json {
         say!("{:#}", json!({"dry_run": dry_run, "entries": entries}));
     } else {
-        for Entry { action, kind, name, notes } in &entries {
+        for Entry { action, kind, name, notes, newly_denied } in &entries {
             let line = format!("{action:7}  {kind:7}  {name:20}  {}", notes.join("; "));
             say!("{}", line.trim_end().replace(char::is_control, "\u{fffd}"));
+            if !newly_denied.is_empty() {
+                say!("{:18}newly denied: {}", "", newly_denied.join(", "));
+            }
         }
         let lead = if dry_run { "Dry run, so nothing is stored" } else { "Imported" };
         say!("{lead}: {created} new, {replaced} replaced, {kept} unchanged, {dropped} dropped.");

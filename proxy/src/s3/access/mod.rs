@@ -9,6 +9,7 @@ mod actor;
 pub(super) mod explain;
 mod facts;
 pub(super) mod grants;
+mod minio;
 mod prefix;
 mod resolve;
 pub(super) mod settings;
@@ -163,6 +164,7 @@ impl S3Front {
         }
         match operation {
             Operation::HeadBucket => self.authorize_head_bucket(call),
+            Operation::ListBuckets if self.filters_buckets(call) => Ok(()),
             _ => require(Check::of(call, action).decide(&self.store, call)),
         }
     }
@@ -286,6 +288,9 @@ pub(super) fn check_object(store: &Store, call: &Call, record: Option<&ObjectRec
     let record = record.filter(|record| !is_delete_marker(record));
     let check = Check { object: Object::of(record), ..Check::of(call, action) };
     let verdict = check.decide(store, call);
+    if minio::ignores_tags(call, action) {
+        require(Check::of(call, action).decide(store, call))?;
+    }
     if record.is_some() && call.has("attributes") && !call.is_head() {
         let action = match check.version {
             Some(_) => Action::GetObjectVersionAttributes,
@@ -293,7 +298,11 @@ pub(super) fn check_object(store: &Store, call: &Call, record: Option<&ObjectRec
         };
         require(Check { action, ..check }.decide(store, call))?;
     }
-    if record.is_some() || verdict == Verdict::Denied || access::object_permission(action).is_none() {
+    if record.is_some()
+        || verdict == Verdict::Denied
+        || access::object_permission(action).is_none()
+        || minio::applies(call)
+    {
         return require(verdict);
     }
     // Only a client that may list the key learns that it is missing.

@@ -4,7 +4,7 @@ use kodiak_storage_api::Directory;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::grants::{self, Owners};
-use super::{Check, facts, require};
+use super::{Check, facts, minio, require};
 use crate::access::{
     Acl, Grantee, LISTED_OWNER, OBJECT_ACL, OBJECT_OWNER, Object, ObjectOwner, Ownership, Verdict,
     decode_tags,
@@ -81,7 +81,10 @@ impl S3Front {
         require(decide(Action::PutObject))?;
         for (header, action) in OPTION_ACTIONS {
             if call.header(header).is_some_and(|value| !value.is_empty()) {
-                require(decide(action))?;
+                match decide(action) {
+                    Verdict::NotGranted if action == Action::PutObjectTagging && minio::applies(call) => {}
+                    verdict => require(verdict)?,
+                }
             }
         }
         // The store would refuse it too, but only after the content has arrived.
@@ -89,11 +92,12 @@ impl S3Front {
             return Err(S3Error::access_denied());
         }
         let writer = writer(call, &bucket);
-        let acl = grants::requested(call, Owners::of_object(call, writer))?;
-        if let Some(acl) = &acl {
+        let mut acl = grants::requested(call, Owners::of_object(call, writer))?;
+        if let Some(is_shared) = acl.as_ref().map(Acl::is_shared) {
             match decide(Action::PutObjectAcl) {
                 // As on AWS, `private` and `bucket-owner-full-control` need no permission of their own.
-                Verdict::NotGranted if !acl.is_shared() => {}
+                Verdict::NotGranted if !is_shared => {}
+                Verdict::NotGranted if minio::applies(call) => acl = None,
                 verdict => require(verdict)?,
             }
         }
@@ -181,7 +185,9 @@ impl S3Front {
         }
         match Check::of(call, action).decide(&self.store, call) {
             // The initiator may list and abort an upload that it may still write to.
-            Verdict::NotGranted if initiated => self.permit(call, Action::PutObject, call.key()),
+            Verdict::NotGranted if initiated && !minio::applies(call) => {
+                self.permit(call, Action::PutObject, call.key())
+            }
             verdict => require(verdict),
         }
     }

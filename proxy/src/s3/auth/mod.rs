@@ -160,7 +160,7 @@ impl S3Front {
         access_key: &str,
         token: Option<&str>,
     ) -> Result<(Secret, Holder), S3Error> {
-        match self.session(access_key, token)? {
+        match self.session(access_key, token).await? {
             Some(session) => Box::pin(self.session_holder(&session)).await,
             None => self.long_term_key(access_key).await,
         }

@@ -112,6 +112,7 @@ impl S3Front {
         }
         let page = match &call.scope {
             Some(scope) => self.bucket_of_scope(scope, &query).await?,
+            None if self.filters_buckets(call) => Box::pin(self.permitted_buckets(call, query)).await?,
             None => self.store.list_containers(call.account(), query).await?,
         };
         let next = page.entries.last().filter(|_| page.truncated).map(|last| encode_token(last.name()));

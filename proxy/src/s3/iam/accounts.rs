@@ -4,7 +4,7 @@
 //! such lease has ended, so it then holds on every node.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kodiak_auth::{Principal, Secret};
@@ -13,9 +13,10 @@ use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::Result;
 use super::api::limit_exceeded;
+use super::keys::ROTATIONS;
 use super::records::{Kind, Record, Records};
-use super::{Keys, Result};
 use crate::policy::{
     Entity, Identity, Malformed, NamedPolicy, Policy, PolicyKind, account_id, account_number,
 };
@@ -42,8 +43,8 @@ pub(super) struct Account {
     pub(super) records: Records,
     revision: Option<Timestamp>,
     bytes: usize,
-    /// The user ID and secret of each active access key.
-    pub(super) keys: HashMap<String, (String, Secret)>,
+    /// The user ID of each active access key, and its secret once it has been used.
+    pub(super) keys: HashMap<String, (String, OnceLock<Secret>)>,
     identities: RwLock<HashMap<String, Arc<Identity>>>,
     /// By document, so that the users of a group or a managed policy share one copy.
     policies: RwLock<HashMap<String, Arc<Policy>>>,
@@ -86,17 +87,12 @@ pub(super) fn encode(records: &Records, before: usize) -> Result<Vec<u8>> {
 }
 
 impl Account {
-    pub(super) fn decode(revision: Timestamp, stored: &[u8], secrets: &Keys) -> Result<Account> {
+    pub(super) fn decode(revision: Timestamp, stored: &[u8]) -> Result<Account> {
         let records: Records = serde_json::from_slice(stored).map_err(damaged)?;
         let mut keys = HashMap::new();
         for user in records.all(Kind::User) {
-            for (access_key, key) in user.keys.iter().filter(|(_, key)| key.active) {
-                let secret = match &key.imported {
-                    Some(imported) => secrets.imported.decrypt_secret(access_key, &imported.secret),
-                    None => Some(secrets.secret_of(access_key, &user.id)),
-                };
-                // With another cluster key, the owner must still be able to delete the access key.
-                keys.extend(secret.map(|secret| (access_key.clone(), (user.id.clone(), secret))));
+            for (access_key, _) in user.keys.iter().filter(|(_, key)| key.active) {
+                keys.insert(access_key.clone(), (user.id.clone(), OnceLock::new()));
             }
         }
         Ok(Account { records, revision: Some(revision), bytes: stored.len(), keys, ..Account::default() })
@@ -208,13 +204,20 @@ impl S3Front {
         Box::pin(renew).await
     }
 
+    /// The numbers of the accounts that have IAM records.
+    pub(super) async fn accounts_with_records(&self) -> Result<Vec<u64>> {
+        let mut numbers = self.store.iam_numbers().await?;
+        numbers.retain(|number| *number < ROTATIONS);
+        Ok(numbers)
+    }
+
     async fn latest_account(&self, number: u64) -> Result<Arc<Account>> {
         let asked = Instant::now();
         let account = match (self.store.iam_revision(number).await?, self.iam.accounts.get(number)) {
             (revision, Some((known, _))) if known.revision == revision => known,
             (None, _) => Arc::default(),
             (Some(_), _) => match self.store.read_iam(number).await {
-                Ok((revision, stored)) => Arc::new(Account::decode(revision, &stored, self.iam.keys()?)?),
+                Ok((revision, stored)) => Arc::new(Account::decode(revision, &stored)?),
                 Err(StoreError::NoObject) => Arc::default(),
                 Err(error) => return Err(error.into()),
             },

@@ -76,8 +76,17 @@ impl S3Front {
         let account = self.iam_account(number).await?;
         let Some((user, secret)) = account.keys.get(access_key) else { return Ok(None) };
         let Some(mut holder) = self.entity_holder(&account, user).await? else { return Ok(None) };
-        let imported =
-            account.records.get(user).and_then(|user| user.keys.get(access_key)?.imported.as_ref());
+        let Some(key) = account.records.get(user).and_then(|user| user.keys.get(access_key)) else {
+            return Ok(None);
+        };
+        let secret = match secret.get() {
+            Some(known) => known,
+            None => match self.keys_of(&key.key_version).await?.user_secret(access_key, user, key) {
+                Some(derived) => secret.get_or_init(|| derived),
+                None => return Ok(None),
+            },
+        };
+        let imported = key.imported.as_ref();
         if let Some(expiry) =
             imported.and_then(|key| key.expires).filter(|expiry| *expiry <= self.store.now())
         {
@@ -120,7 +129,7 @@ impl S3Front {
     }
 
     /// `None` for a long-term key. SDKs can add the token of an unrelated AWS session to one, which limits nothing.
-    pub(in crate::s3) fn session(
+    pub(in crate::s3) async fn session(
         &self,
         access_key: &str,
         token: Option<&str>,
@@ -128,15 +137,27 @@ impl S3Front {
         let is_ours =
             |token: &&str| access_key.starts_with(SESSION_KEY_PREFIX) || token.starts_with(token::PREFIX);
         let Some(token) = token.filter(is_ours) else { return Ok(None) };
+        Box::pin(self.open_session(access_key, token)).await.map(Some)
+    }
+
+    async fn open_session(&self, access_key: &str, token: &str) -> Result<Arc<Session>> {
         let cache = &self.iam.sessions.0;
-        if let Some(session) = cache.get(access_key).filter(|session| session.token == token) {
-            return Ok(Some(session));
+        if let Some(session) = cache.get(access_key).filter(|session| session.token == token)
+            && self.is_accepted(&session.claims.key_version).await?
+        {
+            return Ok(session);
         }
-        let keys = self.iam.keys()?;
         let invalid = || {
-            bad_request("InvalidToken", "The session token is malformed or belongs to another access key.")
+            bad_request(
+                "InvalidToken",
+                "The session token is malformed, revoked, or belongs to another access key.",
+            )
         };
-        let (claims, length) = keys.tokens.decrypt(access_key, token).ok_or_else(invalid)?;
+        let (current, earlier) = self.accepted_keys().await?;
+        let mut accepted = std::iter::once(current).chain(earlier);
+        let opened = accepted.find_map(|keys| Some((keys.tokens.decrypt(access_key, token)?, keys)));
+        let ((mut claims, length), keys) = opened.ok_or_else(invalid)?;
+        claims.key_version = keys.version.clone();
         let session = Arc::new(Session {
             token: token.to_owned(),
             secret: keys.secret_of(access_key, token),
@@ -146,7 +167,7 @@ impl S3Front {
             claims,
         });
         cache.insert(access_key.to_owned(), session.clone());
-        Ok(Some(session))
+        Ok(session)
     }
 
     /// Checks every link of the session's chain, and gives it the current policies of the last one.
@@ -154,7 +175,7 @@ impl S3Front {
         if session.claims.expires <= self.store.now() {
             return Err(bad_request("ExpiredToken", "The session token has expired."));
         }
-        let mut holder = self.origin_holder(&session.claims.origin).await?;
+        let mut holder = self.origin_holder(&session.claims).await?;
         for (number, role) in &session.claims.roles {
             let account = self.iam_account(*number).await?;
             holder = self.entity_holder(&account, role).await?.ok_or_else(|| revoked("role"))?;
@@ -180,11 +201,12 @@ impl S3Front {
         Ok((session.secret.clone(), holder))
     }
 
-    async fn origin_holder(&self, origin: &Origin) -> Result<Holder> {
-        match origin {
+    async fn origin_holder(&self, claims: &Claims) -> Result<Holder> {
+        let keys = self.keys_of(&claims.key_version).await?;
+        match &claims.origin {
             Origin::Key(access_key, fingerprint) => match self.long_term_key(access_key).await {
                 Ok((secret, holder))
-                    if self.iam.keys()?.tokens.fingerprint(&secret, &holder.principal) == *fingerprint =>
+                    if keys.tokens.fingerprint(&secret, &holder.principal) == *fingerprint =>
                 {
                     Ok(holder)
                 }

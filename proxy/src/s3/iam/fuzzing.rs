@@ -19,7 +19,8 @@ pub(in crate::s3) fn run(data: &[u8]) {
         assert!(compile(&text, kind).is_err() || compile(&minify(&text), kind).is_ok());
     }
     assert!(keys.tokens.decrypt("key", &format!("{}{text}", token::PREFIX)).is_none());
-    let _ = (account_of_key(&text), Account::decode(Timestamp::ZERO, data, &keys));
+    assert!(keys.imported.decrypt_secret("key", &text).is_none());
+    let _ = (account_of_key(&text), Account::decode(Timestamp::ZERO, data));
 
     let mut records = Records { account: "AUTH_a".into(), ..Records::default() };
     for line in data.split(|byte| *byte == b'\n').take(20) {
@@ -30,7 +31,7 @@ pub(in crate::s3) fn run(data: &[u8]) {
     let is_whole = |account: Account| {
         account.records == records && records.entities.keys().all(|id| account.identity(id).is_ok())
     };
-    assert!(Account::decode(Timestamp::ZERO, &stored, &keys).is_ok_and(is_whole));
+    assert!(Account::decode(Timestamp::ZERO, &stored).is_ok_and(is_whole));
 }
 
 fn apply(records: &Records, form: &[u8], keys: &Keys) -> Result<Records> {

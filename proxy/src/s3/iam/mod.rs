@@ -5,10 +5,14 @@
 
 mod accounts;
 mod api;
+mod check;
 mod credentials;
 pub(super) mod fuzzing;
 mod import;
+mod keys;
+mod principals;
 mod records;
+mod rotation;
 mod session_request;
 mod sts;
 #[cfg(test)]
@@ -17,14 +21,20 @@ mod token;
 mod web;
 mod wire;
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use http::request::Parts;
 use http::{Method, StatusCode};
 use kodiak_auth::Secret;
 
+pub use check::ROUTE as CHECK_ACCESS_ROUTE;
 pub use import::ROUTE as IMPORT_USERS_ROUTE;
+use keys::Keys;
+pub(super) use records::KeyVersion;
 use records::account_of_key;
+pub(super) use rotation::OldKey;
+pub use rotation::ROUTE as CREDENTIALS_ROUTE;
 pub use web::{Issuers, WebTokenError};
 
 use super::S3Front;
@@ -32,7 +42,6 @@ use super::auth::sigv4::Claim;
 use super::auth::{Holder, session_token};
 use super::call::bucket_of_host;
 use super::error::{Answer, S3Error};
-use super::keys::RootKey;
 use super::xml::Xml;
 use crate::http::{RequestBody, header};
 use crate::policy::{Identity, member_arn};
@@ -45,7 +54,11 @@ type Result<T = ()> = std::result::Result<T, S3Error>;
 
 #[derive(Default)]
 pub(super) struct State {
-    keys: OnceLock<Keys>,
+    initial_keys: OnceLock<Arc<Keys>>,
+    /// By the ID of their version.
+    rotated_keys: parking_lot::RwLock<HashMap<String, Arc<Keys>>>,
+    /// The access keys of configured users.
+    reserved_keys: OnceLock<BTreeSet<String>>,
     accounts: accounts::Cache,
     /// The last copy of the index of imported keys, if there are any.
     key_index: arc_swap::ArcSwapOption<accounts::Account>,
@@ -53,35 +66,13 @@ pub(super) struct State {
     issuers: OnceLock<Arc<dyn Issuers>>,
 }
 
-struct Keys {
-    secrets: RootKey,
-    tokens: token::TokenKey,
-    imported: token::TokenKey,
-}
-
-impl Keys {
-    /// Changing a context would change every secret, or end every session.
-    fn derive(cluster_secret: &[u8; 32]) -> Keys {
-        Keys {
-            secrets: RootKey::derive("kodiak secrets of IAM and STS keys v1", cluster_secret),
-            tokens: token::TokenKey::derive("kodiak STS session tokens v1", cluster_secret),
-            imported: token::TokenKey::derive("kodiak secrets of imported keys v1", cluster_secret),
-        }
-    }
-
-    /// `unique` is the ID of the key's user, or the session's token.
-    fn secret_of(&self, access_key: &str, unique: &str) -> Secret {
-        self.secrets.secret_of(&[access_key, unique].concat())
-    }
-}
-
 impl State {
     pub(super) fn enable(&self, cluster_secret: &[u8; 32]) {
-        self.keys.get_or_init(|| Keys::derive(cluster_secret));
+        self.initial_keys.get_or_init(|| Arc::new(Keys::derive(cluster_secret)));
     }
 
-    fn keys(&self) -> Result<&Keys> {
-        self.keys.get().ok_or_else(S3Error::not_implemented)
+    pub(super) fn is_enabled(&self) -> bool {
+        self.initial_keys.get().is_some()
     }
 }
 
@@ -165,7 +156,7 @@ impl S3Front {
         let name = holder.identity.as_deref().and_then(Identity::arn).unwrap_or(&holder.principal.user);
         kodiak_listener::access::set_user(name);
         crate::audit::set_caller(&holder.principal, name);
-        let session = self.session(&claim.access_key, token)?;
+        let session = self.session(&claim.access_key, token).await?;
         Ok(Signer { access_key: claim.access_key, secret, holder, session })
     }
 

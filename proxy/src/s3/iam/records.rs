@@ -29,6 +29,22 @@ pub(super) struct Records {
     /// Only in the store-wide index: the account number of each imported access key.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) imported_keys: BTreeMap<String, u64>,
+    /// Only in the store-wide list of the credential key's versions. The newest is first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) rotations: Vec<Rotation>,
+}
+
+/// A version of the credential key, by its ID in the keyring. The default is the one from the cluster's secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::s3) struct KeyVersion(pub(super) Option<String>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rotation {
+    pub(super) version: KeyVersion,
+    /// Seconds since 1970.
+    pub(super) created: u64,
+    pub(super) retired: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +94,9 @@ pub(super) struct Record {
 pub(super) struct AccessKey {
     pub(super) created: u64,
     pub(super) active: bool,
+    /// It derives the secret, or encrypts an imported one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) key_version: KeyVersion,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) imported: Option<ImportedKey>,
 }

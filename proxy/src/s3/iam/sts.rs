@@ -12,7 +12,7 @@ use super::session_request::{
 };
 use super::token::{Claims, MAX_TOKEN, Origin, PackedLimit};
 use super::wire::{Params, bad_request, compile, date, invalid, required};
-use super::{Result, Signer};
+use super::{Keys, Result, Signer};
 use crate::access::{Requester, may_assume};
 use crate::policy::{Action, Identity, PolicyKind, SessionFacts, account_number};
 use crate::s3::S3Front;
@@ -51,10 +51,11 @@ impl S3Front {
         }
         let mut claims = match &signer.session {
             Some(session) => session.claims.clone(),
-            None => self.new_claims(Origin::Key(
-                signer.access_key.clone(),
-                self.iam.keys()?.tokens.fingerprint(&signer.secret, principal),
-            )),
+            None => {
+                let keys = self.current_keys().await?;
+                let fingerprint = keys.tokens.fingerprint(&signer.secret, principal);
+                self.new_claims(Origin::Key(signer.access_key.clone(), fingerprint), &keys)
+            }
         };
         if params.action()? == "GetSessionToken" {
             let duration = params.number("DurationSeconds", MIN_DURATION..=MAX_SESSION_TOKEN_DURATION)?;
@@ -82,9 +83,10 @@ impl S3Front {
     }
 
     /// The caller must still set the expiry.
-    pub(super) fn new_claims(&self, origin: Origin) -> Claims {
+    pub(super) fn new_claims(&self, origin: Origin, keys: &Keys) -> Claims {
         let facts = SessionFacts { issued: self.store.now(), ..SessionFacts::default() };
         Claims {
+            key_version: keys.version.clone(),
             origin,
             roles: Vec::new(),
             expires: u64::MAX,
@@ -163,7 +165,8 @@ impl S3Front {
             )));
         }
         self.require_iam_everywhere().await?;
-        let (keys, access_key) = (self.iam.keys()?, random_id(SESSION_KEY_PREFIX, 16));
+        let keys = self.keys_of(&claims.key_version).await?;
+        let access_key = random_id(SESSION_KEY_PREFIX, 16);
         let too_large = || {
             bad_request("PackedPolicyTooLarge", "The session's policies and tags do not fit into a token.")
         };

@@ -15,7 +15,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::records::is_default;
+use super::records::{KeyVersion, is_default};
 use crate::policy::{SessionFacts, Tags};
 
 /// It ends with the format's version.
@@ -28,6 +28,10 @@ const SALT: usize = 16;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Claims {
+    /// The version that encrypts the token. A session passes it on to those that it starts, so that retiring the version
+    /// ends them too.
+    #[serde(skip)]
+    pub(super) key_version: KeyVersion,
     pub(super) origin: Origin,
     /// The account number and ID of each assumed role. The last one gives the session its permissions.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::Result;
-use super::records::Kind;
+use super::records::{Kind, Provider};
 use super::session_request::SessionRequest;
 use super::sts::Applicant;
 use super::token::Origin;
@@ -67,6 +67,14 @@ fn texts(claim: &Value) -> Vec<String> {
         Value::Bool(_) | Value::Number(_) => vec![claim.to_string()],
         Value::Null | Value::Object(_) => Vec::new(),
     }
+}
+
+/// The client ID that the token is for. Keycloak's access tokens have it only as their authorized party.
+fn client_of(token: &Map<String, Value>, provider: &Provider) -> Result<String> {
+    let mut named = ["aud", "azp"].into_iter().filter_map(|claim| token.get(claim)).flat_map(texts);
+    named
+        .find(|client| provider.client_ids.contains(client))
+        .ok_or_else(|| invalid_token("Neither the token's aud nor its azp is a client ID of the provider."))
 }
 
 impl TagsClaim {
@@ -128,13 +136,7 @@ impl S3Front {
             provider.filter(|_| self.allows_issuer(issuer, &records.account)).ok_or_else(|| {
                 invalid_token(format!("The role's account has no OpenID Connect provider for {issuer}."))
             })?;
-        let audience = token
-            .get("aud")
-            .into_iter()
-            .flat_map(texts)
-            .find(|audience| provider.provider.client_ids.contains(audience));
-        let audience = audience
-            .ok_or_else(|| invalid_token("The token's audience is not a client ID of the provider."))?;
+        let audience = client_of(&token, &provider.provider)?;
         let name = format!("{}:{subject}", provider.name);
         audit::set_actor(&records.account, &name);
 
@@ -146,7 +148,10 @@ impl S3Front {
         check_tags(&request.tags, "InvalidIdentityToken")?;
 
         let key = |claim: &str| format!("{}:{claim}", provider.name).to_lowercase();
-        let mut claims = self.new_claims(Origin::Web(number, provider.id.clone(), audience.clone()));
+        let mut claims = self.new_claims(
+            Origin::Web(number, provider.id.clone(), audience.clone()),
+            &*self.current_keys().await?,
+        );
         claims.facts.values = BTreeMap::from([
             (key("sub"), vec![subject.to_owned()]),
             (key("aud"), vec![audience.clone()]),
@@ -155,6 +160,7 @@ impl S3Front {
         let keys = token
             .iter()
             .map(|(name, claim)| (key(name), texts(claim)))
+            .chain([(key("oaud"), token.get("aud").map(texts).unwrap_or_default())])
             .chain(claims.facts.values.clone())
             .collect();
         let applicant = Applicant {

@@ -1,7 +1,7 @@
 //! Limited keys: S3 access keys that reach only one bucket or prefix.
 //!
 //! Each key is an empty container in a hidden account, so it is replicated, cached and revoked like a bucket setting.
-//! Its record holds no secret. The secret is derived from the cluster's key and the access key.
+//! Its record holds no secret. The secret is derived from the credential key and the access key.
 //!
 //! A key acts as the user that created it. It stops working when it expires, or when the access key that created it
 //! does.
@@ -20,6 +20,7 @@ use zeroize::Zeroizing;
 use super::S3Front;
 use super::call::Call;
 use super::error::S3Error;
+use super::iam::{KeyVersion, OldKey};
 use crate::policy::Scope;
 use crate::store::{BucketSetting, StoreError};
 
@@ -34,8 +35,6 @@ const RANDOM_BYTES: usize = 8;
 const ID_LENGTH: usize = ID_PREFIX.len() + 2 * (ACCOUNT_DIGEST_BYTES + RANDOM_BYTES);
 /// 40 characters in hex, the length of a secret key of AWS.
 const SECRET_BYTES: usize = 20;
-/// Changing this would change every secret.
-const DERIVATION_CONTEXT: &str = "kodiak 2026-12-26 secrets of limited S3 keys v1";
 
 /// What a key may do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,6 +102,8 @@ struct KeyRecord {
     #[serde(rename = "limits")]
     terms: Terms,
     created: String,
+    #[serde(default)]
+    key_version: KeyVersion,
 }
 
 /// A key's record, with its scope ready to share between requests.
@@ -149,7 +150,6 @@ fn id_prefix(account: &str) -> String {
 impl S3Front {
     /// Turns limited keys, IAM and STS on. Every node must pass the same `cluster_secret`. Only the first call has an effect.
     pub fn enable_limited_keys(&self, cluster_secret: &[u8; 32]) {
-        self.root_key.get_or_init(|| RootKey::derive(DERIVATION_CONTEXT, cluster_secret));
         self.iam.enable(cluster_secret);
     }
 
@@ -158,7 +158,9 @@ impl S3Front {
         &self,
         access_key: &str,
     ) -> Result<Option<(Credential, Arc<Scope>)>, S3Error> {
-        let Some(root) = self.root_key.get() else { return Ok(None) };
+        if !self.iam.is_enabled() {
+            return Ok(None);
+        }
         let Some(key) = self.stored_key(access_key).await? else { return Ok(None) };
         if key.expiry.is_some_and(|expiry| self.has_passed(expiry)) {
             let expires = key.record.terms.expires.as_deref().unwrap_or_default();
@@ -175,8 +177,25 @@ impl S3Front {
         };
         // The configuration may have given the parent's access key to another user since.
         let same_user = principal.user == key.record.user && principal.account == key.record.account;
-        Ok(same_user
-            .then(|| (Credential { secret: root.secret_of(access_key), principal }, key.scope.clone())))
+        let secret = self.keys_of(&key.record.key_version).await?.limited.secret_of(access_key);
+        Ok(same_user.then(|| (Credential { secret, principal }, key.scope.clone())))
+    }
+
+    /// The unexpired keys of all accounts whose secrets come from certain versions of the credential key.
+    pub(super) async fn limited_keys_of(
+        &self,
+        is_wanted: impl Fn(&KeyVersion) -> bool,
+    ) -> Result<Vec<OldKey>, StoreError> {
+        let mut found = Vec::new();
+        for access_key in self.store.container_names(ACCOUNT).await? {
+            let Some(key) = self.stored_key(&access_key).await? else { continue };
+            if is_wanted(&key.record.key_version) && !key.expiry.is_some_and(|expiry| self.has_passed(expiry))
+            {
+                let holder = format!("bucket {}", key.scope.bucket);
+                found.push(OldKey { access_key, account: key.record.account.clone(), holder });
+            }
+        }
+        Ok(found)
     }
 
     fn has_passed(&self, time: OffsetDateTime) -> bool {

@@ -84,7 +84,6 @@ impl S3Front {
     }
 
     async fn create_key(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        let root = self.root_key.get().ok_or_else(S3Error::not_implemented)?;
         let account = &call.principal.account;
         let mut terms = Terms::parse(&self.receive_xml(call, body).await?)?;
         let parent = self.parent_key(call).await?;
@@ -96,12 +95,19 @@ impl S3Front {
                 "The account has {MAX_KEYS} keys. Revoke one first."
             )));
         }
+        let keys = self.current_keys().await?;
         let access_key = id_prefix(account) + &hex::encode_upper(rand::random::<[u8; RANDOM_BYTES]>());
         crate::s3::audit::resource(&access_key);
         kodiak_listener::audit::detail("bucket", &terms.limits.bucket);
         let created = iso_millis(self.store.clock().now());
-        let record =
-            KeyRecord { account: account.clone(), user: call.principal.user.clone(), parent, terms, created };
+        let record = KeyRecord {
+            account: account.clone(),
+            user: call.principal.user.clone(),
+            parent,
+            terms,
+            created,
+            key_version: keys.version.clone(),
+        };
         let stored = serde_json::to_string(&record).map_err(|_| S3Error::internal())?;
         let policy = self.store.policies().default_index();
         self.store
@@ -115,7 +121,7 @@ impl S3Front {
             "created a limited key"
         );
         let mut view = record.describe(access_key);
-        view.key.secret_key = Some(root.secret_of(&view.key.access_key));
+        view.key.secret_key = Some(keys.limited.secret_of(&view.key.access_key));
         json(&view)
     }
 
@@ -180,7 +186,7 @@ impl S3Front {
 }
 
 /// Also repeats a revocation that appears to be done, because a failed one may have reached only one replica.
-async fn revoke(store: &Store, account: &str, access_key: &str) -> Result<(), StoreError> {
+pub(in crate::s3) async fn revoke(store: &Store, account: &str, access_key: &str) -> Result<(), StoreError> {
     if !is_limited(access_key) || !access_key.starts_with(&id_prefix(account)) {
         return Err(StoreError::NoContainer);
     }

@@ -233,6 +233,17 @@ impl Store {
         Ok((*id, self.unwrapped(*id, version)?))
     }
 
+    /// A key for another purpose than the encryption of objects, derived from the version `id` of a master key.
+    pub(crate) async fn derived_key(
+        &self,
+        id: &str,
+        purpose: &str,
+    ) -> Result<zeroize::Zeroizing<[u8; 32]>, KeyError> {
+        let invalid = || KeyError::Unavailable(format!("{id:?} is not a key version"));
+        let master = self.master_key(VersionId::parse(id).ok_or_else(invalid)?).await?;
+        Ok(zeroize::Zeroizing::new(*master.derive(purpose, &[]).expose()))
+    }
+
     /// The version that an object was encrypted with.
     pub(super) async fn master_key(&self, id: VersionId) -> Result<Key, KeyError> {
         let cached = self.encryption.keyring.keys.read().get(&id).cloned();

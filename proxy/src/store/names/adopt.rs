@@ -156,7 +156,7 @@ impl Store {
     }
 
     /// There is no index of accounts, so this scans the account ring. It needs a majority of every partition.
-    async fn all_accounts(&self) -> Result<BTreeSet<String>, StoreError> {
+    pub(crate) async fn all_accounts(&self) -> Result<BTreeSet<String>, StoreError> {
         let map = self.current_map();
         let devices: Vec<Replica> = map.devices(Tree::Accounts)?.cloned().collect();
         let (mut accounts, mut failed) = (BTreeSet::new(), Vec::new());

@@ -20,7 +20,7 @@ use super::credentials::identity_unavailable;
 use super::records::Kind::{self, Group, Policy, Provider, Role, User};
 use super::records::Records;
 use super::wire::{Params, bad_request, date};
-use super::{Result, Signer};
+use super::{KeyVersion, Keys, Result, Signer};
 use crate::policy::{MEMBER_PATH, account_id, account_number};
 use crate::s3::S3Front;
 use crate::s3::error::S3Error;
@@ -158,9 +158,14 @@ impl S3Front {
                 signer.arn()
             )));
         }
+        // No other action uses the keys, and revoking access must not depend on the keyring.
+        let keys = match action {
+            "CreateAccessKey" => self.current_keys().await?,
+            _ => self.keys_of(&KeyVersion::default()).await?,
+        };
         if !operation.changes {
             let stored = self.iam_account(account_number(account)).await?;
-            return Ok(self.apply(operation, account, &stored.records, params)?.1);
+            return Ok(self.apply(operation, account, &stored.records, params, &keys)?.1);
         }
         if self.authenticator.is_delegated(&signer.access_key).await.map_err(identity_unavailable)? {
             return Err(S3Error::denied(
@@ -172,8 +177,9 @@ impl S3Front {
             return Err(S3Error::account_problem());
         }
         self.refuse_configured_name(principal, action, params).await?;
+        self.refuse_unmatched_trust(params, principal).await?;
         self.change_account(account, |records| {
-            let (records, xml) = self.apply(operation, account, records, params)?;
+            let (records, xml) = self.apply(operation, account, records, params, &keys)?;
             let mut records = records.into_owned();
             records.note_aliases(principal);
             Ok((records, xml))
@@ -187,13 +193,14 @@ impl S3Front {
         account: &str,
         records: &'a Records,
         params: &'a Params,
+        keys: &'a Keys,
     ) -> Result<(Cow<'a, Records>, Xml)> {
         let records = match records.account.as_str() {
             "" => Cow::Owned(Records { account: account.to_owned(), ..Records::default() }),
             stored if stored == account => Cow::Borrowed(records),
             other => return Err(damaged(format!("the accounts {account} and {other} have the same number"))),
         };
-        let (keys, issuers) = (self.iam.keys()?, self.iam.issuers.get().map(AsRef::as_ref));
+        let issuers = self.iam.issuers.get().map(AsRef::as_ref);
         let mut request =
             Request { kind: operation.kind, records, params, now: self.store.now(), keys, issuers };
         let mut xml = Xml::fragment();

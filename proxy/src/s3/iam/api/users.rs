@@ -21,7 +21,12 @@ fn write_key(xml: &mut Xml, user: &str, (id, key): (&String, &AccessKey)) {
 pub(super) fn create_key(request: &mut Request<'_>, xml: &mut Xml) -> Result {
     let (id, key) = (
         new_access_key(&request.records.account),
-        AccessKey { created: request.now, active: true, imported: None },
+        AccessKey {
+            created: request.now,
+            active: true,
+            key_version: request.keys.version.clone(),
+            imported: None,
+        },
     );
     let (secrets, user) = (request.keys, request.subject_mut()?);
     let generated = user.keys.values().filter(|key| key.imported.is_none()).count();

@@ -4,6 +4,7 @@
 //! A request consults this node's last copy without I/O. Only a request that would otherwise fail renews that copy, so any
 //! number of unknown keys costs one read for each lease.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::request::Parts;
@@ -22,10 +23,20 @@ use crate::store::OUTLAST;
 const INDEX: u64 = u64::MAX;
 
 impl S3Front {
+    /// Names the access keys of the configured users, which no imported key can then hide. Only the first call has an effect.
+    pub fn reserve_access_keys(&self, access_keys: BTreeSet<String>) {
+        self.iam.reserved_keys.get_or_init(|| access_keys);
+    }
+
+    pub(in crate::s3::iam) fn is_reserved(&self, access_key: &str) -> bool {
+        self.iam.reserved_keys.get().is_some_and(|reserved| reserved.contains(access_key))
+    }
+
     /// The account to ask for an IAM user's key, as far as this node knows.
     pub(in crate::s3) fn likely_account(&self, access_key: &str) -> Option<u64> {
         account_of_key(access_key)
             .or_else(|| self.iam.key_index.load().as_ref()?.records.imported_keys.get(access_key).copied())
+            .filter(|_| !self.is_reserved(access_key))
     }
 
     pub(super) async fn key_index(&self) -> Result<Arc<Account>> {

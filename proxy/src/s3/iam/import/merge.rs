@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::export::{Export, Mapping, ServiceAccount, Status, User};
-use super::policy;
+use super::policy::{self, Notes};
+use crate::policy::MINIO_TAG;
 use crate::s3::iam::records::{AccessKey, ImportedKey, Kind, Record, Records, Versions};
 use crate::s3::iam::wire::date;
 use crate::s3::iam::{self, Keys, accounts, api};
@@ -18,6 +19,8 @@ use crate::s3::iam::{self, Keys, accounts, api};
 const PATH: &str = "/minio/";
 /// Holds the service accounts of MinIO's root user, whose own name a configured user often has.
 const ROOT: &str = "minio-root";
+/// The inline policy that locks out the members of a disabled group.
+const DISABLED: &str = "disabled-in-minio";
 pub(super) const MAX_NAME: usize = 128;
 const MAX_USER_NAME: usize = 64;
 
@@ -43,7 +46,8 @@ pub(super) struct Entry {
     pub(super) action: &'static str,
     kind: &'static str,
     name: String,
-    notes: Vec<String>,
+    #[serde(flatten)]
+    notes: Notes,
 }
 
 struct Merge<'a> {
@@ -53,12 +57,29 @@ struct Merge<'a> {
     ids: HashMap<(&'static str, String), Option<String>>,
     report: Vec<Entry>,
     /// For the next entry of the report.
-    notes: Vec<String>,
+    notes: Notes,
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "_+=,.@-".contains(c)
 }
 
 pub(super) fn is_name(name: &str, max: usize) -> bool {
-    (1..=max).contains(&name.len())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c))
+    (1..=max).contains(&name.len()) && name.chars().all(is_name_char)
+}
+
+/// Replaces a name that IAM does not allow. The digest keeps `a b`, `a/b` and `a-b` apart.
+fn valid_name(name: &str) -> String {
+    if is_name(name, MAX_NAME) {
+        return name.into();
+    }
+    let readable: String =
+        name.chars().take(MAX_NAME / 2).map(|c| if is_name_char(c) { c } else { '-' }).collect();
+    format!("{readable}-{}", hex::encode(&blake3::hash(name.as_bytes()).as_bytes()[..6]))
+}
+
+fn deny_everything() -> String {
+    policy::document(&[json!({"Effect": "Deny", "Action": "*", "Resource": "*"})])
 }
 
 fn check_name(name: &str, max: usize) -> Result<()> {
@@ -72,7 +93,7 @@ fn require(condition: bool, otherwise: &str) -> Result<()> {
 impl Import<'_> {
     pub(super) fn merge(&self, records: Records) -> iam::Result<(Records, Vec<Entry>)> {
         let mut merge =
-            Merge { import: self, records, ids: HashMap::new(), report: Vec::new(), notes: Vec::new() };
+            Merge { import: self, records, ids: HashMap::new(), report: Vec::new(), notes: Notes::default() };
         let export = &self.export;
         export.policies.iter().for_each(|(name, policy)| merge.policy(name, policy));
         export.groups.iter().for_each(|(name, group)| merge.group(name, group.status));
@@ -134,12 +155,19 @@ impl Merge<'_> {
     }
 
     fn group(&mut self, name: &str, status: Status) {
+        let mut inline = BTreeMap::new();
+        // MinIO refuses the members even what their own policies allow.
         if status == Status::Disabled {
-            self.notes.push("disabled, so it gets no policies".into());
+            self.notes
+                .push(format!("disabled, so its inline policy {DISABLED} denies its members everything"));
+            inline.insert(DISABLED.into(), deny_everything());
         }
-        let attached =
-            self.attached(self.import.export.group_mappings.get(name).filter(|_| status == Status::Enabled));
-        self.add(Kind::Group, name, attached.map(|attached| Record { attached, ..Record::default() }));
+        let attached = self.attached(self.import.export.group_mappings.get(name));
+        self.add(
+            Kind::Group,
+            name,
+            attached.map(|attached| Record { attached, inline, ..Record::default() }),
+        );
     }
 
     fn id(&self, noun: &'static str, name: &str) -> Result<Option<String>> {
@@ -165,14 +193,16 @@ impl Merge<'_> {
             let result = self.service_key(id, name, user, account).map(|key| keys.insert(id.clone(), key));
             results.push((id, result.err(), std::mem::take(&mut self.notes)));
         }
-        let record = Record { keys, ..Record::default() };
+        let record =
+            Record { keys, tags: BTreeMap::from([(MINIO_TAG.into(), "true".into())]), ..Record::default() };
         let record = match user {
             Some(user) => self.user_record(name, user, record),
             None => self.root_record(record),
         };
         let action = self.add(Kind::User, name, record);
         for (id, error, notes) in results {
-            self.notes = [vec![format!("of the user {name}")], notes].concat();
+            self.notes = notes;
+            self.notes.remarks.insert(0, format!("of the user {name}"));
             match error {
                 Some(why) => self.explain("skip", "key", id, &why),
                 None => self.log(action, "key", id),
@@ -185,8 +215,11 @@ impl Merge<'_> {
         check_name(name, MAX_USER_NAME)?;
         require(!taken_names.contains(name), "the account has a configured user of this name")?;
         record.attached = self.attached(export.user_mappings.get(name))?;
-        for (group, _) in export.groups.iter().filter(|(_, group)| group.has(name)) {
+        for (group, details) in export.groups.iter().filter(|(_, group)| group.has(name)) {
             record.groups.extend(self.id("group", group)?);
+            if details.status == Status::Disabled {
+                self.notes.push(format!("locked out by the disabled group {group}"));
+            }
         }
         let key = self.key((name, &user.secret_key), name, user.status, ImportedKey::default())?;
         record.keys.insert(name.into(), key);
@@ -216,14 +249,13 @@ impl Merge<'_> {
         require(account.groups.iter().flatten().all(is_member), "it has a group that its user lacks")?;
         let mut terms = ImportedKey { expires: account.expiry()?, ..ImportedKey::default() };
         if let Some(own) = account.policy()? {
-            let nothing = || policy::document(&[json!({"Effect": "Deny", "Action": "*", "Resource": "*"})]);
-            let document = policy::translate(own, &mut self.notes)?.unwrap_or_else(nothing);
+            let document = policy::translate(own, &mut self.notes)?.unwrap_or_else(deny_everything);
             let is_renamed = user.is_none() && document.to_lowercase().contains("aws:username");
             require(!is_renamed, "its policy depends on the root user's name")?;
             self.notes.push("limited by its own policy".into());
             terms.policy = Some(document);
         }
-        self.notes.extend(terms.expires.map(|time| format!("valid until {}", date(time))));
+        self.notes.remarks.extend(terms.expires.map(|time| format!("valid until {}", date(time))));
         let status = user.map(|user| user.status).filter(|status| *status == Status::Disabled);
         self.key((id, &account.secret_key), name, status.unwrap_or(account.status), terms)
     }
@@ -250,15 +282,21 @@ impl Merge<'_> {
         Ok(AccessKey {
             created,
             active: status == Status::Enabled,
+            key_version: self.import.keys.version.clone(),
             imported: Some(ImportedKey { secret, ..terms }),
         })
     }
 
     /// Stores and reports an entity, and returns the action.
     fn add(&mut self, kind: Kind, name: &str, record: Result<Record>) -> &'static str {
-        let named = record.map(|record| Record { kind, name: name.into(), path: PATH.into(), ..record });
+        let named = record.map(|record| Record { kind, name: valid_name(name), path: PATH.into(), ..record });
         let action = match named.and_then(|record| self.reconcile(record)) {
             Ok((action, record)) => {
+                if kind == Kind::User {
+                    self.notes.remarks.insert(0, self.records.arn(&record));
+                } else if record.name != name {
+                    self.notes.push(format!("renamed to {}", record.name));
+                }
                 self.ids.insert((kind.noun(), name.into()), Some(record.id.clone()));
                 self.records.entities.insert(record.id.clone(), record);
                 action
@@ -273,7 +311,6 @@ impl Merge<'_> {
     }
 
     fn reconcile(&self, mut new: Record) -> Result<(&'static str, Record)> {
-        check_name(&new.name, MAX_NAME)?;
         let Some(old) = self.records.named(new.kind, &new.name) else {
             return Ok(("create", Record { id: new.kind.new_id(), created: self.import.now, ..new }));
         };
@@ -285,7 +322,8 @@ impl Merge<'_> {
             new.versions = old.versions.clone();
         }
         new.keys.extend(old.keys.clone().into_iter().filter(|(_, key)| key.imported.is_none()));
-        let new = Record { id: old.id.clone(), created: old.created, tags: old.tags.clone(), ..new };
+        new.tags.extend(old.tags.clone());
+        let new = Record { id: old.id.clone(), created: old.created, ..new };
         if new == *old {
             return Ok(("keep", new));
         }

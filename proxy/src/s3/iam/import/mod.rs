@@ -61,8 +61,9 @@ impl S3Front {
                 taken_names.insert(key.clone());
             }
         }
-        let (keys, now) = (self.iam.keys()?, self.store.now());
-        let import = Import { export, taken_keys, taken_names, replace, root_user, keys, now };
+        let (keys, earlier) = self.accepted_keys().await?;
+        let now = self.store.now();
+        let import = Import { export, taken_keys, taken_names, replace, root_user, keys: &keys, now };
         let merge = |records: &Records| {
             if !records.account.is_empty() && records.account != *account {
                 return Err(damaged(format!(
@@ -72,6 +73,8 @@ impl S3Front {
             }
             let mut records = Records { account: account.clone(), ..records.clone() };
             records.note_aliases(&call.principal);
+            // Unchanged secrets must compare as equal after a rotation.
+            keys.encrypt_again(&mut records, &earlier);
             import.merge(records)
         };
         if dry_run {
@@ -117,7 +120,11 @@ impl S3Front {
 
     /// Whether the key belongs to anything but an import into the account `number`, or could be generated later.
     async fn is_key_taken(&self, key: &str, number: u64, index: &Records) -> Result<bool> {
-        if account_of_key(key).is_some() || is_limited(key) || key.starts_with(SESSION_KEY_PREFIX) {
+        if self.is_reserved(key)
+            || account_of_key(key).is_some()
+            || is_limited(key)
+            || key.starts_with(SESSION_KEY_PREFIX)
+        {
             return Ok(true);
         }
         if let Some(&owner) = index.imported_keys.get(key)
@@ -129,7 +136,7 @@ impl S3Front {
     }
 
     /// Whether a configured user or an EC2 credential has this access key.
-    async fn is_known(&self, key: &str) -> Result<bool> {
+    pub(super) async fn is_known(&self, key: &str) -> Result<bool> {
         match self.credential(key).await {
             Err(error) if error.status.is_server_error() => Err(error),
             found => Ok(found.is_ok()),

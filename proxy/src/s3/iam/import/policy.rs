@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::policy::{Action, Malformed, Policy, PolicyKind};
@@ -18,6 +18,21 @@ const KEYS: &str = "aws:currenttime aws:epochtime aws:referer aws:securetranspor
     s3:object-lock-remaining-retention-days s3:object-lock-retain-until-date s3:prefix s3:requestobjecttag \
     s3:requestobjecttagkeys s3:x-amz-server-side-encryption s3:x-amz-server-side-encryption-aws-kms-key-id \
     s3:x-amz-server-side-encryption-customer-algorithm s3:x-amz-storage-class";
+
+/// What the report says about one entity.
+#[derive(Default, Serialize)]
+pub(super) struct Notes {
+    #[serde(rename = "notes")]
+    pub(super) remarks: Vec<String>,
+    /// The kinds of request that MinIO may have allowed, and that the translated policy does not.
+    newly_denied: BTreeSet<String>,
+}
+
+impl Notes {
+    pub(super) fn push(&mut self, remark: String) {
+        self.remarks.push(remark);
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
@@ -56,28 +71,36 @@ fn compile(statements: &[Value]) -> Result<String, String> {
 }
 
 /// `None` if no statement is left. `notes` receives what was lost.
-pub(super) fn translate(policy: &Value, notes: &mut Vec<String>) -> Result<Option<String>, String> {
+pub(super) fn translate(policy: &Value, notes: &mut Notes) -> Result<Option<String>, String> {
     let statements =
         Option::<Vec<Statement>>::deserialize(policy.get("Statement").ok_or("the policy has no Statement")?)
             .map_err(|error| format!("the policy is not as MinIO exports it: {error}"))?;
     let (mut translated, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut acl_reads = Vec::new();
     for (index, statement) in statements.iter().flatten().enumerate() {
         if statement.action.is_empty() && statement.not_action.is_empty() {
             return Err(format!("statement {} has no action", index + 1));
         }
-        let mut note = |text: String| notes.push(format!("statement {}: {text}", index + 1));
-        if let Some(mut new) = statement.translate(&mut note) {
+        if let Some(mut new) = statement.translate(index + 1, notes) {
+            notes.newly_denied.extend(statement.losses().map(str::to_owned));
+            acl_reads.extend(statement.object_acl_reads(&new));
             if !statement.sid.is_empty() && ids.insert(&statement.sid) {
                 new["Sid"] = json!(statement.sid);
             }
             translated.push(new);
         }
     }
+    translated.extend(acl_reads);
     (!translated.is_empty()).then(|| compile(&translated)).transpose()
 }
 
 fn has_foreign_variable(text: &str) -> bool {
     text.replace("${aws:username}", "").contains("${")
+}
+
+/// Whether the pattern's bucket has a wildcard before its end.
+fn has_inner_wildcard(arn: &str) -> bool {
+    arn.split('/').next().unwrap_or(arn).trim_end_matches('*').contains(['*', '?'])
 }
 
 /// The actions that MinIO takes these names to mean.
@@ -94,12 +117,17 @@ impl Statement {
         self.effect == Effect::Allow
     }
 
-    fn translate(&self, note: &mut impl FnMut(String)) -> Option<Value> {
+    fn translate(&self, number: usize, notes: &mut Notes) -> Option<Value> {
         let unknown = self.action.iter().filter(|name| Action::matching(name).next().is_none());
         let unknown: Vec<&str> = unknown.map(String::as_str).collect();
         if !unknown.is_empty() {
-            note(format!("dropped {}", unknown.join(", ")));
+            notes.push(format!("statement {number}: dropped {}", unknown.join(", ")));
         }
+        let mut note = |text: String| {
+            notes.push(format!("statement {number}: {text}"));
+            let verb = if self.allows() { "allowed" } else { "exempted" };
+            notes.newly_denied.insert(format!("requests that statement {number} {verb}"));
+        };
         let (included, excluded) = self.actions();
         if included.is_empty() {
             return None;
@@ -108,7 +136,9 @@ impl Statement {
         let name = |action: &Action| format!("s3:{}", action.name());
         match included.len() <= excluded.len() {
             true => new["Action"] = included.iter().map(name).collect(),
-            false => new["NotAction"] = excluded.iter().map(name).chain(["sts:*".into()]).collect(),
+            false => {
+                new["NotAction"] = excluded.iter().map(name).chain(["sts:*".into(), "iam:*".into()]).collect()
+            }
         }
         match self.resources(included.iter().any(|action| !action.is_on_object())) {
             Ok((element, arns)) => new[element] = json!(arns),
@@ -136,12 +166,75 @@ impl Statement {
         Some(new)
     }
 
+    /// Tests whether MinIO applies the statement to an action.
+    fn matcher(&self) -> impl Fn(Action) -> bool {
+        let listed = named(&self.action);
+        let excepted = named(&self.not_action);
+        move |action| (self.action.is_empty() || listed.contains(&action)) && !excepted.contains(&action)
+    }
+
+    /// The kinds of request for which the translation is stricter than the statement was in MinIO.
+    fn losses(&self) -> impl Iterator<Item = &'static str> {
+        use Action::*;
+        let has = self.matcher();
+        let denies = !self.allows();
+        // MinIO checks only the first action, and Kodiak also the second.
+        let also_needs = |first, second| has(first) != denies && has(second) == denies;
+        let version_tags = also_needs(GetObjectTagging, GetObjectVersionTagging)
+            || also_needs(PutObjectTagging, PutObjectVersionTagging)
+            || also_needs(DeleteObjectTagging, DeleteObjectVersionTagging);
+        let version_attributes =
+            !has(GetObjectVersion) && has(if denies { GetObject } else { GetObjectVersionAttributes });
+        let by_tag =
+            self.condition.values().flat_map(BTreeMap::keys).any(|key| key.contains("ExistingObjectTag"));
+        let on_buckets = Action::matching("*").any(|action| !action.is_on_object() && has(action));
+        let has_pattern = self.resource.iter().chain(&self.not_resource).any(|arn| has_inner_wildcard(arn));
+
+        let kinds = [
+            ("deleting versions", also_needs(DeleteObject, DeleteObjectVersion)),
+            ("uploads with a legal hold", also_needs(PutObject, PutObjectLegalHold)),
+            ("uploads with tags", denies && also_needs(PutObject, PutObjectTagging)),
+            ("uploads with an ACL", denies && also_needs(PutObject, PutObjectAcl)),
+            ("setting ACLs", !denies && has(PutBucketPolicy)),
+            ("reading object ACLs", has(GetBucketPolicy) && (has_pattern || !self.not_resource.is_empty())),
+            ("reading CORS rules", has(GetBucketPolicy) != has(GetBucketCORS)),
+            ("attributes of versions", version_attributes),
+            ("copies and attributes of tagged objects", by_tag && has(GetObject)),
+            ("tags of versions", denies && version_tags),
+            ("listing versions", denies && (has(ListBucket) || has(ListBucketVersions))),
+            ("listing buckets", denies && has(ListAllMyBuckets)),
+            ("requests on buckets that a wildcard names", on_buckets && has_pattern),
+        ];
+        kinds.into_iter().filter_map(|(kind, is_lost)| is_lost.then_some(kind))
+    }
+
+    /// MinIO decides the read of an object's ACL by `GetBucketPolicy` on its bucket. That takes a second statement.
+    fn object_acl_reads(&self, translated: &Value) -> Option<Value> {
+        if !self.matcher()(Action::GetBucketPolicy) {
+            return None;
+        }
+        let contents = |arn: &str| if arn.ends_with('*') { arn.to_owned() } else { format!("{arn}/*") };
+        let resources: Vec<String> = match translated["Resource"].as_array() {
+            Some(arns) => {
+                let buckets = arns.iter().filter_map(Value::as_str).filter(|arn| !arn.contains('/'));
+                buckets.filter(|arn| !(self.allows() && has_inner_wildcard(arn))).map(contents).collect()
+            }
+            None if self.allows() => return None,
+            None => vec!["*".into()],
+        };
+
+        let actions = ["s3:GetObjectAcl", "s3:GetObjectVersionAcl"];
+        let mut statement = json!({"Effect": translated["Effect"], "Action": actions, "Resource": resources});
+        if let Some(condition) = translated.get("Condition") {
+            statement["Condition"] = condition.clone();
+        }
+        (!resources.is_empty()).then_some(statement)
+    }
+
     /// Kodiak's S3 actions that the statement applies to, and the others.
     fn actions(&self) -> (Vec<Action>, Vec<Action>) {
         use Action::*;
-        let (listed, excepted) = (named(&self.action), named(&self.not_action));
-        let has =
-            |action| (self.action.is_empty() || listed.contains(&action)) && !excepted.contains(&action);
+        let has = self.matcher();
         Action::matching("*").partition(|&action| {
             let checked_as = match action {
                 // MinIO lacks these, and they could publish data.
@@ -157,13 +250,23 @@ impl Statement {
                 }
                 // MinIO can accept DeleteObject alone, but a permanent deletion is not granted by implication.
                 DeleteObjectVersion if self.allows() => return has(DeleteObject) && has(action),
+                GetObjectVersionAttributes if self.allows() => return has(GetObjectVersion) && has(action),
                 ListBucketVersions => return has(ListBucket) || has(action),
                 DeleteObjectVersion => DeleteObject,
                 GetObjectVersion => GetObject,
                 GetObjectVersionTagging => GetObjectTagging,
                 PutObjectVersionTagging => PutObjectTagging,
                 DeleteObjectVersionTagging => DeleteObjectTagging,
-                GetBucketAcl | GetObjectAcl | GetObjectVersionAcl => GetBucketPolicy,
+                // See `object_acl_reads`.
+                GetObjectAcl | GetObjectVersionAcl => return false,
+                // MinIO's releases differ in which of the two they check.
+                GetBucketCORS if self.allows() => return has(GetBucketPolicy) && has(action),
+                GetBucketAcl
+                | GetBucketCORS
+                | GetBucketWebsite
+                | GetBucketLogging
+                | GetAccelerateConfiguration
+                | GetBucketRequestPayment => GetBucketPolicy,
                 same => same,
             };
             has(checked_as) || !self.allows() && has(action)

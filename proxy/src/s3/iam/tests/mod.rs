@@ -131,6 +131,8 @@ async fn credentials_wait_until_every_node_is_upgraded() {
         let (status, body) = cloud.call(&Key::owner(), action, parameters).await;
         assert!(status == StatusCode::CONFLICT && body.contains(": old."), "{body}");
     }
+    let refusal = cloud.nodes[0].rotate_credential_key().await.unwrap_err();
+    assert!(refusal.message().ends_with(": old."));
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,9 +158,11 @@ async fn a_full_account_refuses_policies_but_revokes_keys() {
 fn stored_records_keep_their_arns_and_secrets() {
     let stored = r#"{"account":"AUTH_t","account_aliases":[],"entities":{"AIDA1":{"kind":"User","id":"AIDA1","name":"app",
         "path":"/","created":1,"attached":["ANPA00000000000000000"],"keys":{"AKIA1":{"created":1,"active":true}}}}}"#;
-    let account = Account::decode(Timestamp::ZERO, stored.as_bytes(), &Keys::derive(&[1; 32])).unwrap();
+    let account = Account::decode(Timestamp::ZERO, stored.as_bytes()).unwrap();
     let user = account.entity(&account.records.entities["AIDA1"]).unwrap();
     assert_eq!(user.policies[0].name, "the managed policy AmazonS3ReadOnlyAccess");
     assert_eq!(user.arn, "arn:aws:iam::680567906065:user/app");
-    assert_eq!(account.keys["AKIA1"].1.expose(), "9d924833838422c30c2c658b85373aba1e647372");
+    let key = &account.records.entities["AIDA1"].keys["AKIA1"];
+    let secret = Keys::derive(&[1; 32]).user_secret("AKIA1", &account.keys["AKIA1"].0, key).unwrap();
+    assert_eq!(secret.expose(), "9d924833838422c30c2c658b85373aba1e647372");
 }
