@@ -153,6 +153,25 @@ def test_a_disabled_group_locks_its_members_out_until_it_is_enabled(run, admin):
     assert [access(it, bucket) for it in callers] == [("ok", DENIED)] * 2
 
 
+def test_an_earlier_import_is_corrected_without_reviving_keys(run, admin):
+    bucket = admin.bucket("k")
+    files = export("leaver", leaked=service("leaver"))
+    files["users"]["stayer"] = ENABLED
+    run(files | {"groups": {"left": {"status": "enabled", "members": ["leaver"]}}})
+    admin.iam.untag_user(UserName="stayer", TagKeys=["minio-compatible"])
+    admin.iam.delete_access_key(UserName="leaver", AccessKeyId="leaked")
+
+    files["policies"]["of-leaver"] = document(allow("s3:GetObject"))
+    files["groups"] = {"left": {"status": "disabled", "members": ["leaver"]}}
+    files["group_mappings"] = {"left": {"policy": "of-leaver"}}
+    skipped = {"leaver": "skip", "leaked": "skip"}
+    assert run(files) == skipped | {"of-leaver": "skip", "left": "replace", "stayer": "keep"}
+    assert access(holder(admin, "leaver"), bucket) == (DENIED, DENIED)
+
+    assert run(files, "--replace-policies") == skipped | dict.fromkeys(["of-leaver", "left", "stayer"], "replace")
+    assert access(holder(admin, "leaked"), bucket) == (UNKNOWN, UNKNOWN)
+
+
 def test_groups_and_policies_get_names_that_iam_allows(run, admin):
     files = export("nurse")
     files["policies"]["쓰기 금지"] = document(deny("s3:PutObject"))

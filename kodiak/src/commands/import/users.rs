@@ -35,6 +35,9 @@ pub struct Users {
     /// Overwrite users, groups and policies of an earlier import that differ from the file.
     #[arg(long)]
     replace: bool,
+    /// Overwrite only policies and groups. Unlike --replace, this brings back no key that was deleted or deactivated.
+    #[arg(long)]
+    replace_policies: bool,
     /// The root user of the old store. Its service accounts become keys of the user minio-root, which reaches every bucket.
     #[arg(long, value_name = "NAME")]
     root_user: Option<String>,
@@ -56,14 +59,17 @@ struct Entry {
 }
 
 /// Runs the command.
-pub fn run(Users { file, dry_run, replace, root_user, json, target }: Users) -> Result<()> {
+pub fn run(Users { file, dry_run, replace, replace_policies, root_user, json, target }: Users) -> Result<()> {
     let files = unpack(&file).with_context(|| {
         format!("cannot read {} as the zip file of `mc admin cluster iam export`", file.display())
     })?;
-    let request =
-        json!({"files": files, "dry_run": dry_run, "replace": replace, "root_user": root_user}).to_string();
+    let mut request = json!({"files": files, "dry_run": dry_run, "replace": replace, "root_user": root_user});
+    // An earlier release refuses the field.
+    if replace_policies {
+        request["replace_policies"] = true.into();
+    }
     let body = target.send_within(TIMEOUT, |client| {
-        client.request(Method::POST, IMPORT_USERS_ROUTE, "", request.into())
+        client.request(Method::POST, IMPORT_USERS_ROUTE, "", request.to_string().into())
     })?;
     let entries: Vec<Entry> =
         serde_json::from_slice(&body).context("unexpected response: upgrade the server")?;

@@ -34,6 +34,8 @@ pub(super) struct Import<'a> {
     /// The names of the account's configured users.
     pub(super) taken_names: BTreeSet<String>,
     pub(super) replace: bool,
+    /// Replaces policies and groups, but no user and so no key.
+    pub(super) replace_policies: bool,
     pub(super) root_user: Option<String>,
     pub(super) keys: &'a Keys,
     pub(super) now: u64,
@@ -162,7 +164,14 @@ impl Merge<'_> {
                 .push(format!("disabled, so its inline policy {DISABLED} denies its members everything"));
             inline.insert(DISABLED.into(), deny_everything());
         }
-        let attached = self.attached(self.import.export.group_mappings.get(name));
+        let attached = match self.attached(self.import.export.group_mappings.get(name)) {
+            // The members of an earlier import must be locked out in any case.
+            Err(why) if status == Status::Disabled => {
+                self.notes.push(format!("it gets no other policies, because {why}"));
+                Ok(BTreeSet::new())
+            }
+            attached => attached,
+        };
         self.add(
             Kind::Group,
             name,
@@ -322,15 +331,25 @@ impl Merge<'_> {
             new.versions = old.versions.clone();
         }
         new.keys.extend(old.keys.clone().into_iter().filter(|(_, key)| key.imported.is_none()));
-        new.tags.extend(old.tags.clone());
-        let new = Record { id: old.id.clone(), created: old.created, ..new };
+        let Import { replace, replace_policies, .. } = *self.import;
+        let mut tags = if replace || replace_policies { new.tags.clone() } else { BTreeMap::new() };
+        tags.extend(old.tags.clone());
+        let new = Record { id: old.id.clone(), created: old.created, tags, ..new };
         if new == *old {
             return Ok(("keep", new));
         }
-        require(
-            self.import.replace,
-            "it has changed in one of the stores since its import. --replace overwrites it",
-        )?;
+
+        let (is_allowed, option) = if new.kind == Kind::User {
+            let only_adds_tag = Record { tags: old.tags.clone(), ..new.clone() } == *old;
+            (only_adds_tag, "--replace")
+        } else {
+            // An earlier release stored a disabled group without any policy, which let its members in.
+            let locks_out =
+                new.inline.contains_key(DISABLED) && old.inline.is_empty() && old.attached.is_empty();
+            (replace_policies || locks_out, "--replace-policies")
+        };
+        let why = format!("it differs from what the account has. {option} overwrites it");
+        require(replace || is_allowed, &why)?;
         Ok(("replace", new))
     }
 }

@@ -36,6 +36,8 @@ struct Request {
     files: Files,
     dry_run: bool,
     replace: bool,
+    #[serde(default)]
+    replace_policies: bool,
     root_user: Option<String>,
 }
 
@@ -43,7 +45,7 @@ impl S3Front {
     pub(in crate::s3) async fn import_users(&self, call: &Call, body: &mut RequestBody) -> Answer {
         crate::s3::audit::describe(call, "ImportUsers", "");
         self.authorize_user_import(call).await?;
-        let Request { files, dry_run, replace, root_user } =
+        let Request { files, dry_run, replace, replace_policies, root_user } =
             serde_json::from_slice(&self.receive_xml(call, body).await?).map_err(|_| {
                 S3Error::invalid_argument("The body must be JSON with files, dry_run and replace.")
             })?;
@@ -63,7 +65,16 @@ impl S3Front {
         }
         let (keys, earlier) = self.accepted_keys().await?;
         let now = self.store.now();
-        let import = Import { export, taken_keys, taken_names, replace, root_user, keys: &keys, now };
+        let import = Import {
+            export,
+            taken_keys,
+            taken_names,
+            replace,
+            replace_policies,
+            root_user,
+            keys: &keys,
+            now,
+        };
         let merge = |records: &Records| {
             if !records.account.is_empty() && records.account != *account {
                 return Err(damaged(format!(
