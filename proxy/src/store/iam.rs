@@ -12,6 +12,8 @@ use crate::policy::account_number;
 /// Clients cannot address an account whose name begins with a dot.
 pub(super) const ACCOUNT: &str = ".iam";
 const CONTAINER: &str = "accounts";
+/// A full device accepts a change that adds at most this many bytes, so that access can still be revoked.
+const MAX_GROWTH_WHEN_FULL: u64 = 64;
 const PAGE: usize = 1000;
 
 /// Adds a page's names, and returns the query for the next page.
@@ -85,10 +87,15 @@ impl Store {
         if replaces.is_none() {
             self.create_hidden(ACCOUNT, CONTAINER, policy).await?;
         }
-        let mut upload = self.upload(path(number), policy, false);
+        let stored = self.newest(&path(number), policy, false).await?;
+        let size = stored.and_then(|stored| Some(stored.version.live()?.size));
+        let may_use_reserve = size.is_some_and(|size| content.len() as u64 <= size + MAX_GROWTH_WHEN_FULL);
+        let object = if may_use_reserve { NewObject::reserved() } else { NewObject::default() };
+
+        let mut upload = self.upload(path(number), policy, false).prefer_inline();
         upload.write(content).await?;
         let condition = replaces.map_or(Precondition::Absent, Precondition::Is);
-        match self.commit(upload.finish().await?, NewObject::default(), condition).await {
+        match self.commit(upload.finish().await?, object, condition).await {
             Err(StoreError::PreconditionFailed | StoreError::NoObject | StoreError::Conflict(_)) => Ok(false),
             committed => committed.map(|_| true),
         }

@@ -141,6 +141,11 @@ impl Upload {
         self
     }
 
+    /// Keeps as much with the record as a replicated policy would, because a full device accepts no block.
+    pub(super) fn prefer_inline(self) -> Upload {
+        Upload { inline_max: INLINE_MAX, ..self }
+    }
+
     /// It is a part of this object, which may take its blocks over.
     #[must_use]
     pub fn part_of(mut self, object: &ObjectPath) -> Upload {
