@@ -136,6 +136,46 @@ def test_a_replica_opens_nothing_that_either_site_has_closed(near, far):
     assert "theirs" in far.names()
     assert public_keys(far) == public_keys(near) == ["blocked", "ignored", "open"]
 
+    enforced = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+    near.s3.put_bucket_ownership_controls(**B, OwnershipControls=enforced)
+    near.run("replication verify data --repair")
+    assert "theirs" in public_keys(far)
+
+
+@pytest.mark.long
+def test_a_key_that_only_replicates_closes_copies_but_opens_none(near, far):
+    near.connect(far, far.user("source", "s3:ReplicateObject")).replicate()
+    near.put("opened")
+    near.put("closed", ACL="public-read")
+    near.catch_up()
+    assert public_keys(far) == ["closed"]
+
+    near.s3.put_object_acl(**B, Key="opened", ACL="public-read")
+    near.s3.put_object_acl(**B, Key="closed", ACL="private")
+    assert '"opened"' in near.fails("replication verify data --repair")
+    assert public_keys(far) == []
+
+    near.connect(far, far.user("sharer", "s3:ReplicateObject", "s3:PutObjectAcl"))
+    near.run("replication verify data --repair")
+    assert public_keys(far) == ["opened"]
+
+
+@pytest.mark.long
+def test_only_a_deny_under_its_prefix_refuses_a_lifecycle_rule(near):
+    author = near.client(near.user("author", "s3:*", resource="*"))
+
+    def attempt(s3, prefix, **statement):
+        statement |= {"Principal": "*", "Action": "s3:DeleteObject"}
+        near.s3.put_bucket_policy(**B, Policy=json.dumps({"Statement": statement}))
+        rule = {"Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Days": 1}}
+        return status_of(s3.put_bucket_lifecycle_configuration, **B, LifecycleConfiguration={"Rules": [rule]})
+
+    kept = "arn:aws:s3:::data/keep/*"
+    assert attempt(author, "", Effect="Deny", Resource=kept) == 403
+    assert attempt(author, "logs/", Effect="Deny", Resource=kept) == 200
+    assert attempt(author, "", Effect="Allow", NotResource=kept) == 200
+    assert attempt(near.client(OWNER), "", Effect="Deny", Resource=kept) == 200
+
 
 @pytest.mark.long
 def test_a_store_that_refuses_encryption_with_400_gets_a_weaker_kind_only_with_consent(near, far):

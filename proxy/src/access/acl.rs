@@ -190,6 +190,23 @@ impl Acl {
         acl.encode_as(if stored.starts_with(WITH_READERS) { WITH_READERS } else { PLAIN })
     }
 
+    /// A stored ACL without the grants that `object` does not have yet. `inherited` is its bucket's.
+    pub(crate) fn without_new_grants(stored: &str, object: &ObjectRecord, inherited: &Acl) -> String {
+        let own = Acl::own(object);
+        let had_readers = own.is_none() || Acl::keeps_readers(object);
+        let held = own.as_ref().unwrap_or(inherited);
+        let is_held = |grant: &Grant| {
+            held.grants
+                .iter()
+                .any(|old| old.grantee == grant.grantee && old.permission.includes(grant.permission))
+        };
+
+        let mut acl = Acl::decode(stored);
+        acl.grants
+            .retain(|grant| matches!(grant.grantee, Grantee::Owner | Grantee::BucketOwner) || is_held(grant));
+        acl.encode_as(if had_readers && stored.starts_with(WITH_READERS) { WITH_READERS } else { PLAIN })
+    }
+
     /// Whether the object's ACL admits other users than it would without one.
     pub(crate) fn differs_from_inherited(bucket: &Directory, object: &ObjectRecord) -> bool {
         let shared = |acl: Acl| {

@@ -7,13 +7,20 @@ use super::{Fact, Policy, Request, Statement};
 impl Request<'_> {
     /// Takes the key as a prefix, and looks at the caller's own policies too. In doubt the result is true.
     pub(crate) fn may_exclude_objects(&self, of_bucket: Option<&Policy>) -> bool {
+        self.any_statement(of_bucket, |statement| statement.may_exclude_objects(self))
+    }
+
+    /// Like [`Request::may_exclude_objects`], but only a Deny counts.
+    pub(crate) fn may_deny_objects(&self, of_bucket: Option<&Policy>) -> bool {
+        self.any_statement(of_bucket, |statement| !statement.allows && statement.may_exclude_objects(self))
+    }
+
+    fn any_statement(&self, of_bucket: Option<&Policy>, matches: impl Fn(&Statement) -> bool) -> bool {
         let of_entity = self.caller.entity().into_iter().flat_map(|entity| &entity.policies);
         let limits = self.caller.identity.into_iter().flat_map(|identity| identity.limits.iter());
         let own = of_entity.chain(limits.flat_map(|limit| &limit.policies));
         let statements = own.flat_map(|named| &named.policy.statements);
-        statements
-            .chain(of_bucket.into_iter().flat_map(|policy| &policy.statements))
-            .any(|statement| statement.may_exclude_objects(self))
+        statements.chain(of_bucket.into_iter().flat_map(|policy| &policy.statements)).any(matches)
     }
 }
 

@@ -56,7 +56,7 @@ impl S3Front {
         )))
     }
 
-    /// The result is `Denied` if a policy may withhold the action from any present or future object.
+    /// The worst verdict that any present or future object may get.
     fn decide_for_prefix(&self, call: &Call, action: Action, prefix: &str) -> Verdict {
         // Only a pattern that ends in `*` matches this key.
         let any_key = format!("{prefix}{}", "\0".repeat(MAX_KEY));
@@ -70,9 +70,11 @@ impl S3Front {
             key: Some(prefix),
             context: &Facts::new(&self.store, call, check),
         };
-        if request.may_exclude_objects(call.policy.as_deref().filter(|_| !is_owner(call))) {
-            return Verdict::Denied;
+        let of_bucket = call.policy.as_deref().filter(|_| !is_owner(call));
+        match check.decide(&self.store, call) {
+            _ if request.may_deny_objects(of_bucket) => Verdict::Denied,
+            Verdict::Allowed if request.may_exclude_objects(of_bucket) => Verdict::NotGranted,
+            verdict => verdict,
         }
-        check.decide(&self.store, call)
     }
 }

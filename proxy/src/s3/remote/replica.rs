@@ -236,7 +236,10 @@ impl S3Front {
             return Err(S3Error::wrong_checksum("SHA256"));
         }
         let offer = serde_json::from_slice::<Offer>(&json).ok().filter(|offer| offer.key == key);
-        let offer = offer.ok_or_else(|| invalid("JSON"))?;
+        let mut offer = offer.ok_or_else(|| invalid("JSON"))?;
+        if self.permit(call, Action::PutObjectAcl, key).is_err() {
+            offer.description.protection.forbid_sharing(bucket);
+        }
         if offer.hides() {
             self.permit_replication(call, Action::ReplicateDelete, key)?;
         }

@@ -16,7 +16,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::is_user_account;
-use crate::store::transfer::{Approval, Loss, is_replica};
+use crate::store::transfer::{Approval, Loss, Replication, is_replica};
 
 const MAX_BODY: usize = 64 << 10;
 /// The actions that change something, and their names in the audit trail.
@@ -178,6 +178,14 @@ impl S3Front {
         let losses: Vec<_> = request.allow_loss.iter().map(|loss| loss.name()).collect();
         audit::detail("allow_loss", &losses.join(","));
 
+        // Only an administrator decides which of two buckets keeps a target.
+        if let Some(old) = self.store.setting::<Replication>(&bucket)?
+            && old.rules.approval.is_none()
+            && !is_admin(call)
+        {
+            Box::pin(self.inspect_target(call, &bucket, &old.rules)).await?;
+            Box::pin(self.store.attach_target(&bucket, &old.rules)).await?;
+        }
         let approval = Approval { allowed_losses: request.allow_loss };
         respond(self.store.confirm_replication(&bucket, approval).await?)
     }

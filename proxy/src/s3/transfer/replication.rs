@@ -78,11 +78,12 @@ impl S3Front {
 
         let old = self.store.setting::<Replication>(&bucket)?.filter(|old| old.rules.target == rules.target);
         // Consent to a loss holds for one target.
-        rules.approval = Some(old.as_ref().and_then(|old| old.rules.approval.clone()).unwrap_or_default());
+        rules.approval = old.as_ref().and_then(|old| old.rules.approval.clone());
         match old {
             // Rules can be disabled while the target is down.
             Some(old) if rules.rules.is_empty() => rules.is_kodiak = old.rules.is_kodiak,
             _ => {
+                rules.approval.get_or_insert_default();
                 rules.is_kodiak = self.inspect_target(call, &bucket, &rules).await?;
                 self.store.attach_target(&bucket, &rules).await?;
             }
@@ -92,7 +93,12 @@ impl S3Front {
     }
 
     /// Refuses an unfit target without changing it. Returns whether it is a Kodiak.
-    async fn inspect_target(&self, call: &Call, bucket: &Directory, rules: &Rules) -> Result<bool, S3Error> {
+    pub(super) async fn inspect_target(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+        rules: &Rules,
+    ) -> Result<bool, S3Error> {
         let target = &rules.target;
         let client = self.remote_client(call.account(), target.remote.as_deref())?;
         if client.holds_checkpoints(&target.bucket) {

@@ -111,7 +111,7 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
         if path == "proxy.s3.check_region" {
             key.default = Some(json!(crate::config::settings::S3Section::default().check_region));
         }
-        if path == "cluster.ovn_failover" {
+        if path == "cluster.ovn_failover" || path == "proxy.remote.NAME.read_only" {
             key.default = Some(json!(false));
         }
         if path == "host.backend" {

@@ -110,7 +110,8 @@ impl Store {
     /// Prepares the target of rules that are about to be stored. A Kodiak's bucket becomes read-only.
     pub(crate) async fn attach_target(self: &Arc<Self>, bucket: &Directory, rules: &Rules) -> Result<()> {
         let link = Link { needs_object_lock: has_object_lock(bucket), ..Link::of(bucket, rules) };
-        if self.setting::<Replication>(bucket)?.is_none_or(|old| old.rules.target != rules.target) {
+        let old = self.setting::<Replication>(bucket)?;
+        if old.is_none_or(|old| old.rules.target != rules.target || old.rules.approval.is_none()) {
             let unclaimed = self.open_target(bucket, rules, Link { claims_target: false, ..link.clone() })?;
             let attached = unclaimed.attach(rules.is_kodiak).await?;
             self.refuse_shared_target(bucket, rules, &attached.incarnation).await?;

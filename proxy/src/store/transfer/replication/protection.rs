@@ -45,11 +45,14 @@ impl Loss {
 pub(crate) struct Protection {
     #[serde(skip_serializing_if = "Option::is_none")]
     acl: Option<String>,
-    /// Set if another account than the bucket's owns the version.
+    /// Set if another account than the bucket's owns the version. Empty if the bucket's account has taken it over.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kms: Option<KmsOptions>,
+    /// Set by [`Protection::forbid_sharing`] to the ACL that the replica's objects inherit.
+    #[serde(skip)]
+    inherited: Option<Acl>,
 }
 
 impl Protection {
@@ -68,7 +71,9 @@ impl Protection {
             Some(Scheme::Kms(options)) => Some(options),
             _ => None,
         };
-        Ok(Protection { acl, owner: ObjectOwner::of(bucket, record).map(ObjectOwner::encode), kms })
+        let owner = ObjectOwner::of(bucket, record).map(ObjectOwner::encode);
+        let owner = owner.or(record.header(OBJECT_OWNER).map(|_| String::new()));
+        Ok(Protection { acl, owner, kms, inherited: None })
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -85,15 +90,36 @@ impl Protection {
         }
     }
 
+    /// Keeps a key that may only write from opening the versions that the replica already holds.
+    pub(crate) fn forbid_sharing(&mut self, replica: &Directory) {
+        self.inherited = Some(Acl::inherited(replica));
+    }
+
+    /// The part that may be applied to a version that the replica holds.
+    pub(super) fn permitted_for(&self, held: &ObjectRecord) -> Protection {
+        let Some(inherited) = &self.inherited else { return self.clone() };
+        Protection {
+            acl: self.acl.as_deref().map(|stored| Acl::without_new_grants(stored, held, inherited)),
+            owner: self.owner.clone().filter(String::is_empty),
+            ..Protection::default()
+        }
+    }
+
     /// Whether the record has this ACL and owner.
     pub(super) fn is_in(&self, record: &ObjectRecord) -> bool {
-        let has = |name: &str, value: Option<&str>| value.is_none() || record.header(name) == value;
+        let has = |name: &str, value: Option<&str>| {
+            value.is_none_or(|value| record.header(name).unwrap_or("") == value)
+        };
         has(OBJECT_ACL, self.acl.as_deref()) && has(OBJECT_OWNER, self.owner.as_deref())
     }
 
     pub(super) fn write_to(&self, record: &mut ObjectRecord) {
         if let Some(acl) = &self.acl {
             set(&mut record.headers, OBJECT_ACL, acl);
+        }
+        if self.owner.as_deref() == Some("") {
+            record.headers.retain(|(name, _)| name != OBJECT_OWNER);
+            record.listing.retain(|(name, _)| name != LISTED_OWNER);
         }
         if let Some(owner) = self.owner.as_deref().and_then(ObjectOwner::decode) {
             set(&mut record.headers, OBJECT_OWNER, owner.encode());

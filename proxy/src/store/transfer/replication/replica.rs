@@ -24,7 +24,7 @@ pub(super) const ROLE: &str = "x-container-sysmeta-replica";
 const PROMOTED: &str = "promoted";
 /// The header of a version with the [`Offer::revision`] of its metadata.
 const REVISION: &str = "x-object-sysmeta-transfer-revision";
-/// The header of a version with the [`identity`] of the bucket that sent it.
+/// The header of a version with the [`identity`] of the bucket that sent it, until a client edits the version.
 pub(super) const SENDER: &str = "x-object-sysmeta-transfer-sender";
 const READ_ONLY: &str = "The bucket is a read-only replica. An administrator can make it writable with `kodiak replication promote`.";
 /// This store's clocks move ahead to a version's id, so a source may lead them only by these microseconds.
@@ -70,6 +70,7 @@ pub(in crate::store) fn date_edit(old: &ObjectRecord, new: &mut ObjectRecord, no
         || old.header(OBJECT_ACL) != new.header(OBJECT_ACL)
     {
         set(&mut new.headers, REVISION, entry_name(now));
+        new.headers.retain(|(name, _)| name != SENDER);
     }
 }
 
@@ -150,8 +151,12 @@ impl Offer {
         if self.is_comparison {
             return Err(Outcome::OtherMetadata);
         }
+        let protection = self.description.protection.permitted_for(held);
+        if protection.is_in(held) {
+            return Ok(edited);
+        }
         let mut record = edited.unwrap_or_else(|| held.clone());
-        self.description.protection.write_to(&mut record);
+        protection.write_to(&mut record);
         Ok(Some(record))
     }
 
