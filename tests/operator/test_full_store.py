@@ -5,6 +5,7 @@ import json
 import random
 import shutil
 
+import boto3
 import pytest
 from botocore.exceptions import ClientError
 from framework import wait_until
@@ -185,3 +186,34 @@ def test_refused_overwrites_leave_a_mirror_of_unequal_disks_readable(new_node, d
     for key, size in stored.items():
         assert s3.get_object(Bucket="full", Key=key)["Body"].read() in (body(key, size), body(key, SMALL + 1))
     delete(node, stored, 100)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [1, 3], ids=["one disk", "erasure code"])
+def test_access_is_revoked_on_a_full_store(new_node, disk, count):
+    node = new_node().up("--services", "none", "--device", *(disk(f"disk{number}", 40) for number in range(count)))
+    settings = node.endpoints()["s3"]
+
+    def client(service, access_key, secret):
+        return boto3.Session(access_key, secret, region_name="us-east-1").client(service, endpoint_url=settings["url"])
+
+    iam = client("iam", settings["access_key"], settings["secret_key"])
+    iam.create_user(UserName="app")
+    # These make the account's records large enough to be erasure coded.
+    statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": [f"arn:aws:s3:::{n:060}" for n in range(60)]}
+    for number in range(6):
+        document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+        iam.create_policy(PolicyName=f"policy{number}", PolicyDocument=document)
+    attachment = {"UserName": "app", "PolicyArn": "arn:aws:iam::aws:policy/KodiakS3ReadWriteAccess"}
+    iam.attach_user_policy(**attachment)
+    key = iam.create_access_key(UserName="app")["AccessKey"]
+    app = client("s3", key["AccessKeyId"], key["SecretAccessKey"])
+    stored = fill(node, [SMALL, 3000])
+    app.get_object(Bucket="full", Key=min(stored))
+
+    iam.update_access_key(UserName="app", AccessKeyId=key["AccessKeyId"], Status="Inactive")
+    iam.detach_user_policy(**attachment)
+    iam.delete_access_key(UserName="app", AccessKeyId=key["AccessKeyId"])
+
+    with pytest.raises(ClientError, match="InvalidAccessKeyId"):
+        app.get_object(Bucket="full", Key=min(stored))
