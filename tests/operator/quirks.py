@@ -72,17 +72,18 @@ class Gateway(ThreadingHTTPServer):
         self.shutdown()
         self.server_close()
 
-    def forward(self, request):
-        """Leaves out Kodiak's own parameters, as another store would."""
-        query = {name: value for name, value in request.query.items() if not name.startswith("kodiak-")}
+    def forward(self, request, as_kodiak=False):
+        """Leaves out Kodiak's own parameters, as another store would. `as_kodiak` keeps them and the signature."""
+        query = {name: value for name, value in request.query.items() if as_kodiak or not name.startswith("kodiak-")}
         target = f"{request.path}?{urlencode(query, quote_via=quote)}".rstrip("?")
         headers = {name: value for name, value in request.headers.items() if name != "host"}
         signed = AWSRequest(request.method, self.store.url + target, headers, request.body)
         S3SigV4Auth(Credentials(*self.keys), "s3", "us-east-1").add_auth(signed)
+        sent = request.headers if as_kodiak else dict(signed.headers)
 
         connection = HTTPConnection(self.store.address)
         try:
-            connection.request(request.method, target, request.body or None, dict(signed.headers))
+            connection.request(request.method, target, request.body or None, sent)
             response = connection.getresponse()
             return Response(response.status, lowercase(response.headers), response.read())
         finally:

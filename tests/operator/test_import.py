@@ -1,5 +1,6 @@
 """`kodiak import` from another Kodiak, and between the storage policies of one."""
 
+import glob
 import json
 from concurrent.futures import ThreadPoolExecutor
 
@@ -300,6 +301,29 @@ def test_a_finish_of_all_names_buckets_that_never_started(near, far):
     assert near.node.cli("import", "finish", "--all", "--leave-behind", "refused").stderr == ""
     far.kill()
     assert "cannot tell" in near.fails("import finish --all --leave-behind refused")
+
+
+@pytest.mark.long
+def test_a_finish_of_all_knows_the_sources_of_imports_that_are_no_longer_reported(near, far):
+    libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") or pytest.skip("faketime is not installed")
+    for bucket in "data", "namesake", "renamed":
+        far.create(bucket)
+    near.create("local")
+    near.run("import start --local local --to namesake")
+    near.run("import start far/renamed --to other")
+    near.run("import finish --all")
+
+    # A job is removed once it is a day old and the server has run for ten minutes.
+    faketime = {"LD_PRELOAD": libraries[0], "FAKETIME_DONT_FAKE_MONOTONIC": "0"}
+    near.node.restart(**faketime, FAKETIME="+25h x30")
+    later = faketime | {"FAKETIME": "+1513m", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    wait_until("the jobs are removed", lambda: "No bucket" in near.node.cli("import", "status", **later).stdout)
+    near.kill()
+    for site in near, far:
+        site.node.restart(**later)
+
+    near.node.cli("import", "start", "far/data", **later)
+    assert "not imported: namesake." in near.node.cli("import", "finish", "--all", **later).stderr
 
 
 @pytest.mark.long

@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 from datetime import timedelta
 
 import pytest
@@ -173,11 +174,56 @@ def test_what_no_scan_has_covered_is_named(near, far):
     for key in "a/b", "a/b", "a":
         far.put(key)
     assert near.node.cli("import", "start", "far").stderr.count("a/b") == 1
-    near.s3.delete_object(**B, Key="a/b")
-    assert '"a/b": ' in (output := near.fails(scan)) and "A client has deleted" in output
-    near.run("import start far")
     assert "Not checked in data:" in near.node.cli("import", "finish", "--all").stderr
     assert '"a/b": the import has finished' in near.fails(scan)
+
+
+def test_a_deleted_key_or_a_finished_bucket_does_not_hold_up_the_rest_of_a_scan(near, far):
+    for bucket in "absent", "closed", "data":
+        far.create(bucket, versioned=True)
+        for key in "a/b", "a/b", "a/c", "a":
+            far.put(key, Bucket=bucket)
+    near.run("import start far")
+    for bucket in "absent", "closed":
+        near.run(f"import finish {bucket}")
+    shutil.rmtree(far.folder / "drive/absent")
+    near.s3.delete_object(**B, Key="a/b")
+
+    output = near.fails(f"import scan far {far.folder}/drive")
+    assert 'data: "a/b": A client has deleted' in output and "cannot scan absent" in output
+    assert "Not checked" not in near.node.cli("import", "finish", "data").stderr
+    far.kill()
+    assert near.get("a/c") == b"old"
+
+
+@pytest.mark.parametrize("fault", ["lacks the newest", "has a deleted version", "damaged"])
+def test_a_bad_drive_neither_passes_for_a_good_one_nor_undoes_its_scan(near, far, root, fault):
+    far.create(versioned=True)
+    far.put("a/b", b"1")
+    if fault == "lacks the newest":
+        metadata = (far.folder / "drive/data/a/b/xl.meta").read_bytes()
+    deleted = far.put("a/b")
+    far.put("a/b", b"2")
+    if fault != "lacks the newest":
+        metadata = (far.folder / "drive/data/a/b/xl.meta").read_bytes()
+    far.s3.delete_object(**B, Key="a/b", VersionId=deleted)
+    expected = far.contents()["a/b"]
+    far.put("a")
+    shutil.copytree(far.folder / "drive/data", root / "bad/data")
+    (root / "bad/.minio.sys").symlink_to(far.folder / "drive/.minio.sys")
+    (root / "bad/data/a/b/xl.meta").write_bytes(metadata[:30] if fault == "damaged" else metadata)
+
+    near.run("import start far")
+    assert '"a/b": ' in near.fails(f"import scan far {root}/bad")
+    output = near.fails("import finish data")
+    assert '"a/b": it is hidden, and its older versions are unknown' in output
+    assert sum(near.report()["pass"]["checks"].values()) == 2
+
+    near.run(f"import scan far {far.folder}/drive")
+    near.fails(f"import scan far {root}/bad")
+    assert "3 by reading both sides" in near.run("import finish data --deep")
+    far.kill()
+    assert near.contents()["a/b"] == expected
 
 
 def test_a_scan_needs_every_erasure_set_and_refuses_damaged_metadata(near, far, root):

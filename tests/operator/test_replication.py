@@ -268,6 +268,29 @@ def test_the_way_back_leaves_out_permanently_deleted_versions_until_a_refill(nea
 
 
 @pytest.mark.long
+def test_the_way_back_sends_a_deleted_version_that_a_client_has_edited_and_names_the_others(near, far):
+    for site in near, far:
+        site.create(locked=True)
+    far.connect(near)
+    near.replicate()
+    versions = {key: near.put(key) for key in ("erased", "held")}
+    near.catch_up()
+    near.s3.put_object_tagging(**B, Key="erased", Tagging={"TagSet": [{"Key": "edited", "Value": "at the source"}]})
+    near.catch_up()
+    far.run("replication promote data")
+    for key, version in versions.items():
+        near.s3.delete_object(**B, Key=key, VersionId=version)
+    far.s3.put_object_legal_hold(**B, Key="held", LegalHold={"Status": "ON"})
+
+    near.run("replication demote data")
+    far.replicate()
+    output = far.run("replication verify data")
+    assert near.contents() == {"held": far.contents()["held"]}
+    assert f'not sent back: 1 version\n  "erased": version {versions["erased"]}' in output
+    assert "not sent back" not in far.run("replication refill data")
+
+
+@pytest.mark.long
 def test_the_way_back_fills_a_bucket_that_was_created_again(near, far, buckets):
     far.connect(near)
     near.replicate()

@@ -4,10 +4,12 @@ import gzip
 import json
 import random
 import re
+import threading
 from urllib.parse import unquote_plus
 
 import pytest
 from framework import wait_until
+from nodes import kodiak
 from quirks import Gateway, error
 from sites import B, Site, fill
 
@@ -269,3 +271,89 @@ def test_a_store_without_versions_in_s3s_format_is_refused_with_the_reason(near,
     near.run("import start far/data --to copy")
     near.run("import finish copy")
     assert near.get("key", Bucket="copy") == b"old"
+
+
+@long
+def test_a_write_during_a_deep_verification_does_not_hide_a_damaged_version(near, far, mock):
+    def rot(request):
+        response = mock.forward(request, as_kodiak=True)
+        if request.query.get("versionId") == rotten and is_download(request, response):
+            response.body = flipped(response.body)
+            near.put("key", b"new")
+        return response
+
+    mock.quirk = lambda request: mock.forward(request, as_kodiak=True)
+    replicate(near, far)
+    rotten = near.put("key")
+    near.catch_up()
+    mock.quirk = rot
+    assert f"version {rotten} has other content" in near.fails("replication verify data --deep")
+
+
+@long
+def test_an_interrupted_deep_verification_keeps_its_failure(near, far, mock):
+    interrupted = threading.Event()
+
+    def rot(request):
+        response = mock.forward(request)
+        if request.path == "/data/slow":
+            interrupted.wait(60)
+        elif is_download(request, response):
+            response.body = flipped(response.body)
+        return response
+
+    far.create()
+    for key in "rotten", "slow":
+        far.put(key)
+    near.run("import start far")
+    mock.quirk = rot
+    near.run("import finish data --deep --detach")
+    wait_until("the difference is found", lambda: near.report()["pass"]["problem_count"])
+    near.run("import start far")
+    interrupted.set()
+    assert named_keys(near.fails("import finish data")) == {"rotten"}
+
+
+@long
+def test_a_crc_of_unknown_parts_counts_only_if_it_is_of_the_full_object(near, far, mock):
+    def terse(request):
+        if request.query.keys() & {"attributes", "partNumber"}:
+            return error(501, "NotImplemented")
+        response = mock.forward(request)
+        if response.headers.get("x-amz-checksum-type") == "COMPOSITE":
+            del response.headers["x-amz-checksum-type"]
+            response.headers["x-amz-checksum-crc32"] = response.headers["x-amz-checksum-crc32"].partition("-")[0]
+        return response
+
+    mock.quirk = terse
+    far.create()
+    for kind in "COMPOSITE", "FULL_OBJECT":
+        put_parts(far, kind, "CRC32", kind)
+    near.run("import start far")
+    assert "Content checked: 1 by checksum, 1 by size only" in near.run("import finish data")
+
+
+@long
+def test_the_commands_work_with_a_server_that_has_only_the_requests_of_0_3_0(near, far):
+    fields = {
+        "buckets": {"remote"},
+        "status": {"bucket"},
+        "start": {"remote", "source", "bucket", "storage_policy", "skip_settings", "rate", "ignore_checksum"},
+        "finish": {"bucket", "force"},
+    }
+
+    def released(request):
+        known = fields.get(request.query["kodiak-transfer"])
+        if known is None:
+            return error(400, "InvalidArgument", "kodiak-transfer has no such action.")
+        if unknown := json.loads(request.body).keys() - known - {"account"}:
+            return error(400, "InvalidRequest", f"The body is not valid: unknown field `{unknown.pop()}`.")
+        return server.forward(request, as_kodiak=True)
+
+    far.create()
+    keys = {"AWS_ACCESS_KEY_ID": near.keys[0], "AWS_SECRET_ACCESS_KEY": near.keys[1]}
+    with Gateway(near) as server:
+        server.quirk = released
+        kodiak("import", "start", "far", "--endpoint", server.url, **keys)
+        assert "Note: cannot tell" in kodiak("import", "finish", "--all", "--endpoint", server.url, **keys).stderr
+    assert near.report()["state"] == "finished"

@@ -61,6 +61,11 @@ pub struct Pass {
     deep: bool,
     #[serde(default)]
     checks: Checks,
+    /// The versions that a replication does not send back, because the target has deleted them.
+    #[serde(default)]
+    left_out_count: u64,
+    #[serde(default)]
+    left_out: Vec<Problem>,
     /// Whether the source is a MinIO whose drives have not all been scanned.
     #[serde(default)]
     pub may_hide_keys: bool,
@@ -229,6 +234,12 @@ impl fmt::Display for Report {
         if let Some(pass) = self.last_verification() {
             list_checks(f, &pass.checks)?;
         }
-        self.checked_pass().map_or(Ok(()), |pass| list(f, &pass.problems, pass.problem_count))
+        let Some(pass) = self.checked_pass() else { return Ok(()) };
+        list(f, &pass.problems, pass.problem_count)?;
+        if pass.left_out_count > 0 {
+            let versions = count(pass.left_out_count as usize, "version");
+            write!(f, "\n  Deleted at the target and not sent back: {versions}")?;
+        }
+        list(f, &pass.left_out, pass.left_out_count)
     }
 }

@@ -111,9 +111,15 @@ impl Start {
         request["rate"] = json!(self.rate.map_or(0, |rate| rate.as_u64()));
         request["ignore_checksum"] = json!(self.ignore_checksum);
         if self.source.as_deref().is_some_and(|source| !source.trim_end_matches('/').contains('/')) {
-            request["of_all"] = json!(true);
+            let mut of_all = request.clone();
+            of_all["of_all"] = json!(true);
+            match self.client.call::<Started>("start", of_all) {
+                // Release 0.3.0 refuses the field before it changes anything.
+                Err(error) if with_causes(&error).contains("unknown field `of_all`") => {}
+                started => return started,
+            }
         }
-        self.client.call("start", request).with_context(|| format!("cannot import {}", job.source))
+        self.client.call("start", request)
     }
 }
 
@@ -125,7 +131,7 @@ pub(super) fn run(arguments: Start) -> Result<()> {
     let (mut reports, mut refused) = (Vec::new(), Vec::new());
     let mut warnings = Warnings::default();
     for job in &jobs {
-        match arguments.start(job) {
+        match arguments.start(job).with_context(|| format!("cannot import {}", job.source)) {
             Ok(started) => {
                 warnings.add(&job.bucket, &started.warnings);
                 reports.push(started.report);

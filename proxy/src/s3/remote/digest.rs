@@ -55,9 +55,9 @@ fn of_checksum(description: &Description) -> Option<ByParts> {
     let whole = [description.size];
     let parts = if stored(CHECKSUM_TYPE) == Some("COMPOSITE") {
         known_parts(description)?
-    } else if algorithm.combines() {
-        known_parts(description).unwrap_or(&whole)
-    } else if description.etag.contains('-') {
+    } else if let Some(parts) = known_parts(description).filter(|_| algorithm.combines()) {
+        parts
+    } else if description.etag.contains('-') && !(algorithm.combines() && description.has_full_checksum) {
         // The store does not say whether it has hashed the content or the checksums of the parts.
         return None;
     } else {

@@ -104,6 +104,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Description> {
         listing: object.listing,
         expires_at: expiry.and_then(|text| parse_http_date(text.split('"').nth(1)?)),
         is_encrypted: headers.contains_key(ENCRYPTION),
+        has_full_checksum: header(headers, "x-amz-checksum-type") == Some("FULL_OBJECT"),
         ..Description::default()
     })
 }

@@ -10,8 +10,7 @@ use crate::access::account_of;
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
-use crate::store::BucketSetting;
-use crate::store::transfer::{Drive, Import, Unlisted};
+use crate::store::transfer::{Drive, Unlisted};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -20,7 +19,7 @@ pub(super) struct BucketsRequest {
     remote: String,
 }
 
-/// A scan sends one request for each key, and then one for the drive.
+/// A scan sends one request for each key, and then one without a key. That one has the drive if all went well.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScanRequest {
@@ -53,20 +52,13 @@ impl S3Front {
             }
         }
 
-        let mut missing = Vec::new();
-        for name in names {
-            if !admin::is_segment(&name) || !self.was_imported_earlier(account, &name).await? {
-                missing.push(name);
+        // A finished import is reported for only a day.
+        for source in self.store.imported_sources(account).await? {
+            if source.remote.as_ref() == Some(&request.remote) {
+                names.remove(&source.bucket);
             }
         }
-        respond(missing)
-    }
-
-    /// A finished import is reported for a day. After that, only the bucket's removed setting shows it.
-    async fn was_imported_earlier(&self, account: &str, name: &str) -> Result<bool, S3Error> {
-        let Some(bucket) = self.store.find_bucket(account, name).await? else { return Ok(false) };
-        let reports = self.store.transfer_reports(Some(account), Some(name)).await?;
-        Ok(bucket.headers.contains_key(Import::HEADER) && !reports.iter().any(|report| report.is_import()))
+        respond(names)
     }
 
     pub(super) async fn record_scan(&self, call: &Call, request: ScanRequest) -> Answer {
@@ -74,11 +66,14 @@ impl S3Front {
         admin::audit_bucket(account_of(&bucket), &request.bucket);
         match (request.found, request.drive) {
             (Some(found), None) if can_be_hidden(&found.key) => {
-                self.store.import_unlisted(&bucket, found).await?
+                let left_out = self.store.import_unlisted(&bucket, found).await?;
+                respond(json!({ "left_out": left_out }))
             }
-            (None, Some(drive)) if is_valid(&drive) => self.store.complete_scan(&bucket, drive).await?,
-            _ => return Err(S3Error::invalid_argument("A scan takes either a valid key or a valid drive.")),
+            (None, drive) if drive.as_ref().is_none_or(is_valid) => {
+                self.store.complete_scan(&bucket, drive).await?;
+                respond(json!({}))
+            }
+            _ => Err(S3Error::invalid_argument("A scan takes either a valid key or a valid drive.")),
         }
-        respond(json!({}))
     }
 }

@@ -2,6 +2,7 @@
 
 use futures_util::future::try_join;
 use futures_util::{TryFutureExt, TryStreamExt};
+use kodiak_storage_api::VersionId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +73,7 @@ impl std::ops::AddAssign for Checks {
 pub(super) struct Finding {
     pub(super) problem: Option<String>,
     pub(super) checks: Checks,
+    pub(super) left_out: Vec<VersionId>,
 }
 
 /// The verification of one key.
@@ -80,11 +82,12 @@ pub(super) struct Comparison {
     /// Whether to read both sides.
     pub(super) is_deep: bool,
     checks: Mutex<Checks>,
+    left_out: Mutex<Vec<VersionId>>,
 }
 
 impl Comparison {
     pub(super) fn new(is_deep: bool) -> Comparison {
-        Comparison { is_deep, checks: Mutex::default() }
+        Comparison { is_deep, ..Comparison::default() }
     }
 
     pub(super) fn passed(&self, check: Check) {
@@ -97,13 +100,19 @@ impl Comparison {
         }
     }
 
+    /// Notes a version that is not sent back, because the target has deleted it.
+    pub(super) fn leave_out(&self, id: VersionId) {
+        self.left_out.lock().push(id);
+    }
+
     /// Call it before each attempt, so that no version counts twice.
     pub(super) fn reset(&self) {
         *self.checks.lock() = Checks::default();
+        self.left_out.lock().clear();
     }
 
     pub(super) fn finding(&self, problem: Option<String>) -> Finding {
-        Finding { problem, checks: *self.checks.lock() }
+        Finding { problem, checks: *self.checks.lock(), left_out: self.left_out.lock().clone() }
     }
 }
 

@@ -55,6 +55,9 @@ pub(crate) struct Description {
     /// Whether the remote that described it is known to derive such an object's ETag from the content.
     #[serde(skip)]
     pub(crate) has_digest_etag: bool,
+    /// Whether that remote has said that the checksum is of the content, and not of its parts' checksums.
+    #[serde(skip)]
+    pub(crate) has_full_checksum: bool,
     /// Set only by replication.
     #[serde(default)]
     pub(crate) protection: Protection,
@@ -109,6 +112,7 @@ impl Description {
             is_encrypted: is_encrypted(record) || record.header(ENCRYPTED).is_some(),
             parts: part_sizes(record),
             has_digest_etag: false,
+            has_full_checksum: false,
             protection: Protection::default(),
         }
     }

@@ -61,6 +61,9 @@ pub(super) struct Pass {
     /// Whether a verification reads both sides. An older node that takes the job over drops this field.
     pub(super) deep: bool,
     pub(super) checks: Checks,
+    /// The versions that a replication does not send back, because the target has deleted them.
+    pub(super) left_out_count: u64,
+    pub(super) left_out: Vec<Problem>,
     /// Whether an import's source can have keys that neither its listing nor a scan of its drives has shown.
     pub(super) may_hide_keys: bool,
 }
@@ -203,7 +206,7 @@ impl Job {
                 }
                 next = visited.next() => next,
             };
-            let (key, count, bytes, Finding { problem, checks }) = match next {
+            let (key, count, bytes, Finding { problem, checks, left_out }) = match next {
                 Some(Ok(visited)) => visited,
                 Some(Err(error)) => {
                     drop((visited, saving));
@@ -212,6 +215,12 @@ impl Job {
                 None => break,
             };
             pass.checks += checks;
+            for id in left_out {
+                tracing::info!(bucket = self.bucket, ?key, %id, "a version that the target deleted is not sent back");
+                pass.left_out_count += 1;
+                pass.left_out.push(Problem::new(&key, &format!("version {id}")));
+                pass.left_out.truncate(MAX_PROBLEMS);
+            }
             if pass.stage == 0 {
                 pass.versions += count;
                 pass.bytes = pass.bytes.saturating_add(bytes);

@@ -35,10 +35,6 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn is_import(&self) -> bool {
-        self.kind == "import"
-    }
-
     /// The source or the target, if it is a bucket of this remote.
     pub(crate) fn bucket_at(&self, remote: &str) -> Option<&str> {
         (self.remote.as_deref() == Some(remote)).then_some(self.remote_bucket.as_str())

@@ -13,7 +13,7 @@ mod verify;
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{Directory, ObjectPath};
+use kodiak_storage_api::{Directory, ListQuery, ObjectPath};
 use serde::{Deserialize, Serialize};
 
 pub(in crate::store) use adopt::may_be_imported;
@@ -23,9 +23,12 @@ pub(crate) use unlisted::{Drive, Unlisted};
 
 use super::job::{Job, State};
 use super::pass::Pass;
-use super::table::JobId;
-use super::{Address, RemoteBucket, Report, encode, names, refuse_on_replica, remote};
+use super::table::{JobId, PAGE};
+use super::{Address, RemoteBucket, Report, decode, encode, names, refuse_on_replica, remote};
 use crate::store::{BucketSetting, Store, StoreError, VersionQuery, Versioning, WriteError};
+
+/// The bucket's header with the [`Address`] of its last finished import. It outlasts the job.
+const IMPORTED_FROM: &str = "x-container-sysmeta-imported-from";
 
 /// The setting of a bucket from an import's start to its finish.
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,6 +115,28 @@ impl Store {
         Ok(true)
     }
 
+    /// The sources of the account's finished imports. Earlier releases did not record them.
+    pub(crate) async fn imported_sources(&self, account: &str) -> Result<Vec<Address>, StoreError> {
+        let mut sources = Vec::new();
+        let mut marker = None;
+        loop {
+            let page = self
+                .list_containers(account, ListQuery { marker, limit: PAGE, ..ListQuery::default() })
+                .await?;
+            for entry in &page.entries {
+                if let Some(bucket) = self.find_bucket(account, entry.name()).await?
+                    && let Some(source) = bucket.header(IMPORTED_FROM)
+                {
+                    sources.push(decode(source.as_bytes())?);
+                }
+            }
+            if !page.truncated {
+                return Ok(sources);
+            }
+            marker = page.entries.last().map(|entry| entry.name().to_owned());
+        }
+    }
+
     /// Starts an import. For one that has started, it changes the options and repeats a copy that has ended.
     pub(crate) async fn start_import(
         self: &Arc<Self>,
@@ -183,7 +208,11 @@ impl Store {
 }
 
 async fn end(job: &Job, bucket: &Directory) -> Result<(), StoreError> {
-    job.update(|state| state.is_finished = true).await?;
+    let state = job.update(|state| state.is_finished = true).await?;
     job.store.resync_replication(job.names()).await?;
-    job.store.put_setting::<Import>(bucket, String::new()).await
+
+    let (account, name) = names(bucket);
+    let headers =
+        vec![(Import::HEADER.into(), String::new()), (IMPORTED_FROM.into(), encode(&state.address)?)];
+    job.store.update_container(account, name, headers).await
 }

@@ -134,9 +134,6 @@ impl Worker {
         if stages.contains(&Stage::Verify) && pass.versions > 0 {
             pass.may_hide_keys = self.importer.may_hide_keys().await?;
         }
-        if pass.deep && pass.problem_count > 0 {
-            job.update(|state| state.needs_deep = true).await?;
-        }
         job.save(&Pass { done: true, ..pass }).await
     }
 
@@ -150,8 +147,9 @@ impl Worker {
             }
             let result = match stage {
                 Stage::Copy | Stage::CopyStubs => Box::pin(self.importer.copy(&key, &self.options)).await,
-                Stage::Verify | Stage::VerifyUnlisted => {
-                    Box::pin(self.importer.verify(&key, &self.options, &comparison)).await
+                Stage::Verify => Box::pin(self.importer.verify(&key, &self.options, &comparison)).await,
+                Stage::VerifyUnlisted => {
+                    Box::pin(self.importer.verify_unlisted(&key, &self.options, &comparison)).await
                 }
                 Stage::FindDeleted => Box::pin(self.importer.verify_kept(&key)).await,
                 Stage::FindStubs => break NO_CONTENT.to_owned(),
@@ -173,6 +171,12 @@ impl Worker {
             sleep(RETRY * attempt / 2).await;
             attempt += 1;
         };
+        // Stored at once, because a command can cancel the pass.
+        if comparison.is_deep && !self.state.needs_deep {
+            let Importer { store, bucket, import } = &self.importer;
+            let job = Job::of(store, bucket, &import.job);
+            Box::pin(job.update(|state| state.needs_deep = true)).await?;
+        }
         // The copy knows why a key is missing.
         let cause =
             self.state.pass.iter().flat_map(|pass| &pass.problems).find(|known| known.key == key.name);

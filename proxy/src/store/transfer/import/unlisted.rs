@@ -1,7 +1,7 @@
 //! Keys that MinIO serves but does not list. `kodiak import scan` finds them on its drives.
 //!
-//! The job's queue has one object for each such key, with its versions. The names that begin with a slash, which no key
-//! of MinIO does, record the erasure sets.
+//! The job's queue has one object for each such key, with its versions, or with none while they are unknown. The names
+//! that begin with a slash, which no key of MinIO does, record the erasure sets.
 
 use std::sync::Arc;
 
@@ -10,7 +10,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::Directory;
 use serde::{Deserialize, Serialize};
 
+use super::copy::Options;
 use super::{Importer, not_importing};
+use crate::store::transfer::check::Comparison;
 use crate::store::transfer::job::{Job, State};
 use crate::store::transfer::pass::{Key, Keys};
 use crate::store::transfer::remote::Result;
@@ -21,11 +23,15 @@ use crate::store::{NewObject, Precondition, Store, StoreError};
 const KNOWN_SET: &str = "/known/";
 const SCANNED_SET: &str = "/scanned/";
 const SECOND_MICROS: u64 = 1_000_000;
+const STALE_DRIVE: &str =
+    "The source does not serve the same versions as the drive has. Scan a drive that is up to date.";
+const UNKNOWN_VERSIONS: &str =
+    "it is hidden, and its older versions are unknown; scan another drive of its erasure set";
 
 #[derive(Deserialize)]
 pub(crate) struct Unlisted {
     pub(crate) key: String,
-    /// Newest first.
+    /// Newest first. Empty if the scan could not tell them.
     versions: Vec<UnlistedVersion>,
 }
 
@@ -46,46 +52,57 @@ pub(crate) struct Drive {
     pub(crate) sets: Vec<String>,
 }
 
+fn has_version(listed: &Listed, version: &UnlistedVersion) -> bool {
+    listed.version.as_deref().unwrap_or("null") == version.id
+}
+
 impl Store {
     /// Gives the key stubs, which the copy fills and without whose content the import cannot finish.
+    /// Returns the source's id of a version that a client's delete keeps out.
     pub(crate) async fn import_unlisted(
         self: &Arc<Self>,
         bucket: &Arc<Directory>,
         found: Unlisted,
-    ) -> Result<()> {
+    ) -> Result<Option<String>> {
         let importer = Importer::for_scan(self, bucket).await?;
         let key = found.key.as_str();
-        importer.record(key, encode(&found.versions)?.into()).await?;
+        let mut condition = Precondition::Absent;
+        if !found.versions.is_empty() {
+            if !Box::pin(importer.matches_source(key, &found.versions)).await? {
+                return Err(TransferError::Rejected(STALE_DRIVE.into()));
+            }
+            condition = Precondition::None;
+        }
+        match importer.record(key, encode(&found.versions)?.into(), condition).await {
+            Err(TransferError::Store(StoreError::PreconditionFailed)) => {}
+            recorded => recorded?,
+        }
 
         let versions = importer.wanted(key, Vec::new()).await?;
-        if versions.len() < found.versions.len().max(1) {
-            return Err(TransferError::Rejected(
-                "The source does not serve the versions that the drive has. Scan a drive that is up to date."
-                    .into(),
-            ));
-        }
         Box::pin(importer.add_stubs(key, &versions)).await?;
 
         // A claim stops every addition, also of the versions that were unknown when a client deleted the key.
-        for older in &versions[..versions.len() - 1] {
+        for older in &versions[..versions.len().saturating_sub(1)] {
             if importer.local(older).await?.is_none() {
-                return Err(TransferError::Rejected(format!(
-                    "A client has deleted this key or one of its versions here, so the source's version {} is not \
-                     imported. Download it if you need it.",
-                    older.listed.version.as_deref().unwrap_or("null")
-                )));
+                return Ok(older.listed.version.clone());
             }
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Also schedules the copy of the keys that scans have found.
-    pub(crate) async fn complete_scan(self: &Arc<Self>, bucket: &Arc<Directory>, drive: Drive) -> Result<()> {
+    /// Schedules the copy of the keys that scans have found. A scan that has failed gives no drive.
+    pub(crate) async fn complete_scan(
+        self: &Arc<Self>,
+        bucket: &Arc<Directory>,
+        drive: Option<Drive>,
+    ) -> Result<()> {
         let importer = Importer::for_scan(self, bucket).await?;
-        for set in &drive.sets {
-            importer.record(&format!("{KNOWN_SET}{set}"), Bytes::new()).await?;
+        if let Some(drive) = drive {
+            for set in &drive.sets {
+                importer.record(&format!("{KNOWN_SET}{set}"), Bytes::new(), Precondition::None).await?;
+            }
+            importer.record(&format!("{SCANNED_SET}{}", drive.set), Bytes::new(), Precondition::None).await?;
         }
-        importer.record(&format!("{SCANNED_SET}{}", drive.set), Bytes::new()).await?;
 
         if importer.unlisted_keys(None).await?.try_next().await?.is_some() {
             let now = self.clock.now().micros();
@@ -121,9 +138,60 @@ impl Importer {
         Ok(importer)
     }
 
-    async fn record(&self, name: &str, content: Bytes) -> Result<()> {
+    async fn record(&self, name: &str, content: Bytes, condition: Precondition) -> Result<()> {
         let queue = self.import.job.queue();
-        Ok(Box::pin(queue.put(&self.store, name, NewObject::reserved(), content, Precondition::None)).await?)
+        Ok(Box::pin(queue.put(&self.store, name, NewObject::reserved(), content, condition)).await?)
+    }
+
+    async fn recorded(&self, key: &str) -> Result<Vec<UnlistedVersion>> {
+        let queue = self.import.job.queue();
+        let Some(object) = optional(self.store.open(&queue.path(key), queue.policy).await)? else {
+            return Ok(Vec::new());
+        };
+        Ok(decode(&crate::large::whole(&object).await?)?)
+    }
+
+    /// Whether the source serves every scanned version, and no other is known from the source or an earlier scan.
+    async fn matches_source(&self, key: &str, scanned: &[UnlistedVersion]) -> Result<bool> {
+        let known = self.wanted(key, Vec::new()).await?;
+        let current = known.last().filter(|it| !it.listed.is_marker);
+        // Only a delete marker explains a key without a current version.
+        let has_same_newest = scanned.first().is_some_and(|newest| {
+            current.map_or(newest.is_marker, |current| has_version(&current.listed, newest))
+        });
+        if !has_same_newest
+            || !known.iter().all(|it| scanned.iter().any(|version| has_version(&it.listed, version)))
+        {
+            return Ok(false);
+        }
+
+        for version in scanned {
+            if version.is_marker || known.iter().any(|it| has_version(&it.listed, version)) {
+                continue;
+            }
+            match self.source()?.describe(key, Some(version.id.as_str())).await {
+                Ok(None) => return Ok(false),
+                Ok(Some(_)) | Err(TransferError::CustomerKey) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Like [`Importer::verify`], but also fails if the key can have versions that the import does not know.
+    pub(super) async fn verify_unlisted(
+        &self,
+        key: &Key,
+        options: &Options,
+        comparison: &Comparison,
+    ) -> Result<()> {
+        Box::pin(self.verify(key, options, comparison)).await?;
+        if self.import.has_versions
+            && !self.matches_source(&key.name, &self.recorded(&key.name).await?).await?
+        {
+            return Err(TransferError::Rejected(UNKNOWN_VERSIONS.into()));
+        }
+        Ok(())
     }
 
     async fn has_scans(&self) -> std::result::Result<bool, StoreError> {
@@ -164,13 +232,9 @@ impl Importer {
         if shown.len() > 1 || key.starts_with('/') || !key.contains('/') {
             return Ok(shown);
         }
-        let queue = self.import.job.queue();
-        let Some(object) = optional(self.store.open(&queue.path(key), queue.policy).await)? else {
-            return Ok(shown);
-        };
-        let scanned: Vec<UnlistedVersion> = decode(&crate::large::whole(&object).await?)?;
+        let scanned = self.recorded(key).await?;
         let is_up_to_date = scanned.first().is_some_and(|newest| match shown.first() {
-            Some(current) => current.version.as_ref() == Some(&newest.id),
+            Some(current) => has_version(current, newest),
             None => newest.is_marker,
         });
         if !is_up_to_date {

@@ -33,7 +33,7 @@ impl Sender {
         }
     }
 
-    /// Whether a version that the target lacks came from that very bucket, which must then have deleted it.
+    /// Whether a version that the target lacks came unchanged from that very bucket, which must then have deleted it.
     async fn stays_deleted(&self, record: &ObjectRecord) -> Result<bool> {
         let sender = record.header(super::replica::SENDER);
         if sender.is_none() || sender != self.target_identity.lock().as_deref() {
@@ -73,6 +73,7 @@ impl Sender {
             if is_new && size <= SMALL { Outcome::Missing } else { self.target.offer(&offer, None).await? };
         drop(slot);
         if outcome == Outcome::Missing && self.stays_deleted(&record).await? {
+            source.comparison.leave_out(id);
             return Ok(());
         }
         if outcome == Outcome::Missing && !offer.is_comparison {
@@ -81,7 +82,7 @@ impl Sender {
             outcome = self.target.offer(&offer, Some(content(0..size))).await?;
         }
         match outcome {
-            Outcome::Equal if offer.is_comparison => {
+            Outcome::Equal if offer.is_comparison || source.comparison.is_deep => {
                 Box::pin(self.check_replica(source, &offer, &record)).await
             }
             Outcome::Equal => Ok(()),

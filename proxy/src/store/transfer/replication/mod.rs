@@ -242,6 +242,7 @@ impl Store {
         let refill = |state: &mut State| {
             state.refills = true;
             state.has_left_out = false;
+            state.verification.take_if(|pass| pass.done && pass.left_out_count > 0);
             state.resync(now);
         };
         job.update(refill).await?;
