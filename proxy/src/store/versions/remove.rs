@@ -1,6 +1,7 @@
 //! Deletions: of what is current, which leaves a marker, and of versions, which does not.
 
 use std::collections::HashSet;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use kodiak_storage_api::{Extent, Layout, ObjectPath, ObjectRecord, PolicyIndex, Version, VersionId};
@@ -369,7 +370,7 @@ impl Store {
         let object = object_of(path);
         let key = (object.clone(), policy);
         let mut kept = known.get(&key).cloned().unwrap_or_default();
-        if !known.contains_key(&key) {
+        if let Entry::Vacant(unknown) = known.entry(key) {
             // A replica that was behind leaves behind what the name holds now: the write came at another ballot.
             let head = self.newest_of_all(&object, policy).await?;
             add(&mut kept, head.as_ref());
@@ -377,7 +378,7 @@ impl Store {
                 for id in self.moved_versions(&KeyState::decode(&object, policy, head)?).await? {
                     add(&mut kept, self.newest(&version_path(&object, id), policy, false).await?.as_ref());
                 }
-                known.insert(key, kept.clone());
+                unknown.insert(kept.clone());
             }
         }
         if *path != object {
