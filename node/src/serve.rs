@@ -29,7 +29,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::audit::Auditing;
 use crate::bootstrap::{Bootstrap, formation};
-use crate::config::data::take_guest_shutdown_request;
+use crate::config::data::{require_distinct_devices, take_guest_shutdown_request};
 use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
 use crate::control_plane::listeners::Listeners;
@@ -59,6 +59,7 @@ pub fn serve(
     bootstrap: &Bootstrap,
     publish: Publish<'_>,
 ) -> Result<()> {
+    require_distinct_devices(&settings.storage.devices)?;
     let log = process::log();
     process::raise_file_limit();
     memory::fit(settings.storage.devices.len());

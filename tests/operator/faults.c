@@ -2,11 +2,12 @@
  *   clock -> SECONDS   shifts the wall clock
  *   hang -> PREFIX     blocks reads and syncs of the files below a path
  *   bad -> FILE        fails reads of the 4 KiB page of that file which holds `offset -> BYTES` with EIO
- *   full -> PREFIX     fails renames below a path with ENOSPC */
+ *   full -> PREFIX     fails renames and in-place updates below a path with ENOSPC */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,6 +63,16 @@ ssize_t pread64(int file, void *buffer, size_t size, off64_t offset) {
 int fsync(int file) {
     await_disk(file);
     return syscall(SYS_fsync, file);
+}
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, mode_t) : 0;
+    va_end(rest);
+    if ((flags & O_ACCMODE) != O_RDWR || !affects("full", path)) return openat(AT_FDCWD, path, flags, mode);
+    errno = ENOSPC;
+    return -1;
 }
 
 int rename(const char *from, const char *to) {

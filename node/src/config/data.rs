@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kodiak_auth::{FixedUser, Secret};
 use kodiak_cluster::disk::Slot;
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
@@ -226,6 +226,32 @@ pub fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolved = |base: &Path| Some(base.canonicalize().ok()?.join(path.strip_prefix(base).ok()?));
     path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone()).components().collect()
+}
+
+/// Refuses two devices in one directory. It resolves only paths that look equal, because a disk may hang.
+pub(crate) fn require_distinct_devices(devices: &[DeviceSettings]) -> Result<()> {
+    for (index, DeviceSettings { name, path, .. }) in devices.iter().enumerate() {
+        for other in devices[..index].iter().filter(|other| normalize(&other.path) == normalize(path)) {
+            ensure!(
+                resolve(&other.path) != resolve(path),
+                "devices {} and {name} both use {}: give each device its own directory",
+                other.name,
+                path.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Removes each `..` without reading the file system.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for part in path {
+        if part != ".." || !normal.pop() {
+            normal.push(part);
+        }
+    }
+    normal
 }
 
 /// The package's data directory, unless it is missing or known to be empty.
