@@ -114,6 +114,10 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
         if path == "cluster.ovn_failover" || path == "proxy.remote.NAME.read_only" {
             key.default = Some(json!(false));
         }
+        if path == "proxy.remote.NAME.buckets" {
+            // The schema takes an omitted list for an empty one, but this is an `Option`.
+            key.default = Some(Value::Null);
+        }
         if path == "host.backend" {
             key.default = Some(json!(kodiak_host::Settings::default().backend));
         }
