@@ -187,7 +187,8 @@ impl Index {
         options.set_max_background_jobs(2);
         options.set_max_open_files(512);
         options.set_keep_log_file_num(2);
-        options.set_max_log_file_size(8 << 20);
+        // These files also grow on a full disk, whose whole reserve can be 16 MiB.
+        options.set_max_log_file_size(1 << 20);
         options.set_paranoid_checks(true);
         let families = Family::ALL.map(|family| {
             let mut options = family_options(memory);
