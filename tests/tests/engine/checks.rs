@@ -70,6 +70,8 @@ impl Run {
             self.abort_uploads();
             self.check_listings();
             self.delete(&self.model.names(|register| !register.undecided.is_empty()));
+            // Once it is acknowledged, a delete has to show in the next listing.
+            self.delete(&self.model.names(|register| register.listing_may_lag && !register.may_exist()));
             self.cluster.run_jobs();
 
             // A disk with free space may keep its garbage.

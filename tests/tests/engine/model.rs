@@ -52,6 +52,8 @@ impl fmt::Debug for Value {
 pub struct Register {
     pub value: Value,
     pub undecided: Vec<Value>,
+    /// The value is that of a failed write, whose listing entry may follow two minutes later.
+    pub listing_may_lag: bool,
 }
 
 impl Register {
@@ -90,6 +92,7 @@ impl Model {
         let may_be_skipped = value == Value::Absent && !register.must_exist();
         register.undecided.retain(|undecided| may_be_skipped && *undecided != Value::Absent);
         register.value = value;
+        register.listing_may_lag = false;
     }
 
     pub fn failed(&mut self, name: Name, value: Value) {
@@ -108,6 +111,7 @@ impl Model {
                 panic!("{name} returned {value:?}, but the model has {register:?}");
             };
             register.undecided.drain(..=at);
+            register.listing_may_lag = true;
             register.value = value;
         }
     }
@@ -118,11 +122,15 @@ impl Model {
             let history = self.histories.get(&name.without_version());
             let undecided = history.map(|history| history.undecided.clone()).unwrap_or_default();
             let register =
-                self.registers.entry(name.clone()).or_insert(Register { value: Value::Absent, undecided });
-            assert!(register.may_exist(), "{name} is listed, but was deleted or never written");
+                self.registers.entry(name.clone()).or_insert(Register { undecided, ..Register::default() });
+            assert!(
+                register.may_exist() || register.listing_may_lag,
+                "{name} is listed, but was deleted or never written"
+            );
         }
         for (name, register) in &self.registers {
-            assert!(!register.must_exist() || names.contains(name), "{name} is not listed: {register:?}");
+            let must_be_listed = register.must_exist() && !register.listing_may_lag;
+            assert!(!must_be_listed || names.contains(name), "{name} is not listed: {register:?}");
         }
     }
 
