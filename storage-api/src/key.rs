@@ -135,6 +135,23 @@ impl DirectoryKey {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct DataId(pub [u8; 16]);
 
+impl DataId {
+    /// The end of the ID of an urgent upload. Other IDs end like this too rarely to matter.
+    const URGENT: [u8; 4] = *b"URGT";
+
+    /// Marks an upload whose blocks a full device may store in its reserve.
+    #[must_use]
+    pub fn into_urgent(mut self) -> DataId {
+        self.0[16 - DataId::URGENT.len()..].copy_from_slice(&DataId::URGENT);
+        self
+    }
+
+    /// Whether [`DataId::into_urgent`] has marked the upload.
+    pub fn is_urgent(self) -> bool {
+        self.0.ends_with(&DataId::URGENT)
+    }
+}
+
 /// Where one block lies. Blocks are immutable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct BlockKey {

@@ -4,6 +4,7 @@ import itertools
 import json
 import random
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import boto3
 import pytest
@@ -188,10 +189,36 @@ def test_refused_overwrites_leave_a_mirror_of_unequal_disks_readable(new_node, d
     delete(node, stored, 100)
 
 
+def use_up_metadata_share(node):
+    swift = node.swift()
+    headers = {f"X-Container-Meta-{number}": "x" * 250 for number in range(15)}
+    for number in itertools.count():
+        status = swift.send("PUT", f"/empty{number}", headers=headers).status_code
+        if status != 201:
+            assert status == 507
+            return
+
+
+@pytest.mark.long
+def test_the_first_refused_overwrites_stay_readable_after_clients_use_up_their_share(new_node, disk):
+    node = new_node().up("--services", "none", "--device", disk("small", 48), disk("large", 160))
+    stored = fill(node, [SMALL])
+    keys = sorted(stored)[:4]
+    for key in keys:
+        # A new process does not know that the small disk is full, so the large one stores this write.
+        try_put(node.restart().swift(), key, SMALL + 1)
+    use_up_metadata_share(node)
+
+    for key in keys:
+        assert node.swift()("GET", f"/full/{key}").content in (body(key, SMALL), body(key, SMALL + 1))
+    delete(node, stored, 100)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("count", [1, 3], ids=["one disk", "erasure code"])
-def test_access_is_revoked_on_a_full_store(new_node, disk, count):
-    node = new_node().up("--services", "none", "--device", *(disk(f"disk{number}", 40) for number in range(count)))
+@pytest.mark.parametrize("policies", [6, 120], ids=["inline records", "records in blocks"])
+def test_access_is_revoked_on_a_full_store(new_node, disk, count, policies):
+    node = new_node().up("--services", "none", "--device", *(disk(f"disk{number}", 80) for number in range(count)))
     settings = node.endpoints()["s3"]
 
     def client(service, access_key, secret):
@@ -201,16 +228,20 @@ def test_access_is_revoked_on_a_full_store(new_node, disk, count):
     iam.create_user(UserName="app")
     # These make the account's records large enough to be erasure coded.
     statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": [f"arn:aws:s3:::{n:060}" for n in range(60)]}
-    for number in range(6):
-        document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
-        iam.create_policy(PolicyName=f"policy{number}", PolicyDocument=document)
+    document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    with ThreadPoolExecutor(10) as pool:
+        list(pool.map(lambda n: iam.create_policy(PolicyName=f"policy{n}", PolicyDocument=document), range(policies)))
     attachment = {"UserName": "app", "PolicyArn": "arn:aws:iam::aws:policy/KodiakS3ReadWriteAccess"}
     iam.attach_user_policy(**attachment)
     key = iam.create_access_key(UserName="app")["AccessKey"]
     app = client("s3", key["AccessKeyId"], key["SecretAccessKey"])
     stored = fill(node, [SMALL, 3000])
+    use_up_metadata_share(node)
     app.get_object(Bucket="full", Key=min(stored))
 
+    condition = {"DateLessThanEquals": {"aws:TokenIssueTime": "2030-01-01T00:00:00Z"}}
+    deny = {"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*", "Condition": condition}}
+    iam.put_user_policy(UserName="app", PolicyName="revoke-sessions", PolicyDocument=json.dumps(deny))
     iam.update_access_key(UserName="app", AccessKeyId=key["AccessKeyId"], Status="Inactive")
     iam.detach_user_policy(**attachment)
     iam.delete_access_key(UserName="app", AccessKeyId=key["AccessKeyId"])

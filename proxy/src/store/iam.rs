@@ -13,7 +13,8 @@ use crate::policy::account_number;
 pub(super) const ACCOUNT: &str = ".iam";
 const CONTAINER: &str = "accounts";
 /// A full device accepts a change that adds at most this many bytes, so that access can still be revoked.
-const MAX_GROWTH_WHEN_FULL: u64 = 64;
+/// That is enough for a policy that denies a role's sessions.
+const MAX_GROWTH_WHEN_FULL: u64 = 512;
 const PAGE: usize = 1000;
 
 /// Adds a page's names, and returns the query for the next page.
@@ -88,11 +89,14 @@ impl Store {
             self.create_hidden(ACCOUNT, CONTAINER, policy).await?;
         }
         let stored = self.newest(&path(number), policy, false).await?;
-        let size = stored.and_then(|stored| Some(stored.version.live()?.size));
-        let may_use_reserve = size.is_some_and(|size| content.len() as u64 <= size + MAX_GROWTH_WHEN_FULL);
+        let size = stored.and_then(|stored| Some(stored.version.live()?.size)).unwrap_or(0);
+        let may_use_reserve = content.len() as u64 <= size + MAX_GROWTH_WHEN_FULL;
         let object = if may_use_reserve { NewObject::reserved() } else { NewObject::default() };
 
         let mut upload = self.upload(path(number), policy, false).prefer_inline();
+        if may_use_reserve {
+            upload.allow_reserve();
+        }
         upload.write(content).await?;
         let condition = replaces.map_or(Precondition::Absent, Precondition::Is);
         match self.commit(upload.finish().await?, object, condition).await {

@@ -141,9 +141,14 @@ impl Upload {
         self
     }
 
-    /// Keeps as much with the record as a replicated policy would, because a full device accepts no block.
+    /// Keeps as much with the record as a replicated policy would, because blocks take longer to free.
     pub(super) fn prefer_inline(self) -> Upload {
         Upload { inline_max: INLINE_MAX, ..self }
+    }
+
+    /// Lets full devices store the blocks in their reserves. Call it before the first write.
+    pub(super) fn allow_reserve(&mut self) {
+        self.blocks.data = self.blocks.data.into_urgent();
     }
 
     /// It is a part of this object, which may take its blocks over.
@@ -291,7 +296,7 @@ impl Upload {
         let Some(partial) = self.partial.take() else { return Ok(()) };
         let (digest, data) = Box::pin(partial.finish()).await?.freeze();
         self.blocks.drain(BLOCKS_AT_ONCE - 1).await?;
-        if self.blocks.begun == 0 {
+        if self.blocks.begun == 0 && !self.blocks.data.is_urgent() {
             let allowed =
                 Box::pin(self.blocks.store.require_space_for_record(&self.path, self.blocks.policy));
             // Without this block the upload must not be finished.

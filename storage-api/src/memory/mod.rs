@@ -401,7 +401,7 @@ impl StorageNode for MemoryNode {
     async fn write_block(&self, _: DeviceIndex, write: BlockWrite) -> Result<(), NodeError> {
         let written = self.clock.now();
         let step = |device: &mut Device, _: Faults| {
-            device.room(true)?;
+            device.room(!write.key.data.is_urgent())?;
             let data: Bytes = write.data.concat().into();
             let BlockWrite { key, owner, digest, .. } = write;
             let info = BlockInfo { owner, digest, written, len: data.len() as u32 };

@@ -8,6 +8,7 @@
 //! | Data | Nothing |
 //! | WriteBack | The first half of the share of metadata |
 //! | Metadata | A quarter |
+//! | Urgent | What is left of the first half of the reserve, and then as WriteBack |
 //! | Delete | Half of what is left |
 //! | Compaction | A quarter of what is left, for one step, after which it returns at least as much |
 //!
@@ -32,10 +33,12 @@ const LARGE_RECORD: u64 = 32 << 10;
 pub enum Claim {
     /// An object or a block.
     Data,
-    /// A version that a read must write back, or whose blocks are stored. These must leave space for delete markers.
+    /// A version whose blocks are stored. These must leave space for delete markers.
     WriteBack,
     /// A small record that frees nothing, such as a new container or a delete marker.
     Metadata,
+    /// A version that a read must write back, or a block of a change that revokes access.
+    Urgent,
     /// A record that turns another one into garbage, or completes a change that was already admitted.
     Delete,
     /// A copy of a live record. Compaction budgets these itself.
@@ -92,10 +95,13 @@ impl Reserve {
 
         let (taken, limit) = match claim {
             Claim::Compaction => return Ok(0),
+            Claim::Urgent if free >= (self.size() / 2).max(METADATA_FLOOR) => return Ok(0),
             Claim::Delete => (&self.deletes, free),
             Claim::Metadata if free >= METADATA_FLOOR => (&self.metadata, free / 3),
-            Claim::WriteBack if free >= METADATA_FLOOR => (&self.metadata, free / WRITE_BACK_DIVISOR),
-            Claim::Metadata | Claim::WriteBack | Claim::Data => return Err(NodeError::Full),
+            Claim::WriteBack | Claim::Urgent if free >= METADATA_FLOOR => {
+                (&self.metadata, free / WRITE_BACK_DIVISOR)
+            }
+            Claim::Metadata | Claim::WriteBack | Claim::Urgent | Claim::Data => return Err(NodeError::Full),
         };
         let take = |taken: u64| (taken + len <= limit).then_some(taken + len);
         taken.fetch_update(Relaxed, Relaxed, take).map(|_| 0).map_err(|_| NodeError::Full)
@@ -153,6 +159,17 @@ mod tests {
 
         assert_eq!(exhaust(&reserve, Claim::WriteBack, 16 * MIB), 14 * MIB);
         assert_eq!(exhaust(&reserve, Claim::Metadata, 14 * MIB), 12 * MIB);
+    }
+
+    #[test]
+    fn metadata_leaves_space_for_urgent_writes_and_those_for_deletes() {
+        let reserve = Reserve::new(None, 100 * MIB);
+        assert_eq!(exhaust(&reserve, Claim::Metadata, 16 * MIB), 12 * MIB);
+
+        assert_eq!(exhaust(&reserve, Claim::Urgent, 12 * MIB), 8 * MIB);
+        // The records that they replaced have been freed.
+        assert_eq!(exhaust(&reserve, Claim::Urgent, 11 * MIB), 8 * MIB);
+        assert_eq!(exhaust(&reserve, Claim::Delete, 8 * MIB), 4 * MIB);
     }
 
     #[test]

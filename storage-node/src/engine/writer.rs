@@ -228,7 +228,7 @@ impl Writer {
             let mut add = |claim| self.group.add(&mut self.tail, Kind::Object, &meta, &write.inline, claim);
             let is_write_back = || self.shared.notes.lock().is_write_back(write.key, write.stamp.ballot);
             let location = match add(claims::of_object(&write, old)) {
-                Err(NodeError::Full) if is_write_back() => add(Claim::WriteBack)?,
+                Err(NodeError::Full) if is_write_back() => add(Claim::Urgent)?,
                 added => added?,
             };
             Ok(Some((location, old)))
@@ -264,7 +264,7 @@ impl Writer {
                 digest: block.digest,
                 written: self.shared.clock.now(),
             };
-            let claim = claims::of_block(old);
+            let claim = claims::of_block(&block.key, old);
             let location = self.group.add(&mut self.tail, Kind::Block, &meta, &block.data, claim)?;
             Ok((location, old))
         })();

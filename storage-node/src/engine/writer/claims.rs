@@ -4,7 +4,7 @@
 //! not, and a client can send any number of those.
 
 use kodiak_storage_api::{
-    DirectoryKey, DirectoryWrite, ItemKey, Layout, NodeError, ObjectWrite, Pending, Row,
+    BlockKey, DirectoryKey, DirectoryWrite, ItemKey, Layout, NodeError, ObjectWrite, Pending, Row,
 };
 
 use super::Shared;
@@ -16,8 +16,12 @@ use crate::replica::forget;
 const REPAIR: Claim = Claim::Metadata;
 
 /// The claim of a block that replaces `old`.
-pub(super) fn of_block(old: Option<BlockEntry>) -> Claim {
-    if old.is_some_and(|old| old.quarantined) { REPAIR } else { Claim::Data }
+pub(super) fn of_block(key: &BlockKey, old: Option<BlockEntry>) -> Claim {
+    match old {
+        Some(old) if old.quarantined => REPAIR,
+        _ if key.data.is_urgent() => Claim::Urgent,
+        _ => Claim::Data,
+    }
 }
 
 /// The claim of a version that replaces `old`.
