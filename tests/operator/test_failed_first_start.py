@@ -1,10 +1,19 @@
 """A first start that fails leaves nothing behind that changes the next one, and removes nothing else."""
 
+import os
 import socket
 
 import pytest
+from framework import ReservedPort
 
 ANY_PORT = "127.0.0.1:0"
+# A volume group that has only a tag. `make guest` tests the same calls with the real LVM, which needs device-mapper.
+LVM = {
+    "vgs": """printf '{"report": [{"vg": [{"vg_size": "9", "vg_free": "9", "vg_tags": "%s"}]}]}' "$(cat tag)" """,
+    "lvs": """echo '{"report": [{"lv": []}]}'""",
+    "vgchange": 'echo "$2" >>calls; case $2 in --addtag) echo "$3" >tag;; --deltag) : >tag;; esac',
+    "dmsetup": "true",
+}
 
 
 @pytest.fixture
@@ -13,8 +22,8 @@ def taken():
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def fail_to_start(node, taken, *options):
-    result = node.cli("up", "--listen", ANY_PORT, "--metrics", taken, *options, check=False)
+def fail_to_start(node, taken, *options, **environment):
+    result = node.cli("up", "--listen", ANY_PORT, "--metrics", taken, *options, check=False, **environment)
     assert result.returncode == 1
     assert f"cannot listen on {taken}" in result.stderr
     return result.stderr
@@ -37,6 +46,19 @@ def test_the_retry_is_a_first_start(new_node, taken, mode):
     assert {"d1", "d2"} == {name for name in names(node.folder) if len(name) == 2}
     node.s3().create_bucket(Bucket="notes")
     assert "first-start" not in names(node.folder)
+
+
+def test_the_volume_group_is_released(new_node, root, taken):
+    for name, script in LVM.items():
+        (root / name).write_text(f"#!/bin/sh\ncd {root}\n{script}\n")
+        (root / name).chmod(0o755)
+
+    # A deployment on random ports leaves the volume group alone.
+    with ReservedPort() as port:
+        options = ["--services", "volume", "--volume", port.address]
+        fail_to_start(new_node(), taken, *options, PATH=f"{root}:{os.environ['PATH']}")
+
+    assert (root / "calls").read_text().split() == ["--addtag", "--deltag"]
 
 
 def test_disks_can_be_used_again_and_earlier_files_stay(new_node, root, taken):

@@ -36,7 +36,7 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 pub use api::actions;
 pub use clients::Glance;
 pub use deployment::{Deployment, Role};
-pub use drivers::{stop_idle_exports, take_usual_group};
+pub use drivers::{release_usual_group, stop_idle_exports, take_usual_group};
 pub use manager::{Dependencies, Volumes};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
 pub use tasks::settle_disks;

@@ -17,6 +17,7 @@ use super::{Shape, check_unused};
 use crate::config::data::{self, CONFIG};
 use crate::config::settings::Settings;
 use crate::object_plane::standalone;
+use crate::operator;
 
 /// Exists from the beginning of a first start until the node accepts clients.
 const MARKER: &str = "first-start";
@@ -79,6 +80,10 @@ impl FirstStart {
         }
 
         remove(&marker)?;
+
+        let folder = self.folder.canonicalize()?;
+        let released = operator::runtime()?.block_on(kodiak_volume::release_usual_group(&folder));
+        released.context("cannot remove this deployment's tag from the LVM volume group")?;
         Ok(true)
     }
 

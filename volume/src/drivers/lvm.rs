@@ -312,6 +312,16 @@ pub async fn take_usual_group(folder: &Path) -> Result<Option<(String, Option<St
     Ok(Some((group.name, pool)))
 }
 
+/// Undoes [`take_usual_group`] for this folder. Does nothing if the group lacks that folder's tag.
+pub async fn release_usual_group(folder: &Path) -> Result<()> {
+    let tag = format!("{TAKEN}{}", folder.display());
+    let group = Group { name: USUAL_GROUP.into(), pool: None };
+    if group.sizes().await.is_ok_and(|group| group.vg_tags.split(',').any(|other| other == tag)) {
+        run("vgchange", &["-qq", "--deltag", &tag, USUAL_GROUP]).await?;
+    }
+    Ok(())
+}
+
 /// That of a disk.
 pub(super) fn name(disk: &Disk) -> String {
     format!("{PREFIX}{disk}")
@@ -477,6 +487,12 @@ mod tests {
         assert!(refused.contains(one.path().to_str().unwrap()), "{refused}");
         drop(one);
         assert_eq!(take_usual_group(other.path()).await.unwrap(), expected);
+
+        let retry = tempfile::tempdir().unwrap();
+        release_usual_group(retry.path()).await.unwrap();
+        assert!(take_usual_group(retry.path()).await.is_err());
+        release_usual_group(other.path()).await.unwrap();
+        assert_eq!(take_usual_group(retry.path()).await.unwrap(), expected);
     }
 
     /// Works until the power goes, and looks first at what the last time has left.

@@ -45,7 +45,7 @@ pub use device::FileDevice;
 pub use exports::{Exports, Scratch, stop_idle_exports};
 pub use file::FileDriver;
 pub use late::Late;
-pub use lvm::{LvmDriver, take_usual_group};
+pub use lvm::{LvmDriver, release_usual_group, take_usual_group};
 pub use object::ObjectDriver;
 pub use qemu::Opened;
 pub use rbd::RbdDriver;
