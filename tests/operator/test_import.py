@@ -204,7 +204,6 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
         "start far/data --storage-policy gold": "gold",
         "start far/data --skip-setting colour": "colour",
         "start --local used --to used": "itself",
-        "finish --all": "nothing was verified",
         "scan far /missing": "format.json",
         "finish used": "has no import",
         "finish --all --force": "cannot be used with",
@@ -214,7 +213,7 @@ def test_mistakes_and_callers_without_permission_change_nothing(near, far):
     limited = json.loads(near.run("key create --bucket used --json"))
     callers = [OWNER, STRANGER, near.user("all", "*", resource="*"), (limited["access_key"], limited["secret_key"])]
     bodies = dict.fromkeys(["status", "is-replica", "finish", "verify", "promote", "demote"], {"bucket": "used"})
-    bodies["scan"] = {"bucket": "used"}
+    bodies |= {"scan": {"bucket": "used"}, "refused-remotes": {}}
     bodies |= dict.fromkeys(["plan", "start"], {"remote": "far", "source": "data", "bucket": "data"})
     bodies |= dict.fromkeys(["buckets", "missing-buckets"], {"remote": "far"})
     for action, body in bodies.items():
@@ -300,7 +299,22 @@ def test_a_finish_of_all_names_buckets_that_never_started(near, far):
     assert "not imported: refused." in near.fails("import finish --all")
     assert near.node.cli("import", "finish", "--all", "--leave-behind", "refused").stderr == ""
     far.kill()
-    assert "cannot tell" in near.fails("import finish --all --leave-behind refused")
+    assert "Note: cannot tell" in near.node.cli("import", "finish", "--all", "--leave-behind", "refused").stderr
+
+
+def test_a_finish_of_nothing_fails_only_after_a_refused_start(near, far):
+    for site in near, far:
+        site.create()
+        site.put("key")
+    assert "nothing was verified" in near.node.cli("import", "finish", "--all").stderr
+
+    assert "not empty" in near.fails("import start far")
+    assert "not imported: data." in near.fails("import finish --all")
+    near.run("import finish --all --leave-behind data")
+
+    near.run("import start far/data --to other")
+    near.connect(far, keys=far.user("reader", "s3:Get*", "s3:ListBucket*", resource="*"))
+    assert "cannot tell" in near.fails("import finish --all")
 
 
 @pytest.mark.long
@@ -322,6 +336,7 @@ def test_a_finish_of_all_knows_the_sources_of_imports_that_are_no_longer_reporte
     for site in near, far:
         site.node.restart(**later)
 
+    near.node.cli("import", "finish", "--all", **later)
     near.node.cli("import", "start", "far/data", **later)
     assert "not imported: namesake." in near.node.cli("import", "finish", "--all", **later).stderr
 

@@ -1,8 +1,6 @@
 """The cases in which a real MinIO, as a remote, differs from S3."""
 
-import json
 import random
-import shutil
 from datetime import timedelta
 
 import pytest
@@ -132,122 +130,6 @@ def test_a_write_that_lands_after_a_newer_one_is_corrected_even_after_a_crash(ne
     far.put("key", b"1", Metadata=label)
     wait_until("the newer version is current again", lambda: far.get("key") == b"2")
     near.run("replication verify data")
-
-
-@pytest.mark.parametrize("versioned", [False, True])
-def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, versioned):
-    far.create()
-    far.put("a/read", b"before versioning")
-    if versioned:
-        far.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Enabled"})
-    for key in "a/read", "a/b c+é", "a/deep/er", "a/deleted", "open/key":
-        for body in b"1", b"2", b"3":
-            far.put(key, body, Tagging="a=b")
-    far.s3.delete_object(**B, Key="a/deleted")
-    far.put("a/folder/", b"")
-    far.put_parts("a/parts")
-    expected = far.contents()
-    far.put("a", bytes(1 << 20))
-    if versioned:
-        far.s3.delete_object(**B, Key="a")
-    assert list(far.versions()) == ["a", "open/key"]
-    expected |= far.contents()
-
-    near.run("import start far")
-    assert near.get("a/read") == b"3"
-    for _ in range(2):
-        found = map(json.loads, near.run(f"import scan far {far.folder}/drive --json").splitlines())
-        hidden = {key: len(versions) for key, versions in expected.items() if key.startswith("a/")}
-        assert {it["key"]: it["versions"] for it in found} == hidden
-    done = near.node.cli("import", "finish", "--all", "--deep")
-    far.kill()
-
-    count = sum(it is not None for versions in expected.values() for it in versions)
-    assert f"{count} by reading both sides" in done.stdout and "Not checked" not in done.stderr
-    assert near.contents() == expected
-
-
-def test_what_no_scan_has_covered_is_named(near, far):
-    scan = f"import scan far {far.folder}/drive"
-    far.create("empty")
-    far.create(versioned=True)
-    for key in "a/b", "a/b", "a":
-        far.put(key)
-    assert near.node.cli("import", "start", "far").stderr.count("a/b") == 1
-    assert "Not checked in data:" in near.node.cli("import", "finish", "--all").stderr
-    assert '"a/b": the import has finished' in near.fails(scan)
-
-
-def test_a_deleted_key_or_a_finished_bucket_does_not_hold_up_the_rest_of_a_scan(near, far):
-    for bucket in "absent", "closed", "data":
-        far.create(bucket, versioned=True)
-        for key in "a/b", "a/b", "a/c", "a":
-            far.put(key, Bucket=bucket)
-    near.run("import start far")
-    for bucket in "absent", "closed":
-        near.run(f"import finish {bucket}")
-    shutil.rmtree(far.folder / "drive/absent")
-    near.s3.delete_object(**B, Key="a/b")
-
-    output = near.fails(f"import scan far {far.folder}/drive")
-    assert 'data: "a/b": A client has deleted' in output and "cannot scan absent" in output
-    assert "Not checked" not in near.node.cli("import", "finish", "data").stderr
-    far.kill()
-    assert near.get("a/c") == b"old"
-
-
-@pytest.mark.parametrize("fault", ["lacks the newest", "has a deleted version", "damaged"])
-def test_a_bad_drive_neither_passes_for_a_good_one_nor_undoes_its_scan(near, far, root, fault):
-    far.create(versioned=True)
-    far.put("a/b", b"1")
-    if fault == "lacks the newest":
-        metadata = (far.folder / "drive/data/a/b/xl.meta").read_bytes()
-    deleted = far.put("a/b")
-    far.put("a/b", b"2")
-    if fault != "lacks the newest":
-        metadata = (far.folder / "drive/data/a/b/xl.meta").read_bytes()
-    far.s3.delete_object(**B, Key="a/b", VersionId=deleted)
-    expected = far.contents()["a/b"]
-    far.put("a")
-    shutil.copytree(far.folder / "drive/data", root / "bad/data")
-    (root / "bad/.minio.sys").symlink_to(far.folder / "drive/.minio.sys")
-    (root / "bad/data/a/b/xl.meta").write_bytes(metadata[:30] if fault == "damaged" else metadata)
-
-    near.run("import start far")
-    assert '"a/b": ' in near.fails(f"import scan far {root}/bad")
-    output = near.fails("import finish data")
-    assert '"a/b": it is hidden, and its older versions are unknown' in output
-    assert sum(near.report()["pass"]["checks"].values()) == 2
-
-    near.run(f"import scan far {far.folder}/drive")
-    near.fails(f"import scan far {root}/bad")
-    assert "3 by reading both sides" in near.run("import finish data --deep")
-    far.kill()
-    assert near.contents()["a/b"] == expected
-
-
-def test_a_scan_needs_every_erasure_set_and_refuses_damaged_metadata(near, far, root):
-    for bucket in "data", "second":
-        far.create(bucket)
-        far.put("a", Bucket=bucket)
-        for drive in "one", "two":
-            (root / drive / bucket / "a/b").mkdir(parents=True)
-    for drive in "one", "two":
-        (root / drive / ".minio.sys").mkdir()
-        layout = {"xl": {"this": drive, "sets": [["one"], ["two"]]}}
-        (root / drive / ".minio.sys/format.json").write_text(json.dumps(layout))
-    near.run("import start far")
-    assert "1 of 2 erasure sets" in near.node.cli("import", "scan", "far", root / "one").stderr
-    assert "Not checked" in near.node.cli("import", "finish", "second").stderr
-
-    metadata = (far.folder / "drive/data/a/xl.meta").read_bytes()
-    (root / "two/data/a/xl.meta").write_bytes(metadata)
-    for content, reason in (metadata[:30], "damaged"), (metadata, "does not serve"):
-        (root / "two/data/a/b/xl.meta").write_bytes(content)
-        assert reason in near.fails(f"import scan far {root}/two")
-    (root / "two/data/a/b/xl.meta").unlink()
-    near.run(f"import scan far {root}/two")
-    assert "Not checked" not in near.node.cli("import", "finish", "data").stderr
 
 
 def test_a_lifecycle_element_of_minio_is_refused_by_its_name(near, far):

@@ -68,7 +68,7 @@ pub struct Pass {
     left_out: Vec<Problem>,
     /// Whether the source is a MinIO whose drives have not all been scanned.
     #[serde(default)]
-    pub may_hide_keys: bool,
+    may_hide_keys: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -130,6 +130,10 @@ impl Report {
         self.state != State::Finished && (self.error.is_some() || self.failed > 0 || differs)
     }
 
+    pub fn may_hide_keys(&self) -> bool {
+        self.pass.as_ref().is_some_and(|pass| pass.may_hide_keys)
+    }
+
     /// An import reports its verification in place of its copy.
     fn last_verification(&self) -> Option<&Pass> {
         match self.kind {
@@ -157,6 +161,7 @@ impl Report {
             State::Copying => format!("copying, {seen}{total}"),
             State::Verifying => format!("verifying, {seen}{total}"),
             State::Copied => format!("copied, {seen}"),
+            State::Finished if self.may_hide_keys() => "finished for the listed keys only".to_owned(),
             State::Finished => "finished".to_owned(),
             State::Replicating if self.is_caught_up() => "caught up".to_owned(),
             State::Replicating => {
@@ -193,7 +198,11 @@ impl fmt::Display for Totals {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.key, printable(&self.reason))
+        // A problem of the whole bucket has no key.
+        if !self.key.is_empty() {
+            write!(f, "{:?}: ", self.key)?;
+        }
+        f.write_str(&printable(&self.reason))
     }
 }
 

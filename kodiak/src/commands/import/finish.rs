@@ -36,10 +36,12 @@ pub struct Finish {
 
 pub(super) fn run(Finish { bucket, all, force, leave_behind, deep, detach, client }: Finish) -> Result<()> {
     let mut reports = client.reports(Kind::Import, bucket.as_deref())?;
-    ensure!(
-        !reports.is_empty(),
-        "no bucket is being imported, so nothing was verified. Run `kodiak import start`"
-    );
+    if reports.is_empty() {
+        // Not an error: a finished import is reported for only a day, and a script may repeat the command.
+        complain(format_args!("Note: there is no import to finish, so nothing was verified."));
+    }
+    let remotes = if all { remotes(&client, &reports)? } else { BTreeMap::new() };
+
     for report in reports.iter_mut().filter(|report| report.state != State::Finished) {
         let mut request = json!({ "account": report.account, "bucket": report.bucket, "force": force });
         if deep {
@@ -55,9 +57,7 @@ pub(super) fn run(Finish { bucket, all, force, leave_behind, deep, detach, clien
 
     super::conclude(&client, &mut reports, !detach)?;
     name_unscanned(&reports);
-    if all {
-        require_all_buckets(&client, &reports, &leave_behind)?;
-    }
+    require_all_buckets(&client, &remotes, &leave_behind)?;
     if detach {
         return Ok(());
     }
@@ -67,33 +67,61 @@ pub(super) fn run(Finish { bucket, all, force, leave_behind, deep, detach, clien
 }
 
 fn name_unscanned(reports: &[Report]) {
-    let unscanned =
-        reports.iter().filter(|report| report.pass.as_ref().is_some_and(|pass| pass.may_hide_keys));
+    let unscanned = reports.iter().filter(|report| report.may_hide_keys());
     let names: Vec<_> = unscanned.map(|report| printable(&report.bucket)).collect();
     if !names.is_empty() {
         complain(format_args!(
-            "Not checked in {}: MinIO does not list a/b while any version of a exists. Run `kodiak import scan` \
-             before you erase its drives.",
+            "Not checked in {}: MinIO does not list a/b while any version of a exists. Only its drives show \
+             whether it has such keys.",
             names.join(", ")
         ));
     }
 }
 
-/// Names each remote's buckets without an import. That is an error if the operator has asked for all of them.
-fn require_all_buckets(client: &Client, reports: &[Report], leave_behind: &[String]) -> Result<()> {
-    let mut remotes: BTreeMap<&str, &Report> = BTreeMap::new();
-    for report in reports {
-        if let Some(remote) = report.remote.as_deref()
-            && (report.of_all || !remotes.contains_key(remote))
-        {
-            remotes.insert(remote, report);
-        }
+#[derive(Default)]
+struct Remote {
+    account: String,
+    /// Whether the operator has asked for all its buckets.
+    wants_all: bool,
+    /// Whether an import from it was still running. Otherwise the operator may have turned it off.
+    is_in_use: bool,
+}
+
+fn remotes(client: &Client, reports: &[Report]) -> Result<BTreeMap<String, Remote>> {
+    let refused = match client.call::<Vec<(String, String)>>("refused-remotes", json!({})) {
+        // Release 0.3.0 keeps no such record.
+        Err(error) if with_causes(&error).contains("kodiak-transfer has no") => Vec::new(),
+        refused => refused?,
+    };
+    let mut remotes: BTreeMap<String, Remote> = BTreeMap::new();
+    for (account, name) in refused {
+        remotes.insert(name, Remote { account, wants_all: true, is_in_use: false });
     }
 
+    for report in reports {
+        let Some(name) = &report.remote else { continue };
+        let remote = remotes.entry(name.clone()).or_default();
+        if !remote.wants_all {
+            remote.account.clone_from(&report.account);
+        }
+        remote.wants_all |= report.of_all;
+        remote.is_in_use |= report.state != State::Finished;
+    }
+    Ok(remotes)
+}
+
+/// Names each remote's buckets without an import. That is an error if the operator has asked for all of them.
+fn require_all_buckets(
+    client: &Client,
+    remotes: &BTreeMap<String, Remote>,
+    leave_behind: &[String],
+) -> Result<()> {
     let mut errors = Vec::new();
-    for (remote, report) in remotes {
-        let request = json!({ "account": report.account, "remote": remote });
-        let text = match client.call::<Vec<String>>("missing-buckets", request) {
+    for (remote, Remote { account, wants_all, is_in_use }) in remotes {
+        let missing =
+            client.call::<Vec<String>>("missing-buckets", json!({ "account": account, "remote": remote }));
+        let is_error = *wants_all && (missing.is_ok() || *is_in_use);
+        let text = match missing {
             Ok(mut names) => {
                 names.retain(|name| !leave_behind.contains(name));
                 if names.is_empty() {
@@ -107,7 +135,7 @@ fn require_all_buckets(client: &Client, reports: &[Report], leave_behind: &[Stri
             }
             Err(error) => format!("cannot tell whether {remote} has other buckets: {}", with_causes(&error)),
         };
-        if report.of_all {
+        if is_error {
             errors.push(printable(&text));
         } else {
             complain(format_args!("Note: {}", printable(&text)));

@@ -2,6 +2,7 @@
 
 mod drive;
 mod finish;
+mod message_pack;
 mod plan;
 mod scan;
 mod start;
@@ -66,6 +67,8 @@ fn conclude(client: &Client, reports: &mut [Report], wait: bool) -> Result<()> {
         "No bucket is being imported."
     } else if !reports.iter().all(is_idle) {
         "Keep the source running. Next: `kodiak import status --wait`."
+    } else if reports.iter().any(Report::may_hide_keys) {
+        "Keep the source running. Next: `kodiak import scan REMOTE DRIVE...`, and then `kodiak import finish`."
     } else if reports.iter().any(|report| report.state == State::Copied) {
         "Keep the source running. Next: `kodiak import finish BUCKET`, or `--all`."
     } else {

@@ -1,18 +1,22 @@
 //! `kodiak import scan`: imports the keys that no listing of MinIO shows.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use kodiak_node::layout::count;
 use kodiak_node::output::{complain, say, with_causes};
-use kodiak_node::transfers::{Client, Kind, Report, State, printable};
+use kodiak_node::transfers::{Client, Kind, State, printable};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::drive::Drive;
-use super::xl_meta;
+use super::xl_meta::Version;
+
+/// Keeps a request within the server's limits on size and time.
+const VERSIONS_PER_REQUEST: usize = 100;
+const DRIVES_PER_REQUEST: usize = 256;
 
 /// See `kodiak import scan --help`.
 #[derive(Args, Debug)]
@@ -21,7 +25,7 @@ MinIO does not list a/b while any version of a exists. Run this between `start` 
 pub struct Scan {
     /// The remote of kodiak.toml that is being imported.
     remote: String,
-    /// MinIO's data directory. With several drives, give one of each erasure set.
+    /// MinIO's data directory. With several drives, give all of this host, and repeat that on each host.
     #[arg(value_name = "DRIVE", required = true)]
     drives: Vec<PathBuf>,
     #[command(flatten)]
@@ -35,27 +39,45 @@ struct Tally {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct Response {
-    /// The source's id of a version that a client's delete keeps out.
-    left_out: Option<String>,
+    /// What the key or the bucket lacks, although the server has recorded the request.
+    problem: Option<String>,
+    /// The number of the request's versions that the source no longer has.
+    deleted: usize,
+}
+
+/// The scan of one bucket.
+struct Bucket<'a> {
+    client: &'a Client,
+    drives: &'a [Drive],
+    account: Option<String>,
+    name: String,
+    source: String,
 }
 
 pub(super) fn run(Scan { remote, drives, client }: Scan) -> Result<()> {
     let drives = drives.iter().map(|path| Drive::open(path)).collect::<Result<Vec<_>>>()?;
-    let mut reports = client.reports(Kind::Import, None)?;
-    reports.retain(|report| report.remote.as_ref() == Some(&remote));
+    let deployments: BTreeSet<_> = drives.iter().map(|drive| &drive.deployment).collect();
     ensure!(
-        !reports.is_empty(),
+        deployments.len() == 1,
+        "the drives belong to several MinIO deployments. Give only those of {remote}"
+    );
+    let buckets = buckets(&client, &drives, &remote)?;
+    ensure!(
+        !buckets.is_empty(),
         "no bucket is being imported from {remote}. Run `kodiak import start` first"
     );
 
     let mut tally = Tally::default();
     let mut errors = Vec::new();
-    for drive in &drives {
-        for report in &reports {
-            if let Err(error) = scan_bucket(&client, drive, report, &mut tally) {
-                errors.push(printable(&format!("cannot scan {}: {}", report.bucket, with_causes(&error))));
-            }
+    for bucket in &buckets {
+        if let Err(error) = bucket.scan(&mut tally) {
+            errors.push(printable(&format!(
+                "the scan of {} is incomplete: {}",
+                bucket.name,
+                with_causes(&error)
+            )));
         }
     }
     let found = count(tally.found, "hidden key");
@@ -63,76 +85,112 @@ pub(super) fn run(Scan { remote, drives, client }: Scan) -> Result<()> {
         errors.push(format!("cannot fully import {} of {found}: see the reasons above", tally.failed));
     }
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
-    client.advise(&format!("Found {found} in {}.", count(reports.len(), "bucket")));
-
-    let scanned: BTreeSet<_> = drives.iter().map(|drive| &drive.set).collect();
-    let all: BTreeSet<_> = drives.iter().flat_map(|drive| &drive.sets).collect();
-    if scanned != all {
-        complain(format_args!(
-            "This covers {} of {} erasure sets. Scan one drive of each.",
-            scanned.len(),
-            all.len()
-        ));
-    }
+    client.advise(&format!("Found {found} in {}.", count(buckets.len(), "bucket")));
     Ok(())
 }
 
-fn send(client: &Client, report: &Report, mut request: Value) -> Result<Response> {
-    request["account"] = json!(report.account);
-    request["bucket"] = json!(report.bucket);
-    client.call("scan", request)
+fn buckets<'a>(client: &'a Client, drives: &'a [Drive], remote: &str) -> Result<Vec<Bucket<'a>>> {
+    let mut unreported = BTreeSet::new();
+    for drive in drives {
+        unreported.extend(drive.buckets()?);
+    }
+
+    let mut buckets = Vec::new();
+    let mut is_running = false;
+    for report in client.reports(Kind::Import, None)? {
+        unreported.remove(&report.bucket);
+        if report.remote.as_deref() == Some(remote) {
+            is_running |= report.state != State::Finished;
+            unreported.remove(&report.remote_bucket);
+            buckets.push(Bucket {
+                client,
+                drives,
+                account: Some(report.account),
+                name: report.bucket,
+                source: report.remote_bucket,
+            });
+        }
+    }
+
+    // A finished import is reported for only a day. After that, the bucket is assumed to have its source's name.
+    for name in unreported.into_iter().filter(|_| !is_running) {
+        match client.call::<Value>("status", json!({ "bucket": name })) {
+            Ok(_) => buckets.push(Bucket { client, drives, account: None, source: name.clone(), name }),
+            Err(error) => {
+                complain(format_args!("Note: skipping {name:?}: {}", printable(&with_causes(&error))))
+            }
+        }
+    }
+    Ok(buckets)
 }
 
-fn scan_bucket(client: &Client, drive: &Drive, report: &Report, tally: &mut Tally) -> Result<()> {
-    let is_running = report.state != State::Finished;
-    let mut is_complete = true;
-    let searched = drive.find_hidden(&report.remote_bucket, &mut |key, metadata| {
-        let outcome = match import_key(client, report, key, metadata) {
-            Ok((versions, Response { left_out: None })) => Ok(versions),
-            // No other scan would do better.
-            Ok((_, Response { left_out: Some(id) })) => Err(anyhow!(
-                "A client has deleted this key or one of its versions here, so the source's version {id} is not \
-                 imported. Download it if you need it."
-            )),
-            Err(error) => {
-                is_complete = false;
-                // With the name alone, the server copies the current version and verifies the key.
-                let name = json!({ "found": { "key": key, "versions": [] } });
-                if is_running && send(client, report, name).is_err() {
-                    Err(error.context("not even the current version is imported"))
-                } else {
+impl Bucket<'_> {
+    fn send(&self, mut request: Value) -> Result<Response> {
+        request["account"] = json!(self.account);
+        request["bucket"] = json!(self.name);
+        self.client.call("scan", request)
+    }
+
+    fn scan(&self, tally: &mut Tally) -> Result<()> {
+        // From here on, the import cannot finish before every drive is scanned.
+        let mut gap = self.send(json!({}))?.problem;
+
+        let mut keys = BTreeSet::new();
+        let mut scanned = Vec::new();
+        for drive in self.drives {
+            let mut summary = json!(drive);
+            summary["keys"] = json!(drive.find_hidden(&self.source, &mut keys)?);
+            scanned.push(summary);
+        }
+
+        for key in &keys {
+            let outcome = match self.import_key(key) {
+                Ok((0, None)) => continue,
+                Ok((versions, None)) => Ok(versions),
+                Ok((_, Some(problem))) => Err(anyhow!(problem)),
+                Err(error) => {
+                    scanned.clear();
                     Err(error)
                 }
+            };
+            tally.found += 1;
+            tally.failed += usize::from(outcome.is_err());
+            print_key(self.client, &self.name, key, &outcome);
+        }
+
+        if scanned.is_empty() {
+            // The drives do not count, but the other keys are copied.
+            return self.send(json!({})).map(drop);
+        }
+        for drives in scanned.chunks(DRIVES_PER_REQUEST) {
+            gap = self.send(json!({ "drives": drives }))?.problem;
+        }
+        gap.map_or(Ok(()), |gap| Err(anyhow!("{gap}. Scan every drive, on each of MinIO's hosts")))
+    }
+
+    /// Returns the number of the key's versions, and any [`Response::problem`].
+    fn import_key(&self, key: &str) -> Result<(usize, Option<String>)> {
+        let mut known: Option<BTreeSet<Version>> = None;
+        for drive in self.drives {
+            if let Some(versions) = drive.versions(&self.source, key)? {
+                known.get_or_insert_with(BTreeSet::new).extend(versions);
             }
+        }
+        let Some(known) = known else {
+            // With the name alone, the server copies the current version and verifies the key.
+            return Ok((1, self.send(json!({ "found": { "key": key } }))?.problem));
         };
-        tally.found += 1;
-        tally.failed += usize::from(outcome.is_err());
-        print_key(client, &report.bucket, key, &outcome);
-    });
 
-    if is_running {
-        let drive = (is_complete && searched.is_ok()).then_some(drive);
-        send(client, report, json!({ "drive": drive }))?;
+        let newest_first: Vec<_> = known.iter().rev().collect();
+        let mut served = known.len();
+        let mut problem = None;
+        for versions in newest_first.chunks(VERSIONS_PER_REQUEST) {
+            let response = self.send(json!({ "found": { "key": key, "versions": versions } }))?;
+            served = served.saturating_sub(response.deleted);
+            problem = response.problem.or(problem);
+        }
+        Ok((served, problem))
     }
-    searched
-}
-
-/// Also returns the number of the key's versions.
-fn import_key(client: &Client, report: &Report, key: &str, metadata: &Path) -> Result<(usize, Response)> {
-    ensure!(
-        report.state != State::Finished,
-        "the import has finished. If the key is missing, copy it with `mc cp`"
-    );
-    let bytes = std::fs::read(metadata).with_context(|| format!("cannot read {}", metadata.display()))?;
-    let versions = xl_meta::versions(&bytes).with_context(|| {
-        format!("{} is damaged or has an unknown format. Scan another drive", metadata.display())
-    })?;
-
-    if versions.is_empty() {
-        return Ok((0, Response::default()));
-    }
-    let response = send(client, report, json!({ "found": { "key": key, "versions": versions } }))?;
-    Ok((versions.len(), response))
 }
 
 fn print_key(client: &Client, bucket: &str, key: &str, outcome: &Result<usize>) {

@@ -1,83 +1,101 @@
-//! Reads the list of versions from MinIO's `xl.meta`, format 1.3.
+//! Reads the list of versions from MinIO's `xl.meta`. MinIO converts an older file only when its key changes.
 //!
-//! After the magic bytes, one MessagePack byte string holds two format numbers, the number of versions, and two byte
-//! strings for each version. The first is an array that begins with its id, time, signature, type and flags.
+//! | Format | The MessagePack after the magic bytes and the format |
+//! | --- | --- |
+//! | 1.0 | A map whose `Versions` has a map for each version |
+//! | 1.1, 1.2 | The same, in a byte string |
+//! | 1.3 | A byte string with two format numbers, the number of versions, and a header and a body for each |
 
+use anyhow::{Result, bail};
 use serde::Serialize;
 
-const MAGIC: &[u8] = b"XL2 \x01\x00\x03\x00";
+use super::message_pack::Reader;
+
+const MAGIC: &[u8] = b"XL2 ";
 const DELETE_MARKER: u64 = 2;
+/// The type of a version that was converted from `xl.json`.
+const LEGACY: u64 = 3;
 /// The flag of a deleted version whose data is still in a remote tier.
 const FREE_VERSION: u64 = 1;
 
-#[derive(Serialize)]
+/// Sorts from the oldest to the newest.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Version {
-    id: String,
     /// Microseconds since 1970.
     modified: u64,
+    id: String,
     is_marker: bool,
 }
 
-/// Newest first. `None` if the file is damaged or has another format.
-pub(super) fn versions(file: &[u8]) -> Option<Vec<Version>> {
-    let mut index = Reader { rest: file.strip_prefix(MAGIC)? }.bytes()?;
-    let _header_format = index.integer().filter(|format| matches!(format, 2 | 3))?;
-    let _metadata_format = index.integer()?;
+impl Version {
+    /// The only version of a key that still has an `xl.json`. Its time comes from the source.
+    pub(super) fn unversioned() -> Version {
+        Version { modified: 0, id: "null".into(), is_marker: false }
+    }
+}
+
+/// `None` if the file is damaged.
+pub(super) fn versions(file: &[u8]) -> Result<Option<Vec<Version>>> {
+    let Some((format, rest)) = file.strip_prefix(MAGIC).and_then(|rest| rest.split_first_chunk::<4>()) else {
+        return Ok(None);
+    };
+    let mut reader = Reader { rest };
+    Ok(match *format {
+        [b'1', b' ', b' ', b' '] | [1, 0, 0, 0] => from_maps(reader),
+        [1, 0, 1 | 2, 0] => reader.bytes().and_then(from_maps),
+        [1, 0, 3, 0] => reader.bytes().and_then(from_headers),
+        [major, _, minor, _] => bail!("the format {major}.{minor} is unknown"),
+    })
+}
+
+/// A header is an array that begins with the id, time, signature, type and flags.
+fn from_headers(mut index: Reader<'_>) -> Option<Vec<Version>> {
+    let _header_format = index.integer()?;
+    let _body_format = index.integer()?;
 
     let mut versions = Vec::new();
     for _ in 0..index.integer()? {
         let mut header = index.bytes()?;
-        let _metadata = index.bytes()?;
+        let _body = index.bytes()?;
 
-        let _array_length = header.take(1)?;
-        let id = u128::from_be_bytes(header.bytes()?.rest.try_into().ok()?);
+        header.enter()?;
+        let id = version_id(&mut header)?;
         let nanoseconds = header.integer()?;
         let _signature = header.bytes()?;
         let is_marker = header.integer()? == DELETE_MARKER;
         if header.integer()? & FREE_VERSION == 0 {
-            versions.push(Version { id: version_id(id), modified: nanoseconds / 1000, is_marker });
+            versions.push(Version { id, modified: nanoseconds / 1000, is_marker });
         }
+    }
+    index.rest.is_empty().then_some(versions)
+}
+
+fn from_maps(file: Reader<'_>) -> Option<Vec<Version>> {
+    let mut list = file.field("Versions")?;
+    let mut versions = Vec::new();
+    for _ in 0..list.enter()? {
+        let kind = list.field("Type")?.integer()?;
+        if kind == LEGACY {
+            // The seconds follow the extension's tag, length and type.
+            let seconds = list.field("V1Obj")?.field("Stat")?.field("ModTime")?.rest.get(3..11)?;
+            let modified = u64::from_be_bytes(seconds.try_into().ok()?).checked_mul(1_000_000)?;
+            versions.push(Version { modified, ..Version::unversioned() });
+        } else {
+            let is_marker = kind == DELETE_MARKER;
+            let body = list.field(if is_marker { "DelObj" } else { "V2Obj" })?;
+            let id = version_id(&mut body.field("ID")?)?;
+            versions.push(Version { id, modified: body.field("MTime")?.integer()? / 1000, is_marker });
+        }
+        list.skip()?;
     }
     Some(versions)
 }
 
-fn version_id(uuid: u128) -> String {
+fn version_id(reader: &mut Reader<'_>) -> Option<String> {
+    let uuid = u128::from_be_bytes(reader.bytes()?.rest.try_into().ok()?);
     if uuid == 0 {
-        return "null".to_owned();
+        return Some("null".to_owned());
     }
     let hex = format!("{uuid:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-}
-
-/// The two MessagePack types that the list needs.
-struct Reader<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest;
-        Some(taken)
-    }
-
-    fn big_endian(&mut self, length: usize) -> Option<u64> {
-        Some(self.take(length)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
-    }
-
-    /// No number in the list is negative, although some have signed types.
-    fn integer(&mut self) -> Option<u64> {
-        match self.big_endian(1)? {
-            small @ 0..=0x7f => Some(small),
-            unsigned @ 0xcc..=0xcf => self.big_endian(1 << (unsigned - 0xcc)),
-            signed @ 0xd0..=0xd3 => self.big_endian(1 << (signed - 0xd0)),
-            _ => None,
-        }
-    }
-
-    fn bytes(&mut self) -> Option<Reader<'a>> {
-        let tag = self.big_endian(1).filter(|tag| (0xc4..=0xc6).contains(tag))?;
-        let length = self.big_endian(1 << (tag - 0xc4))?;
-        Some(Reader { rest: self.take(length.try_into().ok()?)? })
-    }
+    Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }

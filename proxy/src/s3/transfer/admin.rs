@@ -133,6 +133,12 @@ impl S3Front {
                 respond(is_replica(&bucket))
             }
             "scan" => Box::pin(self.record_scan(call, parse(&body)?)).await,
+            "refused-remotes" => {
+                let request: StatusRequest = parse(&body)?;
+                let mut refused = Box::pin(self.store.refused_imports()).await?;
+                refused.retain(|(account, _)| request.account.as_ref().is_none_or(|named| named == account));
+                respond(refused)
+            }
             "missing-buckets" => Box::pin(self.missing_buckets(call, parse(&body)?)).await,
             _ if change.is_some() => self.change_transfer(call, action, parse(&body)?).await,
             _ => Err(S3Error::invalid_argument(format!("{ROUTE} has no action {action:?}."))),

@@ -87,8 +87,22 @@ impl S3Front {
         }))
     }
 
-    /// The import is recorded last, so a crash leaves at most an empty bucket, which the next start accepts.
     pub(super) async fn start_import(&self, call: &Call, request: Request) -> Answer {
+        let account = admin::account(call, request.account.as_deref())?.to_owned();
+        let whole_remote =
+            request.remote.clone().filter(|remote| request.of_all && admin::is_segment(remote));
+        let refusal = match self.start_bucket(call, request).await {
+            Ok(response) => return Ok(response),
+            Err(refusal) => refusal,
+        };
+        if let Some(remote) = whole_remote {
+            Box::pin(self.store.record_refused_import(&account, &remote)).await?;
+        }
+        Err(refusal)
+    }
+
+    /// The import is recorded last, so a crash leaves at most an empty bucket, which the next start accepts.
+    async fn start_bucket(&self, call: &Call, request: Request) -> Answer {
         if request.token.is_some() {
             return Err(S3Error::invalid_argument("Only plan takes a token."));
         }

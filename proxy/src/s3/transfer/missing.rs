@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -10,7 +13,10 @@ use crate::access::account_of;
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
-use crate::store::transfer::{Drive, Unlisted};
+use crate::s3::remote::{Client, error_code, failure};
+use crate::store::transfer::{Drive, Import, TransferError, Unlisted, UnlistedVersion};
+
+const CONCURRENT_HEADS: usize = 16;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -19,22 +25,45 @@ pub(super) struct BucketsRequest {
     remote: String,
 }
 
-/// A scan sends one request for each key, and then one without a key. That one has the drive if all went well.
+/// A scan sends requests for each key, and then one without a key. That one has the drives if all went well.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScanRequest {
     account: Option<String>,
     bucket: String,
     found: Option<Unlisted>,
-    drive: Option<Drive>,
+    #[serde(default)]
+    drives: Vec<Drive>,
 }
 
 fn can_be_hidden(key: &str) -> bool {
     key.len() <= MAX_KEY && key.contains('/') && !key.starts_with('/') && !key.contains('\0')
 }
 
-fn is_valid(drive: &Drive) -> bool {
-    drive.sets.contains(&drive.set) && drive.sets.iter().all(|set| admin::is_segment(set))
+/// False if a drive has missed the deletion of this version.
+async fn is_served(
+    client: &Client,
+    bucket: &str,
+    key: &str,
+    version: &UnlistedVersion,
+) -> Result<bool, TransferError> {
+    let query = [("versionId", version.id.as_str())];
+    let mut response = client.call(Method::HEAD, bucket, key, &query, &[], Bytes::new()).await?;
+    if response.status() == StatusCode::NOT_FOUND {
+        // Only a body tells a missing version from a missing bucket or a gateway's 404.
+        response = client.call(Method::GET, bucket, key, &query, &[], Bytes::new()).await?;
+    }
+
+    let is_marker = response.headers().get("x-amz-delete-marker").is_some_and(|value| value == "true");
+    match response.status().as_u16() {
+        // An SSE-C object gets 400, and the copy reports it.
+        200 | 400 => Ok(!version.is_marker),
+        405 => Ok(version.is_marker),
+        404 if matches!(error_code(&response).as_str(), "NoSuchKey" | "NoSuchVersion") => {
+            Ok(is_marker && version.is_marker)
+        }
+        _ => Err(failure("HeadObject", &response)),
+    }
 }
 
 impl S3Front {
@@ -64,16 +93,37 @@ impl S3Front {
     pub(super) async fn record_scan(&self, call: &Call, request: ScanRequest) -> Answer {
         let bucket = self.managed_bucket(call, request.account.as_deref(), &request.bucket).await?;
         admin::audit_bucket(account_of(&bucket), &request.bucket);
-        match (request.found, request.drive) {
-            (Some(found), None) if can_be_hidden(&found.key) => {
-                let left_out = self.store.import_unlisted(&bucket, found).await?;
-                respond(json!({ "left_out": left_out }))
+        let mut found = match request.found {
+            Some(found) if can_be_hidden(&found.key) && request.drives.is_empty() => found,
+            None if request.drives.iter().all(Drive::is_valid) => {
+                let problem = self.store.complete_scan(&bucket, &request.drives).await?;
+                return respond(json!({ "problem": problem }));
             }
-            (None, drive) if drive.as_ref().is_none_or(is_valid) => {
-                self.store.complete_scan(&bucket, drive).await?;
-                respond(json!({}))
-            }
-            _ => Err(S3Error::invalid_argument("A scan takes either a valid key or a valid drive.")),
+            _ => return Err(S3Error::invalid_argument("A scan takes either a valid key or valid drives.")),
+        };
+        let Some(import) = self.store.setting::<Import>(&bucket)? else {
+            self.store.require_unlisted(&bucket, found).await?;
+            return respond(json!({}));
+        };
+
+        let mut deleted = 0;
+        if let Some(versions) = found.versions.take() {
+            let client = self.remote_client(account_of(&bucket), import.source.remote.as_deref())?;
+            let heads: Vec<_> = versions
+                .iter()
+                .map(|version| is_served(&client, &import.source.bucket, &found.key, version))
+                .collect();
+            let served: Vec<bool> = stream::iter(heads).buffered(CONCURRENT_HEADS).try_collect().await?;
+            deleted = served.iter().filter(|is_served| !**is_served).count();
+            found.versions = Some(
+                versions
+                    .into_iter()
+                    .zip(served)
+                    .filter_map(|(version, is_served)| is_served.then_some(version))
+                    .collect(),
+            );
         }
+        let problem = self.store.import_unlisted(&bucket, found).await?;
+        respond(json!({ "problem": problem, "deleted": deleted }))
     }
 }

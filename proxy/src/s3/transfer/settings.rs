@@ -88,6 +88,14 @@ impl S3Front {
                         translate::policy(text, source, &to.name, &mut survey.warnings)?
                     }
                     Operation::PutBucketLifecycleConfiguration => translate::lifecycle(&text),
+                    // Ceph 16 gives the document another name.
+                    Operation::PutPublicAccessBlock => {
+                        text.replace("BlockPublicAccessBlockConfiguration", "PublicAccessBlockConfiguration")
+                    }
+                    // SeaweedFS returns an empty rule for a bucket without the setting.
+                    Operation::PutBucketOwnershipControls if text.contains("<ObjectOwnership></") => {
+                        return Ok(None);
+                    }
                     _ => text,
                 };
                 self.check_setting(operation, document.as_bytes(), to).await?;

@@ -8,6 +8,7 @@ use kodiak_storage_api::{Directory, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::import::Scans;
 use super::pass::Pass;
 use super::table::{JobId, Table};
 use super::{Address, Import, Replication, decode, encode};
@@ -46,6 +47,8 @@ pub(super) struct State {
     pub(super) is_of_all: bool,
     /// Whether a deep verification has failed. An ordinary one could overlook the cause.
     pub(super) needs_deep: bool,
+    /// Set once a scan of the source's drives has begun.
+    pub(super) scans: Option<Scans>,
     /// Set before the bucket's setting is removed.
     pub(super) is_finished: bool,
 
@@ -62,6 +65,10 @@ pub(super) struct State {
     pub(super) refills: bool,
     /// Whether such a version has been left out.
     pub(super) has_left_out: bool,
+    /// The first few versions that were sent although the target may have deleted them.
+    pub(super) sent_back: Vec<String>,
+    /// When the target was created, in microseconds since 1970, if it has ever been a source.
+    pub(super) former_source_created: Option<u64>,
     /// Where a search for the oldest queue entry starts, in microseconds since 1970.
     pub(super) cursor: u64,
 }

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 pub(crate) use check::{Check, Digest, etag_parts};
 pub(super) use description::field;
 pub(crate) use description::{Description, EXACT_TIME, part_sizes};
-pub(crate) use import::{Drive, Import, ImportRequest, Unlisted, is_importing};
+pub(crate) use import::{Drive, Import, ImportRequest, Unlisted, UnlistedVersion, is_importing};
 pub(super) use import::{Importer, is_stub, may_be_imported};
 pub(crate) use incoming::original_time;
 pub(super) use incoming::{Incoming, ORIGIN, REPLICA, forget_origin};

@@ -46,6 +46,7 @@ pub(super) struct Pass {
     /// Unique within its job.
     pub(super) number: u64,
     pub(super) done: bool,
+    pub(super) keys: u64,
     pub(super) versions: u64,
     pub(super) bytes: u64,
     /// Unlike `bytes`, it includes downloads that have not ended.
@@ -64,7 +65,7 @@ pub(super) struct Pass {
     /// The versions that a replication does not send back, because the target has deleted them.
     pub(super) left_out_count: u64,
     pub(super) left_out: Vec<Problem>,
-    /// Whether an import's source can have keys that neither its listing nor a scan of its drives has shown.
+    /// Whether an import's source can have keys that it does not list. A report clears it if the scans are complete.
     pub(super) may_hide_keys: bool,
 }
 
@@ -222,6 +223,7 @@ impl Job {
                 pass.left_out.truncate(MAX_PROBLEMS);
             }
             if pass.stage == 0 {
+                pass.keys += 1;
                 pass.versions += count;
                 pass.bytes = pass.bytes.saturating_add(bytes);
             }

@@ -88,8 +88,12 @@ impl Job {
             pass.bytes = pass.bytes.max(pass.received.min(total.bytes));
         }
         let warning = (state.is_finished && !state.is_verified()).then(|| UNVERIFIED.to_owned());
+        let is_scanned = state.scans.is_some() && state.scan_gap().is_none();
         if let Some(verification) = state.verification.take().filter(|_| state.due_pass().is_none()) {
             state.pass = Some(verification);
+        }
+        if let Some(pass) = &mut state.pass {
+            pass.may_hide_keys &= !is_scanned;
         }
         Ok(Report { warning, ..self.common("import", stage, state) })
     }

@@ -17,7 +17,7 @@ const DISCOVER: Duration = Duration::from_secs(1);
 /// How long no setting names a job before it is removed. The setting is written after the job.
 const ABANDONED: Duration = Duration::from_secs(600);
 /// Seconds for which a finished import is still reported.
-const REPORTED: u64 = 24 * 3600;
+pub(super) const REPORTED: u64 = 24 * 3600;
 
 impl Store {
     /// Call it once, before serving requests.

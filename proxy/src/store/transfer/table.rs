@@ -54,6 +54,7 @@ pub(super) struct Table {
 
 impl Table {
     const JOBS: &str = "jobs";
+    const REFUSALS: &str = "refusals";
 
     pub(super) fn jobs(policy: PolicyIndex) -> Table {
         Table { name: Table::JOBS.into(), policy }
@@ -61,6 +62,15 @@ impl Table {
 
     pub(super) async fn find_jobs(store: &Store) -> Result<Option<Table>, StoreError> {
         Ok(store.find_bucket(ACCOUNT, Table::JOBS).await?.map(|jobs| Table::jobs(jobs.policy)))
+    }
+
+    /// The remotes of which the operator wanted all buckets, but whose import was refused for some.
+    pub(super) fn refusals(policy: PolicyIndex) -> Table {
+        Table { name: Table::REFUSALS.into(), policy }
+    }
+
+    pub(super) async fn find_refusals(store: &Store) -> Result<Option<Table>, StoreError> {
+        Ok(store.find_bucket(ACCOUNT, Table::REFUSALS).await?.map(|table| Table::refusals(table.policy)))
     }
 
     pub(super) fn path(&self, name: &str) -> ObjectPath {

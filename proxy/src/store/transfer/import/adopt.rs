@@ -169,6 +169,10 @@ impl Importer {
     pub(super) async fn claim_if_hidden(&self, versions: &[Wanted]) -> Stored<()> {
         match versions.last() {
             Some(Wanted { listed, .. }) if listed.is_marker || !listed.is_latest => {
+                // The id comes from a scan, and the scan of another drive can still add versions.
+                if listed.null_id.is_some() && self.has_scans().await? {
+                    return Ok(());
+                }
                 self.claim(&listed.key).await
             }
             _ => Ok(()),

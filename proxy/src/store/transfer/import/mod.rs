@@ -6,7 +6,9 @@
 mod adopt;
 mod copy;
 mod listing;
+mod refusals;
 mod run;
+mod scans;
 mod stub;
 mod unlisted;
 mod verify;
@@ -18,8 +20,10 @@ use serde::{Deserialize, Serialize};
 
 pub(in crate::store) use adopt::may_be_imported;
 pub(super) use run::run;
+pub(crate) use scans::Drive;
+pub(super) use scans::Scans;
 pub(in crate::store) use stub::is_stub;
-pub(crate) use unlisted::{Drive, Unlisted};
+pub(crate) use unlisted::{Unlisted, UnlistedVersion};
 
 use super::job::{Job, State};
 use super::pass::Pass;

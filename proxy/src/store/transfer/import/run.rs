@@ -17,7 +17,7 @@ use crate::store::transfer::TransferError;
 use crate::store::transfer::check::{Comparison, Finding};
 use crate::store::transfer::incoming::{IMPORT, ORIGIN};
 use crate::store::transfer::job::{Job, POLL, State, Total};
-use crate::store::transfer::pass::{Key, Pass, Slots, local_keys, remote_keys};
+use crate::store::transfer::pass::{Key, Pass, Problem, Slots, local_keys, remote_keys};
 use crate::store::transfer::remote::Result;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -29,10 +29,11 @@ enum Stage {
     Copy,
     /// A source can serve keys that it does not list.
     CopyStubs,
+    /// The keys that a scan of the source's drives has found.
+    CopyUnlisted,
     Verify,
     FindStubs,
     FindDeleted,
-    /// The keys that a scan of the source's drives has found.
     VerifyUnlisted,
 }
 
@@ -65,7 +66,9 @@ async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> 
         end(job, &importer.bucket).await?;
     }
     let (pass, stages) = match (state.due_pass(), state.due_verification()) {
-        (Some(pass), _) if !state.is_finished => (pass, &[Stage::Copy, Stage::CopyStubs][..]),
+        (Some(pass), _) if !state.is_finished => {
+            (pass, &[Stage::Copy, Stage::CopyStubs, Stage::CopyUnlisted][..])
+        }
         (_, Some(pass)) if !state.is_finished => {
             (pass, &[Stage::Verify, Stage::FindStubs, Stage::FindDeleted, Stage::VerifyUnlisted][..])
         }
@@ -123,7 +126,9 @@ impl Worker {
                     stream::empty().boxed()
                 }
                 Stage::FindDeleted => local(|row| row.extra(ORIGIN) == Some(IMPORT)),
-                Stage::VerifyUnlisted => self.importer.unlisted_keys(pass.position.clone()).await?,
+                Stage::CopyUnlisted | Stage::VerifyUnlisted => {
+                    self.importer.unlisted_keys(pass.position.clone()).await?
+                }
             };
             let is_deep = pass.deep;
             job.visit_keys(&mut pass, keys, |key| {
@@ -131,14 +136,22 @@ impl Worker {
             })
             .await?;
         }
-        if stages.contains(&Stage::Verify) && pass.versions > 0 {
-            pass.may_hide_keys = self.importer.may_hide_keys().await?;
+
+        pass.may_hide_keys = pass.versions > 0 && self.importer.source()?.hides_keys().await?;
+        // Without any scan the import ends, as in release 0.3.0, and its report says what was not checked.
+        if pass.may_hide_keys
+            && stages.contains(&Stage::Verify)
+            && let Some(gap) = self.state.scans.as_ref().and_then(|scans| scans.gap(pass.keys))
+        {
+            pass.problem_count += 1;
+            pass.problems.push(Problem::new("", &format!("Not checked: {gap}. Run `kodiak import scan`.")));
         }
         job.save(&Pass { done: true, ..pass }).await
     }
 
     async fn visit(self: Arc<Self>, stage: Stage, mut key: Key, comparison: Comparison) -> Result<Finding> {
-        let downloads = comparison.is_deep || matches!(stage, Stage::Copy | Stage::CopyStubs);
+        let downloads =
+            comparison.is_deep || matches!(stage, Stage::Copy | Stage::CopyStubs | Stage::CopyUnlisted);
         let _slot = self.slots.take(if downloads { key.bytes } else { 0 }).await;
         let mut attempt = 1;
         let problem = loop {
@@ -146,7 +159,9 @@ impl Worker {
                 key.versions.clear();
             }
             let result = match stage {
-                Stage::Copy | Stage::CopyStubs => Box::pin(self.importer.copy(&key, &self.options)).await,
+                Stage::Copy | Stage::CopyStubs | Stage::CopyUnlisted => {
+                    Box::pin(self.importer.copy(&key, &self.options)).await
+                }
                 Stage::Verify => Box::pin(self.importer.verify(&key, &self.options, &comparison)).await,
                 Stage::VerifyUnlisted => {
                     Box::pin(self.importer.verify_unlisted(&key, &self.options, &comparison)).await

@@ -1,64 +1,66 @@
 //! Keys that MinIO serves but does not list. `kodiak import scan` finds them on its drives.
 //!
-//! The job's queue has one object for each such key, with its versions, or with none while they are unknown. The names
-//! that begin with a slash, which no key of MinIO does, record the erasure sets.
+//! The job's queue has one object for each such key. It holds the versions that any drive has and the source serves, or
+//! `null` while no drive's metadata was readable.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_storage_api::Directory;
+use kodiak_storage_api::{Directory, Timestamp, VersionId};
 use serde::{Deserialize, Serialize};
 
+use super::adopt::Wanted;
 use super::copy::Options;
-use super::{Importer, not_importing};
+use super::stub::STUB;
+use super::{Importer, Scans, not_importing};
 use crate::store::transfer::check::Comparison;
+use crate::store::transfer::incoming::{IMPORT, ORIGIN};
 use crate::store::transfer::job::{Job, State};
 use crate::store::transfer::pass::{Key, Keys};
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::table::PAGE;
-use crate::store::transfer::{Listed, TransferError, decode, encode, optional};
-use crate::store::{NewObject, Precondition, Store, StoreError};
+use crate::store::transfer::{Listed, TransferError, decode, encode, names, optional};
+use crate::store::{NewObject, Precondition, Store, StoreError, VersionEntry, VersionQuery, Versioning};
 
-const KNOWN_SET: &str = "/known/";
-const SCANNED_SET: &str = "/scanned/";
 const SECOND_MICROS: u64 = 1_000_000;
-const STALE_DRIVE: &str =
-    "The source does not serve the same versions as the drive has. Scan a drive that is up to date.";
-const UNKNOWN_VERSIONS: &str =
-    "it is hidden, and its older versions are unknown; scan another drive of its erasure set";
+const ATTEMPTS: usize = 32;
+const UNKNOWN_VERSIONS: &str = "it is hidden, and its older versions are unknown; its metadata is damaged or out of date on the scanned drives";
+const NOT_IMPORTED: &str = "the import has finished, and this key or some of its versions are not here. Unless a \
+                            client has replaced or deleted them, copy them with `mc cp`";
 
 #[derive(Deserialize)]
 pub(crate) struct Unlisted {
     pub(crate) key: String,
-    /// Newest first. Empty if the scan could not tell them.
-    versions: Vec<UnlistedVersion>,
+    /// Any part of its versions. `None` if its metadata is damaged.
+    pub(crate) versions: Option<Vec<UnlistedVersion>>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct UnlistedVersion {
-    id: String,
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnlistedVersion {
+    pub(crate) id: String,
     /// Microseconds since 1970.
     modified: u64,
-    is_marker: bool,
+    pub(crate) is_marker: bool,
 }
 
-/// A drive whose scan is complete.
-#[derive(Deserialize)]
-pub(crate) struct Drive {
-    /// Its erasure set, all of whose drives have the same keys.
-    pub(crate) set: String,
-    /// All sets of its server pool.
-    pub(crate) sets: Vec<String>,
+fn source_id(listed: &Listed) -> &str {
+    listed.version.as_deref().unwrap_or("null")
 }
 
-fn has_version(listed: &Listed, version: &UnlistedVersion) -> bool {
-    listed.version.as_deref().unwrap_or("null") == version.id
+/// Newest first. Of two `null` versions, the newer has replaced the other.
+fn merge(known: &[UnlistedVersion], found: &[UnlistedVersion]) -> Vec<UnlistedVersion> {
+    let mut versions = [known, found].concat();
+    versions.sort_by_key(|version| Reverse(version.modified));
+    let mut ids = BTreeSet::new();
+    versions.retain(|version| ids.insert(version.id.clone()));
+    versions
 }
 
 impl Store {
     /// Gives the key stubs, which the copy fills and without whose content the import cannot finish.
-    /// Returns the source's id of a version that a client's delete keeps out.
+    /// Returns why the key is incomplete, if it is.
     pub(crate) async fn import_unlisted(
         self: &Arc<Self>,
         bucket: &Arc<Directory>,
@@ -66,69 +68,58 @@ impl Store {
     ) -> Result<Option<String>> {
         let importer = Importer::for_scan(self, bucket).await?;
         let key = found.key.as_str();
-        let mut condition = Precondition::Absent;
-        if !found.versions.is_empty() {
-            if !Box::pin(importer.matches_source(key, &found.versions)).await? {
-                return Err(TransferError::Rejected(STALE_DRIVE.into()));
-            }
-            condition = Precondition::None;
-        }
-        match importer.record(key, encode(&found.versions)?.into(), condition).await {
-            Err(TransferError::Store(StoreError::PreconditionFailed)) => {}
-            recorded => recorded?,
-        }
+        Box::pin(importer.record(&found)).await?;
+        let mut versions = importer.wanted(key, Vec::new()).await?;
+        let is_known = importer.matches_scans(key, &versions).await?;
 
-        let versions = importer.wanted(key, Vec::new()).await?;
+        // The work of one request must not grow with the key's history.
+        let ids: BTreeSet<&str> =
+            found.versions.iter().flatten().map(|version| version.id.as_str()).collect();
+        versions.retain(|it| it.listed.is_latest || ids.contains(source_id(&it.listed)));
         Box::pin(importer.add_stubs(key, &versions)).await?;
 
         // A claim stops every addition, also of the versions that were unknown when a client deleted the key.
         for older in &versions[..versions.len().saturating_sub(1)] {
             if importer.local(older).await?.is_none() {
-                return Ok(older.listed.version.clone());
+                return Ok(Some(format!(
+                    "A client has deleted this key or one of its versions here, so the source's version {} is not \
+                     imported. Download it if you need it.",
+                    source_id(&older.listed)
+                )));
             }
         }
-        Ok(None)
+        Ok((!is_known).then(|| UNKNOWN_VERSIONS.to_owned()))
     }
 
-    /// Schedules the copy of the keys that scans have found. A scan that has failed gives no drive.
-    pub(crate) async fn complete_scan(
-        self: &Arc<Self>,
-        bucket: &Arc<Directory>,
-        drive: Option<Drive>,
-    ) -> Result<()> {
-        let importer = Importer::for_scan(self, bucket).await?;
-        if let Some(drive) = drive {
-            for set in &drive.sets {
-                importer.record(&format!("{KNOWN_SET}{set}"), Bytes::new(), Precondition::None).await?;
-            }
-            importer.record(&format!("{SCANNED_SET}{}", drive.set), Bytes::new(), Precondition::None).await?;
-        }
+    /// Fails unless a finished import has copied the key. To add it now could undo a client's delete.
+    pub(crate) async fn require_unlisted(&self, bucket: &Directory, found: Unlisted) -> Result<()> {
+        let versions = found.versions.ok_or_else(|| TransferError::Rejected(UNKNOWN_VERSIONS.into()))?;
+        let query = VersionQuery { prefix: found.key.clone(), limit: PAGE, ..VersionQuery::default() };
+        let page = self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?;
 
-        if importer.unlisted_keys(None).await?.try_next().await?.is_some() {
-            let now = self.clock.now().micros();
-            let schedule = |state: &mut State| {
-                // A copy in its first stage has yet to look for stubs.
-                if state.due_pass().is_none_or(|pass| pass.stage > 0) {
-                    state.restart(now);
-                    state.verification = None;
-                }
-            };
-            Job::of(self, bucket, &importer.import.job).update(schedule).await?;
+        let copies = page.entries.iter().filter(|entry| {
+            let VersionEntry::Version(version) = entry else { return false };
+            let row = &version.row;
+            row.name == found.key && row.extra(ORIGIN) == Some(IMPORT) && row.extra(STUB).is_none()
+        });
+        if copies.count() < merge(&[], &versions).len() {
+            return Err(TransferError::Rejected(NOT_IMPORTED.into()));
         }
         Ok(())
     }
 }
 
 impl Importer {
-    async fn for_scan(store: &Arc<Store>, bucket: &Arc<Directory>) -> Result<Importer> {
+    pub(super) async fn for_scan(store: &Arc<Store>, bucket: &Arc<Directory>) -> Result<Importer> {
         let importer = Importer::of(store, bucket)?.ok_or_else(|| not_importing(bucket))?;
-        // A verification that has begun could end the import without the new keys.
-        let cancel = |state: &mut State| {
-            if state.due_verification().is_some() {
+        let begin = |state: &mut State| {
+            state.scans.get_or_insert_with(Scans::default);
+            // A verification that has begun could end the import without the new keys.
+            if !state.is_verified() {
                 state.verification = None;
             }
         };
-        let state = Job::of(store, bucket, &importer.import.job).update(cancel).await?;
+        let state = Job::of(store, bucket, &importer.import.job).update(begin).await?;
         if state.is_finished || state.is_verified() {
             return Err(not_importing(bucket).into());
         }
@@ -138,44 +129,46 @@ impl Importer {
         Ok(importer)
     }
 
-    async fn record(&self, name: &str, content: Bytes, condition: Precondition) -> Result<()> {
+    /// Scans on several of MinIO's hosts can add to one key at the same time.
+    async fn record(&self, found: &Unlisted) -> Result<()> {
         let queue = self.import.job.queue();
-        Ok(Box::pin(queue.put(&self.store, name, NewObject::reserved(), content, condition)).await?)
+        for _ in 0..ATTEMPTS {
+            let (known, unchanged) = self.recorded(&found.key).await?;
+            let merged =
+                found.versions.as_ref().map(|found| merge(known.as_deref().unwrap_or_default(), found));
+            if known.is_some() && (merged.is_none() || merged == known) {
+                return Ok(());
+            }
+            let content = encode(&merged)?.into();
+            match queue.put(&self.store, &found.key, NewObject::reserved(), content, unchanged).await {
+                Err(StoreError::PreconditionFailed) => {}
+                written => return Ok(written?),
+            }
+        }
+        Err(StoreError::Overloaded.into())
     }
 
-    async fn recorded(&self, key: &str) -> Result<Vec<UnlistedVersion>> {
+    /// Also returns the condition that the record has not changed.
+    async fn recorded(&self, key: &str) -> Result<(Option<Vec<UnlistedVersion>>, Precondition)> {
         let queue = self.import.job.queue();
         let Some(object) = optional(self.store.open(&queue.path(key), queue.policy).await)? else {
-            return Ok(Vec::new());
+            return Ok((None, Precondition::Absent));
         };
-        Ok(decode(&crate::large::whole(&object).await?)?)
+        let content = crate::large::whole(&object).await?;
+        Ok((decode(&content)?, Precondition::Is(object.record().timestamp)))
     }
 
-    /// Whether the source serves every scanned version, and no other is known from the source or an earlier scan.
-    async fn matches_source(&self, key: &str, scanned: &[UnlistedVersion]) -> Result<bool> {
-        let known = self.wanted(key, Vec::new()).await?;
-        let current = known.last().filter(|it| !it.listed.is_marker);
-        // Only a delete marker explains a key without a current version.
-        let has_same_newest = scanned.first().is_some_and(|newest| {
-            current.map_or(newest.is_marker, |current| has_version(&current.listed, newest))
-        });
-        if !has_same_newest
-            || !known.iter().all(|it| scanned.iter().any(|version| has_version(&it.listed, version)))
-        {
-            return Ok(false);
+    /// Whether `wanted` is the key's whole history, as far as the scans and the source can tell.
+    async fn matches_scans(&self, key: &str, wanted: &[Wanted]) -> Result<bool> {
+        if !self.import.has_versions {
+            return Ok(true);
         }
-
-        for version in scanned {
-            if version.is_marker || known.iter().any(|it| has_version(&it.listed, version)) {
-                continue;
-            }
-            match self.source()?.describe(key, Some(version.id.as_str())).await {
-                Ok(None) => return Ok(false),
-                Ok(Some(_)) | Err(TransferError::CustomerKey) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(true)
+        // A HEAD shows one version, so several that no scan has added come from a listing.
+        let is_listed = wanted.len() > 1 && wanted.iter().all(|it| it.listed.null_id.is_none());
+        let (Some(scanned), _) = self.recorded(key).await? else { return Ok(is_listed) };
+        let scanned: BTreeSet<&str> = scanned.iter().map(|version| version.id.as_str()).collect();
+        let wanted: BTreeSet<&str> = wanted.iter().map(|it| source_id(&it.listed)).collect();
+        Ok(if is_listed { scanned.is_subset(&wanted) } else { scanned == wanted })
     }
 
     /// Like [`Importer::verify`], but also fails if the key can have versions that the import does not know.
@@ -186,29 +179,15 @@ impl Importer {
         comparison: &Comparison,
     ) -> Result<()> {
         Box::pin(self.verify(key, options, comparison)).await?;
-        if self.import.has_versions
-            && !self.matches_source(&key.name, &self.recorded(&key.name).await?).await?
-        {
+        if !self.matches_scans(&key.name, &self.wanted(&key.name, Vec::new()).await?).await? {
             return Err(TransferError::Rejected(UNKNOWN_VERSIONS.into()));
         }
         Ok(())
     }
 
-    async fn has_scans(&self) -> std::result::Result<bool, StoreError> {
-        let path = self.import.job.queue().path(KNOWN_SET);
+    pub(super) async fn has_scans(&self) -> std::result::Result<bool, StoreError> {
+        let path = self.import.job.queue().path("any");
         Ok(self.store.find_bucket(path.account(), path.container()).await?.is_some())
-    }
-
-    /// Whether the source can have keys that the import does not know.
-    pub(super) async fn may_hide_keys(&self) -> Result<bool> {
-        if self.has_scans().await? {
-            let queue = self.import.job.queue();
-            let scanned = queue.names(&self.store, SCANNED_SET.into()).await?.len();
-            if scanned > 0 && scanned == queue.names(&self.store, KNOWN_SET.into()).await?.len() {
-                return Ok(false);
-            }
-        }
-        self.source()?.hides_keys().await
     }
 
     pub(super) async fn unlisted_keys(&self, after: Option<String>) -> Result<Keys> {
@@ -218,7 +197,7 @@ impl Importer {
         let pages = stream::try_unfold((self.clone(), after), |(importer, after)| async move {
             let rows = importer.import.job.queue().rows(&importer.store, after, PAGE).await?;
             let Some(last) = rows.last().map(|row| row.name.clone()) else { return Result::Ok(None) };
-            let names = rows.into_iter().map(|row| row.name).filter(|name| !name.starts_with('/'));
+            let names = rows.into_iter().map(|row| row.name);
             // The size is unknown, so the key counts as large.
             let keys: Vec<Result<Key>> =
                 names.map(|name| Ok(Key { name, bytes: u64::MAX, ..Key::default() })).collect();
@@ -232,28 +211,29 @@ impl Importer {
         if shown.len() > 1 || key.starts_with('/') || !key.contains('/') {
             return Ok(shown);
         }
-        let scanned = self.recorded(key).await?;
-        let is_up_to_date = scanned.first().is_some_and(|newest| match shown.first() {
-            Some(current) => has_version(current, newest),
-            None => newest.is_marker,
-        });
-        if !is_up_to_date {
-            return Ok(shown);
+        let (Some(mut scanned), _) = self.recorded(key).await? else { return Ok(shown) };
+        match shown.first() {
+            Some(current) => scanned.retain(|version| version.id != source_id(current)),
+            // Only a delete marker explains a key without a current version.
+            None if scanned.first().is_some_and(|newest| newest.is_marker) => {}
+            None => return Ok(shown),
         }
 
-        for version in scanned.into_iter().skip(shown.len()) {
-            // A client's read may have imported the current version alone, under an id from its time in whole seconds.
-            // That id stays the same only if all other versions come before it.
-            let limit = shown
-                .last()
-                .map_or(u64::MAX, |newer| newer.modified.min(self.import.started).saturating_sub(1));
+        // No id may change when another drive adds a version, so each follows from the version's own time. It is a
+        // second earlier, because the current version's id comes from a time in whole seconds.
+        let mut micros = shown.first().map_or(u64::MAX, |current| current.modified).min(self.import.started);
+        let source_lead = (self.import.source_time + SECOND_MICROS).saturating_sub(self.import.started);
+        for version in scanned {
+            micros =
+                micros.saturating_sub(1).min(version.modified.saturating_sub(SECOND_MICROS + source_lead));
             let is_latest = shown.is_empty();
             shown.push(Listed {
                 key: key.to_owned(),
                 version: Some(version.id),
+                null_id: Some(VersionId(Timestamp::from_micros(micros, 0)).to_string()),
                 is_marker: version.is_marker,
                 is_latest,
-                modified: limit.min(version.modified / SECOND_MICROS * SECOND_MICROS),
+                modified: version.modified / SECOND_MICROS * SECOND_MICROS,
                 ..Listed::default()
             });
         }

@@ -1,0 +1,142 @@
+//! Decides whether the scans of a bucket have covered all of MinIO's drives.
+//!
+//! No drive can stand for its erasure set, because it lacks the writes from the times when it was offline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::TryStreamExt;
+use kodiak_storage_api::Directory;
+use serde::{Deserialize, Serialize};
+
+use super::{Importer, is_importing};
+use crate::store::Store;
+use crate::store::transfer::job::{Job, State};
+use crate::store::transfer::remote::Result;
+
+const MAX_POOL_DRIVES: usize = 1 << 16;
+const MAX_NAMED: usize = 16;
+
+/// A drive on which the scan of a bucket is complete.
+#[derive(Deserialize)]
+pub(crate) struct Drive {
+    deployment: String,
+    /// The number of server pools, or 0 if this drive does not tell.
+    pool_count: usize,
+    /// The id of the first drive of its server pool.
+    pool: String,
+    pool_size: usize,
+    /// Its position in the pool, from 0.
+    position: usize,
+    set: usize,
+    /// The number of the bucket's keys that are not hidden on it.
+    keys: u64,
+}
+
+impl Drive {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.set <= self.position && self.position < self.pool_size && self.pool_size <= MAX_POOL_DRIVES
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::store::transfer) struct Scans {
+    deployment: String,
+    pool_count: usize,
+    pools: BTreeMap<String, Pool>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Pool {
+    unscanned: BTreeSet<usize>,
+    /// The highest [`Drive::keys`] of each erasure set.
+    keys: BTreeMap<usize, u64>,
+}
+
+impl Scans {
+    fn add(&mut self, drive: &Drive) {
+        // An earlier scan of the wrong MinIO must neither count nor block the finish.
+        if self.deployment != drive.deployment {
+            *self = Scans { deployment: drive.deployment.clone(), ..Scans::default() };
+        }
+        self.pool_count = self.pool_count.max(drive.pool_count);
+
+        let new = || Pool { unscanned: (0..drive.pool_size).collect(), keys: BTreeMap::new() };
+        let pool = self.pools.entry(drive.pool.clone()).or_insert_with(new);
+        pool.unscanned.remove(&drive.position);
+        let keys = pool.keys.entry(drive.set).or_default();
+        *keys = drive.keys.max(*keys);
+    }
+
+    /// What is still missing, given the number of keys that the source lists.
+    pub(super) fn gap(&self, listed: u64) -> Option<String> {
+        if self.pools.is_empty() {
+            return Some("no drive has been scanned completely".into());
+        }
+        if let Some((id, pool)) = self.pools.iter().find(|(_, pool)| !pool.unscanned.is_empty()) {
+            let numbers: Vec<_> =
+                pool.unscanned.iter().take(MAX_NAMED).map(|at| (at + 1).to_string()).collect();
+            let more = if pool.unscanned.len() > MAX_NAMED { " and more" } else { "" };
+            return Some(format!("no scan has covered drive {}{more} of the pool {id}", numbers.join(", ")));
+        }
+        if self.pools.len() < self.pool_count {
+            return Some(format!("the scans cover {} of {} server pools", self.pools.len(), self.pool_count));
+        }
+
+        let seen =
+            self.pools.values().flat_map(|pool| pool.keys.values().copied()).fold(0, u64::saturating_add);
+        (seen < listed).then(|| {
+            format!(
+                "the scans saw {seen} of {listed} listed keys, so they lack a server pool or are out of date"
+            )
+        })
+    }
+}
+
+impl State {
+    /// `None` also if no scan has begun.
+    pub(in crate::store::transfer) fn scan_gap(&self) -> Option<String> {
+        self.scans.as_ref()?.gap(self.verification.as_ref().map_or(0, |pass| pass.keys))
+    }
+}
+
+impl Store {
+    /// Records the drives, and schedules the copy of the keys that scans have found. Returns what is still missing.
+    pub(crate) async fn complete_scan(
+        self: &Arc<Self>,
+        bucket: &Arc<Directory>,
+        drives: &[Drive],
+    ) -> Result<Option<String>> {
+        let add = |state: &mut State| {
+            let scans = state.scans.get_or_insert_with(Scans::default);
+            drives.iter().for_each(|drive| scans.add(drive));
+        };
+
+        if is_importing(bucket) {
+            let importer = Importer::for_scan(self, bucket).await?;
+            let has_keys = importer.unlisted_keys(None).await?.try_next().await?.is_some();
+            let now = self.clock.now().micros();
+            let schedule = |state: &mut State| {
+                add(state);
+                // A copy in its first stage has yet to look for these keys.
+                if has_keys && state.due_pass().is_none_or(|pass| pass.stage > 0) {
+                    state.restart(now);
+                    state.verification = None;
+                }
+            };
+            return Ok(Job::of(self, bucket, &importer.import.job).update(schedule).await?.scan_gap());
+        }
+
+        let mut jobs = Job::all(self, format!("{}/", bucket.name)).await?;
+        while let Some(job) = jobs.pop() {
+            let (state, _) = job.read().await?;
+            if state.is_finished {
+                return Ok(job.update(add).await?.scan_gap());
+            }
+        }
+        // The job has been removed, so only these drives count.
+        let mut state = State::default();
+        add(&mut state);
+        Ok(state.scan_gap())
+    }
+}
