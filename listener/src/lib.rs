@@ -18,3 +18,4 @@ pub use forwarded::{Client, ForwardingError, HeaderFamily, InvalidNetwork, Peer,
 pub use pem::{TlsError, read_certificates, read_pem};
 pub use stream::Stream;
 pub use tls::{Tls, TlsFiles};
+pub use trust::Trust;

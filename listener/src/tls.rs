@@ -137,8 +137,10 @@ impl Tls {
     /// It accepts this server's certificate under any name, because a process calls itself by IP address. Any other
     /// certificate is verified against `authorities` and, if `system` is set, the system's trust store.
     pub fn client_config(&self, authorities: &[&Path], system: bool) -> Result<ClientConfig, TlsError> {
-        let roots = crate::trust::roots(authorities, system)?;
-        crate::trust::client_config(self.served.clone(), roots)
-            .map_err(|error| TlsError::new(&self.files.certificate, error))
+        let mut trust = crate::Trust::of_server(self.served.clone(), authorities)?;
+        if system {
+            trust.add_system();
+        }
+        trust.client_config().map_err(|error| TlsError::new(&self.files.certificate, error))
     }
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use kodiak_listener::Trust;
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 
 use crate::error::{Error, Result};
@@ -11,10 +12,13 @@ use crate::error::{Error, Result};
 /// How long another service has for one answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+pub(crate) const USER_AGENT: &str = concat!("kodiak/", env!("CARGO_PKG_VERSION"));
+
 /// Hosts that a proxy would take for its own.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
-/// A client that trusts the authorities in a PEM file, or those that the system trusts.
+/// A client that trusts the authorities in a PEM file, or those that the system trusts. The file may also hold
+/// a server's own certificate.
 ///
 /// Requests carry tokens and passwords, so plain HTTP never goes through a proxy. HTTPS is tunnelled through
 /// `https_proxy` or `all_proxy`, except to loopback and to the hosts in `no_proxy`.
@@ -26,12 +30,8 @@ pub fn client(authorities: Option<&Path>) -> Result<reqwest::Client> {
             builder().tls_certs_only([]).build()
         }),
         Some(file) => {
-            let unusable = |error: &dyn std::fmt::Display| {
-                Error::internal(format!("cannot use the certificates in {}: {error}", file.display()))
-            };
-            let pem = std::fs::read(file).map_err(|error| unusable(&error))?;
-            let trusted = reqwest::Certificate::from_pem_bundle(&pem).map_err(|error| unusable(&error))?;
-            builder().tls_certs_only(trusted).build()
+            let trust = Trust::new(Some(file)).map_err(Error::internal)?;
+            return client_with_tls(trust.client_config().map_err(Error::internal)?, &[]);
         }
     };
     client.map_err(Error::internal)
@@ -53,7 +53,7 @@ fn builder_bypassing(direct: &[IpAddr]) -> ClientBuilder {
         .no_proxy()
         .timeout(PATIENCE)
         .redirect(reqwest::redirect::Policy::none())
-        .user_agent(concat!("kodiak/", env!("CARGO_PKG_VERSION")));
+        .user_agent(USER_AGENT);
     match https_proxy(direct) {
         Some(proxy) => builder.proxy(proxy),
         None => builder,
@@ -69,7 +69,7 @@ fn https_proxy(direct: &[IpAddr]) -> Option<Proxy> {
     Some(proxy.ok()?.no_proxy(NoProxy::from_string(&format!("{LOOPBACK}{direct},{excluded}"))))
 }
 
-fn first_variable(names: &[&str]) -> Option<String> {
+pub(crate) fn first_variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 

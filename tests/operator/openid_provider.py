@@ -6,11 +6,13 @@ import json
 import threading
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from self_signed import enable_tls
 
 DISCOVERY = "/.well-known/openid-configuration"
 
@@ -37,9 +39,11 @@ class Key:
 class Provider(http.server.ThreadingHTTPServer):
     """`responses` maps a path to its JSON. A request for any other path has its connection closed."""
 
-    def __init__(self) -> None:
+    def __init__(self, certificate: Path | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.url, self.key = f"http://127.0.0.1:{self.server_port}", Key()
+        if certificate:
+            self.url = enable_tls(self, certificate)
         self.form: dict[str, str] = {}
         self.reset()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -55,10 +59,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         if (body := self.server.responses.get(self.path)) is not None:
+            content = json.dumps(body).encode()
             self.send_response(400 if "error" in body else 200)
+            self.send_header("Content-Length", str(len(content)))
             self.end_headers()
             with suppress(ConnectionError):
-                self.wfile.write(json.dumps(body).encode())
+                self.wfile.write(content)
 
     def do_POST(self) -> None:
         self.server.form = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))

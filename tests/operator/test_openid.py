@@ -12,6 +12,7 @@ import requests
 from nodes import Api, Node, wait_until
 from openid_provider import DISCOVERY, Key, Provider
 from probes import iam_client, list_status
+from self_signed import self_signed
 
 SMALL = ("--replicas", 1, "--part-power", 4)
 SECRET = "hunter2 &="
@@ -271,3 +272,23 @@ def test_a_federated_users_keys_are_audited_and_end_with_the_access(new_node, pr
     expect(200)
     keystone("DELETE", work)
     expect(403)
+
+
+@pytest.mark.long
+def test_a_provider_may_have_a_self_signed_certificate(new_node, root):
+    certificate = self_signed(root / "provider.crt")
+    node = new_node().up("--devices", 1)
+    node.stop()
+    with Provider(certificate) as provider:
+        start_with_sso(node, provider).configure("identity.openid.work", ca_file=str(certificate))
+        node.configure("proxy.issuer.web", url=provider.url, ca_file=str(certificate)).restart()
+
+        browser = Browser(node, provider)
+        assert browser.finish(browser.begin()).status_code == 303
+        role = trust(node, provider.url, "web")
+        token = provider.key.token(iss=provider.url)
+        assert assume(node, role, token).ok
+
+        node.configure("proxy.issuer.web", ca_file=str(self_signed(root / "other.crt"))).restart()
+        assert_refused(assume(node, role, token), "IDPCommunicationError")
+        provider.shutdown()

@@ -1,17 +1,11 @@
 """A remote with a self-signed certificate, whose bucket is in another region."""
 
-import ssl
 import threading
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from ipaddress import ip_address
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from self_signed import enable_tls, self_signed
 from sites import Site
 
 pytestmark = pytest.mark.long
@@ -27,33 +21,13 @@ class Redirect(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-def self_signed(path, address="127.0.0.1", days_left=1):
-    """Writes a key and a certificate that is marked as a CA, as MinIO's `certgen` does."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name.from_rfc4514_string("CN=remote")
-    end = datetime.now(UTC) + timedelta(days=days_left)
-    certificate = (
-        x509.CertificateBuilder(name, name, key.public_key(), 1)
-        .not_valid_before(end - timedelta(days=10))
-        .not_valid_after(end)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))]), critical=False)
-        .sign(key, SHA256())
-    )
-    path.write_bytes(certificate.public_bytes(Encoding.PEM))
-    path.with_suffix(".key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    return path
-
-
 @contextmanager
 def serving(certificate):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, certificate.with_suffix(".key"))
     with HTTPServer(("127.0.0.1", 0), Redirect) as server:
-        server.socket = context.wrap_socket(server.socket, server_side=True)
+        url = enable_tls(server, certificate)
         threading.Thread(target=server.serve_forever).start()
         try:
-            yield f"https://127.0.0.1:{server.server_port}"
+            yield url
         finally:
             server.shutdown()
 

@@ -142,7 +142,7 @@ impl Remote {
         Ok(Remote {
             key: fingerprint(&text),
             store: fingerprint(&read(&settings.cluster.placement_key)?),
-            objects: Elsewhere::open(&remote.bucket(&own.bucket))?.into(),
+            objects: Elsewhere::open_remote(&remote.bucket(&own.bucket))?.into(),
             vault: Vault::new(&key).into(),
             name: format!("{}/{}", own.remote, own.bucket),
         })
@@ -191,10 +191,7 @@ impl Remote {
             (code, _) => code.unwrap_or(&text).to_owned(),
         };
         let hint = match text.contains("invalid peer certificate") {
-            true if text.contains("CaUsedAsEndEntity") => {
-                ". The remote's certificate is marked as a CA. Give it one with CA:FALSE, and name that in ca_file"
-            }
-            true => ". Check the remote's certificate, and set its ca_file for a private CA",
+            true => ". Check the remote's certificate, and put it or that of its CA into ca_file",
             false if text.contains("NoSuchBucket") => {
                 ". Correct checkpoint.bucket, or create the bucket to write checkpoints to it"
             }

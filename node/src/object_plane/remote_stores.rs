@@ -1,12 +1,10 @@
 //! The S3 stores that buckets can be imported from or replicated to.
 
-mod trust;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use http_body_util::BodyExt;
 use hyper::{Request, Response};
@@ -14,6 +12,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kodiak_listener::Trust;
 use kodiak_proxy::http::ResponseBody;
 use kodiak_proxy::s3::{Remote, Transport};
 use kodiak_proxy::store::StoreError;
@@ -29,15 +28,20 @@ const MAX_IDLE: usize = 128;
 const MAX_HEADERS: usize = 1024;
 
 impl RemoteSettings {
+    fn tls(&self, scheme: &str) -> Result<ClientConfig> {
+        let mut trust = Trust::new(self.ca_file.as_deref())?;
+        if let Some(file) = &self.ca_file {
+            ensure!(!trust.is_empty(), "{} has no PEM certificate", file.display());
+        } else if scheme == "https" {
+            trust.add_system();
+            ensure!(!trust.is_empty(), "the system has no CA certificates: install them or name a file");
+        }
+        Ok(trust.client_config()?)
+    }
+
     fn build(&self, name: &str) -> Result<Remote> {
         let url = self.url(name)?;
-        let verifier = trust::Verifier::new(self.ca_file.as_deref(), url.scheme())
-            .with_context(|| format!("proxy.remote.{name}.ca_file"))?;
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
+        let tls = self.tls(url.scheme()).with_context(|| format!("proxy.remote.{name}.ca_file"))?;
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

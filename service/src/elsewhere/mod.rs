@@ -2,7 +2,9 @@
 
 #[cfg(test)]
 mod s3_tests;
+mod transport;
 mod uplink;
+mod uploader;
 
 use std::fmt;
 use std::ops::Range;
@@ -14,14 +16,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use kodiak_auth::Secret;
+use kodiak_listener::Trust;
 use object_store::aws::AmazonS3Builder;
 use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
-use self::uplink::UPLINK;
+use self::transport::Transport;
+use self::uploader::Uploader;
 use crate::error::{Error, Result};
 use crate::objects::Objects;
 
@@ -29,8 +34,8 @@ use crate::objects::Objects;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long an S3 server may send nothing, when no upload is keeping it waiting.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a failed read waits to learn whether the object is empty.
-const SIZE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a HEAD that only explains the response to another request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A store elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,51 +92,80 @@ fn region() -> String {
     "us-east-1".into()
 }
 
+/// The kind of configuration section that names an S3 store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    ExternalStore,
+    Remote,
+}
+
 /// An open one.
 pub struct Elsewhere {
     store: Box<dyn ObjectStore>,
     /// The S3 client for uploads. It has no idle timeout, because the server sends nothing during an upload.
-    uploads: Option<Box<dyn ObjectStore>>,
+    uploads: Option<Uploader>,
     /// Whether it lists names in the order of their bytes.
     is_ordered: bool,
     is_versioned: AtomicBool,
+    /// Whether reads return the version IDs that uploads get. R2 has no versions, but gives each upload an ID.
+    has_real_versions: OnceCell<bool>,
 }
 
 impl Elsewhere {
     /// Opens a store. Whether it answers shows when it is used.
     pub fn open(settings: &StoreSettings) -> Result<Elsewhere> {
+        Elsewhere::open_as(settings, Origin::ExternalStore)
+    }
+
+    /// Opens a bucket of a `[proxy.remote.NAME]`. Its `ca_file` replaces the system's CAs, and an HTTP proxy is used
+    /// only if no direct connection succeeds.
+    pub fn open_remote(settings: &StoreSettings) -> Result<Elsewhere> {
+        Elsewhere::open_as(settings, Origin::Remote)
+    }
+
+    fn open_as(settings: &StoreSettings, origin: Origin) -> Result<Elsewhere> {
         let invalid =
             |error: &dyn fmt::Display| Error::invalid(format!("cannot open external store: {error}"));
-        let is_versioned = AtomicBool::new(false);
-        Ok(match settings {
+        let (store, uploads) = match settings {
             StoreSettings::S3(settings) => {
-                let options = ClientOptions::new().with_timeout_disabled();
-                let open = |options| s3(settings, options).map_err(|error| invalid(&error));
-                let store = open(options.clone().with_read_timeout(IDLE_TIMEOUT))?;
-                Elsewhere { store, uploads: Some(open(options)?), is_ordered: true, is_versioned }
+                let (store, uploads) = s3(settings, origin).map_err(|error| invalid(&error))?;
+                (store, Some(uploads))
             }
             StoreSettings::Folder { path } => {
                 let store = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(&error))?;
-                Elsewhere {
-                    store: Box::new(store.with_fsync(true)),
-                    uploads: None,
-                    is_ordered: false,
-                    is_versioned,
-                }
+                let store: Box<dyn ObjectStore> = Box::new(store.with_fsync(true));
+                (store, None)
             }
+        };
+        Ok(Elsewhere {
+            store,
+            uploads,
+            is_ordered: matches!(settings, StoreSettings::S3(_)),
+            is_versioned: AtomicBool::new(false),
+            has_real_versions: OnceCell::new(),
         })
     }
 
-    /// Whether the last upload got a version ID. Deletions in such a bucket free no space.
+    /// Whether the last upload created a version. Deletions in such a bucket free no space.
     pub fn is_versioned(&self) -> bool {
         self.is_versioned.load(Ordering::Relaxed)
     }
 
+    /// False only if the store returns the object without a version ID.
+    async fn may_have_version(&self, path: &Path) -> bool {
+        let head = tokio::time::timeout(HEAD_TIMEOUT, self.store.head(path)).await;
+        !matches!(head, Ok(Ok(object)) if !is_version(object.version.as_deref()))
+    }
+
     /// Whether the store confirms that the object exists and has no bytes.
     async fn is_empty(&self, path: &Path) -> bool {
-        let head = tokio::time::timeout(SIZE_TIMEOUT, self.store.head(path)).await;
+        let head = tokio::time::timeout(HEAD_TIMEOUT, self.store.head(path)).await;
         matches!(head, Ok(Ok(object)) if object.size == 0)
     }
+}
+
+fn is_version(id: Option<&str>) -> bool {
+    id.is_some_and(|id| !id.is_empty() && id != "null")
 }
 
 /// Whether the store has responded with an error that the client has no variant for.
@@ -142,28 +176,30 @@ fn is_refusal(error: &object_store::Error) -> bool {
 
 fn s3(
     settings: &S3Settings,
-    options: ClientOptions,
-) -> std::result::Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>> {
+    origin: Origin,
+) -> std::result::Result<(Box<dyn ObjectStore>, Uploader), Box<dyn std::error::Error>> {
     // Whoever was first has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut options = options.with_allow_http(settings.endpoint.starts_with("http://"));
-    if let Some(file) = &settings.ca_file {
-        for certificate in Certificate::from_pem_bundle(&std::fs::read(file)?)? {
-            options = options.with_root_certificate(certificate);
-        }
+    let mut trust = Trust::new(settings.ca_file.as_deref())?;
+    if origin == Origin::ExternalStore || settings.ca_file.is_none() {
+        trust.add_system();
     }
+    let tls = trust.client_config()?;
+    let transport = |read_timeout| Transport::new(&settings.endpoint, &tls, origin, read_timeout);
+
     let retry = RetryConfig { retry_timeout: PATIENCE, ..RetryConfig::default() };
-    let store = AmazonS3Builder::new()
+    let bucket = AmazonS3Builder::new()
         .with_endpoint(settings.endpoint.trim_end_matches('/'))
         .with_region(&settings.region)
         .with_bucket_name(&settings.bucket)
         .with_access_key_id(&settings.access_key)
         .with_secret_access_key(settings.secret_key.expose())
-        .with_client_options(options)
         // Some providers lack DeleteObjects.
         .with_disable_bulk_delete(true)
         .with_retry(retry);
-    Ok(Box::new(store.build()?))
+    let store = bucket.clone().with_http_connector(transport(Some(IDLE_TIMEOUT))?).build()?;
+    let uploads = Uploader::new(bucket.with_http_connector(transport(None)?))?;
+    Ok((Box::new(store), uploads))
 }
 
 /// What time may mend is said to be so.
@@ -195,13 +231,14 @@ fn store_failed(error: object_store::Error) -> Error {
 #[async_trait]
 impl Objects for Elsewhere {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        let (path, size) = (Path::from(name), bytes.len() as u64);
+        let path = Path::from(name);
         let stored = match &self.uploads {
-            Some(store) => UPLINK.upload(size, store.put(&path, bytes.into())).await?,
-            None => self.store.put(&path, bytes.into()).await,
+            Some(uploads) => uploads.put(&path, bytes).await?,
+            None => self.store.put(&path, bytes.into()).await.map_err(store_failed)?,
         };
-        let version = stored.map_err(store_failed)?.version;
-        self.is_versioned.store(version.is_some_and(|id| !id.is_empty() && id != "null"), Ordering::Relaxed);
+        let is_versioned = is_version(stored.version.as_deref())
+            && *self.has_real_versions.get_or_init(|| self.may_have_version(&path)).await;
+        self.is_versioned.store(is_versioned, Ordering::Relaxed);
         Ok(())
     }
 
