@@ -145,6 +145,7 @@ async fn create(
         zone: new.availability_zone.filter(|zone| !zone.is_empty()),
         metadata: new.metadata.unwrap_or_default().into(),
     };
+    call.permit_backup_metadata(&volume.project_id, &Attributes::new(), &wanted.metadata)?;
     let backup = volumes.back_up(&call.whoever(), (&volume, snapshot.as_ref()), wanted).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({ "backup": brief(&call, &backup) }))))
 }
@@ -181,7 +182,9 @@ async fn update(
             backup.description = text(description);
         }
         if let Some(metadata) = changes.metadata {
-            backup.metadata = metadata.into();
+            let metadata = Attributes::from(metadata);
+            call.permit_backup_metadata(&backup.project_id, &backup.metadata, &metadata)?;
+            backup.metadata = metadata;
         }
         backup.updated_at = Some(Timestamp::now());
         Ok(())

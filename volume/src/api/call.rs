@@ -125,14 +125,15 @@ impl Call {
 
     /// Who they are, for what they make.
     pub fn who(&self) -> Result<Who> {
-        let user = self.context.asker().user.id.clone();
-        Ok(Who { project: self.project()?.to_owned(), user, request: self.request.to_string() })
+        self.project().map(|_| self.whoever())
     }
 
     /// Who they are when they change something: an administrator need not act in a project for that.
     pub fn whoever(&self) -> Who {
         let user = self.context.asker().user.id.clone();
-        Who { project: self.project().unwrap_or_default().into(), user, request: self.request.to_string() }
+        let project = self.project().unwrap_or_default();
+        let may_schedule = self.permit_schedule(project).is_ok();
+        Who { project: project.into(), user, request: self.request.to_string(), may_schedule }
     }
 
     /// The thing, if they may do to it what the route's rule is about. Who may not see it is told that there is none.

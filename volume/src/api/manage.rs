@@ -96,6 +96,7 @@ async fn manage(
         bootable: new.bootable.is_some_and(|flag| flag.0),
         metadata: new.metadata.unwrap_or_default().into(),
     };
+    call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
     let volume = volumes.adopt(&call.who()?, wanted).await?;
     Ok((
         StatusCode::ACCEPTED,

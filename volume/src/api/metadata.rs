@@ -22,7 +22,7 @@ trait Labelled: Owned {
     fn touch(&mut self);
 
     /// Some names have a meaning.
-    fn check(&self) -> Result<()> {
+    fn check(&self, _call: &Call, _old: &Attributes) -> Result<()> {
         Ok(())
     }
 }
@@ -36,7 +36,8 @@ impl Labelled for Volume {
         self.updated_at = Some(Timestamp::now());
     }
 
-    fn check(&self) -> Result<()> {
+    fn check(&self, call: &Call, old: &Attributes) -> Result<()> {
+        call.permit_volume_metadata(&self.project_id, old, &self.metadata)?;
         check_schedule(&self.metadata)
     }
 }
@@ -125,8 +126,9 @@ async fn change<T: Labelled>(
                 return Ok(());
             }
             thing.touch();
+            let old = thing.metadata().clone();
             change(thing.metadata())?;
-            thing.check()
+            thing.check(call, &old)
         })
         .await?;
     Ok(if other { Err(StatusCode::PRECONDITION_FAILED) } else { Ok(thing.metadata().clone()) })

@@ -20,6 +20,7 @@ mod messages;
 mod metadata;
 mod operation;
 mod quotas;
+mod schedules;
 pub mod service_token;
 mod snapshots;
 mod specs;

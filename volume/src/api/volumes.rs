@@ -237,6 +237,7 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
     let hints = SchedulerHints::of(sent.body.hints, &sent.body.volume.other)?;
     let hints = hints.resolve(&volumes, &call).await?;
     let wanted = Wanted { hints, ..wanted(&volumes, &call, sent.body.volume).await? };
+    call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
     let make = sent.once.run(&volumes.db, (volumes.clone(), call, wanted), |(volumes, call, wanted), db| {
         Box::pin(async move {
             let volume = volumes.create(db, &call.who()?, wanted).await?;
@@ -339,7 +340,9 @@ async fn update(
             volume.description = text(description);
         }
         if let Some(metadata) = changes.metadata {
-            volume.metadata = metadata.into();
+            let metadata = Attributes::from(metadata);
+            call.permit_volume_metadata(&volume.project_id, &volume.metadata, &metadata)?;
+            volume.metadata = metadata;
         }
         volume.updated_at = Some(Timestamp::now());
         check_schedule(&volume.metadata)

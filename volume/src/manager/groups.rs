@@ -173,6 +173,7 @@ impl Volumes {
         };
         let job = self.queue.cast(&mut db, &topic(&group.host), &task)?;
         for (mut volume, _) in copies {
+            who.limit_schedule(&mut volume);
             volume.job = Some(job.clone());
             volume.insert(&mut db).await?;
         }

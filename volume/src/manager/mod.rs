@@ -136,6 +136,8 @@ pub struct Who {
     pub user: String,
     /// Their request's id.
     pub request: String,
+    /// Whether the policy lets the caller schedule backups in that project.
+    pub(crate) may_schedule: bool,
 }
 
 impl Who {

@@ -9,8 +9,17 @@ use uuid::Builder;
 use super::{NewBackup, Volumes, Who};
 use crate::model::{
     Backup, BackupStatus, CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED,
-    Schedule, Volume, VolumeType,
+    Schedule, Volume, VolumeType, has_schedule, is_scheduled,
 };
+
+impl Who {
+    /// Removes an inherited schedule that the caller could not have set. A refusal would keep the caller from the data.
+    pub(super) fn limit_schedule(&self, volume: &mut Volume) {
+        if !self.may_schedule && has_schedule(&volume.metadata) {
+            volume.metadata.remove(SCHEDULE);
+        }
+    }
+}
 
 impl Volumes {
     /// Backs up the volumes whose schedules say so, and takes away the backups that these keep no longer. Any number of
@@ -56,10 +65,7 @@ impl Volumes {
         // The id must differ from those of every owner's backups.
         let next_id = id_after(volume, &backups);
         // The pattern also matches other metadata. An operator's or a previous owner's backups are not this schedule's.
-        backups.retain(|backup| {
-            backup.project_id == volume.project_id
-                && backup.metadata.get(SCHEDULED).is_some_and(|it| it == "true")
-        });
+        backups.retain(|backup| backup.project_id == volume.project_id && is_scheduled(&backup.metadata));
         let made: Vec<Made> = backups.iter().map(made).collect();
         for spare in schedule.spare(&made) {
             // One that is being restored expires at a later check.
@@ -72,8 +78,12 @@ impl Volumes {
             return Ok(());
         }
         let name = volume.name.as_deref().filter(|name| !name.is_empty()).unwrap_or(&volume.id);
-        let who =
-            Who { project: volume.project_id.clone(), user: volume.user_id.clone(), request: String::new() };
+        let who = Who {
+            project: volume.project_id.clone(),
+            user: volume.user_id.clone(),
+            request: String::new(),
+            may_schedule: false,
+        };
         let new = NewBackup {
             // Whoever else thinks so at this moment makes the same one, and is refused.
             id: Some(next_id),

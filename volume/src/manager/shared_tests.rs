@@ -38,7 +38,7 @@ struct Node {
 }
 
 fn who() -> Who {
-    Who { project: "p".into(), user: "u".into(), request: String::new() }
+    Who { project: "p".into(), user: "u".into(), request: String::new(), may_schedule: true }
 }
 
 impl Cluster {

@@ -105,6 +105,7 @@ impl Volumes {
         }
         volume.project_id.clone_from(&who.project);
         volume.user_id.clone_from(&who.user);
+        who.limit_schedule(&mut volume);
         volume.status = VolumeStatus::Available;
         volume.updated_at = Some(Timestamp::now());
         volume.update(&mut db).await?;

@@ -114,6 +114,7 @@ impl Volumes {
             updated_at: None,
         };
         let from = inherit(db, &mut volume, &wanted.source).await?;
+        who.limit_schedule(&mut volume);
         match volume.topic() {
             Some(topic) => {
                 let (key, backup) = (volume.sealed_key.clone(), wanted.source.backup_id());

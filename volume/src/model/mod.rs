@@ -24,6 +24,7 @@ pub use messages::{Message, Reason};
 pub use original::{Original, RESTORED_PREFIX};
 pub use schedules::{
     CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED, Schedule, check_schedule,
+    has_schedule, is_scheduled,
 };
 pub use services::{Capabilities, Service, ServiceKind};
 pub use snapshots::{Snapshot, SnapshotStatus};

@@ -21,3 +21,13 @@ pub fn check_schedule(things: &Attributes) -> Result<()> {
         [SCHEDULE, SCHEDULE_OF_TYPE].into_iter().filter_map(|name| things.get(name)?.as_str());
     schedules.try_for_each(|schedule| schedule.parse::<Schedule>().map(drop))
 }
+
+/// Whether a volume's metadata has a schedule that creates and deletes backups.
+pub fn has_schedule(metadata: &Attributes) -> bool {
+    metadata.get(SCHEDULE).is_some_and(|schedule| schedule != "none")
+}
+
+/// Whether a backup's metadata puts it under its volume's schedule.
+pub fn is_scheduled(metadata: &Attributes) -> bool {
+    metadata.get(SCHEDULED).is_some_and(|mark| mark == "true")
+}

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::boot::{self, BlockDevice};
+use super::labels::permit_schedule;
 use super::nics::{self, GroupReference, RequestedNetworks};
 use super::{Basics, availability, capacity, view};
 use crate::agent::ADMIN_PASSWORD;
@@ -28,7 +29,6 @@ use crate::api::view::Link;
 use crate::manager::create::Order;
 use crate::model::GroupId;
 use crate::model::action::Failure;
-use crate::model::backup::check_schedule;
 use crate::model::guest::ServerId;
 use crate::model::project::ServerGroup;
 use crate::model::requirements::check_flavor;
@@ -240,7 +240,7 @@ async fn template(
     drop(db);
     details.placement = Placement { same_host, different_host, ..placement(compute, call, &new).await? };
     let metadata = new.metadata.unwrap_or_default().0;
-    check_schedule(&details.metadata, &metadata)?;
+    permit_schedule(call, project, &details.metadata, &metadata)?;
     details.metadata = metadata;
     details.tags = fields::tags(new.tags.unwrap_or_default())?;
     details.user_data = new.user_data.map(|data| data.0).filter(|data| !data.is_empty());

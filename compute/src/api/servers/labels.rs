@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::LOCATION;
 use kodiak_service::body::Body;
+use kodiak_service::call::of;
 use kodiak_service::db::Write;
 use kodiak_service::fields::Pairs;
 use kodiak_service::peer::segment;
@@ -67,6 +68,17 @@ pub async fn check_metadata(db: &mut Write, project: &str, metadata: &Metadata) 
     QUOTAS.check(db, project, &[("metadata_items", size(metadata.len()))]).await
 }
 
+/// Checks the backup schedule in new metadata. It runs without a token, so setting it needs the rule for a backup with
+/// rotation. Keeping or stopping a schedule needs none.
+pub fn permit_schedule(call: &Call, project: &str, old: &Metadata, new: &Metadata) -> Result<()> {
+    const RULE: &str = "os_compute_api:os-create-backup";
+    let schedule = new.get(SCHEDULE).filter(|schedule| *schedule != "none");
+    if schedule.is_some() && schedule != old.get(SCHEDULE) && !call.context.passes(RULE, &of(project)) {
+        return Err(Error::Forbidden(RULE.into()));
+    }
+    check_schedule(old, new)
+}
+
 async fn store_metadata(
     compute: &Compute,
     call: &Call,
@@ -83,7 +95,7 @@ async fn store_metadata(
         edit.server.details.metadata.clear();
     }
     edit.server.details.metadata.extend(items);
-    check_schedule(&old, &edit.server.details.metadata)?;
+    permit_schedule(call, &edit.server.project_id, &old, &edit.server.details.metadata)?;
     check_metadata(&mut edit.db, &edit.server.project_id, &edit.server.details.metadata).await?;
     let server = edit.save().await?;
     if sets_schedule {

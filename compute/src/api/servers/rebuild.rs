@@ -11,7 +11,7 @@ use super::Basics;
 use super::actions::Request;
 use super::boot::{base_image, bootable_image, check_fit, check_properties, check_zero_disk, properties};
 use super::create::{refuse_unsupported, set_admin_password};
-use super::labels::check_metadata;
+use super::labels::{check_metadata, permit_schedule};
 use super::view::{self, Purpose};
 use crate::api::fields::{
     Description, DiskConfig, Hostname, Name, Password, Reference, UserData, referenced,
@@ -22,7 +22,6 @@ use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
 use crate::manager::moves::Mover;
 use crate::manager::workflow::{admit, inventory};
-use crate::model::backup::check_schedule;
 use crate::model::flavor::Flavor;
 use crate::model::guest::{BaseImage, Inventory};
 use crate::model::hardware::{CURRENT, Features};
@@ -187,7 +186,7 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     }
     if let Some(metadata) = new.metadata {
         check_metadata(&mut edit.db, &server.project_id, &metadata.0).await?;
-        check_schedule(&server.details.metadata, &metadata.0)?;
+        permit_schedule(call, &server.project_id, &server.details.metadata, &metadata.0)?;
         server.details.metadata = metadata.0;
     }
     if let Some(root) = &root {
