@@ -132,10 +132,6 @@ impl Statement {
         };
         let action = Element::find(statement, "Action")?;
         let mut actions = parse_actions(&action, kind)?;
-        if allows && action.negated {
-            // Policies that were imported from MinIO have this form, and mean only S3.
-            actions = actions.without_iam();
-        }
         let (resources, other_resources) = match kind {
             PolicyKind::Trust => prohibit(statement, "Resource").map(|()| (Resources::default(), true))?,
             _ => {
@@ -143,6 +139,11 @@ impl Statement {
                 (Resources::parse(&resource.strings("Resource")?, kind, variables)?, resource.negated)
             }
         };
+        // An Allow of "everything except" was written with buckets in mind, as in policies imported from MinIO.
+        let is_all_elsewhere = other_resources && action.strings("Action")?.contains(&"*");
+        if allows && (action.negated || is_all_elsewhere) {
+            actions = actions.without_iam();
+        }
         let conditions = statement.get("Condition").map(|block| Condition::parse_block(block, variables));
         let conditions = conditions.transpose()?.unwrap_or_default();
         let statement =

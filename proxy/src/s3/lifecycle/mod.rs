@@ -27,7 +27,7 @@ use super::response::gone;
 use super::xml::Xml;
 use crate::http::{RequestBody, empty};
 use crate::policy::Action;
-use rules::{Day, Expiration, Expiry, Lifecycle, Subject};
+use rules::{Day, Expiration, Expiry, Lifecycle, Rule, Subject};
 
 /// The size limit of a stored configuration: about 260 bytes for each of 1,000 rules.
 const MAX_STORED: usize = 256 << 10;
@@ -67,7 +67,7 @@ impl S3Front {
     pub(super) async fn put_lifecycle(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_record(call).await?;
         let mut lifecycle = parse(&self.receive_xml(call, body).await?)?;
-        self.permit_rules(call, &lifecycle)?;
+        self.permit_rules(call, &bucket, &lifecycle)?;
         lifecycle.transition_minimum = call.header(TRANSITION_MINIMUM).map(str::to_owned);
         if !TRANSITION_MINIMUMS.contains(&transition_minimum(&lifecycle)) {
             let values = TRANSITION_MINIMUMS.join(" or ");
@@ -89,8 +89,19 @@ impl S3Front {
         Ok(builder.header("content-length", 0).body(empty())?)
     }
 
-    fn permit_rules(&self, call: &Call, lifecycle: &Lifecycle) -> Result<(), S3Error> {
-        for rule in lifecycle.rules.iter().filter(|rule| rule.enabled) {
+    /// A request replaces the whole configuration, so it may repeat the deletions that are already in force.
+    fn permit_rules(&self, call: &Call, bucket: &Directory, lifecycle: &Lifecycle) -> Result<(), S3Error> {
+        // An unreadable configuration must stay replaceable.
+        let stored = self.store.setting::<Lifecycle>(bucket).ok().flatten();
+        let is_in_force = |rule: &Rule| {
+            stored.iter().flat_map(|stored| &stored.rules).any(|old| {
+                old.enabled
+                    && old.filter == rule.filter
+                    && old.expiration == rule.expiration
+                    && old.noncurrent == rule.noncurrent
+            })
+        };
+        for rule in lifecycle.rules.iter().filter(|rule| rule.enabled && !is_in_force(rule)) {
             if matches!(rule.expiration, Some(Expiration::Days(_) | Expiration::Date(_))) {
                 self.permit_expiring(call, Action::DeleteObject, rule.filter.prefix())?;
             }

@@ -83,6 +83,11 @@ impl World {
     async fn may_start(&self, caller: usize, job: &Job) -> bool {
         let (status, body) =
             self.cloud.s3(&self.issued[caller].key, job.method.clone(), job.target, job.body).await;
+        if status.is_success() && !job.uses.is_empty() {
+            // Repeating a stored lifecycle rule starts nothing.
+            let (removed, _) = self.cloud.s3(&Key::owner(), Method::DELETE, job.target, "").await;
+            assert_eq!(removed, StatusCode::NO_CONTENT);
+        }
         status != StatusCode::FORBIDDEN && !body.contains("AccessDenied")
     }
 
@@ -135,4 +140,60 @@ async fn a_job_starts_only_with_the_permissions_that_it_uses() {
         }
     }
     assert_eq!(started.len(), JOBS.iter().filter(|job| job.needs != [OWNERSHIP]).count());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_statement_about_buckets_grants_no_remote() {
+    let [replication, ..] = &JOBS;
+    let mut world = World::new().await;
+    world.enable_versioning().await;
+
+    for (mut statement, grants) in [
+        // The first two are what 0.3.0 stored for MinIO's `s3:*`.
+        (json!({"NotAction": ["s3:PutBucketAcl", "sts:*"], "NotResource": "arn:aws:s3:::secret/*"}), false),
+        (json!({"NotAction": ["s3:PutBucketAcl", "sts:*"], "Resource": "arn:aws:s3:::*"}), false),
+        (json!({"NotAction": "s3:DeleteBucket", "Resource": "*"}), false),
+        (json!({"Action": "*", "NotResource": "arn:aws:s3:::secret/*"}), false),
+        (json!({"Action": "*", "Resource": "arn:aws:s3:::*"}), false),
+        (json!({"Action": "iam:PassRole", "NotResource": "arn:aws:iam:::role/far"}), false),
+        (json!({"Action": "iam:PassRole", "NotResource": "arn:aws:iam:::role/other"}), true),
+        (json!({"Action": "*", "Resource": "*"}), true),
+    ] {
+        statement["Effect"] = "Allow".into();
+        let policy =
+            json!({"Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}, statement]});
+        world.run(OWNER, Step::Permit("User", "app", policy)).await;
+        assert_eq!(world.may_start(world.user, replication).await, grants, "{statement}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deny_refuses_only_lifecycle_rules_that_are_not_yet_in_force() {
+    let mut world = World::new().await;
+    let policy = json!({"Statement": [
+        {"Effect": "Allow", "Action": "s3:*", "Resource": "*"},
+        {"Effect": "Deny", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::data/a/*"},
+    ]});
+    world.run(OWNER, Step::Permit("User", "app", policy)).await;
+    let rule = |status: &str, prefix: &str, days: u32| {
+        format!(
+            "<Rule><Status>{status}</Status><Filter><Prefix>{prefix}</Prefix></Filter>\
+             <Expiration><Days>{days}</Days></Expiration></Rule>"
+        )
+    };
+    let stored = rule("Enabled", "a/old", 30);
+
+    for (caller, rules, expected) in [
+        (OWNER, stored.clone(), StatusCode::OK),
+        (world.user, stored.clone() + &rule("Enabled", "b/", 1), StatusCode::OK),
+        (world.user, rule("Enabled", "a/old", 1), StatusCode::FORBIDDEN),
+        (world.user, rule("Enabled", "a/", 30), StatusCode::FORBIDDEN),
+        (world.user, rule("Disabled", "a/old", 30), StatusCode::OK),
+        (world.user, stored, StatusCode::FORBIDDEN),
+    ] {
+        let body = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
+        let (status, _) =
+            world.cloud.s3(&world.issued[caller].key, Method::PUT, "/data?lifecycle=", &body).await;
+        assert_eq!(status, expected, "{rules}");
+    }
 }
