@@ -47,14 +47,14 @@ pub enum KeyCommand {
     Check(Common),
 }
 
-/// The options of every `kodiak key` command.
+/// The options of every `kodiak key` and `kodiak keyring credentials` command.
 #[derive(Args, Debug)]
 pub struct Common {
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
     /// Print JSON.
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// See [`KeyCommand::Create`].

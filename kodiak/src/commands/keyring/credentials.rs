@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use hyper::Method;
 use kodiak_node::output::say;
-use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::CREDENTIALS_ROUTE;
 use serde::{Deserialize, Serialize};
+
+use crate::commands::key::Common;
 
 /// The server reads every access key of every account.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -31,16 +32,6 @@ pub enum CredentialsCommand {
         #[command(flatten)]
         common: Common,
     },
-}
-
-/// The options of every `kodiak keyring credentials` command.
-#[derive(Args, Debug)]
-pub struct Common {
-    #[command(flatten)]
-    target: Target,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Serialize, Deserialize)]
