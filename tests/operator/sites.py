@@ -50,6 +50,8 @@ FIELDS = [*HEADERS, *LOCKED, "ObjectLockLegalHoldStatus", "ServerSideEncryption"
 class Store:
     """An S3 endpoint whose port stays reserved across restarts."""
 
+    region = "us-east-1"
+
     def __init__(self):
         self.port = ReservedPort()
         self.address = self.port.address
@@ -58,11 +60,11 @@ class Store:
     def client(self, keys):
         config = Config(proxies={}, retries={"max_attempts": 0})
         login = {"aws_access_key_id": keys[0], "aws_secret_access_key": keys[1]}
-        return boto3.client("s3", "us-east-1", endpoint_url=self.url, config=config, **login)
+        return boto3.client("s3", self.region, endpoint_url=self.url, config=config, **login)
 
     def send(self, method, path, body="", keys=None):
         request = AWSRequest(method, self.url + path, data=body.encode())
-        S3SigV4Auth(Credentials(*keys or self.keys), "s3", "us-east-1").add_auth(request)
+        S3SigV4Auth(Credentials(*keys or self.keys), "s3", self.region).add_auth(request)
         return Api(self.url, dict(request.headers)).send(method, path, data=body)
 
     def create(self, bucket="data", versioned=False, locked=False):
@@ -99,14 +101,15 @@ class Store:
             response = self.send("GET", f"/{bucket}?{urlencode(query).replace('+', '%20')}")
             response.raise_for_status()
             page = ElementTree.fromstring(response.content)
+            decode = unquote_plus if page.findtext("{*}EncodingType") else str
             for entry in page.iterfind("*[{*}VersionId]"):
-                versions = found.setdefault(unquote_plus(entry.findtext("{*}Key")), [])
+                versions = found.setdefault(decode(entry.findtext("{*}Key")), [])
                 if newest_is_current:
                     assert (entry.findtext("{*}IsLatest") == "true") == (not versions), ElementTree.tostring(entry)
                 versions.append((entry.findtext("{*}VersionId"), entry.tag.endswith("DeleteMarker")))
             if page.findtext("{*}IsTruncated") != "true":
                 return found
-            query["key-marker"] = unquote_plus(page.findtext("{*}NextKeyMarker"))
+            query["key-marker"] = decode(page.findtext("{*}NextKeyMarker"))
             query["version-id-marker"] = page.findtext("{*}NextVersionIdMarker")
 
     def describe(self, key, **options):
@@ -195,6 +198,8 @@ def installed(package, version, program):
 
 class Minio(Store):
     keys = ("minio-root", "the-secret-of-minio")
+    #: The drives of each server pool, in MinIO's notation.
+    pools = ("drive",)
 
     def __init__(self, folder, has_kms=True):
         super().__init__()
@@ -207,7 +212,10 @@ class Minio(Store):
         environment |= {"MINIO_ROOT_USER": self.keys[0], "MINIO_ROOT_PASSWORD": self.keys[1], "HOME": str(self.folder)}
         if self.has_kms:
             environment["MINIO_KMS_SECRET_KEY"] = f"test:{'A' * 43}="
-        command = [self.program, "server", "--quiet", "--address", self.address, self.folder / "drive"]
+        # Otherwise MinIO refuses several drives on the root file system.
+        environment["MINIO_CI_CD"] = "on"
+        pools = [self.folder / it for it in self.pools]
+        command = [self.program, "server", "--quiet", "--address", self.address, *pools]
         self.process = subprocess.Popen(command, env=environment)
 
         def is_up():

@@ -186,6 +186,7 @@ impl Remote {
             Error::Internal(cause) => cause.to_string(),
             error => error.to_string(),
         };
+        let text = text.replace("Other(OtherError(CaUsedAsEndEntity))", "it is not trusted");
         let said = match (element(&text, "Code"), element(&text, "Message")) {
             (Some(code), Some(message)) => format!("{code}: {}", message.trim_end_matches('.')),
             (code, _) => code.unwrap_or(&text).to_owned(),
@@ -275,7 +276,9 @@ impl Series {
 
     /// The next names in a subfolder. `cursor` starts empty.
     pub async fn page(&self, subfolder: &str, cursor: &mut String) -> Result<Option<Vec<String>>> {
-        let names = self.remote.list(&format!("{}{subfolder}", self.folder), cursor, PAGE).await?;
+        let mut names = self.remote.list(&format!("{}{subfolder}", self.folder), cursor, PAGE).await?;
+        // In a versioned bucket, SeaweedFS lists the cursor's own name again.
+        names.retain(|name| *name != *cursor);
         let Some(last) = names.last() else { return Ok(None) };
         ensure!(*last > *cursor, "{} does not list its objects in order", self.remote.name);
         cursor.clone_from(last);

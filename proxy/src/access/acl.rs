@@ -235,7 +235,7 @@ impl Acl {
     }
 
     /// The ACL that is stored with an object.
-    pub(super) fn own(object: &ObjectRecord) -> Option<Acl> {
+    pub(crate) fn own(object: &ObjectRecord) -> Option<Acl> {
         object.header(OBJECT_ACL).map(Acl::decode)
     }
 

@@ -2,7 +2,7 @@
 
 use super::condition::Condition;
 use super::pattern::Pattern;
-use super::{Fact, Policy, Request, Statement};
+use super::{Action, Fact, Policy, Request, Statement};
 
 impl Request<'_> {
     /// Takes the key as a prefix, and looks at the caller's own policies too. In doubt the result is true.
@@ -21,6 +21,23 @@ impl Request<'_> {
         let own = of_entity.chain(limits.flat_map(|limit| &limit.policies));
         let statements = own.flat_map(|named| &named.policy.statements);
         statements.chain(of_bucket.into_iter().flat_map(|policy| &policy.statements)).any(matches)
+    }
+}
+
+impl Policy {
+    /// Whether a bucket policy could deny an unsigned read of the key, under any conditions. In doubt it is true.
+    pub(crate) fn may_deny_anonymous_read(&self, key: &str) -> bool {
+        let may_match = |pattern: &Pattern| match pattern.literal_start().split_once('/') {
+            Some((_, start)) => key.starts_with(start),
+            None => !pattern.is_fixed(),
+        };
+        self.statements.iter().any(|statement| {
+            !statement.allows
+                && (statement.actions.contains(Action::GetObject)
+                    || statement.actions.contains(Action::GetObjectVersion))
+                && statement.principals.include_anonymous()
+                && (statement.other_resources || statement.resources.patterns().any(may_match))
+        })
     }
 }
 

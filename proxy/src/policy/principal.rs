@@ -149,6 +149,10 @@ impl Principals {
         if self.everyone || self.negated { &[] } else { &self.listed }
     }
 
+    pub(super) fn include_anonymous(&self) -> bool {
+        self.everyone != self.negated
+    }
+
     pub(super) fn has_everyone(&self) -> bool {
         self.everyone
     }

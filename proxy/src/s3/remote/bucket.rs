@@ -4,12 +4,13 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
 use serde::Deserialize;
 
 use super::client::{ErrorXml, Pairs, READ_TIMEOUT, collect, document, succeeded, target};
 use super::digest::{digest, has_digest_etag};
 use super::download::Download;
+use super::seaweedfs::{is_normalized_away, is_seaweedfs};
 use super::upload::split;
 use super::{Client, Result, error_code, failure};
 use crate::http::{ResponseBody, header};
@@ -43,6 +44,13 @@ impl<'a> Object<'a> {
     }
 }
 
+/// Garage serves `a` for `/a`, and SeaweedFS serves a folder as an empty object.
+fn may_be_another(object: Object<'_>, headers: &HeaderMap) -> bool {
+    let has_version = header(headers, "x-amz-version-id").is_some_and(|id| id != "null");
+    let may_be_folder = is_seaweedfs(headers) && header(headers, "content-length") == Some("0");
+    object.version.is_none() && !has_version && (object.key.starts_with('/') || may_be_folder)
+}
+
 impl Bucket {
     /// A request without a body.
     pub(super) async fn call(
@@ -61,6 +69,12 @@ impl Bucket {
 
     /// Whether a request for the key would reach something else. MinIO takes `/a` for `a`, and `a__XLDIR__` for `a/`.
     async fn is_alias(&self, key: &str) -> Result<bool> {
+        if is_normalized_away(key) {
+            let response = self.call(Method::GET, "", &[("max-keys", "1")], &[]).await?;
+            if is_seaweedfs(succeeded("ListObjects", response)?.headers()) {
+                return Ok(true);
+            }
+        }
         if !key.starts_with('/') && !key.ends_with("__XLDIR__") {
             return Ok(key.is_empty());
         }
@@ -96,7 +110,9 @@ impl Bucket {
                 .open_stored(method.clone(), &target, &[("x-amz-checksum-mode", "ENABLED")])
                 .await?;
             if response.status() == StatusCode::OK {
-                return Ok(Some(response));
+                let is_doubtful = may_be_another(object, response.headers());
+                let exists = !is_doubtful || Box::pin(self.lists(object.key)).await?;
+                return Ok(exists.then_some(response));
             }
             let response = collect(response, READ_TIMEOUT).await?;
             let ErrorXml { code, message } = ErrorXml::of(&response);
@@ -227,6 +243,18 @@ impl RemoteBucket for Bucket {
 
     async fn update(&self, key: &str, version: &str, held: &Description, wanted: &Description) -> Result<()> {
         self.update_version(Object { key, version: Some(version) }, held, wanted).await
+    }
+
+    async fn keeps_acl(&self, is_public: bool) -> Result<bool> {
+        self.can_keep_acl(is_public).await
+    }
+
+    async fn is_public(&self, key: &str, version: &str) -> Result<bool> {
+        self.has_public_acl(Object { key, version: Some(version) }).await
+    }
+
+    async fn set_public(&self, key: &str, version: &str, is_public: bool) -> Result<()> {
+        self.put_acl(Object { key, version: Some(version) }, is_public).await
     }
 
     async fn hide(&self, key: &str) -> Result<()> {

@@ -48,7 +48,8 @@ fn of_checksum(description: &Description) -> Option<ByParts> {
     let stored = |wanted: &str| {
         description.headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     };
-    let (algorithm, value) = Algorithm::ALL.into_iter().find_map(|it| Some((it, stored(it.stored())?)))?;
+    let (algorithm, value) =
+        Algorithm::ALL.into_iter().find_map(|it| Some((it, stored(it.stored()).or(stored(it.header()))?)))?;
     let expected = without_count(value);
     algorithm.decode(expected)?;
 

@@ -72,13 +72,11 @@ impl Download {
     pub(super) async fn request(&self) -> Result<ResponseBody> {
         let Range { start, end } = self.left;
         let span = format!("{start}-{}", end.saturating_sub(1));
-        let (range, quoted) = (format!("bytes={span}"), format!("\"{}\"", self.etag));
-        let response = self
-            .client
-            .open_stored(Method::GET, &self.target, &[("range", &range), ("if-match", &quoted)])
-            .await?;
+        let range = format!("bytes={span}");
+        // No `If-Match`, because SeaweedFS compares it with the current version, whichever is requested.
+        let response = self.client.open_stored(Method::GET, &self.target, &[("range", &range)]).await?;
         let status = response.status();
-        if !status.is_success() && status != StatusCode::PRECONDITION_FAILED {
+        if !status.is_success() && status != StatusCode::RANGE_NOT_SATISFIABLE {
             return Err(failure("GetObject", &collect(response, READ_TIMEOUT).await?));
         }
         if !status.is_success() || etag(response.headers())? != self.etag {

@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 
 use super::bucket::{Bucket, DOT_COMPONENT, IMPOSSIBLE_NAME, Object};
 use super::client::{document, malformed};
+use super::seaweedfs::is_seaweedfs;
 use super::{Result, error_code, failure, metadata};
 use crate::http::header;
 use crate::s3::lock::parse_date;
@@ -22,7 +23,7 @@ use crate::store::transfer::{Description, Listed, RemoteBucket, RemotePage, Remo
 pub(in crate::s3) const NULL_IDS: &str = "x-kodiak-null-ids";
 /// With `max-keys=1`, MinIO ends the listing at an object whose name is the prefix.
 const MIN_PAGE: usize = 2;
-const MAX_PAGE: usize = 1000;
+pub(super) const MAX_PAGE: usize = 1000;
 /// Most keys have few versions, and the rest of the page is wasted on their neighbours.
 const FIRST_VERSIONS: usize = 16;
 /// MinIO appends a tag that begins like this to the markers that it returns.
@@ -32,7 +33,7 @@ const MINIO_FULL_SCAN: &str = "[minio_cache:v2,return:]";
 
 /// Where a page begins.
 #[derive(Clone, Copy)]
-enum Start<'a> {
+pub(super) enum Start<'a> {
     After(&'a str),
     /// A continuation token or key marker, and a version marker.
     Token(&'a str, &'a str),
@@ -149,7 +150,11 @@ fn before_dots(text: &str) -> &str {
     &text[..text.split_inclusive(SEPARATORS).take_while(is_plain).map(str::len).sum()]
 }
 
-fn parse_page(query: &RemoteQuery, response: &Response<Bytes>) -> Result<RemotePage> {
+pub(super) fn parse_token(query: &RemoteQuery) -> Result<Option<[String; 2]>> {
+    query.token.as_deref().map(serde_json::from_str).transpose().map_err(|_| malformed("continuation token"))
+}
+
+pub(super) fn parse_page(query: &RemoteQuery, response: &Response<Bytes>) -> Result<RemotePage> {
     let listing: ListingXml = match query.versions {
         true if xml::parse_root::<IgnoredAny>(response.body(), "ListBucketResult").is_ok() => {
             return Err(TransferError::Rejected(
@@ -172,8 +177,7 @@ impl Bucket {
         if is_beyond(after) {
             return self.probe().await.map(|()| RemotePage::default());
         }
-        let token = query.token.as_deref().map(serde_json::from_str::<[String; 2]>).transpose();
-        let token = token.map_err(|_| malformed("continuation token"))?;
+        let token = parse_token(query)?;
         let token = token.as_ref().map(|[marker, id]| Start::Token(marker, id));
         let (mut sent, mut start) = (prefix, token.unwrap_or(Start::After(after)));
         let mut response = self.request_page(query, sent, start).await?;
@@ -196,7 +200,13 @@ impl Bucket {
             return self.probe().await.map(|()| RemotePage::default());
         }
         let mut page = parse_page(query, &response)?;
-        if page.next.is_none()
+        if is_seaweedfs(response.headers()) {
+            if !query.versions {
+                page = Box::pin(self.seaweedfs_objects(query, start)).await?;
+            } else if page.next.is_some() {
+                page = Box::pin(self.seaweedfs_versions(query, start)).await?;
+            }
+        } else if page.next.is_none()
             && let Some(again) = self.confirm_end(query, sent, start).await?
         {
             page = again;
@@ -237,7 +247,13 @@ impl Bucket {
         parse_page(query, &self.request_page(query, prefix, start).await?).map(Some)
     }
 
-    async fn request_page(
+    pub(super) async fn lists(&self, key: &str) -> Result<bool> {
+        let query = RemoteQuery::default();
+        let page = parse_page(&query, &self.request_page(&query, key, Start::After("")).await?)?;
+        Ok(page.objects.iter().any(|object| object.key == key))
+    }
+
+    pub(super) async fn request_page(
         &self,
         query: &RemoteQuery,
         prefix: &str,

@@ -85,12 +85,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Description> {
         let values: Vec<String> = headers.get_all(name).iter().map(stored_value).collect();
         object.headers.push((stored, values.join(",")));
     }
-    if let Some((algorithm, value)) =
-        Algorithm::ALL.into_iter().find_map(|it| Some((it, header(headers, it.header())?)))
-    {
-        let is_composite = value.contains('-') || header(headers, "x-amz-checksum-type") == Some("COMPOSITE");
-        keep_checksum(&mut object, algorithm, value.to_owned(), !is_composite);
-    }
+    read_checksum(headers, &mut object)?;
     lock(headers).ok_or_else(|| malformed("retention"))?.write_to(&mut object.headers);
     let modified = header(headers, "last-modified").and_then(parse_http_date);
     let expiry =
@@ -107,6 +102,25 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Description> {
         has_full_checksum: header(headers, "x-amz-checksum-type") == Some("FULL_OBJECT"),
         ..Description::default()
     })
+}
+
+fn read_checksum(headers: &HeaderMap, object: &mut NewObject) -> Result<()> {
+    let found = Algorithm::ALL.into_iter().find_map(|it| Some((it, header(headers, it.header())?)));
+    let Some((algorithm, value)) = found else { return Ok(()) };
+    let count = etag(headers)?.rsplit_once('-').map(|(_, count)| count);
+    match (header(headers, "x-amz-checksum-type"), count) {
+        _ if value.contains('-') => keep_checksum(object, algorithm, value.to_owned(), false),
+        // Clients recognise a composite checksum by its number of parts.
+        (Some("COMPOSITE"), Some(count)) => {
+            keep_checksum(object, algorithm, format!("{value}-{count}"), false)
+        }
+        // It can be of either type. Under this name it checks the copy, but is not stored with it.
+        (None, Some(_)) if algorithm.name() != "CRC64NVME" => {
+            object.headers.push((algorithm.header().to_owned(), value.to_owned()));
+        }
+        (kind, _) => keep_checksum(object, algorithm, value.to_owned(), kind != Some("COMPOSITE")),
+    }
+    Ok(())
 }
 
 fn lock(headers: &HeaderMap) -> Option<ObjectLock> {

@@ -3,6 +3,7 @@
 //! `client` signs and sends requests over a [`Transport`]. `bucket` implements the store's `RemoteBucket` with
 //! `listing`, `download` and `upload`. `replica` has both ends of the protocol between two Kodiaks.
 
+mod acl;
 mod bucket;
 mod client;
 mod digest;
@@ -13,6 +14,7 @@ mod listing;
 mod local;
 mod metadata;
 mod replica;
+mod seaweedfs;
 #[cfg(test)]
 mod tests;
 mod upload;

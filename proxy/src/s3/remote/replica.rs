@@ -30,9 +30,9 @@ use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::{S3Front, audit};
 use crate::store::transfer::{
-    Attached, Offer, Outcome, Peer, TransferError, identity, is_identity, is_replica,
+    Attached, Offer, Outcome, Peer, Replication, TransferError, identity, is_identity, is_replica,
 };
-use crate::store::{ByteStream, LockConfiguration, StoreError};
+use crate::store::{BucketSetting, ByteStream, LockConfiguration, StoreError};
 
 pub(in crate::s3) const ROUTE: &str = "kodiak-replica";
 /// Carries the protocol's version in every successful response.
@@ -216,6 +216,10 @@ impl S3Front {
             incarnation,
             is_admin: call.principal.reseller_admin && !call.is_restricted(),
             identity: Some(identity(&bucket)),
+            former_source_created: bucket
+                .headers
+                .contains_key(Replication::HEADER)
+                .then(|| bucket.created.micros()),
         })
     }
 

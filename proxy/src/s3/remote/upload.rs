@@ -1,4 +1,4 @@
-//! Writes an object to any S3 store.
+//! Writes an object to a store that has only the S3 API.
 
 use std::ops::Range;
 use std::sync::Once;
@@ -11,12 +11,12 @@ use http::{HeaderMap, Method, Response};
 use md5_simd::Md5;
 use serde::Deserialize;
 
-use super::Result;
 use super::bucket::Bucket;
 use super::client::{ErrorXml, Pairs, UNSIGNED, document, succeeded, target};
 use super::digest::has_digest_etag;
 use super::download::adds_up;
 use super::metadata::{etag, upload_headers};
+use super::{Client, Result, error_code};
 use crate::s3::body::MAX_PUT;
 use crate::s3::xml::Xml;
 use crate::store::transfer::{Content, Description, TransferError, etag_parts};
@@ -28,6 +28,7 @@ const DEFAULT_PART: u64 = 64 << 20;
 const PARTS_AT_ONCE: usize = 2;
 /// `Content-MD5` precedes the content, so anything longer is read twice.
 const MAX_BUFFERED: u64 = 1 << 20;
+const UNKNOWN_UPLOAD: [&str; 4] = ["NoSuchUpload", "NoSuchKey", "NoSuchBucket", "InvalidArgument"];
 const TAGGING: &str = "x-amz-tagging";
 
 /// The MD5 of a request's body. It is attached to the response.
@@ -95,13 +96,37 @@ impl Drop for Abort {
     }
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Initiated {
+    upload_id: String,
+}
+
+impl Client {
+    /// Whether both remotes reach one bucket under this name. Only then does `other` know an upload that this one has
+    /// begun. The upload is aborted, so it leaves no version.
+    pub(in crate::s3) async fn shares_bucket(&self, other: &Client, name: &str, key: &str) -> Result<bool> {
+        let bucket = Bucket { client: self.clone(), name: name.to_owned() };
+        let response = bucket.call(Method::POST, key, &[("uploads", "")], &[]).await?;
+        let Initiated { upload_id } =
+            document("CreateMultipartUpload", "InitiateMultipartUploadResult", &response)?;
+        let _abort = Abort(Some((bucket, key.to_owned(), upload_id.clone())));
+
+        let query = [("partNumber", "1"), ("uploadId", upload_id.as_str())];
+        match other.call(Method::PUT, name, key, &query, &[], Bytes::new()).await {
+            Ok(response) if response.status().is_success() => Ok(true),
+            Ok(response) if UNKNOWN_UPLOAD.contains(&error_code(&response).as_str()) => Ok(false),
+            // The error's text is about a remote that the caller may not use.
+            _ => Err(TransferError::Unavailable(format!(
+                "cannot tell whether another bucket already replicates to {name}, because its remote does not \
+                 accept an upload of {key}. Repair that remote, or choose another name"
+            ))),
+        }
+    }
+}
+
 impl Bucket {
     pub(super) async fn upload(&self, key: &str, description: &Description, content: &Content) -> Result<()> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct Initiated {
-            upload_id: String,
-        }
         let parts = split(description);
         let headers = upload_headers(description, self.client.now_millis());
         let whole = parts.is_empty().then_some(description.size);

@@ -12,10 +12,13 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
-use crate::s3::remote::error_code;
+use crate::s3::remote::{Client, error_code};
 use crate::s3::response::gone;
 use crate::store::transfer::{Replication, Rules, is_replica};
 use crate::store::{LockConfiguration, Versioning};
+
+/// The key of an upload that is never completed.
+const PROBE_KEY: &str = "kodiak-replication-probe";
 
 /// The source holds a key to its replica. With these operations, a stolen key could destroy versions or stop the copying.
 pub(in crate::s3) fn guard_replica(call: &Call, operation: Operation) -> Result<(), S3Error> {
@@ -124,7 +127,31 @@ impl S3Front {
                 )));
             }
         }
+        if !is_kodiak {
+            Box::pin(self.refuse_aliased_target(&client, bucket, rules)).await?;
+        }
         Ok(is_kodiak)
+    }
+
+    /// Two remotes can reach one store under different host names.
+    async fn refuse_aliased_target(
+        &self,
+        client: &Client,
+        bucket: &Directory,
+        rules: &Rules,
+    ) -> Result<(), S3Error> {
+        let name = &rules.target.bucket;
+        for (account, other) in self.store.rules_with_target_name(bucket, rules).await? {
+            let Ok(other_client) = self.remote_client(&account, other.target.remote.as_deref()) else {
+                continue;
+            };
+            if client.shares_bucket(&other_client, name, PROBE_KEY).await? {
+                return Err(S3Error::invalid_request(format!(
+                    "Another bucket already replicates to {name}."
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(in crate::s3) async fn delete_replication(&self, call: &Call) -> Answer {

@@ -61,6 +61,8 @@ pub(super) struct State {
     pub(super) has_admin_key: bool,
     /// Whether the target has been sent the ACLs of earlier versions, or `pass` will do that.
     pub(super) sends_acls: bool,
+    /// Set before a copy is first made public at a target that is not a Kodiak.
+    pub(super) has_public_copies: bool,
     /// Whether the target also gets the versions that came from it and that it no longer has.
     pub(super) refills: bool,
     /// Whether such a version has been left out.

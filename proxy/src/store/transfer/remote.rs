@@ -86,6 +86,9 @@ pub(crate) struct Attached {
     /// The bucket's identity. Only a Kodiak that keeps ACLs and SSE-KMS tells it.
     #[serde(default)]
     pub(crate) identity: Option<String>,
+    /// When the bucket was created, in microseconds since 1970, if it has ever had replication rules.
+    #[serde(default)]
+    pub(crate) former_source_created: Option<u64>,
 }
 
 /// Every call and every read of a stream ends in a bounded time without progress. A stream has its full length or
@@ -140,6 +143,15 @@ pub(crate) trait RemoteBucket: Send + Sync {
 
     /// Gives a version the tags, retention and legal hold of `wanted`. A retention is never shortened.
     async fn update(&self, key: &str, version: &str, held: &Description, wanted: &Description) -> Result<()>;
+
+    /// Whether the ACL `public-read`, or else `private`, would decide who can read a copy.
+    async fn keeps_acl(&self, is_public: bool) -> Result<bool>;
+
+    /// Whether a version's ACL has a grant for everyone. Rejected if the store does not enforce ACLs.
+    async fn is_public(&self, key: &str, version: &str) -> Result<bool>;
+
+    /// Sets a version's ACL to `public-read` or `private`.
+    async fn set_public(&self, key: &str, version: &str, is_public: bool) -> Result<()>;
 
     /// Adds a delete marker.
     async fn hide(&self, key: &str) -> Result<()>;

@@ -29,6 +29,7 @@ async fn offer(store: &Store, key: &str, state: State) -> Option<u64> {
         revision: id,
         is_hidden: matches!(state, Unlinked(..)),
         is_comparison: false,
+        is_withdrawal: false,
     };
     let incoming = Incoming::new(&offer.description, REPLICA, id, None);
     assert_eq!(store.apply_offer(&path, POLICY, &offer, Some(incoming)).await, Ok(Outcome::Equal));
@@ -109,6 +110,7 @@ async fn only_retention_refuses_a_newer_edit_of_the_metadata() {
             revision: Timestamp::from_micros(2, 0),
             is_hidden: false,
             is_comparison: false,
+            is_withdrawal: false,
         };
         let edited = offer.edit(&store, &held);
         let is_new = edited.map(|record| record.unwrap().header("x-object-meta-value") == Some("new"));

@@ -9,6 +9,7 @@ use kodiak_storage_api::{ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Times
 use super::change::Plan;
 use super::journal::{KeyState, Step};
 use super::{NULL, WhichVersion, is_marker_row, is_null, version_path};
+use crate::access::Acl;
 use crate::store::transfer::{Change, Replication, date_edit, is_importing};
 use crate::store::{OpenObject, Store, StoreError};
 
@@ -39,6 +40,7 @@ fn change_of(key: &KeyState, plan: &Plan) -> Change {
         key: key.path.object().to_owned(),
         replaces: key.origin(),
         versions: kept.map(Step::id).collect(),
+        withdrawn: Vec::new(),
         is_new: matches!(&plan.steps[..], [Step::Add(_, record)] if !is_null(record)),
     }
 }
@@ -142,11 +144,13 @@ impl Store {
             }
         }
         let name = key.path.object();
-        let Some(replication) = self.setting::<Replication>(&bucket)?.filter(|setting| setting.covers(name))
-        else {
+        let Some(replication) = self.setting::<Replication>(&bucket)? else { return Ok(false) };
+        // Earlier rules may have copied a version that the present ones do not cover.
+        let withdrawn = self.withdrawn_versions(key, plan).await;
+        if withdrawn.is_empty() && !replication.covers(name) {
             return Ok(false);
-        };
-        let entry = self.queue_change(&replication, change_of(key, plan)).await?;
+        }
+        let entry = self.queue_change(&replication, Change { withdrawn, ..change_of(key, plan) }).await?;
         for step in &mut plan.steps {
             match step {
                 // An object from before versioning only moves.
@@ -157,6 +161,25 @@ impl Store {
         }
 
         Ok(true)
+    }
+
+    /// See [`Change::withdrawn`]. A version that cannot be read counts as public.
+    async fn withdrawn_versions(&self, key: &KeyState, plan: &Plan) -> Vec<VersionId> {
+        let is_public = |record: &ObjectRecord| Acl::own(record).is_some_and(|acl| acl.is_public());
+        let mut ids = Vec::from_iter(key.object_id().filter(|_| key.object().is_some_and(is_public)));
+        for step in &plan.steps {
+            let (Step::Edit(id, _) | Step::Erase(id)) = step else { continue };
+            let seen = plan.seen.iter().find(|(seen, _)| seen == id);
+            let was_public = match seen {
+                Some((_, old)) => is_public(old),
+                None => match Box::pin(self.own_record(key, *id)).await {
+                    Ok(old) => is_public(&old),
+                    Err(error) => !matches!(error, StoreError::NoObject),
+                },
+            };
+            ids.extend(was_public.then_some(*id));
+        }
+        ids
     }
 
     /// Queues a committed change if rules have appeared meanwhile. Their first pass may have missed it.

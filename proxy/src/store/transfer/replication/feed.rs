@@ -26,6 +26,9 @@ pub(in crate::store) struct Change {
     pub(in crate::store) replaces: Timestamp,
     /// The versions that it adds or edits.
     pub(in crate::store) versions: Vec<VersionId>,
+    /// The public versions that it may delete or give another ACL.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::store) withdrawn: Vec<VersionId>,
     /// Whether it only adds a new current version.
     pub(in crate::store) is_new: bool,
 }

@@ -1,14 +1,14 @@
 //! Sends versions to another Kodiak, which takes them in any order and any number of times.
 
-use kodiak_storage_api::{ObjectRecord, VersionId};
+use kodiak_storage_api::VersionId;
 
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
-use super::{Offer, Outcome};
+use super::{Change, Offer, Outcome};
 use crate::large;
 use crate::store::is_null;
-use crate::store::transfer::TransferError;
 use crate::store::transfer::pass::SMALL;
 use crate::store::transfer::remote::Result;
+use crate::store::transfer::{Description, TransferError, optional};
 
 impl Sender {
     pub(super) async fn sync_kodiak(&self, source: &Source<'_>, task: Task<'_>) -> Result<()> {
@@ -33,15 +33,41 @@ impl Sender {
         }
     }
 
-    /// Whether a version that the target lacks came unchanged from that very bucket, which must then have deleted it.
-    async fn stays_deleted(&self, record: &ObjectRecord) -> Result<bool> {
-        let sender = record.header(super::replica::SENDER);
-        if sender.is_none() || sender != self.target_identity.lock().as_deref() {
-            return Ok(false);
+    /// Removes the public grants of copies that get no offer, because their version is deleted or no longer selected.
+    pub(super) async fn withdraw(&self, change: &Change) -> Result<()> {
+        let _turn = self.lock(&change.key).await;
+        let _slot = self.slots.take(0).await;
+        let state = self.job.store.own_key(&self.path(&change.key), self.bucket.policy).await?;
+        for &id in &change.withdrawn {
+            let record = optional(Box::pin(self.job.store.own_record(&state, id)).await)?;
+            if let Some(record) = record
+                && (self.replication.selects(&change.key, &record)
+                    || self.is_public(&change.key, &record).await?)
+            {
+                continue;
+            }
+            let offer = Offer {
+                key: change.key.clone(),
+                description: Description::default(),
+                id,
+                is_null: false,
+                current_since: None,
+                revision: id.0,
+                is_hidden: false,
+                is_comparison: false,
+                is_withdrawal: true,
+            };
+            match self.target.offer(&offer, None).await {
+                // The remote's key can be limited to the keys that the rules cover.
+                Err(TransferError::Rejected(why)) => {
+                    self.target.attach(true).await?;
+                    tracing::warn!(bucket = self.job.bucket, key = ?change.key, %why, "failed to make a copy private");
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {}
+            }
         }
-        // Only the operator knows whether the target was restored from a backup instead, so the report says so.
-        let state = Box::pin(self.job.update(|state| state.has_left_out = !state.refills)).await?;
-        Ok(state.has_left_out)
+        Ok(())
     }
 
     async fn offer(&self, source: &Source<'_>, id: VersionId, task: Task<'_>) -> Result<()> {
@@ -68,11 +94,12 @@ impl Sender {
             revision: super::replica::revision_of(&record, id),
             is_hidden: is_current && source.is_hidden,
             is_comparison: matches!(task, Task::Compare),
+            is_withdrawal: false,
         };
         let mut outcome =
             if is_new && size <= SMALL { Outcome::Missing } else { self.target.offer(&offer, None).await? };
         drop(slot);
-        if outcome == Outcome::Missing && self.stays_deleted(&record).await? {
+        if outcome == Outcome::Missing && self.stays_deleted(&offer, &record).await? {
             source.comparison.leave_out(id);
             return Ok(());
         }

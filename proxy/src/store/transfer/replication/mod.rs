@@ -1,6 +1,8 @@
 //! Replicates a versioned bucket to another store.
 
+mod acl;
 mod content;
+mod fail_back;
 mod feed;
 mod kodiak;
 mod pairing;
@@ -118,11 +120,13 @@ fn require_versioning(bucket: &Directory) -> Result<(), StoreError> {
 impl Replication {
     pub(super) fn warning(&self, state: &State) -> Option<String> {
         let is_unconfirmed = self.rules.approval.is_none();
+        let sent_back = state.sent_back_warning();
         let warnings = [
             is_unconfirmed.then_some(UNCONFIRMED),
             (is_unconfirmed && !state.sends_acls).then_some(UNPROTECTED),
             state.has_admin_key.then_some(ADMIN_KEY),
             state.has_left_out.then_some(LEFT_OUT),
+            sent_back.as_deref(),
         ];
         let warnings: Vec<&str> = warnings.into_iter().flatten().collect();
         (!warnings.is_empty()).then(|| warnings.join(" "))
@@ -181,6 +185,7 @@ impl State {
         }
         self.sends_acls = takes_acls;
         self.has_admin_key = target.is_admin;
+        self.former_source_created = target.former_source_created;
     }
 
     /// Schedules a comparison of every key.
@@ -242,6 +247,7 @@ impl Store {
         let refill = |state: &mut State| {
             state.refills = true;
             state.has_left_out = false;
+            state.sent_back.clear();
             state.verification.take_if(|pass| pass.done && pass.left_out_count > 0);
             state.resync(now);
         };

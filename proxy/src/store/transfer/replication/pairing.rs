@@ -107,14 +107,45 @@ impl Store {
         self.running()?.remotes.open_target(names(bucket).0, &rules.target, link)
     }
 
+    fn is_new_target(&self, bucket: &Directory, rules: &Rules) -> Result<bool> {
+        let old = self.setting::<Replication>(bucket)?;
+        Ok(old.is_none_or(|old| old.rules.target != rules.target || old.rules.approval.is_none()))
+    }
+
+    /// The account and rules of each other bucket whose target has the name of this new one, and is not a Kodiak's.
+    pub(crate) async fn rules_with_target_name(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        rules: &Rules,
+    ) -> Result<Vec<(String, Rules)>> {
+        let mut found = Vec::new();
+        if !self.is_new_target(bucket, rules)? {
+            return Ok(found);
+        }
+        for job in Job::all(self, String::new()).await? {
+            let Some(Active::Replication(_, other)) = job.active().await? else { continue };
+            if job.bucket != bucket.name
+                && !other.rules.is_kodiak
+                && other.rules.target.bucket == rules.target.bucket
+            {
+                found.push((job.names().0.to_owned(), other.rules.clone()));
+            }
+        }
+        Ok(found)
+    }
+
     /// Prepares the target of rules that are about to be stored. A Kodiak's bucket becomes read-only.
     pub(crate) async fn attach_target(self: &Arc<Self>, bucket: &Directory, rules: &Rules) -> Result<()> {
         let link = Link { needs_object_lock: has_object_lock(bucket), ..Link::of(bucket, rules) };
-        let old = self.setting::<Replication>(bucket)?;
-        if old.is_none_or(|old| old.rules.target != rules.target || old.rules.approval.is_none()) {
+        if self.is_new_target(bucket, rules)? {
             let unclaimed = self.open_target(bucket, rules, Link { claims_target: false, ..link.clone() })?;
             let attached = unclaimed.attach(rules.is_kodiak).await?;
             self.refuse_shared_target(bucket, rules, &attached.incarnation).await?;
+            if !rules.is_kodiak {
+                // A store can have versioning, but no listing of versions in S3's format.
+                let prefix = rules.rules.first().map_or("", |rule| rule.prefix.as_str());
+                unclaimed.versions_of(&format!("{prefix}kodiak"), 1).await?;
+            }
         }
         self.open_target(bucket, rules, link)?.attach(rules.is_kodiak).await.map(drop)
     }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use kodiak_storage_api::{ObjectRecord, VersionId};
 
+use super::acl::Visibility;
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
 use crate::large;
 use crate::store::transfer::description::{field, set};
 use crate::store::transfer::remote::Result;
-use crate::store::transfer::{Description, TransferError};
+use crate::store::transfer::{Description, TransferError, optional};
 use crate::store::{LockMode, ObjectLock, is_delete_marker};
 
 /// The user metadata of a copy with its id here. A version that is sent after newer ones also names the newest.
@@ -17,12 +18,18 @@ const LABEL: &str = "x-object-meta-kodiak-version";
 const MAX_VERSIONS: usize = 10_000;
 /// The same at first, which is enough for a new version.
 const FEW_VERSIONS: usize = 8;
+/// Copies cannot be deleted. With this many of one version, only a repair replaces a damaged one.
+const MAX_COPIES: usize = 3;
 
 /// What the target has of a key.
 #[derive(Default)]
 struct Held {
     /// The newest copy of each version, with its id at the target.
     copies: BTreeMap<VersionId, (String, Description)>,
+    /// The target's ids for all copies of each version.
+    all_copies: BTreeMap<VersionId, Vec<String>>,
+    /// The intact versions whose newest copy should be public.
+    public: BTreeMap<VersionId, Visibility>,
     /// The newest version that has been sent.
     newest: Option<VersionId>,
     /// Versions up to this one were not looked for.
@@ -43,17 +50,28 @@ fn parse_label(copy: &Description) -> Option<(VersionId, VersionId)> {
 fn user_metadata(description: &Description) -> (&str, Vec<(String, String)>) {
     let (content_type, mut headers) = description.fixed_metadata();
     headers.retain(|(name, value)| name != LABEL && name.starts_with("x-object-meta-") && !value.is_empty());
+    // Ceph returns `a_b` as `a-b`.
+    headers.iter_mut().for_each(|(name, _)| *name = name.replace('_', "-"));
+    headers.sort();
     (content_type, headers)
 }
 
 impl Sender {
     pub(super) async fn sync_plain(&self, source: &Source<'_>, task: Task<'_>) -> Result<()> {
         let oldest = match task {
-            Task::Change(change) => change.versions.iter().copied().chain(source.current).min(),
-            Task::All | Task::Compare => None,
+            Task::Change(change) => {
+                change.versions.iter().chain(&change.withdrawn).copied().chain(source.current).min()
+            }
+            Task::All | Task::Repair | Task::Compare => None,
         };
         let mut held = self.held(source.name, oldest).await?;
         let (mut after, mut failure) = (held.floor, FirstFailure::default());
+        for (id, copies) in &held.all_copies {
+            if !matches!(task, Task::Change(change) if !change.withdrawn.contains(id) && !change.versions.contains(id))
+            {
+                failure.note(Box::pin(self.close_copies(source, *id, copies, task)).await)?;
+            }
+        }
         loop {
             let (ids, has_more) = Box::pin(self.job.store.ids_after(&source.state, after)).await?;
             after = ids.last().copied();
@@ -87,7 +105,49 @@ impl Sender {
                 _ => Box::pin(self.send(source, (id, &record), &mut held)).await,
             })?;
         }
+        if !held.public.is_empty() {
+            let copies = Box::pin(self.held(source.name, held.public.keys().next().copied())).await?.copies;
+            for (id, wanted) in held.public {
+                let (copy, _) = copies.get(&id).ok_or_else(|| differs(id, "is missing"))?;
+                failure.note(Box::pin(self.sync_acl(source.name, id, copy, wanted, task)).await)?;
+            }
+        }
         failure.finish()
+    }
+
+    /// Makes the copies of a private or deleted version private, even if no rule selects it.
+    async fn close_copies(
+        &self,
+        source: &Source<'_>,
+        id: VersionId,
+        copies: &[String],
+        task: Task<'_>,
+    ) -> Result<()> {
+        let key = source.name;
+        let record = optional(Box::pin(self.job.store.own_record(&source.state, id)).await)?;
+        let is_private = match record {
+            Some(record) => self.visibility(key, &record).await? == Some(Visibility::Private),
+            None => matches!(task, Task::Change(_)) || self.has_public_copies().await?,
+        };
+        if is_private {
+            for copy in copies {
+                self.sync_acl(key, id, copy, Visibility::Private, task).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn note_if_public(
+        &self,
+        key: &str,
+        id: VersionId,
+        record: &ObjectRecord,
+        held: &mut Held,
+    ) -> Result<()> {
+        if let Some(wanted) = self.visibility(key, record).await?.filter(|it| *it != Visibility::Private) {
+            held.public.insert(id, wanted);
+        }
+        Ok(())
     }
 
     /// Reads the target's versions, newest first, until it is past those that can be copies of `oldest`.
@@ -112,7 +172,9 @@ impl Sender {
                 };
                 held.current = held.current.or((index == 0).then_some(id));
                 (held.newest, held.floor) = (held.newest.max(Some(newest)), Some(newest));
-                held.copies.entry(id).or_insert((listed.version.clone().unwrap_or_default(), copy));
+                let version = listed.version.clone().unwrap_or_default();
+                held.all_copies.entry(id).or_default().push(version.clone());
+                held.copies.entry(id).or_insert((version, copy));
                 if Some(newest) < oldest {
                     return Ok(held);
                 }
@@ -145,6 +207,17 @@ impl Sender {
             Some(copy) => Box::pin(self.has_same_content(source, (id, record), &wanted, copy)).await?,
             None => false,
         };
+        let attempts = held.all_copies.get(&id).map_or(0, Vec::len);
+        if is_intact {
+            self.note_if_public(source.name, id, record, held).await?;
+        } else if attempts >= MAX_COPIES && !matches!(task, Task::Repair) {
+            held.failed = Some(id);
+            return Err(TransferError::Rejected(format!(
+                "version {id} has other content at the target after {attempts} uploads. Fix the target, and run \
+                 `kodiak replication verify --repair`"
+            )));
+        }
+
         let difference = match held.copies.get(&id) {
             None => "is missing",
             Some(_) if !is_intact => "has other content",
@@ -202,6 +275,7 @@ impl Sender {
             let content = self.content(source, id, record).await?;
             let put = self.target.put(source.name, &description, content);
             self.write_plain(source.name, put).await.inspect_err(|_| held.failed = Some(id))?;
+            self.note_if_public(source.name, id, record, held).await?;
         }
         (held.newest, held.current, held.is_visible) =
             (held.newest.max(Some(id)), Some(id), !description.is_marker());

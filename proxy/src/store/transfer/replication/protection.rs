@@ -86,8 +86,12 @@ impl Protection {
     /// Drops the grants that the replica blocks.
     pub(super) fn restrict_to(&mut self, replica: &Directory) {
         if PublicAccessBlock::of(replica).block_public_acls {
-            self.acl = self.acl.as_deref().map(Acl::without_public);
+            self.drop_public_grants();
         }
+    }
+
+    pub(super) fn drop_public_grants(&mut self) {
+        self.acl = self.acl.as_deref().map(Acl::without_public);
     }
 
     /// Keeps a key that may only write from opening the versions that the replica already holds.

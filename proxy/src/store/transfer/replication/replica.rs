@@ -5,10 +5,11 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Timestamp, VersionId};
 use serde::{Deserialize, Serialize};
 
+use super::fail_back::EDITED;
 use super::feed::{entry_name, parse_entry};
 use super::pairing::{IDENTITY, Peer, identity};
 use super::require_versioning;
-use crate::access::OBJECT_ACL;
+use crate::access::{Acl, OBJECT_ACL};
 use crate::large;
 use crate::store::object_lock::has_object_lock;
 use crate::store::quota::Growth;
@@ -48,6 +49,9 @@ pub(crate) struct Offer {
     pub(in crate::store) is_hidden: bool,
     /// Changes nothing.
     pub(in crate::store) is_comparison: bool,
+    /// Only removes the public grants of an existing copy. The description is empty.
+    #[serde(default)]
+    pub(in crate::store) is_withdrawal: bool,
 }
 
 /// The target's version after an offer.
@@ -70,7 +74,9 @@ pub(in crate::store) fn date_edit(old: &ObjectRecord, new: &mut ObjectRecord, no
         || old.header(OBJECT_ACL) != new.header(OBJECT_ACL)
     {
         set(&mut new.headers, REVISION, entry_name(now));
-        new.headers.retain(|(name, _)| name != SENDER);
+        if field(&old.listing, ORIGIN) == Some(REPLICA) {
+            set(&mut new.headers, SENDER, EDITED);
+        }
     }
 }
 
@@ -98,6 +104,16 @@ fn not_a_replica(bucket: &Directory) -> StoreError {
              `kodiak replication demote {name}` at its site."
         ),
     })
+}
+
+/// `None` unless the version is a public copy.
+fn without_public_grants(held: &ObjectRecord) -> Option<ObjectRecord> {
+    if field(&held.listing, ORIGIN) != Some(REPLICA) || !Acl::own(held)?.is_public() {
+        return None;
+    }
+    let mut record = held.clone();
+    set(&mut record.headers, OBJECT_ACL, Acl::without_public(held.header(OBJECT_ACL)?));
+    Some(record)
 }
 
 impl Offer {
@@ -139,6 +155,9 @@ impl Offer {
         store: &Store,
         held: &ObjectRecord,
     ) -> Result<Option<ObjectRecord>, Outcome> {
+        if self.is_withdrawal {
+            return Ok(without_public_grants(held).filter(|_| !self.is_comparison));
+        }
         let edited = self.edit_metadata(store, held)?;
 
         // A copy can lack the ACL of its revision, because an earlier release sent none. An original cannot.
@@ -235,6 +254,7 @@ impl Store {
         if bucket.header(ROLE).is_none() && self.is_empty_bucket(bucket).await? {
             self.set_replica(bucket, true).await?;
         }
+        self.record_first_source(bucket, peer).await?;
         Ok(incarnation(&*self.replica_record(bucket, peer).await?))
     }
 

@@ -196,6 +196,10 @@ impl Sender {
         let (this, since) = (&self, entry_time(&name));
         let send = |change: Change| async move {
             this.job.decide(this.bucket.policy, &change).await?;
+            // The queue entry stays until this is done, because a retry knows only the key.
+            if !change.withdrawn.is_empty() && this.target_identity.lock().is_some() {
+                Box::pin(this.withdraw(&change)).await?;
+            }
             this.send_key(&change.key, Task::Change(&change), since).await
         };
         let results: Vec<_> =
@@ -297,6 +301,10 @@ impl Sender {
             .boxed()
         };
         self.job.visit_keys(&mut pass, keys, visit).await?;
+        if repair {
+            // Clears the failures that only a repair could end.
+            Box::pin(self.retry_each_key()).await?;
+        }
         self.job.save(&Pass { done: true, ..pass }).await
     }
 
@@ -315,9 +323,10 @@ impl Sender {
         if self.sync_with(key, Task::Compare, comparison).await.is_ok() {
             return Ok(None);
         }
+        let task = if repair { Task::Repair } else { Task::All };
         // A key that waits for a retry gets it now.
         if (repair || self.job.id.keys().get(&self.job.store, key).await?.is_some())
-            && let Err(error) = self.sync_with(key, Task::All, comparison).await
+            && let Err(error) = self.sync_with(key, task, comparison).await
         {
             self.attach().await?;
             return Ok(Some(error.to_string()));

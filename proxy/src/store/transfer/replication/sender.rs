@@ -29,6 +29,8 @@ pub(super) enum Task<'a> {
     Change(&'a Change),
     /// Sends every version that the target lacks.
     All,
+    /// Like `All`, and also replaces a copy that the target has damaged repeatedly.
+    Repair,
     /// Changes nothing, and fails on a difference.
     Compare,
 }
@@ -65,7 +67,7 @@ impl Sender {
         ObjectPath::new(account, bucket, key)
     }
 
-    async fn lock(&self, key: &str) -> OwnedMutexGuard<()> {
+    pub(super) async fn lock(&self, key: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut busy = self.busy.lock();
             let lock = busy.get(key).and_then(Weak::upgrade).unwrap_or_default();
@@ -117,7 +119,7 @@ impl Sender {
         record: &ObjectRecord,
     ) -> Result<Description> {
         refuse_customer_key(record).map_err(|_| TransferError::CustomerKey)?;
-        let protection = self.protection(record).await?;
+        let protection = self.protection(source.name, record).await?;
         let description = Description { expires_at: None, protection, ..Description::of(record) };
         if record.header(large::STATIC).is_none() {
             return Ok(description);
@@ -127,15 +129,13 @@ impl Sender {
     }
 
     /// Fails if the target would drop a part of it without the owner's consent.
-    async fn protection(&self, record: &ObjectRecord) -> Result<Protection> {
+    async fn protection(&self, key: &str, record: &ObjectRecord) -> Result<Protection> {
         let has_own_access = record.header(OBJECT_ACL).or(record.header(OBJECT_OWNER)).is_some();
-        let mut bucket = self.bucket.clone();
-        if has_own_access {
-            // The bucket's settings may have changed since the job began.
-            let (account, name) = self.job.names();
-            bucket = Box::pin(self.job.store.container_record(account, name)).await?;
+        let bucket = if has_own_access { self.current_bucket().await? } else { self.bucket.clone() };
+        let mut protection = Protection::of(&bucket, record)?;
+        if has_own_access && self.is_restricted(&bucket, key) {
+            protection.drop_public_grants();
         }
-        let protection = Protection::of(&bucket, record)?;
         if self.target_identity.lock().is_some() {
             return Ok(protection);
         }
@@ -143,7 +143,7 @@ impl Sender {
         let rules = &self.replication.rules;
         let needs_acl = has_own_access
             && (Acl::differs_from_inherited(&bucket, record) || ObjectOwner::of(&bucket, record).is_some());
-        if needs_acl && !rules.allows(Loss::Acl) {
+        if needs_acl && !rules.allows(Loss::Acl) && !self.target_keeps_acl(&bucket, key, record).await? {
             return Err(Loss::Acl.refusal("The copy would lose the object's ACL or owner."));
         }
         if rules.is_kodiak && protection.kms.is_some() && !rules.allows(Loss::Encryption) {

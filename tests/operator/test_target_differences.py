@@ -1,0 +1,212 @@
+"""What hosted stores and faulty targets do differently, against a mock. See also test_store_differences.py."""
+
+import json
+import re
+
+import pytest
+from botocore.exceptions import ClientError
+from framework import Api, wait_until
+from quirks import Gateway, error
+from sites import ACCOUNT, B, Site, rules, status_of
+from test_store_differences import PARTS, flipped, named_keys, put_parts, replicate
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def mock(far):
+    with Gateway(far) as gateway:
+        yield gateway
+
+
+@pytest.fixture
+def near(new_node, mock):
+    return Site.standalone(new_node("near")).connect(mock)
+
+
+def test_a_target_that_damages_every_upload_gets_three_until_a_repair(near, far, mock):
+    def damage(request):
+        if request.method == "PUT":
+            del request.headers["content-md5"]
+            request.body = flipped(request.body)
+        return mock.forward(request)
+
+    replicate(near, far)
+    mock.quirk = damage
+    near.put("key")
+    wait_until("three have arrived", lambda: len(far.versions().get("key", [])) >= 3)
+    assert "after 3 uploads" in near.start().fails("replication verify data")
+    assert len(far.versions()["key"]) == 3
+
+    mock.quirk = mock.forward
+    near.run("replication verify data --repair")
+    assert far.get("key") == b"old"
+
+
+def imitate_aws(mock):
+    def aws(request):
+        response = mock.forward(request)
+        response.headers["server"] = "AmazonS3"
+        if "etag" in response.headers:
+            response.headers["x-amz-server-side-encryption"] = "AES256"
+        return response
+
+    mock.quirk = aws
+    return aws
+
+
+def public_keys(site):
+    return [key for key in site.names() if Api(site.url).send("GET", f"/{ACCOUNT}__data/{key}").ok]
+
+
+@pytest.mark.parametrize("target", ["aws", "kodiak"])
+def test_a_copy_is_public_only_while_its_original_is(near, far, mock, target):
+    imitate_aws(mock) if target == "aws" else near.connect(far)
+    near.create()
+    near.put("null", ACL="public-read")
+    near.s3.put_bucket_versioning(**B, VersioningConfiguration={"Status": "Enabled"})
+    far.create(versioned=True)
+    versions = {key: near.put(key, ACL="public-read") for key in ("deleted", "denied", "kept", "uncovered")}
+    near.replicate()
+    near.catch_up()
+    assert len(public_keys(far)) == 5
+
+    near.s3.delete_object(**B, Key="deleted", VersionId=versions["deleted"])
+    near.s3.delete_object(**B, Key="null", VersionId="null")
+    near.catch_up()
+    assert public_keys(far) == ["denied", "kept", "uncovered"]
+
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::data/denied*"}
+    deny["Condition"] = {"NotIpAddress": {"aws:SourceIp": "127.0.0.0/8"}}
+    near.s3.put_bucket_policy(**B, Policy=json.dumps({"Statement": deny}))
+    near.put("denied-later", ACL="public-read")
+    near.run("replication verify data --repair")
+    assert public_keys(far) == ["kept", "uncovered"]
+
+    near.replicate({"Filter": {"Prefix": "kept"}})
+    near.run("replication verify data")
+    near.s3.put_object_acl(**B, Key="uncovered", ACL="private")
+    near.catch_up()
+    assert public_keys(far) == ["kept"] and len(far.names()) == 6
+
+
+def test_an_unreadable_acl_is_a_failure_once_a_copy_has_been_public(near, far, mock):
+    def deny_acls(request):
+        return error(403, "AccessDenied") if "acl" in request.query else aws(request)
+
+    aws = imitate_aws(mock)
+    mock.quirk = deny_acls
+    replicate(near, far)
+    near.put("key", ACL="private")
+    near.run("replication verify data")
+
+    mock.quirk = aws
+    near.s3.put_object_acl(**B, Key="key", ACL="public-read")
+    near.catch_up()
+    mock.quirk = deny_acls
+    near.s3.put_object_acl(**B, Key="key", ACL="private")
+    assert named_keys(near.fails("replication verify data")) == {"key"}
+
+
+def test_aws_keeps_acls_unless_the_bucket_disables_them(near, far, mock):
+    imitate_aws(mock)
+    replicate(near, far)
+    near.put("first", ACL="public-read")
+    assert "1 by ETag" in near.run("replication verify data")
+    assert public_keys(far) == ["first"]
+
+    # With consent to the loss, copies are still closed, but not opened.
+    near.run("replication confirm data --allow-loss acl")
+    near.run("replication verify data")
+    near.s3.put_object_acl(**B, Key="first", ACL="private")
+    near.put("second", ACL="public-read")
+    near.run("replication verify data")
+    assert public_keys(far) == []
+
+    far.s3.put_bucket_ownership_controls(**B, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
+    near.run("replication confirm data")
+    output = near.fails("replication verify data --repair")
+    assert named_keys(output) == {"second"} and "--allow-loss acl" in output
+    assert len(far.versions()["second"]) == 1
+
+
+def test_an_aws_target_with_default_kms_encryption_gets_each_version_once(near, far, mock):
+    def aws(request):
+        response = mock.forward(request)
+        if "etag" in response.headers:
+            response.headers |= {"server": "AmazonS3", "x-amz-server-side-encryption": "aws:kms"}
+            response.headers["etag"] = re.sub("[0-9a-f]{32}", "0" * 32, response.headers["etag"])
+        return response
+
+    mock.quirk = aws
+    replicate(near, far)
+    near.put("key")
+    assert "1 by reading both sides" in near.run("replication verify data --deep --repair")
+    assert len(far.versions()["key"]) == 1
+
+
+def test_google_cloud_storage_is_refused_as_a_target(near, far, mock):
+    def google(request):
+        request.query.pop("versions", None)
+        return mock.forward(request)
+
+    mock.quirk = google
+    with pytest.raises(ClientError, match="Google Cloud Storage"):
+        replicate(near, far)
+
+
+def test_an_import_from_a_store_without_tags_or_bucket_settings(near, far, mock):
+    def backblaze(request):
+        if request.query.keys() & {"tagging", "attributes", "policy", "website", "ownershipControls"}:
+            return error(501, "NotImplemented")
+        return mock.forward(request)
+
+    mock.quirk = backblaze
+    far.create(versioned=True)
+    far.put("key")
+    far.put_parts("key")
+    near.run("import start far")
+    near.run("import finish data")
+    assert near.contents() == far.contents()
+
+
+@pytest.mark.parametrize("names_type", [False, True])
+def test_a_composite_checksum_without_its_suffix_is_not_served_as_a_full_one(near, far, mock, names_type):
+    def terse(request):
+        response = mock.forward(request)
+        if "x-amz-checksum-crc32" in response.headers:
+            response.headers["x-amz-checksum-crc32"] = response.headers["x-amz-checksum-crc32"].partition("-")[0]
+        if not names_type:
+            response.headers.pop("x-amz-checksum-type", None)
+        return response
+
+    mock.quirk = terse
+    far.create()
+    put_parts(far, "key", "CRC32", "COMPOSITE")
+    near.run("import start far")
+    assert "1 by checksum" in near.run("import finish data")
+    response = near.s3.get_object(**B, Key="key", ChecksumMode="ENABLED")
+    assert response["Body"].read() == b"".join(PARTS)
+    assert response.get("ChecksumType") == ("COMPOSITE" if names_type else None)
+
+
+def test_a_target_of_the_same_name_is_accepted_only_in_another_store(near, far, mock, new_node):
+    def attempt(s3):
+        twin = rules() | {"Role": "arn:aws:iam:::role/twin"}
+        return status_of(s3.put_bucket_replication, Bucket="second", ReplicationConfiguration=twin)
+
+    replicate(near, far)
+    other = Site.standalone(new_node("other")).start()
+    other.create(versioned=True)
+    with Gateway(far) as alias:
+        near.node.configure("proxy.remote.twin", endpoint=alias.url, access_key="a", secret_key="b", accounts=["*"])
+        near.start().create("second", versioned=True)
+        assert attempt(near.client(near.user("intern", "s3:*", resource="*"))) == 403
+        assert attempt(near.s3) == 400
+
+        alias.store, alias.keys = other, other.keys
+        for refusal in error(503, "SlowDown"), error(403, "AccessDenied"):
+            mock.quirk = lambda _, refusal=refusal: refusal
+            assert attempt(near.s3) == 503
+        mock.quirk = mock.forward
+        assert attempt(near.s3) == 200
