@@ -13,9 +13,10 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import install
@@ -69,6 +70,7 @@ class Bench:
     folder: Path
     rounds: int
     scale: float
+    before: Path | None
     has_missed: bool = False
 
     @contextlib.contextmanager
@@ -127,8 +129,35 @@ class Bench:
                 copy, check, peer = map(statistics.median, zip(*times, strict=True))
                 text = f"import of {count} x {size}: {copy:.2f} s, and {check:.2f} s to verify; rclone {peer:.2f} s"
                 self.judge(text, copy <= peer)
+                if self.before:
+                    self.compare_builds(f"import and verification of {size}", partial(self.time_import, source, bucket))
         finally:
             daemons.stop()
+
+    def time_import(self, source: S3Endpoint, bucket: str, program: Path | None) -> float:
+        with self.node(source, program) as node:
+            return node.command("import", "start", f"far/{bucket}") + node.command("import", "finish", bucket)
+
+    def time_replication(self, program: Path | None) -> float:
+        with self.node(None, program) as target, self.node(target.s3, program) as source:
+            for node in target, source:
+                node.create_versioned("replicated")
+            source.s3.request("PUT", "/replicated?replication=", RULES)
+            begun = time.monotonic()
+            self.fill(source.s3, "replicated", 5000, "4KiB")
+            source.command("replication", "verify", "replicated")
+            return time.monotonic() - begun
+
+    def compare_builds(self, what: str, seconds: Callable[[Path | None], float]) -> None:
+        """Judges the speed of this build divided by that of the other."""
+        builds, ratios = [None, self.before], []
+        for _ in range(3 * self.rounds):
+            builds.reverse()
+            times = {program: seconds(program) for program in builds}
+            ratios.append(times[self.before] / times[None])
+        low, ratio, high = statistics.quantiles(ratios, method="inclusive")
+        text = f"ratio {ratio:.2f} ({low:.2f} to {high:.2f}; target: 0.95)"
+        self.judge(f"{what} beside the other build: {text}", ratio >= 0.95)
 
     def memory(self) -> None:
         peaks = {}
@@ -188,6 +217,8 @@ class Bench:
             target.command("down")
             # Long turns, so that queueing in the background is charged to the bucket that caused it.
             self.compare("with the target down", 0.8, "put", 1.5, (source, "replicated"), (plain, "replicated"))
+        if self.before:
+            self.compare_builds("replication and verification of 4KiB", self.time_replication)
 
     def other_buckets(self, program: Path) -> None:
         with self.node() as now, self.node(program=program) as before:
@@ -205,17 +236,18 @@ def main() -> None:
     parts = {"import": Bench.imports, "memory": Bench.memory, "replication": Bench.replication}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the folder with kodiak and kodiak-bench")
-    parser.add_argument("--before", type=Path, help="another kodiak binary, to compare plain buckets with")
+    parser.add_argument("--before", type=Path, help="another kodiak binary, to compare transfers and plain buckets with")
     parser.add_argument("--only", nargs="*", choices=parts, default=list(parts))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of imported objects")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="kodiak-transfers-", dir="/var/tmp") as folder:
-        bench = Bench(given.programs.resolve(), Path(folder), given.rounds, given.scale)
+        before = given.before.resolve() if given.before else None
+        bench = Bench(given.programs.resolve(), Path(folder), given.rounds, given.scale, before)
         for part in given.only:
             parts[part](bench)
-        if given.before:
-            bench.other_buckets(given.before.resolve())
+        if before:
+            bench.other_buckets(before)
     raise SystemExit(bench.has_missed)
 
 
