@@ -33,7 +33,7 @@ SMOKE += iam sts identity_policies import_users rewind
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 # These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
-test-all dev-long unit-all histories soak cluster rolling-upgrade: export KODIAK_PROFILE ?= long
+test-all dev-long unit-all histories soak cluster remote-stores rolling-upgrade: export KODIAK_PROFILE ?= long
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$KODIAK_BUILT/kodiak}";
 
@@ -184,6 +184,9 @@ container: image ## Run the image and the Helm chart's pods with podman (needs r
 applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
 	@tests/applications/run tests/applications
 
+remote-stores: dev-long ## Test imports, replication and checkpoints with Ceph RGW, Garage and SeaweedFS (ARGS="-k 'not large'")
+	@tests/remotes/run tests/remotes $(ARGS)
+
 hypervisor: dev nextest ## Test the host's daemons and every hypervisor command with real guests
 	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system mtools
 	@scripts/isolated scripts/ignored-tests 'binary(network_api) & test(linuxbridge::)'
@@ -244,6 +247,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/volumes_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
 	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \

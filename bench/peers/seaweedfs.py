@@ -45,7 +45,7 @@ class SeaweedFS:
         # Every bucket takes several volumes: 8, the default, are few.
         daemons.start("weed", self.program, "server", f"-dir={folder}/data", "-ip=127.0.0.1", "-filer", "-s3",
                       f"-s3.config={folder}/s3.json", "-s3.port.iceberg=0", "-filer.disableDirListing",
-                      "-master.telemetry=false", "-volume.max=100", "-volume.preStopSeconds=0",
+                      "-master.telemetry=false", "-volume.max=300", "-volume.preStopSeconds=0",
                       "-master.peers=none", *options, *sockets)
         url = f"{'https' if tls else 'http'}://127.0.0.1:{s3}"
         daemons.wait("answer", daemon.answers(f"{url}/", tls and tls.ca_file))
