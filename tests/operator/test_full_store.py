@@ -219,6 +219,9 @@ def test_the_first_refused_overwrites_stay_readable_after_clients_use_up_their_s
 @pytest.mark.parametrize("policies", [6, 120], ids=["inline records", "records in blocks"])
 def test_access_is_revoked_on_a_full_store(new_node, disk, count, policies):
     node = new_node().up("--services", "none", "--device", *(disk(f"disk{number}", 80) for number in range(count)))
+    if policies > 50:
+        # The default for a disk of 640 MiB. A smaller reserve has space for only two such changes.
+        node.configure("storage", reserve="32MiB").restart()
     settings = node.endpoints()["s3"]
 
     def client(service, access_key, secret):

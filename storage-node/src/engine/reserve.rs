@@ -8,7 +8,7 @@
 //! | Data | Nothing |
 //! | WriteBack | The first half of the share of metadata |
 //! | Metadata | A quarter |
-//! | Urgent | What is left of the first half of the reserve, and then as WriteBack |
+//! | Urgent | What is left of the first half of the reserve, an eighth of the rest, and then as WriteBack |
 //! | Delete | Half of what is left |
 //! | Compaction | A quarter of what is left, for one step, after which it returns at least as much |
 //!
@@ -21,6 +21,8 @@ use kodiak_storage_api::NodeError;
 
 /// New metadata always leaves this much. Each start grants it a new share, which would otherwise end at zero.
 const METADATA_FLOOR: u64 = 2 << 20;
+/// Below this, urgent writes get only a share. All shares together then leave space for compaction to move a block.
+const URGENT_FLOOR: u64 = 16 << 20;
 /// RocksDB limits the size of one compaction, so a larger index needs no more temporary space than this.
 const MAX_INDEX_ALLOWANCE: u64 = 2 << 30;
 /// Write-backs may take the space that stays free divided by this.
@@ -37,7 +39,7 @@ pub enum Claim {
     WriteBack,
     /// A small record that frees nothing, such as a new container or a delete marker.
     Metadata,
-    /// A version that a read must write back, or a block of a change that revokes access.
+    /// A version that a read must write back, or a change that revokes access.
     Urgent,
     /// A record that turns another one into garbage, or completes a change that was already admitted.
     Delete,
@@ -53,6 +55,7 @@ pub struct Reserve {
     index_allowance: AtomicU64,
     /// Bytes that each kind has taken since the reserve was last whole.
     metadata: AtomicU64,
+    urgent: AtomicU64,
     deletes: AtomicU64,
 }
 
@@ -64,6 +67,7 @@ impl Reserve {
             is_configured: configured.is_some(),
             index_allowance: 0.into(),
             metadata: 0.into(),
+            urgent: 0.into(),
             deletes: 0.into(),
         }
     }
@@ -89,13 +93,17 @@ impl Reserve {
     pub fn admit(&self, claim: Claim, len: u64, free: u64) -> Result<u64, NodeError> {
         if let Some(spare) = free.checked_sub(self.size()) {
             self.metadata.store(0, Relaxed);
+            self.urgent.store(0, Relaxed);
             self.deletes.store(0, Relaxed);
             return Ok(spare);
         }
 
         let (taken, limit) = match claim {
             Claim::Compaction => return Ok(0),
-            Claim::Urgent if free >= (self.size() / 2).max(METADATA_FLOOR) => return Ok(0),
+            Claim::Urgent if free >= (self.size() / 2).max(URGENT_FLOOR) => return Ok(0),
+            Claim::Urgent if free >= METADATA_FLOOR && take(&self.urgent, len, free / WRITE_BACK_DIVISOR) => {
+                return Ok(0);
+            }
             Claim::Delete => (&self.deletes, free),
             Claim::Metadata if free >= METADATA_FLOOR => (&self.metadata, free / 3),
             Claim::WriteBack | Claim::Urgent if free >= METADATA_FLOOR => {
@@ -103,8 +111,7 @@ impl Reserve {
             }
             Claim::Metadata | Claim::WriteBack | Claim::Urgent | Claim::Data => return Err(NodeError::Full),
         };
-        let take = |taken: u64| (taken + len <= limit).then_some(taken + len);
-        taken.fetch_update(Relaxed, Relaxed, take).map(|_| 0).map_err(|_| NodeError::Full)
+        if take(taken, len, limit) { Ok(0) } else { Err(NodeError::Full) }
     }
 
     /// Whether [`Reserve::admit`] would take the record of a large object now.
@@ -123,6 +130,11 @@ impl Reserve {
     pub fn renew_deletes(&self) {
         self.deletes.store(0, Relaxed);
     }
+}
+
+/// Adds `len` to what a kind of write has taken, unless that would exceed `limit`.
+fn take(taken: &AtomicU64, len: u64, limit: u64) -> bool {
+    taken.fetch_update(Relaxed, Relaxed, |taken| (taken + len <= limit).then_some(taken + len)).is_ok()
 }
 
 #[cfg(test)]
@@ -162,14 +174,26 @@ mod tests {
     }
 
     #[test]
-    fn metadata_leaves_space_for_urgent_writes_and_those_for_deletes() {
-        let reserve = Reserve::new(None, 100 * MIB);
-        assert_eq!(exhaust(&reserve, Claim::Metadata, 16 * MIB), 12 * MIB);
+    fn urgent_writes_have_their_own_share_and_leave_space_to_move_a_block() {
+        for order in [[Claim::Metadata, Claim::Urgent], [Claim::Urgent, Claim::Metadata]] {
+            let reserve = Reserve::new(None, 100 * MIB);
+            let mut free = 16 * MIB;
+            for claim in order {
+                let left = exhaust(&reserve, claim, free);
+                assert!(free - left > MIB, "{claim:?} in {order:?}");
+                free = left;
+            }
+            assert!(exhaust(&reserve, Claim::Delete, free) > 5 * MIB);
+        }
+    }
 
-        assert_eq!(exhaust(&reserve, Claim::Urgent, 12 * MIB), 8 * MIB);
-        // The records that they replaced have been freed.
-        assert_eq!(exhaust(&reserve, Claim::Urgent, 11 * MIB), 8 * MIB);
-        assert_eq!(exhaust(&reserve, Claim::Delete, 8 * MIB), 4 * MIB);
+    #[test]
+    fn urgent_writes_reuse_the_space_of_the_records_that_they_replaced() {
+        let reserve = Reserve::new(None, 20 << 30);
+        assert_eq!(exhaust(&reserve, Claim::Metadata, 1024 * MIB), 768 * MIB);
+
+        assert_eq!(exhaust(&reserve, Claim::Urgent, 768 * MIB), 448 * MIB);
+        assert!(exhaust(&reserve, Claim::Urgent, 768 * MIB) <= 512 * MIB);
     }
 
     #[test]

@@ -14,6 +14,10 @@ use crate::replica::forget;
 
 /// The claim of data that replaces a damaged record. Compaction cannot free that record's segment before.
 const REPAIR: Claim = Claim::Metadata;
+/// The account in which the proxy stores IAM records.
+const IAM_ACCOUNT: &str = ".iam";
+/// An IAM change that adds at most this many bytes, such as deactivating a key, counts as a delete.
+const IAM_SLACK: u64 = 64;
 
 /// The claim of a block that replaces `old`.
 pub(super) fn of_block(key: &BlockKey, old: Option<BlockEntry>) -> Claim {
@@ -43,6 +47,11 @@ pub(super) fn of_object(write: &ObjectWrite, old: Option<ObjectEntry>) -> Claim 
             Layout::Extents(extents) if !extents.is_empty() => Claim::WriteBack,
             _ => Claim::Data,
         };
+    }
+    if write.path.account() == IAM_ACCOUNT {
+        let inline = write.inline.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        let is_paid_for = old.is_some_and(|old| inline <= u64::from(old.location.data_len) + IAM_SLACK);
+        return if is_paid_for { Claim::Delete } else { Claim::Urgent };
     }
     match Pending::of(&record.listing) {
         Some(Pending::Delete) => Claim::Delete,

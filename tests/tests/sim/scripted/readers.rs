@@ -1,6 +1,6 @@
 //! Downloads through another node than the one that frees their blocks.
 
-use kodiak_proxy::store::OpenObject;
+use kodiak_proxy::store::{OpenObject, PARTS};
 use kodiak_storage_api::{ObjectWrite, Stamp, Version};
 
 use super::*;
@@ -93,4 +93,37 @@ fn a_reader_keeps_blocks_that_were_queued_before_it_began() {
             assert_eq!(read(&object).await, Ok("old".into()), "opened after {delay} ms");
         });
     }
+}
+
+#[test]
+fn a_reader_keeps_a_later_part_that_an_abort_removed_after_the_completion() {
+    simulate(async {
+        let cluster = Cluster::start(1).await;
+        let (proxy, account) = (&cluster.proxies[0], format!("{PARTS}a"));
+        proxy.create_container(&account, "c", POLICY, Vec::new()).await.expect("a container");
+        let parts = ["upload/1", "upload/2"].map(|name| ObjectPath::new(&account, "c", name));
+        let mut extents = Vec::new();
+        for (part, body) in parts.iter().zip(["first ", "second"]) {
+            let mut upload = proxy.upload(part.clone(), POLICY, true).part_of(&path("key"));
+            upload.write(Bytes::from(body)).await.expect("written");
+            let staged = upload.finish().await.expect("staged");
+            let record =
+                proxy.commit(staged, NewObject::default(), Precondition::None).await.expect("a part");
+            extents.extend_from_slice(record.owned_extents());
+        }
+        let completed =
+            proxy.assemble(path("key"), POLICY, extents, NewObject::default(), Precondition::None);
+        completed.await.expect("completed");
+        let object = cluster.proxies[1].open(&path("key"), POLICY).await.expect("opened");
+
+        proxy.forget(&parts[0], POLICY).await.expect("moved");
+        proxy.delete_object(&parts[1], POLICY, Precondition::None).await.expect("aborted");
+        put(proxy, "key", "new", Data::Inline).await.expect("stored");
+        sleep(SETTLE).await;
+        assert_eq!(read(&object).await, Ok("first second".into()));
+
+        drop(object);
+        sleep(SETTLE).await;
+        assert_eq!(cluster.blocks().await, 0);
+    });
 }
