@@ -109,6 +109,19 @@ def test_retention_deletes_only_the_schedules_own_complete_backups(user):
     assert ids(backups(user)) == ids([protected, kept, damaged, newest])
 
 
+def test_a_backup_that_is_marked_as_expired_goes_only_when_the_schedule_allows(user):
+    server = boot(user)
+    marked = back_up_months_later(user, server, "monthly=2")
+    patch = json.dumps([{"op": "replace", "path": "/backup_state", "value": "expired"}])
+    headers = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
+    user.call("PATCH", "image", f"/images/{marked['id']}", data=patch, headers=headers)
+
+    second = back_up_months_later(user, server, "monthly=2")
+    assert ids(backups(user)) == ids([marked, second])
+    third = back_up_months_later(user, server, "monthly=2")
+    assert ids(backups(user)) == ids([second, third])
+
+
 def test_a_failed_backup_is_shown_leaves_nothing_and_keeps_the_last_one(cloud, ui, user):
     server = boot(user, volumes=[BLANK, BLANK])
     cloud.admin.call("PUT", "block-storage", f"/os-quota-sets/{user.project_id}", json={"quota_set": {"backups": 3}})

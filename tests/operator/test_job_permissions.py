@@ -109,7 +109,7 @@ def test_setting_a_volumes_schedule(node, volume_project):
                 check(cinder.send(method, target, json=body), needs, granted)
                 assert owner("GET", f"{path}/metadata").json()["metadata"] == (old | new if needs <= granted else old)
 
-        cinder("DELETE", f"{path}/metadata/backup_schedule")
+        check(cinder.send("DELETE", f"{path}/metadata/backup_schedule"), {CREATE, DELETE}, granted)
         scheduled = {"volume": {"size": 1, "metadata": SCHEDULE}}
         check(cinder.send("POST", "/volumes", json=scheduled), {CREATE, DELETE}, granted)
 
@@ -122,6 +122,8 @@ def test_marking_a_backup_for_expiry(node, volume_project):
         source = {"volume_id": available(owner, "volume", size=1)}
         backup = available(owner, "backup", **source)
         check(cinder.send("PUT", f"/backups/{backup}", json={"backup": mark}), {DELETE}, granted)
+        part = {"metadata": {"server_backup": "an-image"}}
+        check(cinder.send("PUT", f"/backups/{backup}", json={"backup": part}), {DELETE}, granted)
         check(cinder.send("POST", "/backups", json={"backup": source | mark}), {CREATE, DELETE}, granted)
 
 

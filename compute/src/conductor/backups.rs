@@ -1,7 +1,7 @@
 //! Creating and expiring the scheduled backups of a whole server.
 
 use futures_util::{StreamExt, stream};
-use kodiak_service::schedule::Made;
+use kodiak_service::schedule::{Made, Schedule};
 use kodiak_service::{Error, Result};
 use serde::Deserialize;
 
@@ -149,7 +149,8 @@ impl Conductor {
         }
         let expired = schedule.spare(&restorable);
         for image in &images {
-            if !image.protected && (expired.contains(&&*image.id) || has(image, STATE, EXPIRED)) {
+            let is_interrupted = has(image, STATE, EXPIRED) && would_expire(&schedule, &restorable, image);
+            if !image.protected && (expired.contains(&&*image.id) || is_interrupted) {
                 self.expire(server, image).await?;
             }
         }
@@ -168,4 +169,11 @@ impl Conductor {
         }
         self.delete_image(server, &image.id).await
     }
+}
+
+/// Whether the schedule would delete the image if it were whole. Its mark alone is no proof, since users can set it.
+fn would_expire(schedule: &Schedule, restorable: &[Made], image: &Image) -> bool {
+    let Ok(at) = image.created_at.parse() else { return false };
+    let all = [restorable, &[Made::new(image.id.to_string(), at, Some(true))]].concat();
+    schedule.spare(&all).contains(&&*image.id)
 }

@@ -183,7 +183,7 @@ async fn update(
         }
         if let Some(metadata) = changes.metadata {
             let metadata = Attributes::from(metadata);
-            call.permit_backup_metadata(&backup.project_id, &backup.metadata, &metadata)?;
+            call.permit_backup_update(&backup.project_id, &backup.metadata, &metadata)?;
             backup.metadata = metadata;
         }
         backup.updated_at = Some(Timestamp::now());

@@ -8,6 +8,8 @@ use crate::model::{CONTAINER, SCHEDULE, has_schedule, is_scheduled};
 
 const CREATE: &str = "backup:create";
 const DELETE: &str = "backup:delete";
+/// The metadata key that makes a backup a part of a server's backup, with which it expires.
+const SERVER_BACKUP: &str = "server_backup";
 
 impl Call {
     fn require(&self, rule: &str, project: &str) -> Result<()> {
@@ -19,7 +21,7 @@ impl Call {
         self.require(DELETE, project)
     }
 
-    /// Keeping or stopping a schedule needs no permission.
+    /// Keeping a schedule, or setting it to `none`, needs no permission. Removing it lets that of the volume type take over.
     pub(super) fn permit_volume_metadata(
         &self,
         project: &str,
@@ -27,7 +29,7 @@ impl Call {
         new: &Attributes,
     ) -> Result<()> {
         let has_changed = |key: &str| old.get(key) != new.get(key);
-        if has_changed(SCHEDULE) && has_schedule(new) {
+        if has_changed(SCHEDULE) && (has_schedule(new) || !new.contains_key(SCHEDULE)) {
             self.permit_schedule(project)?;
         }
         // A server's schedule also uses the container, so it matters on a volume without a schedule.
@@ -35,6 +37,19 @@ impl Call {
             self.require(CREATE, project)?;
         }
         Ok(())
+    }
+
+    /// [`Call::permit_backup_metadata`] for an existing backup, which may be another user's.
+    pub(super) fn permit_backup_update(
+        &self,
+        project: &str,
+        old: &Attributes,
+        new: &Attributes,
+    ) -> Result<()> {
+        if new.contains_key(SERVER_BACKUP) && new.get(SERVER_BACKUP) != old.get(SERVER_BACKUP) {
+            self.require(DELETE, project)?;
+        }
+        self.permit_backup_metadata(project, old, new)
     }
 
     /// A backup that is marked as scheduled expires, or makes an older one expire.
