@@ -269,3 +269,12 @@ def test_an_unknown_result_and_a_reached_limit_are_reported(node):
     for value, status in (("bogus", 400), ("Denied", 200)):
         assert search(node, node.admin_token(), f"result={value}").status_code == status
     assert "Stopped at the limit of 1." in node.cli("audit", "--limit", 1).stderr
+
+
+def test_a_sessions_access_key_leads_to_its_user(node):
+    iam = aws(node, "iam")
+    arn = iam.create_user(UserName="leaky")["User"]["Arn"]
+    key = iam.create_access_key(UserName="leaky")["AccessKey"]
+    login = boto3.Session(key["AccessKeyId"], key["SecretAccessKey"], region_name=iam.meta.region_name)
+    session = login.client("sts", endpoint_url=iam.meta.endpoint_url).get_session_token()["Credentials"]
+    assert arn in node.cli("audit", session["AccessKeyId"]).stdout

@@ -65,7 +65,8 @@ def test_minio_with_a_self_signed_certificate_and_default_retention(site, root, 
         assert write_and_expire(site.connect(minio, ca_file=certificate), minio)
 
         site.node.configure("proxy.remote.far", ca_file=str(self_signed(root / "other.crt")))
-        assert "into ca_file" in site.fails("checkpoint list")
+        error = site.fails("checkpoint list")
+        assert "into ca_file" in error and "OtherError" not in error
     finally:
         minio.kill()
 

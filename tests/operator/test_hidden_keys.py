@@ -2,10 +2,13 @@
 
 import io
 import json
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from framework import wait_until
 from sites import B, Minio
 
 pytestmark = pytest.mark.long
@@ -55,6 +58,7 @@ def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, ve
         found = map(json.loads, near.run(f"import scan far {far.folder}/drive --json").splitlines())
         hidden = {key: len(versions) for key, versions in expected.items() if key.startswith("a/")}
         assert {it["key"]: it["versions"] for it in found} == hidden
+    assert f"copied, {sum(map(len, expected.values()))} versions (6.0 MiB)" in near.run("import status --wait")
     done = near.node.cli("import", "finish", "--all", "--deep")
     far.kill()
 
@@ -64,8 +68,8 @@ def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, ve
 
 
 def test_a_finish_without_a_scan_says_so_until_a_later_scan_finds_nothing_missing(near, far):
-    def states():
-        return [line.split(": ")[1] for line in near.run("import status").splitlines() if " from far/" in line]
+    def states(run):
+        return [line.split(": ")[1] for line in run("import status").splitlines() if " from far/" in line]
 
     for bucket in "data", "empty", "whole":
         far.create(bucket, versioned=True)
@@ -82,11 +86,94 @@ def test_a_finish_without_a_scan_says_so_until_a_later_scan_finds_nothing_missin
     done = near.node.cli("import", "finish", "--all")
     assert "Not checked in data, whole:" in done.stderr and "Keep the source running" in done.stdout
     partly = "finished for the listed keys only"
-    assert states() == [partly, "finished", partly]
+    assert states(near.run) == [partly, "finished", partly]
 
     output = near.fails(scan(far, "drive"))
     assert 'data: "a/b": ' in output and "the import has finished" in output and "1 of 2 hidden keys" in output
-    assert states() == [partly, "finished", "finished"]
+    assert states(near.fails) == [partly, "finished", "finished"]
+
+
+def start_with_hidden_key(near, far):
+    """Returns the source's id of the key's older version."""
+    far.create(versioned=True)
+    far.put("a")
+    older = far.put("a/b", b"1")
+    far.put("a/b", b"2")
+    assert "can switch after `kodiak import scan`" in near.run("import start far")
+    return older
+
+
+def history(near, key, bucket="data"):
+    versions = near.versions(bucket)[key]
+    return [None if is_marker else near.get(key, Bucket=bucket, VersionId=it) for it, is_marker in versions]
+
+
+@pytest.mark.parametrize("rounds", [[[b"3"]], [[b"3", b"4"], [None], [b"5"]]])
+def test_writes_to_a_scanned_key_need_another_scan_and_duplicate_nothing(near, far, rounds):
+    start_with_hidden_key(near, far)
+    expected = [b"2", b"1"]
+    for bodies in rounds:
+        near.run(scan(far, "drive"))
+        near.run("import status --wait")
+        for body in bodies:
+            far.put("a/b", body) if body else far.s3.delete_object(**B, Key="a/b")
+            expected.insert(0, body)
+        near.fails("import finish data")
+        near.run("import start far")
+        output = near.fails("import finish data")
+        assert "`kodiak import scan` again" in output and "deleted at the source" not in output
+
+    near.run(scan(far, "drive"))
+    near.run("import finish data --deep")
+    assert history(near, "a/b") == expected
+
+
+@pytest.mark.parametrize("far", [["a{1...4}"]], indirect=True)
+def test_a_listed_write_after_the_scan_needs_another_scan_of_every_drive(near, far):
+    start_with_hidden_key(near, far)
+    near.run(scan(far, "a1", "a2", "a3", "a4"))
+    later = datetime.now(UTC) + timedelta(seconds=2)
+    wait_until("the clocks' tolerance has passed", lambda: datetime.now(UTC) > later)
+    for key in "a", "a/c":
+        far.put(key)
+    near.run("import start far")
+
+    for drives in ["a1", "a2"], ["a3", "a4"]:
+        assert '"a": it was written at the source after the scan' in near.fails("import finish data")
+        near.run(scan(far, *drives))
+    stated = re.search(r"as of the scan at (\S+Z)", near.run("import finish data"))[1]
+    assert later.replace(microsecond=0) <= datetime.fromisoformat(stated) <= datetime.now(UTC)
+    assert history(near, "a/c") == [b"old"]
+
+
+@pytest.mark.parametrize("scanned", [False, True])
+def test_a_scan_takes_back_a_finish_and_a_second_import_gets_the_missing_keys(near, far, scanned):
+    start_with_hidden_key(near, far)
+    if scanned:
+        near.run(scan(far, "drive"))
+    far.put("a/c")
+    near.run("import finish data")
+    assert '"a/c": ' in near.fails(scan(far, "drive"))
+    output = near.fails("import finish --all")
+    assert "missing in data" in output and ": finished\n" not in output
+
+    assert "is not imported from far" in near.fails(scan(far, "drive") + " --bucket again")
+    near.run("import start far/data --to again")
+    near.run(scan(far, "drive") + " --bucket again")
+    assert ": finished\n" in near.run("import finish again")
+    far.kill()
+    assert history(near, "a/b", "again") == [b"2", b"1"]
+    near.s3.copy_object(**B, Key="a/c", CopySource="again/a/c")
+    assert near.get("a/c") == b"old"
+
+
+def test_a_finish_names_the_versions_that_a_delete_before_the_scan_has_kept_out(near, far):
+    older = start_with_hidden_key(near, far)
+    near.s3.delete_object(**B, Key="a/b")
+    near.fails(scan(far, "drive"))
+    output = near.run("import finish data")
+    assert "Warning: Only at the source" in output and f'"a/b": version {older}' in output
+    assert history(near, "a/b") == [None, b"2"]
 
 
 def test_a_scan_checks_a_bucket_whose_import_is_not_reported(near, far):
@@ -96,6 +183,10 @@ def test_a_scan_checks_a_bucket_whose_import_is_not_reported(near, far):
     assert "Found 0 hidden keys in 1 bucket" in near.run(scan(far, "drive"))
     for key in "a/b", "a":
         far.put(key)
+    assert 'data: "a/b": ' in near.fails(scan(far, "drive"))
+
+    far.create("logs")
+    near.run("import start far/logs")
     assert 'data: "a/b": ' in near.fails(scan(far, "drive"))
 
 

@@ -318,6 +318,24 @@ def test_a_finish_of_nothing_fails_only_after_a_refused_start(near, far):
 
 
 @pytest.mark.long
+def test_a_refused_start_counts_for_as_long_as_its_remote_is_imported(near, far):
+    libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") or pytest.skip("faketime is not installed")
+    for site in near, far:
+        site.create()
+        site.put("key")
+    assert "not empty" in near.fails("import start far")
+    far.create("logs")
+    near.run("import start far/logs")
+
+    later = {"LD_PRELOAD": libraries[0], "FAKETIME": "+25h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    for site in near, far:
+        site.node.restart(**later)
+
+    result = near.node.cli("import", "finish", "--all", check=False, **later)
+    assert result.returncode == 1 and "not imported: data." in result.stderr
+
+
+@pytest.mark.long
 def test_a_finish_of_all_knows_the_sources_of_imports_that_are_no_longer_reported(near, far):
     libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") or pytest.skip("faketime is not installed")
     for bucket in "data", "namesake", "renamed":

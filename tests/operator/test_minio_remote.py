@@ -101,6 +101,37 @@ def test_a_listing_that_minio_ends_early_is_complete(near, far, versioned):
     assert [it["Key"] for it in versions] == keys[31:34]
 
 
+def test_copies_that_minio_hides_are_neither_missing_nor_sent_again(near, far):
+    for store in near, far:
+        store.create(versioned=True)
+    near.replicate()
+    for key in "a", *["a/b", "a/deleted", "open/b"] * 3:
+        near.put(key)
+    near.s3.delete_object(**B, Key="a/deleted")
+    assert "Not checked: 5 older versions" in near.run("replication verify data")
+
+    files = [far.folder / "drive/data/a" / name / "xl.meta" for name in ("b", "deleted")]
+    before = [file.read_bytes() for file in files]
+    near.run("replication verify data --repair")
+    assert [file.read_bytes() for file in files] == before
+
+    far.s3.delete_object(**B, Key="a/b")
+    far.s3.delete_object(**B, Key="open/b", VersionId=far.versions()["open/b"][-1][0])
+    assert near.fails("replication verify data").count("is missing") == 2
+    near.run("replication verify data --repair")
+    assert far.get("a/b") == b"old"
+
+
+def test_a_refused_key_leaves_the_backlog_with_its_last_version(near, far):
+    for store in near, far:
+        store.create(versioned=True)
+    near.connect(far, buckets=["data"]).replicate()
+    version = near.put("../q")
+    assert "could lead out of the buckets" in near.fails("replication verify data")
+    near.s3.delete_object(**B, Key="../q", VersionId=version)
+    assert "caught up" in near.run("replication verify data")
+
+
 def test_listings_keep_the_sources_milliseconds(near, far):
     def times(store):
         return {it["Key"]: it["LastModified"] for it in store.s3.list_objects_v2(**B)["Contents"]}

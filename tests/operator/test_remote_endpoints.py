@@ -43,6 +43,7 @@ def test_only_the_listed_certificate_is_trusted_and_the_error_names_the_region(n
     good = self_signed(root / "good.crt")
     redirected = error(good)
     assert "in the region eu-west-1" in redirected and "Use the specified endpoint." in redirected
-    assert "ca_file" in error(self_signed(root / "impostor.crt"), trusted=good)
+    untrusted = error(self_signed(root / "impostor.crt"), trusted=good)
+    assert "not trusted" in untrusted and "ca_file" in untrusted and "OtherError" not in untrusted
     assert "Expired" in error(self_signed(root / "old.crt", days_left=-1))
     assert "not valid for name" in error(self_signed(root / "other.crt", address="127.0.0.2"))

@@ -230,7 +230,9 @@ def test_a_deep_verification_reads_a_kodiak_replica(near, far):
     fill(near, locked=False)
     count = sum(not is_marker for versions in near.versions().values() for _, is_marker in versions)
     assert f"Content checked: {count} by ETag" in near.run("replication verify data")
-    assert "AccessDenied" in near.fails("replication verify data --deep")
+    denied = near.fails("replication verify data --deep")
+    assert "AccessDenied" in denied and "s3:GetObjectVersion" in denied
+    assert " 0 differences" in denied and "--repair" not in denied
 
     near.connect(far, far.user("reader", *replicates, "s3:GetObjectVersion"))
     assert f"Content checked: {count} by reading both sides" in near.run("replication verify data --deep")

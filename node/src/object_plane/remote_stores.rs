@@ -94,9 +94,7 @@ struct Http {
 fn root_cause(error: impl Into<anyhow::Error>) -> String {
     let cause = error.into().root_cause().to_string();
     if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
-        return format!(
-            "{cause}. Put the remote's certificate, or that of its CA, into the remote's ca_file"
-        );
+        return "its certificate is not trusted. Put the remote's certificate, or that of its CA, into the remote's ca_file".into();
     }
     cause
 }

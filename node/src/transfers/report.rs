@@ -1,7 +1,7 @@
 //! The state of one bucket's import or replication, and its text.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::ensure;
 use bytesize::ByteSize;
@@ -46,6 +46,10 @@ struct Checks {
     checksum: u64,
     etag: u64,
     size: u64,
+    /// Not checked, because a MinIO target does not list them.
+    hidden: u64,
+    /// Not read by a deep verification, because the target has denied it.
+    denied: u64,
 }
 
 /// One walk through a bucket's listing.
@@ -61,7 +65,7 @@ pub struct Pass {
     deep: bool,
     #[serde(default)]
     checks: Checks,
-    /// The versions that a replication does not send back, because the target has deleted them.
+    /// The versions that are not copied, because that could undo a delete at the destination.
     #[serde(default)]
     left_out_count: u64,
     #[serde(default)]
@@ -88,6 +92,10 @@ pub struct Report {
     /// Whether the import was started together with all other buckets of its remote.
     #[serde(default)]
     pub of_all: bool,
+    /// When the oldest scan of the source's drives began, in seconds since 1970.
+    oldest_scan: Option<u32>,
+    #[serde(default)]
+    lacks_hidden_keys: bool,
     pub total: Option<Totals>,
     pub pass: Option<Pass>,
     pub verification: Option<Pass>,
@@ -149,7 +157,18 @@ impl Report {
             "{:?} was verified without --deep, by another command or by a node that needs an upgrade",
             self.bucket
         );
+        let denied = self.last_verification().map_or(0, |pass| pass.checks.denied);
+        ensure!(
+            denied == 0,
+            "the target refused to read {} (AccessDenied). For --deep, allow the remote's key s3:GetObjectVersion",
+            count(denied as usize, "version")
+        );
         Ok(())
+    }
+
+    /// Whether a scan after the finish has found keys that were not imported.
+    pub fn lacks_hidden_keys(&self) -> bool {
+        self.lacks_hidden_keys
     }
 
     fn headline(&self) -> String {
@@ -218,7 +237,17 @@ fn list_checks(f: &mut fmt::Formatter<'_>, checks: &Checks) -> fmt::Result {
         .filter(|(versions, _)| *versions > 0)
         .map(|(versions, how)| format!("{versions} {how}"))
         .collect();
-    if used.is_empty() { Ok(()) } else { write!(f, "\n  Content checked: {}", used.join(", ")) }
+    if !used.is_empty() {
+        write!(f, "\n  Content checked: {}", used.join(", "))?;
+    }
+    if checks.hidden > 0 {
+        write!(
+            f,
+            "\n  Not checked: {} of keys that MinIO hides",
+            count(checks.hidden as usize, "older version")
+        )?;
+    }
+    Ok(())
 }
 
 fn list(f: &mut fmt::Formatter<'_>, problems: &[Problem], total: u64) -> fmt::Result {
@@ -240,14 +269,27 @@ impl fmt::Display for Report {
             let which = if *done { "Last" } else { "Running" };
             write!(f, "\n  {which} verification: {seen}, {}", count(*problem_count as usize, "difference"))?;
         }
-        if let Some(pass) = self.last_verification() {
-            list_checks(f, &pass.checks)?;
+        let Some(pass) = self.last_verification() else { return Ok(()) };
+        list_checks(f, &pass.checks)?;
+        if let Some(seconds) = self.oldest_scan.filter(|_| self.state == State::Finished) {
+            let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.into()));
+            write!(
+                f,
+                "\n  Hidden keys: as of the scan at {time}. Scan again if MinIO has had writes since."
+            )?;
         }
-        let Some(pass) = self.checked_pass() else { return Ok(()) };
-        list(f, &pass.problems, pass.problem_count)?;
+        if let Some(pass) = self.checked_pass() {
+            list(f, &pass.problems, pass.problem_count)?;
+        }
         if pass.left_out_count > 0 {
             let versions = count(pass.left_out_count as usize, "version");
-            write!(f, "\n  Deleted at the target and not sent back: {versions}")?;
+            let label = match self.kind {
+                Kind::Import => {
+                    "Warning: Only at the source, because a client has deleted the hidden key or its version"
+                }
+                Kind::Replication => "Deleted at the target and not sent back",
+            };
+            write!(f, "\n  {label}: {versions}")?;
         }
         list(f, &pass.left_out, pass.left_out_count)
     }

@@ -10,9 +10,9 @@ mod users;
 mod warnings;
 mod xl_meta;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
-use kodiak_node::transfers::{Client, Kind, Report, State};
+use kodiak_node::transfers::{Client, Kind, Report, State, printable};
 
 const REMEDY: &str = "Fix the cause and run `kodiak import start` again. If `finish` lists only keys that you can give up, add --force";
 
@@ -63,6 +63,14 @@ fn conclude(client: &Client, reports: &mut [Report], wait: bool) -> Result<()> {
         client.follow(reports, is_idle)?;
     }
     client.show(reports, REMEDY)?;
+    let incomplete: Vec<_> =
+        reports.iter().filter(|it| it.lacks_hidden_keys()).map(|it| printable(&it.bucket)).collect();
+    ensure!(
+        incomplete.is_empty(),
+        "a scan after the finish found hidden keys that are missing in {}. Keep the source running, and import it \
+         again with `kodiak import start REMOTE/BUCKET --to NEW`",
+        incomplete.join(", ")
+    );
     client.advise(if reports.is_empty() {
         "No bucket is being imported."
     } else if !reports.iter().all(is_idle) {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use kodiak_node::layout::count;
 use kodiak_node::output::{complain, say, with_causes};
-use kodiak_node::transfers::{Client, Kind, State, printable};
+use kodiak_node::transfers::{Client, Kind, printable};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -28,6 +29,9 @@ pub struct Scan {
     /// MinIO's data directory. With several drives, give all of this host, and repeat that on each host.
     #[arg(value_name = "DRIVE", required = true)]
     drives: Vec<PathBuf>,
+    /// Scan only for this bucket of this store. Default: all that are imported from the remote.
+    #[arg(long)]
+    bucket: Option<String>,
     #[command(flatten)]
     client: Client,
 }
@@ -56,14 +60,18 @@ struct Bucket<'a> {
     source: String,
 }
 
-pub(super) fn run(Scan { remote, drives, client }: Scan) -> Result<()> {
+pub(super) fn run(Scan { remote, drives, bucket, client }: Scan) -> Result<()> {
     let drives = drives.iter().map(|path| Drive::open(path)).collect::<Result<Vec<_>>>()?;
     let deployments: BTreeSet<_> = drives.iter().map(|drive| &drive.deployment).collect();
     ensure!(
         deployments.len() == 1,
         "the drives belong to several MinIO deployments. Give only those of {remote}"
     );
-    let buckets = buckets(&client, &drives, &remote)?;
+    let mut buckets = buckets(&client, &drives, &remote)?;
+    if let Some(name) = bucket {
+        buckets.retain(|bucket| bucket.name == name);
+        ensure!(!buckets.is_empty(), "{name:?} is not imported from {remote}. See `kodiak import status`");
+    }
     ensure!(
         !buckets.is_empty(),
         "no bucket is being imported from {remote}. Run `kodiak import start` first"
@@ -96,11 +104,9 @@ fn buckets<'a>(client: &'a Client, drives: &'a [Drive], remote: &str) -> Result<
     }
 
     let mut buckets = Vec::new();
-    let mut is_running = false;
     for report in client.reports(Kind::Import, None)? {
         unreported.remove(&report.bucket);
         if report.remote.as_deref() == Some(remote) {
-            is_running |= report.state != State::Finished;
             unreported.remove(&report.remote_bucket);
             buckets.push(Bucket {
                 client,
@@ -113,7 +119,7 @@ fn buckets<'a>(client: &'a Client, drives: &'a [Drive], remote: &str) -> Result<
     }
 
     // A finished import is reported for only a day. After that, the bucket is assumed to have its source's name.
-    for name in unreported.into_iter().filter(|_| !is_running) {
+    for name in unreported {
         match client.call::<Value>("status", json!({ "bucket": name })) {
             Ok(_) => buckets.push(Bucket { client, drives, account: None, source: name.clone(), name }),
             Err(error) => {
@@ -135,6 +141,7 @@ impl Bucket<'_> {
         // From here on, the import cannot finish before every drive is scanned.
         let mut gap = self.send(json!({}))?.problem;
 
+        let began = Instant::now();
         let mut keys = BTreeSet::new();
         let mut scanned = Vec::new();
         for drive in self.drives {
@@ -162,7 +169,10 @@ impl Bucket<'_> {
             // The drives do not count, but the other keys are copied.
             return self.send(json!({})).map(drop);
         }
-        for drives in scanned.chunks(DRIVES_PER_REQUEST) {
+        for drives in scanned.chunks_mut(DRIVES_PER_REQUEST) {
+            for drive in &mut *drives {
+                drive["elapsed"] = json!(began.elapsed().as_micros() as u64);
+            }
             gap = self.send(json!({ "drives": drives }))?.problem;
         }
         gap.map_or(Ok(()), |gap| Err(anyhow!("{gap}. Scan every drive, on each of MinIO's hosts")))

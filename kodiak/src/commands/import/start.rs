@@ -143,9 +143,11 @@ pub(super) fn run(arguments: Start) -> Result<()> {
     // Applications are stopped at this point, so a refusal must not wait for the other buckets' copies.
     let wait = refused.is_empty() && !arguments.detach;
     if refused.is_empty() && !reports.is_empty() {
-        client.advise(
-            "Started. Applications can switch now. The server keeps copying if this command is interrupted.",
-        );
+        let needs_scan = warnings.lines().any(|line| line.contains("`kodiak import scan`"));
+        let when = if needs_scan { "after `kodiak import scan`" } else { "now" };
+        client.advise(&format!(
+            "Started. Applications can switch {when}. The server keeps copying if this command is interrupted."
+        ));
     }
     let outcome = if refused.is_empty() || !reports.is_empty() {
         super::conclude(client, &mut reports, wait)

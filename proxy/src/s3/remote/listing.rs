@@ -298,7 +298,8 @@ impl Bucket {
             }
             (query.token, query.limit) = (page.next, limit - versions.len());
         }
-        if versions.is_empty() && key.contains('/') && !self.client.is_local {
+        // MinIO cannot hold a key with `..`, and the remote's limits can refuse a request for one.
+        if versions.is_empty() && key.contains('/') && before_dots(key) == key && !self.client.is_local {
             versions.extend(self.unlisted(key).await?);
         }
         versions.truncate(limit);

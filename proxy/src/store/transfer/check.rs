@@ -2,11 +2,11 @@
 
 use futures_util::future::try_join;
 use futures_util::{TryFutureExt, TryStreamExt};
-use kodiak_storage_api::VersionId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::TransferError;
+use super::job::Total;
 use super::remote::Result;
 use crate::store::{ByteStream, StoreError};
 
@@ -58,6 +58,10 @@ pub(super) struct Checks {
     etag: u64,
     checksum: u64,
     bytes: u64,
+    /// Not checked, because a MinIO target does not list them.
+    hidden: u64,
+    /// Not read by a deep verification, because the target has denied it.
+    denied: u64,
 }
 
 impl std::ops::AddAssign for Checks {
@@ -66,6 +70,8 @@ impl std::ops::AddAssign for Checks {
         self.etag += other.etag;
         self.checksum += other.checksum;
         self.bytes += other.bytes;
+        self.hidden += other.hidden;
+        self.denied += other.denied;
     }
 }
 
@@ -73,7 +79,9 @@ impl std::ops::AddAssign for Checks {
 pub(super) struct Finding {
     pub(super) problem: Option<String>,
     pub(super) checks: Checks,
-    pub(super) left_out: Vec<VersionId>,
+    pub(super) left_out: Vec<String>,
+    /// The versions that no listing has counted.
+    pub(super) unlisted: Total,
 }
 
 /// The verification of one key.
@@ -82,7 +90,8 @@ pub(super) struct Comparison {
     /// Whether to read both sides.
     pub(super) is_deep: bool,
     checks: Mutex<Checks>,
-    left_out: Mutex<Vec<VersionId>>,
+    left_out: Mutex<Vec<String>>,
+    unlisted: Mutex<Total>,
 }
 
 impl Comparison {
@@ -100,19 +109,39 @@ impl Comparison {
         }
     }
 
-    /// Notes a version that is not sent back, because the target has deleted it.
-    pub(super) fn leave_out(&self, id: VersionId) {
-        self.left_out.lock().push(id);
+    pub(super) fn count_hidden(&self) {
+        self.checks.lock().hidden += 1;
+    }
+
+    pub(super) fn count_denied(&self) {
+        self.checks.lock().denied += 1;
+    }
+
+    pub(super) fn count_unlisted(&self, size: u64) {
+        let mut total = self.unlisted.lock();
+        total.versions += 1;
+        total.bytes = total.bytes.saturating_add(size);
+    }
+
+    /// Notes a version that is not copied, because that could undo a delete at the destination.
+    pub(super) fn leave_out(&self, id: impl std::fmt::Display) {
+        self.left_out.lock().push(id.to_string());
     }
 
     /// Call it before each attempt, so that no version counts twice.
     pub(super) fn reset(&self) {
         *self.checks.lock() = Checks::default();
         self.left_out.lock().clear();
+        *self.unlisted.lock() = Total::default();
     }
 
     pub(super) fn finding(&self, problem: Option<String>) -> Finding {
-        Finding { problem, checks: *self.checks.lock(), left_out: self.left_out.lock().clone() }
+        Finding {
+            problem,
+            checks: *self.checks.lock(),
+            left_out: self.left_out.lock().clone(),
+            unlisted: *self.unlisted.lock(),
+        }
     }
 }
 

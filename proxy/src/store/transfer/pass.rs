@@ -55,14 +55,14 @@ pub(super) struct Pass {
     pub(super) problems: Vec<Problem>,
     /// Microseconds since 1970 at which it became due.
     pub(super) since: u64,
-    /// The number of listings that it has completed. Only the first counts towards the totals.
+    /// The number of listings that it has completed. Only the first, and hidden keys, count towards the totals.
     pub(super) stage: u8,
     pub(super) position: Option<String>,
     pub(super) repair: bool,
     /// Whether a verification reads both sides. An older node that takes the job over drops this field.
     pub(super) deep: bool,
     pub(super) checks: Checks,
-    /// The versions that a replication does not send back, because the target has deleted them.
+    /// The versions that are not copied, because that could undo a delete at the destination.
     pub(super) left_out_count: u64,
     pub(super) left_out: Vec<Problem>,
     /// Whether an import's source can have keys that it does not list. A report clears it if the scans are complete.
@@ -207,7 +207,7 @@ impl Job {
                 }
                 next = visited.next() => next,
             };
-            let (key, count, bytes, Finding { problem, checks, left_out }) = match next {
+            let (key, count, bytes, Finding { problem, checks, left_out, unlisted }) = match next {
                 Some(Ok(visited)) => visited,
                 Some(Err(error)) => {
                     drop((visited, saving));
@@ -216,8 +216,10 @@ impl Job {
                 None => break,
             };
             pass.checks += checks;
+            pass.versions += unlisted.versions;
+            pass.bytes = pass.bytes.saturating_add(unlisted.bytes);
             for id in left_out {
-                tracing::info!(bucket = self.bucket, ?key, %id, "a version that the target deleted is not sent back");
+                tracing::info!(bucket = self.bucket, ?key, %id, "a version is not copied, because that could undo a delete");
                 pass.left_out_count += 1;
                 pass.left_out.push(Problem::new(&key, &format!("version {id}")));
                 pass.left_out.truncate(MAX_PROBLEMS);

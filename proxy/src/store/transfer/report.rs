@@ -25,6 +25,10 @@ pub(crate) struct Report {
     unconfirmed: bool,
     /// Whether the import was started together with all other buckets of its remote.
     of_all: bool,
+    /// When the oldest of an import's complete scans began, in seconds since 1970.
+    oldest_scan: Option<u64>,
+    /// Whether a scan after the finish has found keys that were not imported.
+    lacks_hidden_keys: bool,
     total: Option<Total>,
     pass: Option<Pass>,
     verification: Option<Pass>,
@@ -89,13 +93,19 @@ impl Job {
         }
         let warning = (state.is_finished && !state.is_verified()).then(|| UNVERIFIED.to_owned());
         let is_scanned = state.scans.is_some() && state.scan_gap().is_none();
+        let oldest_scan = state.oldest_scan().filter(|_| is_scanned).map(|micros| micros / 1_000_000);
+        let lacks_hidden_keys = state.lacks_hidden_keys();
         if let Some(verification) = state.verification.take().filter(|_| state.due_pass().is_none()) {
             state.pass = Some(verification);
         }
         if let Some(pass) = &mut state.pass {
-            pass.may_hide_keys &= !is_scanned;
+            pass.may_hide_keys = lacks_hidden_keys || pass.may_hide_keys && !is_scanned;
+            // The total comes from a listing, which lacks the hidden keys.
+            if let Some(total) = state.total.as_mut().filter(|total| total.versions < pass.versions) {
+                *total = Total { versions: pass.versions, bytes: pass.bytes };
+            }
         }
-        Ok(Report { warning, ..self.common("import", stage, state) })
+        Ok(Report { warning, oldest_scan, lacks_hidden_keys, ..self.common("import", stage, state) })
     }
 
     /// False if the bucket has been deleted since.

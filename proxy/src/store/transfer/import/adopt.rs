@@ -44,6 +44,17 @@ pub(super) fn is_imported(record: &ObjectRecord) -> bool {
     field(&record.listing, ORIGIN) == Some(IMPORT)
 }
 
+/// The id ends with a hash of the source's id for the version.
+pub(super) fn id_at(micros: u64, version: &str) -> VersionId {
+    let [a, b, c, d, ..] = *blake3::hash(version.as_bytes()).as_bytes();
+    VersionId(Timestamp::from_micros(micros, u32::from_be_bytes([a, b, c, d])))
+}
+
+pub(super) fn version_hash(id: VersionId) -> [u8; 4] {
+    let [.., a, b, c, d] = id.0.to_bytes();
+    [a, b, c, d]
+}
+
 /// Numbers versions, which come newest first, the same way on every node. Returns them in the order to store them.
 fn number(versions: Vec<Listed>, started: u64) -> Vec<Wanted> {
     let own_id = |listed: &Listed| {
@@ -61,13 +72,12 @@ fn number(versions: Vec<Listed>, started: u64) -> Vec<Wanted> {
     let assign = |(listed, limit): (Listed, u64)| {
         let version = listed.version.as_deref().unwrap_or("");
         let own = own_id(&listed);
-        let [a, b, c, d, ..] = *blake3::hash(version.as_bytes()).as_bytes();
         // No id is later than the start, so a source's fast clock cannot put its versions above a client's.
         let micros = listed.modified.min(limit);
         last = match own.filter(|id| id.0.micros() <= started) {
             Some(id) => id.0,
             None if limit < started && micros <= last.micros() => last.just_after(),
-            None => Timestamp::from_micros(micros.max(last.micros() + 1), u32::from_be_bytes([a, b, c, d])),
+            None => id_at(micros.max(last.micros() + 1), version).0,
         };
         Wanted { id: VersionId(last), listed }
     };
@@ -133,9 +143,12 @@ impl Importer {
 
     /// The source's versions of a key. It asks the source unless they are `listed`.
     pub(super) async fn wanted(&self, key: &str, mut listed: Vec<Listed>) -> Result<Vec<Wanted>> {
+        let mut has_scanned = false;
         if listed.is_empty() && self.import.has_versions {
             listed = self.source()?.versions_of(key, MAX_VERSIONS + 1).await?;
+            let shown = listed.len();
             listed = Box::pin(self.with_unlisted(key, listed)).await?;
+            has_scanned = listed.len() > shown;
         } else if listed.is_empty() {
             listed.extend(self.current(key).await?.map(|(listed, _)| listed));
         }
@@ -145,7 +158,11 @@ impl Importer {
         if !listed.is_empty() && (key.is_empty() || key.len() > MAX_KEY || key.contains('\0')) {
             return Err(TransferError::Rejected(format!("a key must have 1 to {MAX_KEY} bytes and no NUL")));
         }
-        Ok(number(listed, self.import.started))
+        let mut wanted = number(listed, self.import.started);
+        if has_scanned {
+            Box::pin(self.keep_stored_ids(key, &mut wanted)).await?;
+        }
+        Ok(wanted)
     }
 
     pub(super) async fn add_stubs(&self, key: &str, versions: &[Wanted]) -> Result<()> {

@@ -20,6 +20,8 @@ pub(super) struct Options {
     pub(super) pace: Option<Arc<Pace>>,
     pub(super) ignore_checksum: bool,
     pub(super) received: Arc<AtomicU64>,
+    /// When the oldest scan of the source's drives began, in microseconds since 1970.
+    pub(super) oldest_scan: Option<u64>,
 }
 
 impl Options {

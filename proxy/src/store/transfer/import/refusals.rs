@@ -21,12 +21,18 @@ impl Store {
         table.put(self, &name, NewObject::reserved(), Bytes::new(), Precondition::None).await
     }
 
-    /// The account and the remote of each refusal, for as long as a finished import is reported.
-    pub(crate) async fn refused_imports(&self) -> Result<Vec<(String, String)>, StoreError> {
+    /// The account and the remote of each refusal that is recent, or whose remote has a reported transfer.
+    pub(crate) async fn refused_imports(self: &Arc<Self>) -> Result<Vec<(String, String)>, StoreError> {
         let Some(table) = Table::find_refusals(self).await? else { return Ok(Vec::new()) };
-        let rows = table.rows(self, None, PAGE).await?;
-        let recent = rows.iter().filter(|row| self.now() < row.timestamp.seconds() + REPORTED);
-        let names = recent.filter_map(|row| row.name.split_once('/'));
-        Ok(names.map(|(account, remote)| (account.to_owned(), remote.to_owned())).collect())
+        let mut refused = Vec::new();
+        for row in table.rows(self, None, PAGE).await? {
+            let Some((account, remote)) = row.name.split_once('/') else { continue };
+            let reports = self.transfer_reports(Some(account), None).await?;
+            let is_recent = self.now() < row.timestamp.seconds() + REPORTED;
+            if is_recent || reports.iter().any(|report| report.bucket_at(remote).is_some()) {
+                refused.push((account.to_owned(), remote.to_owned()));
+            }
+        }
+        Ok(refused)
     }
 }

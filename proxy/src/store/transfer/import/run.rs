@@ -78,7 +78,12 @@ async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> 
         }
     };
     let pace = (state.rate > 0).then(|| Arc::new(Pace::new(state.rate)));
-    let options = Options { pace, received: job.received.clone(), ignore_checksum: state.ignore_checksum };
+    let options = Options {
+        pace,
+        received: job.received.clone(),
+        ignore_checksum: state.ignore_checksum,
+        oldest_scan: state.oldest_scan(),
+    };
     let worker =
         Arc::new(Worker { importer: importer.clone(), slots: slots.clone(), options, state: state.clone() });
     let count = async {
@@ -159,9 +164,10 @@ impl Worker {
                 key.versions.clear();
             }
             let result = match stage {
-                Stage::Copy | Stage::CopyStubs | Stage::CopyUnlisted => {
-                    Box::pin(self.importer.copy(&key, &self.options)).await
+                Stage::CopyUnlisted => {
+                    Box::pin(self.importer.copy_unlisted(&key, &self.options, &comparison)).await
                 }
+                Stage::Copy | Stage::CopyStubs => Box::pin(self.importer.copy(&key, &self.options)).await,
                 Stage::Verify => Box::pin(self.importer.verify(&key, &self.options, &comparison)).await,
                 Stage::VerifyUnlisted => {
                     Box::pin(self.importer.verify_unlisted(&key, &self.options, &comparison)).await

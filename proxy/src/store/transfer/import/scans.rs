@@ -2,7 +2,7 @@
 //!
 //! No drive can stand for its erasure set, because it lacks the writes from the times when it was offline.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt;
@@ -31,6 +31,8 @@ pub(crate) struct Drive {
     set: usize,
     /// The number of the bucket's keys that are not hidden on it.
     keys: u64,
+    /// Microseconds since its scan began.
+    elapsed: u64,
 }
 
 impl Drive {
@@ -44,26 +46,34 @@ pub(in crate::store::transfer) struct Scans {
     deployment: String,
     pool_count: usize,
     pools: BTreeMap<String, Pool>,
+    /// Whether a scan after the finish has found a key that was not imported.
+    were_revoked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Pool {
-    unscanned: BTreeSet<usize>,
+    size: usize,
+    /// When the last scan of each drive began, in microseconds since 1970.
+    scanned: BTreeMap<usize, u64>,
     /// The highest [`Drive::keys`] of each erasure set.
     keys: BTreeMap<usize, u64>,
 }
 
 impl Scans {
-    fn add(&mut self, drive: &Drive) {
+    fn add(&mut self, drive: &Drive, now: u64) {
         // An earlier scan of the wrong MinIO must neither count nor block the finish.
         if self.deployment != drive.deployment {
-            *self = Scans { deployment: drive.deployment.clone(), ..Scans::default() };
+            *self = Scans {
+                deployment: drive.deployment.clone(),
+                were_revoked: self.were_revoked,
+                ..Scans::default()
+            };
         }
         self.pool_count = self.pool_count.max(drive.pool_count);
 
-        let new = || Pool { unscanned: (0..drive.pool_size).collect(), keys: BTreeMap::new() };
+        let new = || Pool { size: drive.pool_size, scanned: BTreeMap::new(), keys: BTreeMap::new() };
         let pool = self.pools.entry(drive.pool.clone()).or_insert_with(new);
-        pool.unscanned.remove(&drive.position);
+        pool.scanned.insert(drive.position, now.saturating_sub(drive.elapsed));
         let keys = pool.keys.entry(drive.set).or_default();
         *keys = drive.keys.max(*keys);
     }
@@ -73,10 +83,10 @@ impl Scans {
         if self.pools.is_empty() {
             return Some("no drive has been scanned completely".into());
         }
-        if let Some((id, pool)) = self.pools.iter().find(|(_, pool)| !pool.unscanned.is_empty()) {
-            let numbers: Vec<_> =
-                pool.unscanned.iter().take(MAX_NAMED).map(|at| (at + 1).to_string()).collect();
-            let more = if pool.unscanned.len() > MAX_NAMED { " and more" } else { "" };
+        if let Some((id, pool)) = self.pools.iter().find(|(_, pool)| pool.scanned.len() < pool.size) {
+            let unscanned = (0..pool.size).filter(|at| !pool.scanned.contains_key(at));
+            let numbers: Vec<_> = unscanned.take(MAX_NAMED).map(|at| (at + 1).to_string()).collect();
+            let more = if pool.size - pool.scanned.len() > MAX_NAMED { " and more" } else { "" };
             return Some(format!("no scan has covered drive {}{more} of the pool {id}", numbers.join(", ")));
         }
         if self.pools.len() < self.pool_count {
@@ -98,24 +108,53 @@ impl State {
     pub(in crate::store::transfer) fn scan_gap(&self) -> Option<String> {
         self.scans.as_ref()?.gap(self.verification.as_ref().map_or(0, |pass| pass.keys))
     }
+
+    /// The import can lack hidden keys that were written after this time, in microseconds since 1970.
+    pub(in crate::store::transfer) fn oldest_scan(&self) -> Option<u64> {
+        self.scans.as_ref()?.pools.values().flat_map(|pool| pool.scanned.values().copied()).min()
+    }
+
+    pub(in crate::store::transfer) fn lacks_hidden_keys(&self) -> bool {
+        self.scans.as_ref().is_some_and(|scans| scans.were_revoked) && self.scan_gap().is_some()
+    }
 }
 
 impl Store {
+    async fn finished_job(self: &Arc<Self>, bucket: &Directory) -> Result<Option<Job>> {
+        let mut jobs = Job::all(self, format!("{}/", bucket.name)).await?;
+        while let Some(job) = jobs.pop() {
+            if job.read().await?.0.is_finished {
+                return Ok(Some(job));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Marks a finished import as incomplete, until new scans of all drives find nothing missing.
+    pub(super) async fn revoke_scans(self: &Arc<Self>, bucket: &Directory) -> Result<()> {
+        if let Some(job) = self.finished_job(bucket).await? {
+            job.update(|state| state.scans = Some(Scans { were_revoked: true, ..Scans::default() })).await?;
+        }
+        Ok(())
+    }
+
     /// Records the drives, and schedules the copy of the keys that scans have found. Returns what is still missing.
     pub(crate) async fn complete_scan(
         self: &Arc<Self>,
         bucket: &Arc<Directory>,
         drives: &[Drive],
     ) -> Result<Option<String>> {
+        // A node of release 0.3.0 would drop the scans from the job's state, and finish without them.
+        self.require_latest_level("scans of MinIO's drives").await?;
+        let now = self.clock.now().micros();
         let add = |state: &mut State| {
             let scans = state.scans.get_or_insert_with(Scans::default);
-            drives.iter().for_each(|drive| scans.add(drive));
+            drives.iter().for_each(|drive| scans.add(drive, now));
         };
 
         if is_importing(bucket) {
             let importer = Importer::for_scan(self, bucket).await?;
             let has_keys = importer.unlisted_keys(None).await?.try_next().await?.is_some();
-            let now = self.clock.now().micros();
             let schedule = |state: &mut State| {
                 add(state);
                 // A copy in its first stage has yet to look for these keys.
@@ -127,12 +166,8 @@ impl Store {
             return Ok(Job::of(self, bucket, &importer.import.job).update(schedule).await?.scan_gap());
         }
 
-        let mut jobs = Job::all(self, format!("{}/", bucket.name)).await?;
-        while let Some(job) = jobs.pop() {
-            let (state, _) = job.read().await?;
-            if state.is_finished {
-                return Ok(job.update(add).await?.scan_gap());
-            }
+        if let Some(job) = self.finished_job(bucket).await? {
+            return Ok(job.update(add).await?.scan_gap());
         }
         // The job has been removed, so only these drives count.
         let mut state = State::default();

@@ -4,14 +4,14 @@
 //! `null` while no drive's metadata was readable.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_storage_api::{Directory, Timestamp, VersionId};
+use kodiak_storage_api::{Directory, VersionId};
 use serde::{Deserialize, Serialize};
 
-use super::adopt::Wanted;
+use super::adopt::{Wanted, id_at, version_hash};
 use super::copy::Options;
 use super::stub::STUB;
 use super::{Importer, Scans, not_importing};
@@ -25,10 +25,11 @@ use crate::store::transfer::{Listed, TransferError, decode, encode, names, optio
 use crate::store::{NewObject, Precondition, Store, StoreError, VersionEntry, VersionQuery, Versioning};
 
 const SECOND_MICROS: u64 = 1_000_000;
+const LATE_VERSIONS: u64 = 1000;
 const ATTEMPTS: usize = 32;
-const UNKNOWN_VERSIONS: &str = "it is hidden, and its older versions are unknown; its metadata is damaged or out of date on the scanned drives";
+const UNKNOWN_VERSIONS: &str = "it is hidden, and its older versions are unknown; it has changed since the scan, or its metadata is damaged. Run `kodiak import scan` again";
 const NOT_IMPORTED: &str = "the import has finished, and this key or some of its versions are not here. Unless a \
-                            client has replaced or deleted them, copy them with `mc cp`";
+                            client has replaced or deleted them, import the source again with `start --to`";
 
 #[derive(Deserialize)]
 pub(crate) struct Unlisted {
@@ -92,7 +93,11 @@ impl Store {
     }
 
     /// Fails unless a finished import has copied the key. To add it now could undo a client's delete.
-    pub(crate) async fn require_unlisted(&self, bucket: &Directory, found: Unlisted) -> Result<()> {
+    pub(crate) async fn require_unlisted(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        found: Unlisted,
+    ) -> Result<()> {
         let versions = found.versions.ok_or_else(|| TransferError::Rejected(UNKNOWN_VERSIONS.into()))?;
         let query = VersionQuery { prefix: found.key.clone(), limit: PAGE, ..VersionQuery::default() };
         let page = self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?;
@@ -103,6 +108,7 @@ impl Store {
             row.name == found.key && row.extra(ORIGIN) == Some(IMPORT) && row.extra(STUB).is_none()
         });
         if copies.count() < merge(&[], &versions).len() {
+            Box::pin(self.revoke_scans(bucket)).await?;
             return Err(TransferError::Rejected(NOT_IMPORTED.into()));
         }
         Ok(())
@@ -171,6 +177,17 @@ impl Importer {
         Ok(if is_listed { scanned.is_subset(&wanted) } else { scanned == wanted })
     }
 
+    /// A hidden key that has changed since its scan shows too few versions, although none was deleted.
+    pub(super) async fn require_current_scan(&self, key: &str, wanted: &[Wanted]) -> Result<()> {
+        if self.has_scans().await?
+            && self.recorded(key).await?.0.is_some()
+            && !self.matches_scans(key, wanted).await?
+        {
+            return Err(TransferError::Rejected(UNKNOWN_VERSIONS.into()));
+        }
+        Ok(())
+    }
+
     /// Like [`Importer::verify`], but also fails if the key can have versions that the import does not know.
     pub(super) async fn verify_unlisted(
         &self,
@@ -179,8 +196,65 @@ impl Importer {
         comparison: &Comparison,
     ) -> Result<()> {
         Box::pin(self.verify(key, options, comparison)).await?;
-        if !self.matches_scans(&key.name, &self.wanted(&key.name, Vec::new()).await?).await? {
+        let wanted = self.wanted(&key.name, Vec::new()).await?;
+        self.count_unlisted(&wanted, comparison).await?;
+        if !self.matches_scans(&key.name, &wanted).await? {
             return Err(TransferError::Rejected(UNKNOWN_VERSIONS.into()));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn copy_unlisted(
+        &self,
+        key: &Key,
+        options: &Options,
+        comparison: &Comparison,
+    ) -> Result<()> {
+        comparison.reset();
+        Box::pin(self.copy(key, options)).await?;
+        self.count_unlisted(&self.wanted(&key.name, Vec::new()).await?, comparison).await
+    }
+
+    /// Adds a copied key to the totals, and notes the older versions that a client's delete has kept out.
+    async fn count_unlisted(&self, wanted: &[Wanted], comparison: &Comparison) -> Result<()> {
+        for version in wanted {
+            match self.local(version).await? {
+                Some(held) => comparison.count_unlisted(held.size),
+                None if version.listed.is_latest => {}
+                None => comparison.leave_out(source_id(&version.listed)),
+            }
+        }
+        Ok(())
+    }
+
+    /// A hidden version is numbered differently while it is current. It must keep that id after a write at the
+    /// source, or it would be imported twice.
+    pub(super) async fn keep_stored_ids(&self, key: &str, wanted: &mut [Wanted]) -> Result<()> {
+        let state = self.store.own_key(&self.path(key), self.bucket.policy).await?;
+        let mut stored = BTreeSet::new();
+        loop {
+            let (ids, has_more) = self.store.ids_after(&state, stored.last().copied()).await?;
+            stored.extend(ids);
+            if !has_more {
+                break;
+            }
+        }
+        let numbered: BTreeSet<VersionId> = wanted.iter().map(|it| it.id).collect();
+        let others: BTreeMap<_, _> =
+            stored.difference(&numbered).map(|id| (version_hash(*id), *id)).collect();
+
+        let mut last = 0;
+        for Wanted { id, listed } in wanted {
+            if !stored.contains(&*id) {
+                let version = source_id(listed);
+                // A later scan can find versions that were written just before the current one.
+                let step = if listed.is_latest { LATE_VERSIONS } else { 1 };
+                let new = id_at(if id.0.micros() > last { id.0.micros() } else { last + step }, version);
+                // A current `null` version can be the replacement of the stored one.
+                let old = others.get(&version_hash(new)).filter(|_| !listed.is_latest || version != "null");
+                *id = old.copied().unwrap_or(new);
+            }
+            last = id.0.micros();
         }
         Ok(())
     }
@@ -229,8 +303,8 @@ impl Importer {
             let is_latest = shown.is_empty();
             shown.push(Listed {
                 key: key.to_owned(),
+                null_id: Some(id_at(micros, &version.id).to_string()),
                 version: Some(version.id),
-                null_id: Some(VersionId(Timestamp::from_micros(micros, 0)).to_string()),
                 is_marker: version.is_marker,
                 is_latest,
                 modified: version.modified / SECOND_MICROS * SECOND_MICROS,

@@ -32,6 +32,12 @@ impl Importer {
         comparison.reset();
         for wanted in self.wanted(&key.name, key.versions.clone()).await? {
             let listed = &wanted.listed;
+            if options.oldest_scan.is_some_and(|scan| self.was_written_since(listed.modified, scan)) {
+                return differs(
+                    "it was written at the source after the scan, so hidden keys may have been too. Stop the \
+                     writes, and run `kodiak import start` and `kodiak import scan` again",
+                );
+            }
             let held = match self.local(&wanted).await? {
                 Some(held) if is_imported(&held) => held,
                 None if !self.is_claimed(&key.name).await? => return differs("it has not been copied"),
@@ -71,6 +77,13 @@ impl Importer {
         Ok(())
     }
 
+    /// `modified` is by the source's clock, and `since` by this store's. A date in the future is no evidence.
+    fn was_written_since(&self, modified: u64, since: u64) -> bool {
+        let at_source =
+            |time: u64| self.import.source_time + time.saturating_sub(self.import.started) + ROUNDING;
+        (at_source(since)..at_source(self.store.clock.wall_micros())).contains(&modified)
+    }
+
     async fn compare_bytes(&self, wanted: &Wanted, options: &Options, comparison: &Comparison) -> Result<()> {
         let listed = &wanted.listed;
         let path = self.path(&listed.key);
@@ -100,7 +113,9 @@ impl Importer {
 
     /// Fails if the source has fewer versions of a key than were imported.
     pub(super) async fn verify_kept(&self, key: &Key) -> Result<()> {
-        if (self.wanted(&key.name, Vec::new()).await?.len() as u64) < key.count {
+        let wanted = self.wanted(&key.name, Vec::new()).await?;
+        if (wanted.len() as u64) < key.count {
+            self.require_current_scan(&key.name, &wanted).await?;
             return differs("it was deleted at the source after it was copied");
         }
         Ok(())

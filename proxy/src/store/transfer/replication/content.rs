@@ -8,7 +8,7 @@ use super::sender::{Sender, Source, differs};
 use crate::large;
 use crate::store::transfer::check::has_same_bytes;
 use crate::store::transfer::remote::Result;
-use crate::store::transfer::{Check, Content, Description};
+use crate::store::transfer::{Check, Content, Description, TransferError};
 
 impl Sender {
     /// For a version that a Kodiak target has found equal in size, ETag and metadata.
@@ -33,10 +33,15 @@ impl Sender {
         let version = if offer.is_null { "null".to_owned() } else { offer.id.to_string() };
         let _slot = self.slots.take(offer.description.size).await;
         let content = self.content(source, offer.id, record).await?;
-        if self.compare_bytes(source, &content, &version, &offer.description).await? {
-            Ok(())
-        } else {
-            Err(differs(offer.id, "has other content"))
+        match self.compare_bytes(source, &content, &version, &offer.description).await {
+            Ok(false) => Err(differs(offer.id, "has other content")),
+            // A key that can only replicate cannot read. That is no difference, and a repair would not help.
+            Err(TransferError::Rejected(why)) if why.contains("403 AccessDenied") => {
+                source.comparison.passed(Check::Etag);
+                source.comparison.count_denied();
+                Ok(())
+            }
+            compared => compared.map(drop),
         }
     }
 

@@ -38,6 +38,8 @@ struct Held {
     current: Option<VersionId>,
     /// The version whose upload has just failed. The target may have stored it all the same.
     failed: Option<VersionId>,
+    /// Whether the target shows at most the key's current version. It is asked only if a copy seems to be missing.
+    is_unlisted: Option<bool>,
 }
 
 fn parse_label(copy: &Description) -> Option<(VersionId, VersionId)> {
@@ -207,6 +209,13 @@ impl Sender {
             Some(copy) => Box::pin(self.has_same_content(source, (id, record), &wanted, copy)).await?,
             None => false,
         };
+        // Other tasks send such a version, because a duplicate is better than a gap.
+        if matches!(task, Task::Compare | Task::Repair)
+            && Box::pin(self.is_copy_hidden(source, id, held)).await?
+        {
+            source.comparison.count_hidden();
+            return Ok(());
+        }
         let attempts = held.all_copies.get(&id).map_or(0, Vec::len);
         if is_intact {
             self.note_if_public(source.name, id, record, held).await?;
@@ -235,6 +244,40 @@ impl Sender {
             }
         };
         if compares { Err(differs(id, difference)) } else { self.send(source, (id, record), held).await }
+    }
+
+    /// Whether the version's copy would be a noncurrent version of a key that the target does not list.
+    async fn is_copy_hidden(&self, source: &Source<'_>, id: VersionId, held: &mut Held) -> Result<bool> {
+        if held.copies.contains_key(&id) || !source.name.contains('/') {
+            return Ok(false);
+        }
+        let is_noncurrent = match source.current {
+            Some(current) if held.newest.is_none() && !held.is_visible => {
+                source.is_hidden
+                    || self.selected(source, current).await?.is_some_and(|it| is_delete_marker(&it))
+            }
+            _ => Some(id) <= held.newest,
+        };
+        if is_noncurrent && held.is_unlisted.is_none() {
+            held.is_unlisted = Some(self.is_unlisted(source.name).await?);
+        }
+        Ok(is_noncurrent && held.is_unlisted == Some(true))
+    }
+
+    /// MinIO does not list `a/b` while it has any version of `a`.
+    async fn is_unlisted(&self, key: &str) -> Result<bool> {
+        let _slot = self.slots.take(0).await;
+        if !self.target.hides_keys().await? || self.target.versions_of(key, 2).await?.len() > 1 {
+            return Ok(false);
+        }
+        let mut rest = key.trim_end_matches('/');
+        while let Some((parent, _)) = rest.rsplit_once('/') {
+            if !self.target.versions_of(parent, 1).await?.is_empty() {
+                return Ok(true);
+            }
+            rest = parent;
+        }
+        Ok(false)
     }
 
     fn has_lock(&self, copy: &Description, record: &ObjectRecord) -> bool {
