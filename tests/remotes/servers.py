@@ -17,6 +17,7 @@ class Remote(Store):
     def __init__(self, name, endpoint):
         self.name = name
         self.url = endpoint["url"]
+        self.address = self.url.removeprefix("http://")
         self.region = endpoint["region"]
         self.keys = endpoint["access_key"], endpoint["secret_key"]
         self.s3 = self.client(self.keys)

@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 from checkpoints import SECRET, checkpoint, content
 from database_clouds import add_image, read_image
 from framework import Api, wait_until
+from quirks import Gateway
 from servers import to
 from sites import ACCOUNT, HEADERS, LOCKED, ODD_KEYS, B, fill, rules, status_of
 
@@ -90,7 +91,42 @@ def test_import_of_several_pages(remote, site, bucket):
         assert status_of(site.s3.head_bucket, Bucket="copy") == 404
 
 
-def test_clients_see_exactly_the_sources_keys_during_an_import(remote, site, bucket):
+@pytest.fixture
+def hidden_headers(remote, site):
+    """Connects the site through a gateway that replaces `Server`, and that removes the headers in this list."""
+    hidden = []
+
+    def forward(request):
+        response = gateway.forward(request, as_kodiak=True)
+        response.headers = {name: value for name, value in response.headers.items() if name not in hidden}
+        response.headers["server"] = "nginx"
+        return response
+
+    with Gateway(remote) as gateway:
+        gateway.quirk = forward
+        site.connect(gateway, region=remote.region)
+        yield hidden
+
+
+@pytest.mark.only("seaweedfs")
+def test_an_import_does_not_finish_while_keys_are_listed_out_of_order(remote, site, bucket, hidden_headers):
+    remote.create(bucket)
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(remote.put, MANY_KEYS))
+    hidden_headers.append("x-amz-request-id")
+    assert "out of order" in site.fails(f"import start far/{bucket}")
+    assert "out of order" in site.fails(f"import finish {bucket}")
+
+    hidden_headers.clear()
+    site.run(f"import start far/{bucket}")
+    site.run(f"import finish {bucket}")
+    assert site.names() == MANY_KEYS
+
+
+@pytest.mark.parametrize("route", ["direct", "gateway"])
+def test_clients_see_exactly_the_sources_keys_during_an_import(request, remote, site, bucket, route):
+    if route == "gateway":
+        request.getfixturevalue("hidden_headers")
     draw = random.Random(1)
     folders = ["a/", "a-/", "a-b/", "a.b/", "a0/", "b/"]
     files = ["a!", "a-a", "a-b.c", "a.c", "a1"]

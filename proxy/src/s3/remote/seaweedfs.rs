@@ -4,6 +4,7 @@
 //! order. A page can therefore lack keys at both ends, which further requests fetch.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 
@@ -16,8 +17,21 @@ use crate::store::transfer::{Listed, RemotePage, RemoteQuery, TransferError};
 /// By name. A common prefix is `None`.
 type Entries = BTreeMap<String, Option<Listed>>;
 
+/// How far a gateway's clock may differ from the store's.
+const MAX_SKEW: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A gateway can replace the `Server` header, so the form of the request id also counts.
 pub(super) fn is_seaweedfs(headers: &HeaderMap) -> bool {
     header(headers, "server").is_some_and(|server| server.starts_with("SeaweedFS"))
+        || request_id_skew(headers).is_some_and(|skew| skew < MAX_SKEW)
+}
+
+/// SeaweedFS's request id has 24 hexadecimal digits. The first 16 are the time in nanoseconds, like MinIO's whole id.
+fn request_id_skew(headers: &HeaderMap) -> Option<Duration> {
+    let id = header(headers, "x-amz-request-id").filter(|id| id.len() == 24)?;
+    let nanos = u64::try_from(u128::from_str_radix(id, 16).ok()? >> 32).ok()?;
+    let date = httpdate::parse_http_date(header(headers, "date")?).ok()?;
+    Some(date.duration_since(UNIX_EPOCH).ok()?.abs_diff(Duration::from_nanos(nanos)))
 }
 
 /// Whether SeaweedFS would resolve the key to another one.

@@ -25,6 +25,8 @@ const WINDOW: usize = 1024;
 const KEPT_VERSIONS: u64 = 32;
 const MAX_PROBLEMS: usize = 1000;
 const MAX_REASON: usize = 300;
+const OUT_OF_ORDER: &str = "the source lists this key out of order, so others can be missing. Connect to the source \
+                            without a gateway, or copy the bucket with a tool such as rclone";
 /// Larger transfers have slots of their own, so that small ones pass them.
 pub(super) const SMALL: u64 = 1 << 20;
 
@@ -77,6 +79,8 @@ pub(super) struct Key {
     pub(super) bytes: u64,
     /// Newest first. Empty if there are too many.
     pub(super) versions: Vec<Listed>,
+    /// Whether a remote has listed it after a greater key.
+    pub(super) is_out_of_order: bool,
 }
 
 pub(super) type Keys = BoxStream<'static, Result<Key>>;
@@ -110,7 +114,13 @@ pub(super) fn remote_keys(remote: Arc<dyn RemoteBucket>, versions: bool, after: 
         let next = page.next.map(|token| RemoteQuery { token: Some(token), ..query });
         Ok(Some((page.objects, (remote, next))))
     });
-    by_key(pages.boxed())
+    let mut previous = String::new();
+    let check_order = move |key: Key| {
+        let is_out_of_order = key.name < previous;
+        previous.clone_from(&key.name);
+        Key { is_out_of_order, ..key }
+    };
+    by_key(pages.boxed()).map_ok(check_order).boxed()
 }
 
 /// The keys of this store's own versions whose listing entries are `wanted`. With `with_source`, also those of an
@@ -184,6 +194,8 @@ impl Job {
     ) -> Result<()> {
         let start = |key: Key| {
             let (name, count, bytes) = (key.name.clone(), key.count, key.bytes);
+            // Not an error, because the pass would then resume after this key.
+            let disorder = key.is_out_of_order.then(|| OUT_OF_ORDER.to_owned());
             // The set ends its task if the pass is dropped.
             let mut task = JoinSet::new();
             task.spawn(visit(key));
@@ -191,7 +203,7 @@ impl Job {
                 let joined = task.join_next().await.and_then(|joined| joined.ok());
                 let finding =
                     joined.ok_or_else(|| StoreError::Unavailable("a transfer task failed".into()))??;
-                Result::Ok((name, count, bytes, finding))
+                Result::Ok((name, count, bytes, Finding { problem: disorder.or(finding.problem), ..finding }))
             }
         };
         let mut visited = keys.map_ok(start).map(|started| async { started?.await }).buffered(WINDOW).boxed();
