@@ -90,6 +90,47 @@ def test_a_copy_is_public_only_while_its_original_is(near, far, mock, target):
     assert public_keys(far) == ["kept"] and len(far.names()) == 6
 
 
+@pytest.mark.parametrize("cause", ["permission", "release"])
+def test_the_status_names_a_copy_that_the_target_refuses_to_make_private(near, far, mock, cause):
+    def refuse(request):
+        action = request.query.get("kodiak-replica")
+        if cause == "permission" and "key" in request.query:
+            return error(403, "AccessDenied")
+        if cause == "release" and action not in (None, "hello", "same", "attach", "offer"):
+            return error(405, "MethodNotAllowed")
+        return accept(request)
+
+    def accept(request):
+        return mock.forward(request, as_kodiak=True)
+
+    def named():
+        return re.findall(r'"(.*?)" \(version', near.run("replication status data --wait"))
+
+    mock.quirk = accept
+    for site in near, far:
+        site.create(versioned=True)
+    versions = {key: near.put(key, ACL="public-read") for key in ("never", "old/closed", "old/deleted")}
+    near.replicate({"Filter": {"Prefix": "old/"}})
+    near.catch_up()
+    near.replicate({"Filter": {"Prefix": "new/"}})
+    near.run("replication verify data")
+
+    mock.quirk = refuse
+    for key in "never", "old/closed":
+        near.s3.put_object_acl(**B, Key=key, ACL="private")
+    near.run("replication verify data --repair")
+    assert named() == ["old/closed"]
+    mock.quirk = accept
+    near.run("replication verify data --repair")
+    assert named() == [] and public_keys(far) == ["old/deleted"]
+
+    mock.quirk = refuse
+    near.s3.delete_object(**B, Key="old/deleted", VersionId=versions["old/deleted"])
+    assert named() == ["old/deleted"]
+    near.run("replication confirm data")
+    assert named() == []
+
+
 def test_an_unreadable_acl_is_a_failure_once_a_copy_has_been_public(near, far, mock):
     def deny_acls(request):
         return error(403, "AccessDenied") if "acl" in request.query else aws(request)

@@ -4,9 +4,11 @@
 //! | --- | --- | --- |
 //! | `hello` | GET | GetBucketVersioning |
 //! | `same` | GET | Nothing: it is sent only to a Kodiak |
-//! | `attach`, `offer` | POST | An invalid request |
+//! | `attach`, `offer`, `withdraw` | POST | An invalid request |
 //!
 //! `attach` and `offer` name the sending bucket in `source`. With `claim`, `attach` makes that the replica's only source.
+//!
+//! `withdraw` is an offer with a name that 0.3.0 refuses. That release could store the empty description as metadata.
 //!
 //! An offer's body is JSON, whose length and SHA-256 are in the signed query. With the parameter `content`, the
 //! content and its BLAKE3 digest follow. That digest is keyed by the signing key and the request's signature.
@@ -93,7 +95,8 @@ impl Bucket {
         let json =
             json.ok_or_else(|| TransferError::Rejected("the object's metadata exceeds 1 MiB".into()))?;
         let (length, hash) = (json.len().to_string(), hex::encode(Sha256::digest(&json)));
-        let mut query = vec![(ROUTE, "offer"), ("key", &offer.key), ("length", &length), ("sha256", &hash)];
+        let action = if offer.is_withdrawal { "withdraw" } else { "offer" };
+        let mut query = vec![(ROUTE, action), ("key", &offer.key), ("length", &length), ("sha256", &hash)];
         query.extend(content.is_some().then_some(("content", "")));
         query.extend(self.client.link.as_ref().map(|link| ("source", link.source.as_str())));
         let (head, signed) =
@@ -188,7 +191,7 @@ impl S3Front {
             (&Method::GET, Some("hello")) => return to_json(&serde_json::json!({})),
             (&Method::GET, Some("same")) => return self.identify_bucket(call).await,
             (&Method::POST, Some("attach")) => false,
-            (&Method::POST, Some("offer")) => true,
+            (&Method::POST, Some("offer" | "withdraw")) => true,
             _ => return Err(S3Error::method_not_allowed()),
         };
         self.resolve(call).await?;

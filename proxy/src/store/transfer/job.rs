@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::import::Scans;
 use super::pass::Pass;
+use super::replication::Withdrawals;
 use super::table::{JobId, Table};
 use super::{Address, Import, Replication, decode, encode};
 use crate::store::{NewObject, Precondition, Store, StoreError};
@@ -63,6 +64,7 @@ pub(super) struct State {
     pub(super) sends_acls: bool,
     /// Set before a copy is first made public at a target that is not a Kodiak.
     pub(super) has_public_copies: bool,
+    pub(super) withdrawals: Withdrawals,
     /// Whether the target also gets the versions that came from it and that it no longer has.
     pub(super) refills: bool,
     /// Whether such a version has been left out.

@@ -3,12 +3,12 @@
 use kodiak_storage_api::VersionId;
 
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
-use super::{Change, Offer, Outcome};
+use super::{Offer, Outcome};
 use crate::large;
 use crate::store::is_null;
+use crate::store::transfer::TransferError;
 use crate::store::transfer::pass::SMALL;
 use crate::store::transfer::remote::Result;
-use crate::store::transfer::{Description, TransferError, optional};
 
 impl Sender {
     pub(super) async fn sync_kodiak(&self, source: &Source<'_>, task: Task<'_>) -> Result<()> {
@@ -31,43 +31,6 @@ impl Sender {
                 return failure.finish();
             }
         }
-    }
-
-    /// Removes the public grants of copies that get no offer, because their version is deleted or no longer selected.
-    pub(super) async fn withdraw(&self, change: &Change) -> Result<()> {
-        let _turn = self.lock(&change.key).await;
-        let _slot = self.slots.take(0).await;
-        let state = self.job.store.own_key(&self.path(&change.key), self.bucket.policy).await?;
-        for &id in &change.withdrawn {
-            let record = optional(Box::pin(self.job.store.own_record(&state, id)).await)?;
-            if let Some(record) = record
-                && (self.replication.selects(&change.key, &record)
-                    || self.is_public(&change.key, &record).await?)
-            {
-                continue;
-            }
-            let offer = Offer {
-                key: change.key.clone(),
-                description: Description::default(),
-                id,
-                is_null: false,
-                current_since: None,
-                revision: id.0,
-                is_hidden: false,
-                is_comparison: false,
-                is_withdrawal: true,
-            };
-            match self.target.offer(&offer, None).await {
-                // The remote's key can be limited to the keys that the rules cover.
-                Err(TransferError::Rejected(why)) => {
-                    self.target.attach(true).await?;
-                    tracing::warn!(bucket = self.job.bucket, key = ?change.key, %why, "failed to make a copy private");
-                }
-                Err(error) => return Err(error),
-                Ok(_) => {}
-            }
-        }
-        Ok(())
     }
 
     async fn offer(&self, source: &Source<'_>, id: VersionId, task: Task<'_>) -> Result<()> {

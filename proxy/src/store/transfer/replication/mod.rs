@@ -14,6 +14,7 @@ mod replica;
 mod retries;
 mod run;
 mod sender;
+mod withdrawal;
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub(super) use queue::Backlog;
 pub(crate) use replica::{Offer, Outcome, is_replica};
 pub(in crate::store) use replica::{date_edit, refuse_on_replica};
 pub(super) use run::run;
+pub(super) use withdrawal::Withdrawals;
 
 use super::description::{field, tags};
 use super::incoming::{ORIGIN, REPLICA};
@@ -121,7 +123,9 @@ impl Replication {
     pub(super) fn warning(&self, state: &State) -> Option<String> {
         let is_unconfirmed = self.rules.approval.is_none();
         let sent_back = state.sent_back_warning();
+        let still_public = state.withdrawals.warning();
         let warnings = [
+            still_public.as_deref(),
             is_unconfirmed.then_some(UNCONFIRMED),
             (is_unconfirmed && !state.sends_acls).then_some(UNPROTECTED),
             state.has_admin_key.then_some(ADMIN_KEY),
@@ -237,7 +241,9 @@ impl Store {
         let replication = self.replication_of(bucket)?;
         let rules = Rules { approval: Some(approval), ..replication.rules.clone() };
         self.set_replication(bucket, Some(rules)).await?;
-        Job::of(self, bucket, &replication.job).report().await
+        let job = Job::of(self, bucket, &replication.job);
+        Box::pin(job.update(|state| state.withdrawals.dismiss())).await?;
+        job.report().await
     }
 
     /// Schedules a pass that also sends the versions that came from the target.

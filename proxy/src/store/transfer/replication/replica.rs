@@ -51,7 +51,7 @@ pub(crate) struct Offer {
     pub(in crate::store) is_comparison: bool,
     /// Only removes the public grants of an existing copy. The description is empty.
     #[serde(default)]
-    pub(in crate::store) is_withdrawal: bool,
+    pub(crate) is_withdrawal: bool,
 }
 
 /// The target's version after an offer.

@@ -151,6 +151,9 @@ impl Sender {
         let state = self.job.update(|state| {
             state.follow(&self.replication);
             state.follow_target(&target, now);
+            if state.sends_acls {
+                state.withdrawals.cover(&self.replication.rules);
+            }
             state.error = None;
         });
         Ok(Box::pin(state).await?)
@@ -197,7 +200,7 @@ impl Sender {
         let send = |change: Change| async move {
             this.job.decide(this.bucket.policy, &change).await?;
             // The queue entry stays until this is done, because a retry knows only the key.
-            if !change.withdrawn.is_empty() && this.target_identity.lock().is_some() {
+            if !change.withdrawn.is_empty() && this.replication.rules.is_kodiak {
                 Box::pin(this.withdraw(&change)).await?;
             }
             this.send_key(&change.key, Task::Change(&change), since).await
@@ -302,6 +305,7 @@ impl Sender {
         };
         self.job.visit_keys(&mut pass, keys, visit).await?;
         if repair {
+            Box::pin(self.retry_withdrawals()).await?;
             // Clears the failures that only a repair could end.
             Box::pin(self.retry_each_key()).await?;
         }
