@@ -26,6 +26,7 @@ use kodiak_storage_api::{
 pub(super) use full::RecentlyFull;
 pub(super) use retry::Retries;
 pub(super) use swap::Draft;
+pub(super) use turn::Turns;
 
 use super::shards::{self, Part};
 use super::{Store, StoreError, Weakness, quorum};

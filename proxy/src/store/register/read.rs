@@ -101,6 +101,7 @@ impl Register<'_> {
         if mode == ReadMode::Reserve {
             self.announce_write_back(ballot).await;
         }
+        self.admit_to_own_turn(ballot).await;
         let round = self.accept(proposal, holders).await;
         if round.chosen() {
             return match self.finish_read(proposal, &round).await {
@@ -261,8 +262,14 @@ impl Register<'_> {
     async fn outlast(&self, row: Timestamp) -> Result<(), StoreError> {
         self.store.clock.observe(row);
         if !self.available && self.replicas.len() > 1 {
-            // Whoever was quicker has seen to it, or leaves it to the next look.
-            return self.help().await?.map(drop).ok_or(StoreError::Overloaded);
+            let mut turn = None;
+            for attempt in 0..ATTEMPTS {
+                if self.help().await?.is_some() {
+                    return Ok(());
+                }
+                self.take_turn(&mut turn, attempt).await;
+            }
+            return Err(StoreError::Overloaded);
         }
         let deleted = self.swap(false, |seen| match seen.and_then(|seen| seen.version.live()) {
             None => Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None }),

@@ -3,6 +3,8 @@
 //! A replica that accepts a write and then replaces it queues its blocks for deletion, even if the write was never
 //! chosen. Either the retry or the deletion must then give way. `docs/design/replication.md` has the argument.
 
+use std::sync::Arc;
+
 use futures_util::future::{join_all, try_join_all};
 use kodiak_storage_api::{Note, NoteReply, Replica, Timestamp, Tree};
 use tokio::time::timeout;
@@ -16,7 +18,7 @@ use crate::store::{StoreError, quorum};
 pub(in crate::store) struct Retries {
     /// The origin of the first attempt with blocks that a replica may have accepted.
     pub(super) buried: Option<Timestamp>,
-    pub(in crate::store) turn: Option<super::turn::Turn>,
+    pub(in crate::store) turn: Option<Arc<super::turn::Turn>>,
 }
 
 impl Register<'_> {

@@ -177,6 +177,15 @@ fn histories_of_versioned_buckets_are_valid() {
     check_seeds(true);
 }
 
+/// In these seeds, a delete lost the race to correct its listing entry, or a turn delayed its holder's write-back.
+#[test]
+fn contention_alone_causes_no_server_error() {
+    for seed in [440, 444, 568, 596, 660] {
+        let errors = run(seed, Mutation::default()).server_errors;
+        assert!(errors.is_empty(), "seed {seed}: {errors:?}");
+    }
+}
+
 #[test]
 fn a_seed_repeats_its_histories_exactly() {
     for seed in [1, 5] {
