@@ -236,7 +236,7 @@ def main() -> None:
     parts = {"import": Bench.imports, "memory": Bench.memory, "replication": Bench.replication}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the folder with kodiak and kodiak-bench")
-    parser.add_argument("--before", type=Path, help="another kodiak binary, to compare transfers and plain buckets with")
+    parser.add_argument("--before", type=Path, help="another kodiak binary, to compare this one with")
     parser.add_argument("--only", nargs="*", choices=parts, default=list(parts))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of imported objects")
