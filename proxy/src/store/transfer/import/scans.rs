@@ -145,7 +145,7 @@ impl Store {
         drives: &[Drive],
     ) -> Result<Option<String>> {
         // A node of release 0.3.0 would drop the scans from the job's state, and finish without them.
-        self.require_latest_level("scans of MinIO's drives").await?;
+        self.require_latest_level("`kodiak import scan`").await?;
         let now = self.clock.now().micros();
         let add = |state: &mut State| {
             let scans = state.scans.get_or_insert_with(Scans::default);
