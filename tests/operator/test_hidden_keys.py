@@ -60,6 +60,7 @@ def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, ve
         assert {it["key"]: it["versions"] for it in found} == hidden
     assert f"copied, {sum(map(len, expected.values()))} versions (6.0 MiB)" in near.run("import status --wait")
     done = near.node.cli("import", "finish", "--all", "--deep")
+    near.run(scan(far, "drive"))
     far.kill()
 
     count = sum(it is not None for versions in expected.values() for it in versions)
@@ -331,6 +332,30 @@ def test_a_hidden_key_can_have_more_versions_than_fit_one_request(near, far):
         assert all("900 versions" in output for output in hosts.map(near.run, [scan(far, "drive")] * 2))
     near.run("import finish data")
     assert etags(near) == expected
+
+    near.run(scan(far, "drive"))
+    far.put("a/b", b"after the finish")
+    assert "the import has finished" in near.fails(scan(far, "drive"))
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_a_scan_after_the_finish_names_a_key_that_was_replaced_at_the_source(near, far, versioned):
+    far.create(versioned=versioned)
+    first = far.put("a/b", b"1")
+    far.put("a")
+    near.run("import start far")
+    near.run(scan(far, "drive"))
+    near.run("import finish data")
+    near.run(scan(far, "drive"))
+
+    written = far.s3.head_object(**B, Key="a/b")["LastModified"]
+    wait_until("the next second begins", lambda: datetime.now(UTC) > written + timedelta(seconds=1))
+    far.put("a/b", b"2")
+    if versioned:
+        far.s3.delete_object(**B, Key="a/b", VersionId=first)
+
+    assert 'data: "a/b": ' in near.fails(scan(far, "drive"))
+    near.fails("import finish --all")
 
 
 def downgrade(file, minor):

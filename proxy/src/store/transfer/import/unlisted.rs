@@ -16,13 +16,16 @@ use super::copy::Options;
 use super::stub::STUB;
 use super::{Importer, Scans, not_importing};
 use crate::store::transfer::check::Comparison;
-use crate::store::transfer::incoming::{IMPORT, ORIGIN};
+use crate::store::transfer::incoming::{IMPORT, ORIGIN, original_time};
 use crate::store::transfer::job::{Job, State};
 use crate::store::transfer::pass::{Key, Keys};
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::table::PAGE;
 use crate::store::transfer::{Listed, TransferError, decode, encode, names, optional};
-use crate::store::{NewObject, Precondition, Store, StoreError, VersionEntry, VersionQuery, Versioning};
+use crate::store::{
+    NewObject, Precondition, Store, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow,
+    Versioning,
+};
 
 const SECOND_MICROS: u64 = 1_000_000;
 const LATE_VERSIONS: u64 = 1000;
@@ -44,6 +47,20 @@ pub(crate) struct UnlistedVersion {
     /// Microseconds since 1970.
     modified: u64,
     pub(crate) is_marker: bool,
+}
+
+impl UnlistedVersion {
+    fn was_copied_to(&self, local: &VersionRow) -> bool {
+        if local.row.extra(ORIGIN) != Some(IMPORT) || local.row.extra(STUB).is_some() {
+            return false;
+        }
+        if self.id != "null" {
+            return local.id.is_some_and(|id| id == id_at(id.0.micros(), &self.id));
+        }
+        // An overwrite keeps the id `null`, so only its time identifies it. A copy can have whole seconds.
+        (local.null || local.id.is_none())
+            && original_time(&local.row).seconds() >= self.modified / SECOND_MICROS
+    }
 }
 
 fn source_id(listed: &Listed) -> &str {
@@ -99,19 +116,35 @@ impl Store {
         found: Unlisted,
     ) -> Result<()> {
         let versions = found.versions.ok_or_else(|| TransferError::Rejected(UNKNOWN_VERSIONS.into()))?;
-        let query = VersionQuery { prefix: found.key.clone(), limit: PAGE, ..VersionQuery::default() };
-        let page = self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?;
-
-        let copies = page.entries.iter().filter(|entry| {
-            let VersionEntry::Version(version) = entry else { return false };
-            let row = &version.row;
-            row.name == found.key && row.extra(ORIGIN) == Some(IMPORT) && row.extra(STUB).is_none()
-        });
-        if copies.count() < merge(&[], &versions).len() {
+        if !self.has_copies(bucket, &found.key, versions).await? {
             Box::pin(self.revoke_scans(bucket)).await?;
             return Err(TransferError::Rejected(NOT_IMPORTED.into()));
         }
         Ok(())
+    }
+
+    async fn has_copies(
+        &self,
+        bucket: &Directory,
+        key: &str,
+        mut missing: Vec<UnlistedVersion>,
+    ) -> Result<bool> {
+        let mut query = VersionQuery { prefix: key.to_owned(), limit: PAGE, ..VersionQuery::default() };
+        loop {
+            let page = self.list_own_versions(names(bucket), Versioning::of(bucket), &query).await?;
+            for entry in page.entries {
+                let VersionEntry::Version(local) = entry else { continue };
+                if local.row.name != key {
+                    return Ok(missing.is_empty());
+                }
+                missing.retain(|version| !version.was_copied_to(&local));
+                query.marker =
+                    Some((local.row.name, local.id.map_or(VersionMarker::Null, VersionMarker::Id)));
+            }
+            if missing.is_empty() || !page.truncated {
+                return Ok(missing.is_empty());
+            }
+        }
     }
 }
 
