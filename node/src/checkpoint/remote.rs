@@ -276,9 +276,7 @@ impl Series {
 
     /// The next names in a subfolder. `cursor` starts empty.
     pub async fn page(&self, subfolder: &str, cursor: &mut String) -> Result<Option<Vec<String>>> {
-        let mut names = self.remote.list(&format!("{}{subfolder}", self.folder), cursor, PAGE).await?;
-        // In a versioned bucket, SeaweedFS lists the cursor's own name again.
-        names.retain(|name| *name != *cursor);
+        let names = self.remote.list(&format!("{}{subfolder}", self.folder), cursor, PAGE).await?;
         let Some(last) = names.last() else { return Ok(None) };
         ensure!(*last > *cursor, "{} does not list its objects in order", self.remote.name);
         cursor.clone_from(last);

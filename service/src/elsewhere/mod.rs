@@ -273,6 +273,8 @@ impl Objects for Elsewhere {
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         let (folder, offset) = (Path::from(prefix), Path::from(after));
         let names = self.store.list_with_offset(Some(&folder), &offset);
+        // In a versioned bucket, SeaweedFS also lists the offset itself.
+        let names = names.try_filter(move |found| std::future::ready(found.location != offset));
         let names = names.map_ok(|found| String::from(found.location)).map_err(store_failed);
         if self.is_ordered {
             return futures_util::StreamExt::take(names, limit).try_collect().await;
