@@ -160,7 +160,7 @@ impl Report {
         let denied = self.last_verification().map_or(0, |pass| pass.checks.denied);
         ensure!(
             denied == 0,
-            "the target refused to read {} (AccessDenied). For --deep, allow the remote's key s3:GetObjectVersion",
+            "the target refused to read {}. The usual cause is AccessDenied. For --deep, allow the remote's key s3:GetObjectVersion",
             count(denied as usize, "version")
         );
         Ok(())

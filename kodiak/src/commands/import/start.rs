@@ -66,6 +66,9 @@ pub(super) struct Job<'a> {
 struct Started {
     report: Report,
     warnings: Vec<String>,
+    /// Whether the source can have hidden keys. Release 0.3.0 does not say.
+    #[serde(default)]
+    needs_scan: bool,
 }
 
 fn parse_rate(text: &str) -> Result<ByteSize, String> {
@@ -130,10 +133,12 @@ pub(super) fn run(arguments: Start) -> Result<()> {
     }
     let (mut reports, mut refused) = (Vec::new(), Vec::new());
     let mut warnings = Warnings::default();
+    let mut needs_scan = false;
     for job in &jobs {
         match arguments.start(job).with_context(|| format!("cannot import {}", job.source)) {
             Ok(started) => {
                 warnings.add(&job.bucket, &started.warnings);
+                needs_scan |= started.needs_scan;
                 reports.push(started.report);
             }
             Err(error) => refused.push(printable(&with_causes(&error))),
@@ -143,7 +148,6 @@ pub(super) fn run(arguments: Start) -> Result<()> {
     // Applications are stopped at this point, so a refusal must not wait for the other buckets' copies.
     let wait = refused.is_empty() && !arguments.detach;
     if refused.is_empty() && !reports.is_empty() {
-        let needs_scan = warnings.lines().any(|line| line.contains("`kodiak import scan`"));
         let when = if needs_scan { "after `kodiak import scan`" } else { "now" };
         client.advise(&format!(
             "Started. Applications can switch {when}. The server keeps copying if this command is interrupted."

@@ -120,7 +120,9 @@ impl S3Front {
             limit: 1,
             ..RemoteQuery::default()
         };
-        self.store.open_remote(&to.account, &request.address())?.list(&query).await?;
+        let remote = self.store.open_remote(&to.account, &request.address())?;
+        remote.list(&query).await?;
+        let needs_scan = remote.hides_keys().await?;
         if to.existing.is_none() {
             self.create_destination(call, &to).await?;
         }
@@ -135,7 +137,7 @@ impl S3Front {
             is_of_all: request.of_all,
         };
         let report = self.store.start_import(&bucket, import).await?;
-        respond(json!({"report": report, "warnings": survey.warnings}))
+        respond(json!({"report": report, "warnings": survey.warnings, "needs_scan": needs_scan}))
     }
 
     async fn import_source(&self, to: &Destination, request: &Request) -> Result<Source, S3Error> {
