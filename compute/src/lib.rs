@@ -52,6 +52,7 @@ pub use conductor::images::ImageManifests;
 pub use hypervisor::{Driver, HypervisorSettings, probe_guest};
 pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
 pub use manager::restore::Relocation;
+pub use manager::risks::{Risks, risks};
 pub use manager::{Compute, Dependencies, Node};
 pub use remote::{
     Client as HostClient, GatewaySettings, HostStatus, HostSummary, HostToken, Hosts, join as join_host,

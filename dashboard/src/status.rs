@@ -14,6 +14,25 @@ pub struct Assessment {
     pub advice: Vec<String>,
     /// The disks of all nodes.
     pub disks: Vec<Disk>,
+    /// What `health` and `advice` derive from, the most severe first.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
+}
+
+/// One problem and its remedy.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// `notice`, `unprotected`, `degraded` or `critical`.
+    pub severity: String,
+    /// Names the kind of problem, and is stable across releases.
+    pub code: String,
+    /// The wording can change between releases.
+    pub message: String,
+    /// The section of the manual that says what to do.
+    pub procedure: String,
+    /// The text of that section, in Markdown.
+    pub steps: String,
 }
 
 /// A disk, with all the devices on it.

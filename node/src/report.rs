@@ -1,48 +1,31 @@
 //! What a node says about its health, to commands and to other members. It is JSON, so later releases can add fields.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
-use anyhow::Result;
-use kodiak_cluster::{Member, Peer, TlsPeers};
 use kodiak_storage_api::NodeError;
 use rustix::fs::StatVfsMountFlags;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::scheduler::CheckpointState;
-use crate::clock::Reading;
+use crate::config::roles::Role;
 use crate::control_plane::state::State;
+use crate::health::{Code, Finding};
 use crate::layout::disks;
+use crate::lifecycle::is_cut_off;
 use crate::metrics::Sources;
 use crate::object_plane::devices::stalled_error;
 
 /// With less, the database and the configuration may soon fail to be written.
 const MIN_STATE_SPACE: u64 = 16 << 20;
 
-/// A question to another member.
-#[derive(Serialize, Deserialize)]
-pub enum Query {
-    /// Carries the caller's clock. The response is a [`Reading`] too.
-    Clock(Reading),
-    /// The response is a [`Report`].
-    Report,
-}
-
-impl Query {
-    /// Returns `None` for a member of an older release.
-    pub async fn send<T: DeserializeOwned>(self, peers: &TlsPeers, member: &Member) -> Result<Option<T>> {
-        let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
-        let response = peers.query(&peer, serde_json::to_string(&self)?).await?;
-        Ok(response.map(|text| serde_json::from_str(&text)).transpose()?)
-    }
-}
-
 /// The part of a node's health that releases up to e5b74ca do not report.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
     /// Problems of the node, each with its remedy.
+    pub findings: Vec<Finding>,
+    /// The messages of the findings. Release 0.3.0 sends and reads only these.
     pub problems: Vec<String>,
     /// Why each failed device has failed.
     pub failures: BTreeMap<String, String>,
@@ -55,15 +38,28 @@ pub struct Report {
     pub losses: Losses,
     /// An only replica has lost log records, and the operator has not accepted that yet.
     pub has_lost_records: bool,
-    /// Repair has not yet restored the fragments that were missed during an outage.
+    /// A device is looking for writes that it missed. Commands of 0.3.0 wait for that.
     pub is_catching_up: bool,
     pub checkpoint: Option<CheckpointState>,
-    /// Devices that refuse new data, because only their reserve is free.
+    /// Devices that refuse new data, because only their reserve is free or they have no inodes.
     pub full_devices: Vec<String>,
+    pub devices_without_inodes: Vec<String>,
+    /// Devices that have no vote, because they are older than their peers remember.
+    pub rolled_back: BTreeSet<String>,
+    /// The setting `storage.reserve`.
+    pub reserve: Option<u64>,
     /// The garbage that compaction is due to free on its devices.
     pub reclaimable_bytes: u64,
     /// The free space above the reserve of each working device.
     pub spare_bytes: BTreeMap<String, u64>,
+    /// Why the node fails `/readyz/node`.
+    pub unready: Option<String>,
+    /// Its proxy acknowledges blocks that only handoffs hold.
+    pub has_write_affinity: bool,
+    /// False in the reports of releases up to 0.3.0.
+    pub can_survey: bool,
+    /// It serves no S3 or Swift requests.
+    pub lacks_proxy: bool,
 }
 
 impl Report {
@@ -109,8 +105,7 @@ fn compaction_problem((device, error): (String, NodeError)) -> String {
 }
 
 impl Sources {
-    /// Returns at once.
-    pub fn report(&self) -> Report {
+    fn findings(&self) -> Vec<Finding> {
         let control_plane = match &*self.control_plane.borrow() {
             State::Failed(reason) | State::Unavailable(reason) => {
                 Some(format!("the control plane is down: {reason}"))
@@ -124,20 +119,43 @@ impl Sources {
                     && it.f_bavail.saturating_mul(it.f_frsize) < MIN_STATE_SPACE
             })
             .then(|| "the file system of its data directory is full. Free space there".to_owned());
+        let stalled = self.node.stalled_devices().into_iter().map(|name| stalled_error(&name));
+        let compactions = self.node.compaction_failures().into_iter().map(compaction_problem);
+        let indexes = self.node.index_problems().into_iter().map(|problem| {
+            format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
+        });
+
+        let mut findings = Vec::from_iter(self.time.problem().map(|it| Code::CLOCK_WRONG.finding(it)));
+        if let (Some(membership), Some(peers)) = (&self.membership, &self.peers)
+            && self.is_serving.load(Ordering::Relaxed)
+            && self.lifecycle.waiting_for().is_none()
+            && is_cut_off(membership, peers)
+        {
+            findings.push(
+                Code::NODE_CUT_OFF
+                    .finding("most storage nodes do not respond to it. If they are up, check its network"),
+            );
+        }
+        findings.extend(control_plane.map(|it| Code::CONTROL_PLANE_DOWN.finding(it)));
+        findings.extend(full_folder.map(|it| Code::DATA_DIRECTORY_FULL.finding(it)));
+        findings.extend(stalled.map(|it| Code::BACKFILL_STALLED.finding(it)));
+        findings.extend(compactions.map(|it| Code::COMPACTION_FAILING.finding(it)));
+        findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));
+        findings.extend(indexes.map(|it| Code::INDEX_PATH_UNUSABLE.finding(it)));
+        findings
+    }
+
+    /// Returns at once.
+    pub fn report(&self) -> Report {
+        let findings = self.findings();
+        let devices_without_inodes = self.node.devices_without_inodes();
+        let mut full_devices = BTreeSet::from_iter(self.node.full_devices());
+        full_devices.extend(devices_without_inodes.iter().cloned());
+
+        let inventory = self.inventory.lock();
         Report {
-            problems: self
-                .time
-                .problem()
-                .into_iter()
-                .chain(control_plane)
-                .chain(full_folder)
-                .chain(self.node.stalled_devices().iter().map(|name| stalled_error(name)))
-                .chain(self.node.compaction_failures().into_iter().map(compaction_problem))
-                .chain(self.losses.problems())
-                .chain(self.node.index_problems().into_iter().map(|problem| {
-                    format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
-                }))
-                .collect(),
+            problems: findings.iter().map(|finding| finding.message.clone()).collect(),
+            findings,
             failures: self
                 .node
                 .failed_devices()
@@ -145,30 +163,22 @@ impl Sources {
                 .map(|device| (device.name, device.reason))
                 .collect(),
             file_systems: inventory.file_systems.clone(),
-            disks: inventory.file_systems.iter().map(|(name, it)| (name.clone(), disks::under(*it))).collect(),
+            disks: disks::of_devices(&inventory.file_systems),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),
-            full_devices: self.node.full_devices(),
+            full_devices: Vec::from_iter(full_devices),
+            devices_without_inodes,
+            rolled_back: self.node.rolled_back_devices(),
+            reserve: self.health.settings().storage.reserve,
             reclaimable_bytes: self.node.reclaimable_bytes(),
             spare_bytes: self.node.spare_bytes(),
+            unready: crate::metrics::why_no_traffic(self).map(Into::into),
+            has_write_affinity: self.probe.has_write_affinity,
+            can_survey: true,
+            lacks_proxy: !self.roles.has(Role::Proxy),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }
-    }
-
-    /// Responds to the queries of other members from now on.
-    pub fn serve_queries(self: &Arc<Self>) {
-        let (Some(membership), sources) = (&self.membership, Arc::downgrade(self)) else { return };
-        membership.on_query(move |caller, query| {
-            let sources = sources.upgrade()?;
-            match serde_json::from_str(query).ok()? {
-                Query::Report => serde_json::to_string(&sources.report()).ok(),
-                Query::Clock(reading) => {
-                    sources.time.hear(caller, Some(reading));
-                    serde_json::to_string(&sources.time.reading()).ok()
-                }
-            }
-        });
     }
 }

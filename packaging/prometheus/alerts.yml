@@ -1,5 +1,36 @@
 # Alert rules for Kodiak. They expect a scrape job named "kodiak". docs/install.md has the scrape configuration.
 groups:
+  # The findings of `kodiak status`. Each node reports those of the whole cluster.
+  - name: kodiak-health
+    rules:
+      # The median, because a single node that is cut off sees no quorum either.
+      - alert: KodiakPartitionsUnavailable
+        expr: quantile by (job, code) (0.5, kodiak_health_findings{code="no-quorum"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Partitions have no quorum, so requests fail. Run: kodiak status"
+          runbook: "/usr/share/doc/kodiak/health.md#{{ $labels.code }}"
+
+      - alert: KodiakHealthCritical
+        expr: max by (job, code) (kodiak_health_findings{level="critical",code!~"no-quorum|objects-lost"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Kodiak is critical: {{ $labels.code }}. Run: kodiak status"
+          runbook: "/usr/share/doc/kodiak/health.md#{{ $labels.code }}"
+
+      # The excluded codes have alerts of their own.
+      - alert: KodiakHealthDegraded
+        expr: >-
+          max by (job, code)
+          (kodiak_health_findings{level="degraded",code!~"device-failed|clock-wrong|control-plane-down"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kodiak is degraded: {{ $labels.code }}. Run: kodiak status"
+          runbook: "/usr/share/doc/kodiak/health.md#{{ $labels.code }}"
+
   - name: kodiak-nodes
     rules:
       - alert: KodiakNodeDown

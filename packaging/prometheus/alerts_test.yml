@@ -291,3 +291,56 @@ tests:
             exp_annotations: { summary: "Checkpoints are failing or overdue. Run: kodiak status" }
       - { alertname: KodiakCheckpointFailing, eval_time: 130m }
       - { alertname: KodiakCheckpointFailing, eval_time: 140m, exp_alerts: *checkpoint }
+
+  - name: findings that last, once for all nodes, but not brief or mild ones
+    interval: 1m
+    input_series:
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="no-quorum",level="critical"}'
+        values: 0 1x20 0
+      - series: 'kodiak_health_findings{job="kodiak",instance="n2",code="no-quorum",level="critical"}'
+        values: 0 1x20 0
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="certificate-expired",level="critical"}'
+        values: 0 1x20 0
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="backup-stopped",level="degraded"}'
+        values: 0 2x20 0
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="repair-pending",level="degraded"}'
+        values: 0x10 1x10 0
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="local-volumes",level="unprotected"}'
+        values: 1x22
+    alert_rule_test:
+      - { alertname: KodiakPartitionsUnavailable, eval_time: 2m }
+      - alertname: KodiakPartitionsUnavailable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kodiak, code: no-quorum, severity: critical }
+            exp_annotations:
+              summary: "Partitions have no quorum, so requests fail. Run: kodiak status"
+              runbook: "/usr/share/doc/kodiak/health.md#no-quorum"
+      - { alertname: KodiakPartitionsUnavailable, eval_time: 22m }
+      - { alertname: KodiakHealthCritical, eval_time: 2m }
+      - alertname: KodiakHealthCritical
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kodiak, code: certificate-expired, severity: critical }
+            exp_annotations:
+              summary: "Kodiak is critical: certificate-expired. Run: kodiak status"
+              runbook: "/usr/share/doc/kodiak/health.md#certificate-expired"
+      - { alertname: KodiakHealthCritical, eval_time: 22m }
+      - { alertname: KodiakHealthDegraded, eval_time: 15m }
+      - alertname: KodiakHealthDegraded
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kodiak, code: backup-stopped, severity: warning }
+            exp_annotations:
+              summary: "Kodiak is degraded: backup-stopped. Run: kodiak status"
+              runbook: "/usr/share/doc/kodiak/health.md#backup-stopped"
+      - { alertname: KodiakHealthDegraded, eval_time: 22m }
+
+  - name: one node of three that is cut off is no lost quorum
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_health_findings{instance="n1",code="no-quorum"}', values: 1x10 }
+      - { series: 'kodiak_health_findings{instance="n2",code="no-quorum"}', values: 0x10 }
+      - { series: 'kodiak_health_findings{instance="n3",code="no-quorum"}', values: 0x10 }
+    alert_rule_test:
+      - { alertname: KodiakPartitionsUnavailable, eval_time: 10m }

@@ -143,10 +143,10 @@ def kodiak_status(cloud):
 def assert_says_what_status_says(ui):
     def words(text):
         # Other processes change the free space.
-        return re.sub(r"\d+%|[\d.]+ \w+ free|`|^- |^Next:", "", text, flags=re.MULTILINE).split()
+        return re.sub(r"\d+%|[\d.]+ \w+ free|`|^- |^Next:|\[docs/\S+", "", text, flags=re.MULTILINE).split()
 
     def shown():
-        return "\n".join(ui.main.locator(".report > *, .advice li").all_text_contents())
+        return "\n".join(ui.main.locator(".report > *, .advice p").all_text_contents())
 
     until(lambda: words(shown()) == words(kodiak_status(ui.cloud)), f"kodiak status to say {shown()}")
 
@@ -176,6 +176,9 @@ def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
     assert_says_what_status_says(ui)
     expect(ui.row("d2").first).to_contain_text("Error")
     ui.check("health-failed")
+    ui.main.get_by_role("link", name="A device has failed").click()
+    expect(ui.main.locator(".procedure")).to_contain_text("See A disk failed (docs/recovery.md#a-disk-failed).")
+    ui.check("health-procedure")
 
 
 def test_the_admin_api_reports_a_clusters_nodes(tmp_path):

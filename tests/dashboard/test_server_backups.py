@@ -7,6 +7,7 @@ from contextlib import closing
 
 from cloud import MARKUP, until
 from playwright.sync_api import expect
+from test_admin import kodiak_status
 
 BLANK = {"source_type": "blank", "destination_type": "volume", "volume_size": 1, "delete_on_termination": True}
 TWO_MONTHS = 62 * 24 * 3600 * 10**6
@@ -136,6 +137,12 @@ def test_a_failed_backup_is_shown_leaves_nothing_and_keeps_the_last_one(cloud, u
     expect(ui.main).to_contain_text("The last backup failed")
     expect(ui.row("web")).to_contain_text("Incomplete")
     ui.check("server-backup-failed")
+
+    found = kodiak_status(cloud)
+    assert f"schedule of server {server} has stopped" in found and "#local-server-disks" in found
+    assert set_metadata(user, server, "none").ok
+    found = kodiak_status(cloud)
+    assert server not in found and "#local-server-disks" in found
 
 
 def test_a_server_that_is_deleted_during_its_backup_leaves_no_volume(user):

@@ -85,6 +85,12 @@ def advice(node):
     return "\n".join(summary(node)["advice"])
 
 
+def findings(node):
+    """The messages of `kodiak status`, by code."""
+    listed = summary(node)["findings"]
+    return {it["code"]: "\n".join(same["message"] for same in listed if same["code"] == it["code"]) for it in listed}
+
+
 def metric(node, name, label=""):
     lines = health(node, "/metrics").text.splitlines()
     return sum(float(line.split()[-1]) for line in lines if re.match(name + "[ {]", line) and label in line)

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 from framework import run, wait_until, wait_until_available
+from stores import findings
 
 MIB = 1 << 20
 #: The default reserve of a small disk, in MiB.
@@ -166,9 +167,10 @@ def test_a_volume_that_was_detached_from_a_full_store_loses_no_write(new_node, d
     def logged():
         return sum(file.stat().st_size for file in (node.folder / "nbd").iterdir())
 
-    assert logged() > 32 * MIB
+    assert logged() > 32 * MIB and volume in findings(node)["volume-writes-pending"]
     run("mount", "-o", "remount,size=300m", device)
     wait_until("the store has the write log", logged, accept=lambda it: it < MIB, retry_on=FileNotFoundError)
+    wait_until("status agrees", lambda: "volume-writes-pending" not in findings(node))
 
     _, url = attach(cinder, volume)
     assert_written(url, root, count)

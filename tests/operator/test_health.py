@@ -85,7 +85,7 @@ def test_what_a_lost_only_replica_held_is_named_and_can_be_cleared(new_node, roo
         api("PUT", f"/b{number}")
     for path in named & objects.keys():
         api.send("DELETE", path)
-    assert lost(node) == set()
+    assert node.cli("check", check=False).returncode == 3 and lost(node, "--accept-loss") == set()
 
 
 @pytest.mark.long
@@ -122,7 +122,8 @@ def test_status_and_probes_as_nodes_fail(new_node):
     others.pop().kill()
     wait_until("a partition has no quorum", lambda: not health(first, "/readyz").ok)
     first.kill()
-    assert summary(first.up())["health"] == "critical" and health(first, "/readyz/node").ok
+    assert summary(first.up())["health"] == "critical"
+    wait_until("the node has rejoined", lambda: health(first, "/readyz/node").ok)
     minio = Api(first.endpoints()["s3"]["url"] + "/minio/health/")
     assert [minio.send("GET", name).status_code for name in ("live", "ready", "cluster")] == [200, 200, 503]
     others.pop().kill()

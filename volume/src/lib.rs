@@ -37,7 +37,7 @@ pub use api::actions;
 pub use clients::Glance;
 pub use deployment::{Deployment, Role};
 pub use drivers::{release_usual_group, stop_idle_exports, take_usual_group};
-pub use manager::{Dependencies, Volumes};
+pub use manager::{Dependencies, Risks, Volumes, risks};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
 pub use tasks::settle_disks;
 

@@ -8,6 +8,7 @@ pub mod moves;
 mod reconcile;
 pub mod recovery;
 pub mod restore;
+pub mod risks;
 mod roles;
 pub mod workflow;
 

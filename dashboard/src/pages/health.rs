@@ -1,6 +1,7 @@
 //! The health of the store, for administrators.
 
 mod details;
+mod findings;
 
 use askama::Template;
 
@@ -9,7 +10,7 @@ use crate::api::Service;
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::{Text, t};
-use crate::status::{Assessment, Disk, Status};
+use crate::status::{Assessment, Disk, Finding, Status};
 use crate::ui::{Badge, Cell, Html, Link, Meter, Page, Row, Table, Tiles, Tone, bytes};
 
 const RATE: [Series; 2] = [
@@ -39,7 +40,25 @@ const LABELS: &[(&str, Text)] = &[
 #[template(path = "health.html")]
 struct Summary {
     lines: Vec<(String, String)>,
-    advice: Vec<String>,
+    items: Vec<Item>,
+}
+
+struct Item {
+    severity: Badge,
+    code: String,
+    title: String,
+    message: String,
+}
+
+impl From<Finding> for Item {
+    fn from(finding: Finding) -> Item {
+        Item {
+            severity: verdict(&finding.severity),
+            title: findings::title(&finding),
+            code: finding.code,
+            message: finding.message,
+        }
+    }
 }
 
 fn translated(known: &[(&str, Text)], name: &str) -> String {
@@ -47,10 +66,14 @@ fn translated(known: &[(&str, Text)], name: &str) -> String {
 }
 
 pub async fn page(cx: Context) -> Result<Page> {
-    let (Assessment { health, lines, advice, disks }, status) = tokio::try_join!(
+    let (Assessment { health, lines, findings, disks, .. }, status) = tokio::try_join!(
         cx.fetch::<Assessment>(Service::Admin.get("/health"), ""),
         cx.fetch::<Status>(Service::Admin.get("/status"), "")
     )?;
+    if let Some(page) = findings::procedure(&findings, cx.param("finding")) {
+        return Ok(page);
+    }
+
     let is_details = cx.param("tab") == "details";
     let mut page = Page::new(t("Health"));
     page.status = Some(verdict(&health));
@@ -68,7 +91,7 @@ pub async fn page(cx: Context) -> Result<Page> {
         Html::of(&Chart::new(t("Latency (ms)"), &status.traffic, &LATENCY)),
     ];
     Ok(page
-        .block(&Summary { lines, advice })
+        .block(&Summary { lines, items: findings.into_iter().map(Item::from).collect() })
         .block(&disk_table(&disks))
         .block(&Tiles(charts))
         .block(&failure_table(&status)))
@@ -77,6 +100,7 @@ pub async fn page(cx: Context) -> Result<Page> {
 fn verdict(health: &str) -> Badge {
     match health {
         "healthy" => Badge::new(t("Healthy"), Tone::Good),
+        "notice" => Badge::new(t("Notice"), Tone::Neutral),
         "unprotected" => Badge::new(t("Unprotected"), Tone::Warning),
         "degraded" => Badge::new(t("Degraded"), Tone::Warning),
         _ => Badge::new(t("Critical"), Tone::Bad),

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::health::UnlistedLoss;
 use kodiak_node::local::{self, NOT_RUNNING, Request};
 use kodiak_node::output::say;
 use kodiak_proxy::store::{Finding, Inspection};
@@ -15,7 +16,7 @@ const EXAMPLES: &str = "Examples:
   kodiak check --data /srv/kodiak
   kodiak check --deep --json
 
-Checks the whole store through the running node, and changes nothing. Exit codes:
+Checks the whole store through the running node, and changes no data. Exit codes:
   0  nothing is lost or damaged
   1  the command failed
   2  some copies are damaged, or some objects could not be checked
@@ -31,6 +32,9 @@ pub struct Check {
     /// Read every copy of all data. Otherwise only the damage that the auditor has found is seen.
     #[arg(long)]
     deep: bool,
+    /// Stop reporting that this node gave up a disk with the last copy of some listings.
+    #[arg(long)]
+    accept_loss: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -38,7 +42,13 @@ pub struct Check {
 
 /// Runs the command.
 pub fn run(arguments: Check) -> Result<()> {
-    let settings = Settings::load(&arguments.data.unwrap_or_else(data::default_folder).join(data::CONFIG))?;
+    let folder = arguments.data.unwrap_or_else(data::default_folder);
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    if arguments.accept_loss {
+        UnlistedLoss::accept(&settings)?;
+    }
+    let unlisted = UnlistedLoss::messages(&settings);
+
     // The list is printed as it comes, because it has no limit.
     let mut opening = Some("{\"objects\": [");
     let print = |Finding { name, version, lost, reason, .. }| {
@@ -52,11 +62,14 @@ pub fn run(arguments: Check) -> Result<()> {
     let result = local::ask_with_findings(&settings, &Request::Check { deep: arguments.deep }, print)?;
     let Inspection { checked, lost, damaged, unknown, .. } = result.context(NOT_RUNNING)?;
     if arguments.json {
-        let totals =
-            json!({ "checked": checked, "lost": lost, "damaged": damaged, "complete": unknown == 0 });
+        let totals = json!({
+            "checked": checked, "lost": lost, "damaged": damaged, "complete": unknown == 0, "unlisted_losses": unlisted,
+        });
         say!("{}],{}", opening.unwrap_or_default(), &totals.to_string()[1..]);
     } else {
-        say!("Checked {checked} objects and buckets: {lost} lost, {damaged} damaged.");
+        let more = if unlisted.is_empty() { "" } else { " named and an unknown number of others" };
+        say!("Checked {checked} objects and buckets: {lost}{more} lost, {damaged} damaged.");
+        unlisted.iter().for_each(|message| say!("{message}"));
         if unknown > 0 {
             say!(
                 "The check is incomplete, because devices are unreachable or being backfilled. See `kodiak status`."
@@ -66,8 +79,9 @@ pub fn run(arguments: Check) -> Result<()> {
             say!("Upload each lost object again, or delete it. Create each lost bucket again.");
         }
     }
-    match (lost, damaged + unknown) {
-        (0, 0) => Ok(()),
-        _ => std::process::exit(if lost > 0 { 3 } else { 2 }),
+    match damaged + unknown {
+        _ if lost > 0 || !unlisted.is_empty() => std::process::exit(3),
+        0 => Ok(()),
+        _ => std::process::exit(2),
     }
 }

@@ -6,10 +6,8 @@ use anyhow::Result;
 use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::health::{Health, MAX_USED_PERCENT, Summary, Transfers, gather};
-use kodiak_node::layout::Shortfall;
+use kodiak_node::health::{Health, MAX_USED_PERCENT, Summary, gather};
 use kodiak_node::output::say;
-use kodiak_node::recovery::kit::reminder;
 
 const EXAMPLES: &str = "Examples:
   kodiak status --data /srv/kodiak
@@ -19,7 +17,9 @@ Exit codes:
   0  healthy, or unprotected: everything works, but one failed disk would lose data
   1  the command failed
   2  degraded: something is being repaired, or needs attention
-  3  critical: some data is unavailable or lost";
+  3  critical: some data is unavailable or lost
+
+Each finding names its procedure in the manual. The package installs that in /usr/share/doc/kodiak.";
 
 /// See `kodiak status --help`.
 #[derive(Args, Debug)]
@@ -42,9 +42,7 @@ pub fn run(arguments: Status) -> Result<()> {
     kodiak_node::checkpoint::restore::check_complete(&folder)?;
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (placement, nodes) = gather(&folder, &settings)?;
-    let (shortfall, reminder) = (Shortfall::advice(&folder, &settings)?, reminder(&folder));
-    let summary = Summary::of(&placement, &nodes, shortfall, reminder, arguments.max_used)
-        .with_transfers(|| Transfers::gather(&folder, &settings));
+    let summary = Summary::assess(&folder, &settings, &placement, &nodes, arguments.max_used)?;
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
     } else {

@@ -1,6 +1,5 @@
 //! The admin API: the health of the store, for cloud administrators.
 
-mod health;
 mod nodes;
 mod traffic;
 
@@ -31,7 +30,6 @@ struct Admin {
     settings: Settings,
     sources: Arc<Sources>,
     queue: Queue,
-    assessor: health::Assessor,
     traffic: Arc<traffic::History>,
 }
 
@@ -39,14 +37,8 @@ struct Admin {
 pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     let (sources, traffic) = (wiring.sources.clone(), Arc::new(traffic::History::default()));
     wiring.tasks.spawn(traffic.clone().record(sources.recorder.clone(), wiring.stopped.clone()));
-    let assessor = health::Assessor::new(wiring.endpoints.data.clone(), wiring.settings);
-    let admin = Admin {
-        settings: wiring.settings.clone(),
-        sources,
-        queue: wiring.control.queue.clone(),
-        assessor,
-        traffic,
-    };
+    let admin =
+        Admin { settings: wiring.settings.clone(), sources, queue: wiring.control.queue.clone(), traffic };
     let policy = Arc::new(Policy::new(POLICY, &BTreeMap::new())?);
     let gate = Gate { service: "admin", verifier: wiring.verifier.clone(), policy };
     let router = Routes::new()
@@ -62,8 +54,10 @@ pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
 }
 
 async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
-    let assessed = tokio::task::spawn_blocking(move || admin.assessor.assess(&admin.settings)).await;
-    assessed.map_err(Error::internal)?.map(Json).map_err(|error| Error::internal(format!("{error:#}")))
+    let assessed = tokio::task::spawn_blocking(move || admin.sources.health.assess()).await;
+    let summary =
+        assessed.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))?;
+    Ok(Json(Assessment::from(&*summary)))
 }
 
 async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {

@@ -21,6 +21,7 @@ use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::{Backend, Environment, Services};
 use crate::control_plane::state::State;
 use crate::control_plane::verifier::LateVerifier;
+use crate::health::CloudSource;
 
 /// PostgreSQL counts as unavailable when it has not responded for this long.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,6 +145,7 @@ impl<'a> Supervisor<'a> {
             () = serve => {}
             never = self.monitor(database.clone(), probe) => match never {},
         }
+        self.environment.sources.health.set_cloud(None);
         if self.environment.settings.database.url.is_none()
             && let Err(error) = control::truncate_wal(&database).await
         {
@@ -163,6 +165,10 @@ impl<'a> Supervisor<'a> {
             let starting = self.environment.start(&mut attempt.backend, listeners, &mut endpoints, &stopped);
             match self.watched(STEP_TIMEOUT, starting).await {
                 Ok(mut services) => {
+                    self.environment.sources.health.set_cloud(Some(CloudSource {
+                        database: attempt.backend.database().clone(),
+                        volumes: services.volumes.clone(),
+                    }));
                     self.volumes.replace(services.volumes.take());
                     self.verifier.set(services.verifier.clone());
                     if let Some(compute) = &services.compute {

@@ -1,10 +1,11 @@
 //! Groups a node's devices by the disk that holds them.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use kodiak_dashboard::status::Disk;
+use kodiak_storage_api::Placement;
 
-use super::Node;
+use super::{Code, Finding, Node};
 
 /// A failed device, and a node that is down, each get an entry of their own.
 pub fn of(node: &Node) -> Vec<Disk> {
@@ -31,4 +32,37 @@ pub fn of(node: &Node) -> Vec<Disk> {
         }
     }
     disks.into_values().collect()
+}
+
+/// A finding for each disk that holds several replicas or fragments of one partition.
+pub fn shared(placement: &Placement, nodes: &[Node]) -> Vec<Finding> {
+    let mut disks = HashMap::new();
+    for node in nodes {
+        let Ok(status) = &node.status else { continue };
+        let working =
+            status.report.disks.iter().filter(|(name, _)| !status.report.failures.contains_key(*name));
+        disks.extend(working.map(|(name, disk)| ((node.name.as_str(), name.as_str()), *disk)));
+    }
+
+    let mut sharing: BTreeMap<(&str, u64), BTreeSet<&str>> = BTreeMap::new();
+    for ring in placement.objects.iter().map(|policy| &policy.ring).chain([&placement.containers]) {
+        for partition in ring.all_partitions() {
+            let mut seen = BTreeMap::new();
+            for device in ring.primaries(partition) {
+                let Some(disk) = disks.get(&(device.node.as_str(), device.name.as_str())) else { continue };
+                let disk = (device.node.as_str(), *disk);
+                if let Some(other) = seen.insert(disk, device.name.as_str()) {
+                    sharing.entry(disk).or_default().extend([other, device.name.as_str()]);
+                }
+            }
+        }
+    }
+
+    let findings = sharing.into_iter().map(|((node, _), devices)| {
+        Code::SHARED_DISK.finding(format!(
+            "Replicas share a disk on node {node}: {}. Move devices to disks of their own with `kodiak device replace`.",
+            Vec::from_iter(devices).join(", ")
+        ))
+    });
+    findings.collect()
 }

@@ -1,31 +1,47 @@
-//! Turns the nodes' reports into a verdict and advice.
+//! Turns the nodes' reports into findings and a verdict.
 
-use std::collections::{BTreeMap, HashMap};
-use std::fmt;
+mod text;
 
-use bytesize::ByteSize;
-use kodiak_dashboard::status::Assessment;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use anyhow::Result;
+use kodiak_cluster::message::DeviceRoom;
+use kodiak_dashboard::status::Disk;
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
-use super::Node;
+use super::facts::Gathered;
+use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
-use super::transfers::Transfers;
+use super::{Code, Finding, Node, Transfers, agreement, cloud, disks};
 use crate::checkpoint::scheduler::CheckpointState;
-use crate::layout::{PolicyLayout, count};
+use crate::config::settings::Settings;
+use crate::layout::{PolicyLayout, Shortfall, count};
 use crate::object_plane::standalone::has_single_copies;
-use crate::report::Losses;
+use crate::recovery::kit::reminder;
+use crate::report::{Losses, Report};
 
-/// Further advice is only in the JSON.
-const LINES_OF_ADVICE: usize = 10;
-
+/// The numbers are the values of `kodiak_health_status`.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    Healthy,
-    Unprotected,
-    Degraded,
-    Critical,
+    Healthy = 0,
+    Unprotected = 1,
+    Degraded = 2,
+    Critical = 3,
+}
+
+impl Health {
+    pub(super) fn of(findings: &[Finding]) -> Health {
+        match findings.iter().map(|finding| finding.severity).max() {
+            None | Some(Severity::Notice) => Health::Healthy,
+            Some(Severity::Unprotected) => Health::Unprotected,
+            Some(Severity::Degraded) => Health::Degraded,
+            Some(Severity::Critical) => Health::Critical,
+        }
+    }
 }
 
 #[derive(Default, Serialize)]
@@ -69,7 +85,9 @@ pub struct Summary {
     nodes: Count,
     devices: Count,
     policies: Vec<PolicyLayout>,
+    /// Counts volumes and the disks of servers too.
     may_fail: Margins,
+    objects_may_fail: Margins,
     unavailable_partitions: usize,
     space: Space,
     repair: Repair,
@@ -78,8 +96,12 @@ pub struct Summary {
     transfers: Option<Transfers>,
     checkpoint: Option<CheckpointState>,
     needs_recovery_kit: bool,
-    /// What to do next, the most urgent first.
+    /// The most severe first.
+    pub(super) findings: Vec<Finding>,
+    /// The messages of the findings.
     advice: Vec<String>,
+    #[serde(skip)]
+    disks: Vec<Disk>,
 }
 
 fn used_percent(size: u64, available: u64) -> u64 {
@@ -98,225 +120,217 @@ fn out_of_sync(nodes: &[Node]) -> usize {
 }
 
 impl Summary {
-    pub fn of(
+    /// Judges what [`super::gather()`] has returned. It asks the nodes for further facts, and blocks.
+    pub fn assess(
+        folder: &Path,
+        settings: &Settings,
         placement: &Placement,
         nodes: &[Node],
-        shortfall: Option<String>,
-        reminder: Option<String>,
         max_used: u64,
-    ) -> Summary {
-        let objects = Losses::of(nodes.iter().flat_map(|node| &node.status).map(|status| &status.report));
+    ) -> Result<Summary> {
+        let reports = || nodes.iter().flat_map(|node| &node.status).map(|status| &status.report);
         let may_fail = margins(placement, nodes);
+        let reminder = reminder(folder);
         let mut summary = Summary {
             health: Health::Healthy,
             nodes: Count { up: 0, total: nodes.len() },
             devices: Count::default(),
             policies: super::layouts(placement, nodes),
             unavailable_partitions: may_fail.unavailable_partitions,
+            objects_may_fail: may_fail.clone(),
             may_fail,
             space: Space::default(),
-            repair: Repair::default(),
-            objects,
+            repair: Repair { out_of_sync: out_of_sync(nodes), ..Repair::default() },
+            objects: Losses::of(reports()),
             transfers: None,
-            checkpoint: nodes
-                .iter()
-                .flat_map(|node| &node.status)
-                .filter_map(|it| it.report.checkpoint.clone())
+            checkpoint: reports()
+                .filter_map(|it| it.checkpoint.clone())
                 .max_by_key(|it| (it.ended, it.running_seconds)),
             needs_recovery_kit: reminder.is_some(),
-            advice: Vec::from_iter(objects.alarm()),
+            findings: Vec::new(),
+            advice: Vec::new(),
+            disks: nodes.iter().flat_map(disks::of).collect(),
         };
-        nodes.iter().for_each(|node| summary.add(node, max_used));
-        summary.advice.extend(
-            placement
-                .objects
-                .iter()
-                .filter_map(|policy| summary.devices.blocks_writes(policy, &summary.nodes)),
-        );
-        summary.advice.extend(shortfall);
-        summary.advice.extend(summary.checkpoint.as_ref().and_then(CheckpointState::advice));
+
+        nodes.iter().for_each(|node| summary.add_node(node, max_used));
+        summary.add_objects();
+        summary.add_layout(placement, nodes);
+        summary.add_all(Code::WEAK_METADATA, Shortfall::advice(folder, settings)?);
+        summary.add_facts(Gathered::from_nodes(settings, nodes)?);
         summary
-            .advice
-            .extend(summary.policies.iter().filter(|it| it.missing_devices > 0).map(ToString::to_string));
-        summary.repair.out_of_sync = out_of_sync(nodes);
-        if summary.repair.backfill > 0 || summary.may_fail.lacks_fragments || objects.check_pending {
-            summary.advice.push("Wait for the repair before you stop a node: `kodiak cluster watch`.".into());
+            .add_all(Code::CHECKPOINT_FAILING, summary.checkpoint.as_ref().and_then(CheckpointState::advice));
+        summary.add_all(Code::RECOVERY_KIT, reminder);
+        if summary.nodes.up > 0 && summary.unavailable_partitions == 0 {
+            let transfers = summary.transfers.insert(Transfers::gather(settings));
+            summary.findings.append(&mut transfers.findings);
         }
-        if objects.damaged > 0 {
-            summary
-                .advice
-                .push("Some copies are damaged and wait for repair. List them with `kodiak check`.".into());
-        }
-        summary.health = match summary.may_fail.without_data_loss.disks {
-            _ if objects.lost > 0 || summary.unavailable_partitions > 0 => Health::Critical,
-            _ if !summary.advice.is_empty() => Health::Degraded,
-            0 => Health::Unprotected,
-            _ => Health::Healthy,
-        };
-        if has_single_copies(placement) {
-            summary.advice.push("Data with one replica is lost with its disk. Keep a backup, or add replicas (docs/growing.md).".into());
-        } else if let Health::Unprotected = summary.health {
-            summary.advice.push(
-                "Replicas share a disk. Move devices to disks of their own with `kodiak device replace`."
-                    .into(),
+
+        summary.findings.sort_by_key(|finding| Reverse(finding.severity));
+        summary.health = Health::of(&summary.findings);
+        summary.advice = summary.findings.iter().map(|finding| finding.message.clone()).collect();
+        Ok(summary)
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.total
+    }
+
+    fn add(&mut self, code: Code, message: impl Into<String>) {
+        self.findings.push(code.finding(message));
+    }
+
+    fn add_all(&mut self, code: Code, messages: impl IntoIterator<Item = String>) {
+        messages.into_iter().for_each(|message| self.add(code, message));
+    }
+
+    fn add_objects(&mut self) {
+        self.add_all(Code::OBJECTS_LOST, self.objects.alarm());
+        if self.unavailable_partitions > 0 {
+            let partitions = count(self.unavailable_partitions, "partition");
+            self.add(
+                Code::NO_QUORUM,
+                format!("Requests to {partitions} fail. Bring back the nodes and disks that are down."),
             );
         }
-        summary.advice.extend(reminder);
-        summary
+        if self.repair.backfill > 0 || self.may_fail.degraded_partitions > 0 || self.objects.check_pending {
+            self.add(
+                Code::REPAIR_PENDING,
+                "Wait for the repair before you stop a node: `kodiak cluster watch`.",
+            );
+        }
+        if self.may_fail.unknown_partitions > 0 {
+            let partitions = count(self.may_fail.unknown_partitions, "partition");
+            self.add(Code::STATE_UNKNOWN, format!("Whether the replicas of {partitions} have every write is unknown. Run `kodiak cluster watch`."));
+        }
+        if self.objects.damaged > 0 {
+            self.add(
+                Code::OBJECTS_DAMAGED,
+                "Some copies are damaged and wait for repair. List them with `kodiak check`.",
+            );
+        }
     }
 
-    pub fn with_transfers(mut self, gather: impl FnOnce() -> Transfers) -> Summary {
-        self.transfers = (self.nodes.up > 0 && self.unavailable_partitions == 0).then(gather);
-        if let Some(Transfers { advice, .. }) = self.transfers.as_mut().filter(|it| !it.advice.is_empty()) {
-            let mut at = self.advice.len();
-            if let Health::Healthy | Health::Unprotected = self.health {
-                (self.health, at) = (Health::Degraded, 0);
-            }
-            self.advice.splice(at..at, advice.drain(..));
+    fn add_layout(&mut self, placement: &Placement, nodes: &[Node]) {
+        for policy in &placement.objects {
+            self.add_all(Code::TOO_FEW_DEVICES, self.devices.blocks_writes(policy, &self.nodes));
         }
-        if let Some(transfers) = &mut self.transfers {
-            self.advice.append(&mut transfers.reminders);
+        let incomplete = self.policies.iter().filter(|it| it.missing_devices > 0);
+        self.findings.extend(incomplete.map(|policy| Code::TOO_FEW_DEVICES.finding(policy.to_string())));
+
+        // During a failure or a repair, other findings explain why there is no margin.
+        let is_settled = self.findings.iter().all(|finding| finding.severity < Severity::Degraded);
+        if has_single_copies(placement) {
+            self.add(
+                Code::NO_REDUNDANCY,
+                "Data with one replica is lost with its disk. Keep a backup, or add replicas.",
+            );
+        } else if is_settled && self.objects_may_fail.without_data_loss.disks == 0 {
+            self.add(
+                Code::NO_REDUNDANCY,
+                "One failed disk would lose objects. Spread the devices over more disks.",
+            );
         }
-        self
+        self.findings.extend(disks::shared(placement, nodes));
     }
 
-    fn add(&mut self, Node { name: node, devices, status }: &Node, max_used: u64) {
+    fn add_facts(&mut self, Gathered { facts, findings, has_gaps }: Gathered) {
+        let of_cloud = cloud::findings(&facts, self.nodes.up < self.nodes.total);
+        if has_gaps || of_cloud.iter().any(cloud::removes_margin) {
+            remove(&mut self.may_fail);
+        }
+        self.findings.extend(findings);
+        self.findings.extend(of_cloud);
+        self.findings.extend(agreement::differences(&facts));
+        if facts.len() == self.nodes.total {
+            self.findings.extend(agreement::missing_roles(&facts));
+        }
+    }
+
+    fn add_node(&mut self, Node { name: node, devices, status, .. }: &Node, max_used: u64) {
         self.devices.total += status.as_ref().map_or(*devices, |status| status.devices.len().max(*devices));
         let status = match status {
             Ok(status) => status,
-            Err(problem) => return self.advice.push(format!("Node {node} is down ({problem}). Start it.")),
+            Err(problem) => {
+                return self.add(Code::NODE_DOWN, format!("Node {node} is down ({problem}). Start it."));
+            }
         };
+        let report = &status.report;
         self.nodes.up += 1;
-        self.space.reclaimable_bytes += status.report.reclaimable_bytes;
+        self.space.reclaimable_bytes += report.reclaimable_bytes;
         self.repair.handoffs += status.holdings.iter().map(|holding| holding.for_others).sum::<u64>();
-        let mut disks = BTreeMap::new();
+        if report.file_systems.is_empty() && !status.devices.is_empty() {
+            self.add(
+                Code::STATE_UNKNOWN,
+                format!("Node {node} has sent no report, so the state of its disks is unknown."),
+            );
+            remove(&mut self.may_fail);
+            remove(&mut self.objects_may_fail);
+        } else if !report.can_survey {
+            self.add(
+                Code::OLDER_RELEASE,
+                format!("Node {node} runs an older release, so some checks are missing. Upgrade it."),
+            );
+        }
+
+        let mut file_systems = HashSet::new();
         for device in &status.devices {
             let name = &device.name;
             if device.failed {
-                let reason = status.report.failure(name);
-                self.advice.push(format!("Device {name} of node {node} has failed: {reason}."));
+                let reason = report.failure(name);
+                self.add(Code::DEVICE_FAILED, format!("Device {name} of node {node} has failed: {reason}."));
                 continue;
+            }
+            if report.rolled_back.contains(name) {
+                let message = format!(
+                    "Device {name} of node {node} was rolled back, and has no vote until it is backfilled. Bring back \
+                     any node or disk that is down. If that is impossible, or the backfill still does not start, run \
+                     `kodiak device accept {name}` on {node}, which can bring back outdated objects."
+                );
+                self.add(Code::DEVICE_ROLLED_BACK, message);
             }
             self.devices.up += 1;
             self.repair.backfill += device.missing;
-            disks.entry(status.report.file_systems.get(name).ok_or(name)).or_insert(device);
-        }
-        for device in disks.into_values() {
-            let percent = used_percent(device.total, device.available);
-            self.space.size_bytes += device.total;
-            self.space.available_bytes += device.available;
-            self.space.fullest_percent = self.space.fullest_percent.max(percent);
-            // The reserve of a small disk is a large share of it.
-            let refuses_writes = status.report.full_devices.contains(&device.name);
-            if percent > max_used || refuses_writes {
-                let effect = if refuses_writes { " and can refuse writes" } else { "" };
-                self.advice.push(format!("Device {} of node {node} is {percent}% full{effect}. Delete objects, or run `kodiak device add`.", device.name));
+            if file_systems.insert(report.file_systems.get(name).ok_or(name)) {
+                self.add_space(node, device, report, max_used);
             }
         }
-        self.advice.extend(status.report.problems.iter().map(|problem| format!("Node {node}: {problem}.")));
-    }
-}
 
-impl fmt::Display for Margin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.disks, self.nodes) {
-            (0, _) => f.write_str("nothing"),
-            (disks, 0) => f.write_str(&count(disks, "disk")),
-            (disks, nodes) => write!(f, "{} or {}", count(disks, "disk"), count(nodes, "node")),
+        self.findings.extend(report.findings.iter().map(|finding| finding.on_node(node)));
+        if report.findings.is_empty() {
+            self.findings
+                .extend(report.problems.iter().map(|it| Code::NODE_PROBLEM.finding(it).on_node(node)));
         }
     }
-}
 
-impl fmt::Display for Health {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
-    }
-}
+    fn add_space(&mut self, node: &str, device: &DeviceRoom, report: &Report, max_used: u64) {
+        let percent = used_percent(device.total, device.available);
+        self.space.size_bytes += device.total;
+        self.space.available_bytes += device.available;
+        self.space.fullest_percent = self.space.fullest_percent.max(percent);
 
-impl fmt::Display for Space {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let used = used_percent(self.size_bytes, self.available_bytes);
-        let (size, free) = (ByteSize(self.size_bytes), ByteSize(self.available_bytes));
-        write!(f, "{used}% used, {free} free of {size}; the fullest disk has {}%", self.fullest_percent)?;
-        match self.reclaimable_bytes {
-            0 => Ok(()),
-            bytes => write!(f, "; {} of deleted data is being freed", ByteSize(bytes)),
-        }
-    }
-}
-
-impl fmt::Display for Repair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let work = [
-            (self.backfill, "partition", "to backfill"),
-            (self.handoffs as usize, "handoff", "to move"),
-            (self.out_of_sync, "partition", "out of sync"),
-        ];
-        let pending = work.into_iter().filter(|(number, ..)| *number > 0);
-        let pending: Vec<_> =
-            pending.map(|(number, noun, state)| format!("{} {state}", count(number, noun))).collect();
-        if pending.is_empty() { f.write_str("none in progress") } else { f.write_str(&pending.join(", ")) }
-    }
-}
-
-impl Summary {
-    /// The labelled lines that both the command and the dashboard show.
-    fn lines(&self) -> Vec<(&'static str, String)> {
-        let Summary { health, nodes, devices, may_fail, space, repair, objects, .. } = self;
-        let verdict = match (health, self.unavailable_partitions) {
-            (Health::Unprotected, _) => {
-                format!("{health}: everything works, but one failed disk would lose data")
-            }
-            (_, 0) => health.to_string(),
-            (_, 1) => format!("{health}: 1 partition is unavailable"),
-            (_, partitions) => format!("{health}: {partitions} partitions are unavailable"),
-        };
-        let up = |it: &Count, noun| format!("{} of {}", it.up, count(it.total, noun));
-        let mut lines =
-            vec![("Health", verdict), ("Up", format!("{}, {}", up(nodes, "node"), up(devices, "device")))];
-        if nodes.up > 0 {
-            let Margins { without_outage, without_data_loss, .. } = may_fail;
-            let pending = if objects.check_pending { "; a check is pending" } else { "" };
-            lines.extend(self.policies.iter().map(|policy| ("Policy", policy.to_string())));
-            lines.extend([
-                (
-                    "May fail",
-                    format!("{without_outage} without an outage, {without_data_loss} without data loss"),
+        let subject = format!("Device {} of node {node}", device.name);
+        let lacks_inodes = report.devices_without_inodes.contains(&device.name);
+        if lacks_inodes {
+            self.add(
+                Code::NO_INODES,
+                format!(
+                    "{subject} is out of inodes and can refuse writes. Delete other programs' files there."
                 ),
-                ("Space", space.to_string()),
-                ("Repair", repair.to_string()),
-                (
-                    "Objects",
-                    format!("{} known to be lost, {} damaged{pending}", objects.lost, objects.damaged),
-                ),
-            ]);
+            );
         }
-        lines.extend(self.transfers.iter().flat_map(Transfers::lines));
-        lines.extend(self.checkpoint.iter().map(|it| ("Off-site", it.line())));
-        lines
+        // The reserve of a small disk is a large share of it.
+        let refuses_writes = !lacks_inodes && report.full_devices.contains(&device.name);
+        if percent > max_used || refuses_writes {
+            let effect = if refuses_writes { " and can refuse writes" } else { "" };
+            self.add(
+                Code::DEVICE_FULL,
+                format!("{subject} is {percent}% full{effect}. Delete objects, or run `kodiak device add`."),
+            );
+        }
     }
 }
 
-impl From<Summary> for Assessment {
-    fn from(summary: Summary) -> Assessment {
-        let mut assessment = Assessment::default();
-        assessment.health = summary.health.to_string();
-        assessment.lines =
-            summary.lines().into_iter().map(|(label, text)| (label.to_owned(), text)).collect();
-        assessment.advice = summary.advice;
-        assessment
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let advice = &self.advice;
-        self.lines().iter().try_for_each(|(label, text)| writeln!(f, "{label:10}{text}"))?;
-        f.write_str(if advice.is_empty() { "\nNothing to do." } else { "\nNext:" })?;
-        advice.iter().take(LINES_OF_ADVICE).try_for_each(|line| write!(f, "\n- {line}"))?;
-        match advice.len().saturating_sub(LINES_OF_ADVICE) {
-            0 => Ok(()),
-            more => write!(f, "\n- {more} more: see --json."),
-        }
-    }
+fn remove(margins: &mut Margins) {
+    margins.without_outage = Margin::NONE;
+    margins.without_data_loss = Margin::NONE;
 }

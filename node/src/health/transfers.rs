@@ -1,15 +1,17 @@
 //! Imports and bucket replication in `kodiak status`.
 
-use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::Value;
 
+use super::{Code, Finding};
 use crate::config::settings::Settings;
 use crate::layout::count;
-use crate::s3_client::Target;
-use crate::transfers::{Client, Kind, Report, State, age, printable};
+use crate::local::{self, NOT_RUNNING, Request};
+use crate::metrics::Sources;
+use crate::transfers::{Kind, Report, State, age, printable};
 
 /// The rest of the status must not wait long for a store that is unwell.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,19 +27,29 @@ pub struct Transfers {
     /// Why the figures are unknown.
     error: Option<String>,
     #[serde(skip)]
-    pub advice: Vec<String>,
-    /// Advice that does not make the store degraded.
-    #[serde(skip)]
-    pub reminders: Vec<String>,
+    pub findings: Vec<Finding>,
 }
 
 impl Transfers {
-    pub fn gather(folder: &Path, settings: &Settings) -> Transfers {
+    /// The node's response to [`Request::Transfers`].
+    pub(crate) async fn reports(sources: &Sources) -> Result<Value> {
+        let reports = Box::pin(sources.losses.store.transfer_status());
+        Ok(tokio::time::timeout(TIMEOUT, reports).await.context("the store has not responded")??)
+    }
+
+    pub fn gather(settings: &Settings) -> Transfers {
         let mut all = Transfers::default();
-        match Client::from(Target::local(folder, TIMEOUT)).call::<Vec<Report>>("status", json!({})) {
+        match local::ask::<Vec<Report>>(settings, &Request::Transfers).and_then(|it| it.context(NOT_RUNNING))
+        {
             Ok(reports) => reports.iter().for_each(|report| all.add(report)),
             Err(_) if settings.proxy.remotes.is_empty() => {}
-            Err(error) => all.error = Some(error.to_string()),
+            Err(error) => {
+                let message = format!(
+                    "The state of imports and replication is unknown ({error}). After an upgrade, restart the node."
+                );
+                all.findings.push(Code::STATE_UNKNOWN.finding(message));
+                all.error = Some(error.to_string());
+            }
         }
         all
     }
@@ -56,14 +68,17 @@ impl Transfers {
         if report.unconfirmed {
             let Report { account, remote_bucket, .. } = report;
             let remote = report.remote.as_deref().unwrap_or("");
-            self.reminders.push(printable(&format!(
+            self.findings.push(Code::REPLICATION_UNCONFIRMED.finding(printable(&format!(
                 "The replication of {bucket:?} ({account}) to {remote}/{remote_bucket} is unconfirmed. \
                  If it is intended, run `kodiak replication confirm`."
-            )));
+            ))));
         }
         if is_late || report.has_problems() {
             let state = if report.has_problems() { "has a problem" } else { "is behind" };
-            self.advice.push(format!("The {kind} of {bucket:?} {state}. See `kodiak {kind} status`."));
+            self.findings.push(
+                Code::TRANSFER_FAILING
+                    .finding(format!("The {kind} of {bucket:?} {state}. See `kodiak {kind} status`.")),
+            );
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finds the disks under the devices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -10,25 +10,46 @@ use rustix::fs::{major, makedev, minor};
 use crate::config::data;
 use crate::output::complain;
 
-/// The device number of the disk under a file system, or the file system's own if no single disk is known.
-pub fn under(file_system: u64) -> u64 {
+/// The device numbers of the disks under a file system, or the file system's own if none is known.
+fn under(file_system: u64) -> BTreeSet<u64> {
     let entry = format!("/sys/dev/block/{}:{}", major(file_system), minor(file_system));
-    whole_disk(Path::new(&entry)).unwrap_or(file_system)
+    whole_disks(Path::new(&entry)).unwrap_or_else(|| [file_system].into())
 }
 
-/// Follows partitions, and mappings such as LVM and LUKS that have one source, from a block device's sysfs entry.
-fn whole_disk(entry: &Path) -> Option<u64> {
+/// Follows partitions, and mappings such as LVM, LUKS and RAID, from a block device's sysfs entry.
+fn whole_disks(entry: &Path) -> Option<BTreeSet<u64>> {
     let entry = entry.canonicalize().ok()?;
-    let sources: Vec<_> = entry.join("slaves").read_dir().into_iter().flatten().flatten().collect();
-    match &sources[..] {
-        [only] => whole_disk(&only.path()),
-        _ if entry.join("partition").exists() => whole_disk(entry.parent()?),
-        _ => {
-            let number = std::fs::read_to_string(entry.join("dev")).ok()?;
-            let (major, minor) = number.trim().split_once(':')?;
-            Some(makedev(major.parse().ok()?, minor.parse().ok()?))
-        }
+    if entry.join("partition").exists() {
+        return whole_disks(entry.parent()?);
     }
+
+    let mut disks = BTreeSet::new();
+    for source in entry.join("slaves").read_dir().into_iter().flatten().flatten() {
+        disks.extend(whole_disks(&source.path())?);
+    }
+    if disks.is_empty() {
+        let number = std::fs::read_to_string(entry.join("dev")).ok()?;
+        let (major, minor) = number.trim().split_once(':')?;
+        disks.insert(makedev(major.parse().ok()?, minor.parse().ok()?));
+    }
+    Some(disks)
+}
+
+/// The disk of each device, from the file system of each. Devices that have any disk in common get the same one.
+pub fn of_devices(file_systems: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    let disks: Vec<_> = file_systems.values().copied().map(under).collect();
+    file_systems.keys().cloned().zip(lowest_connected(&disks)).collect()
+}
+
+/// For each set, the lowest number that a chain of overlapping sets leads to.
+fn lowest_connected(sets: &[BTreeSet<u64>]) -> Vec<u64> {
+    let lowest = |mut own: BTreeSet<u64>| {
+        while let Some(other) = sets.iter().find(|other| !other.is_disjoint(&own) && !other.is_subset(&own)) {
+            own.extend(other);
+        }
+        own.first().copied().unwrap_or_default()
+    };
+    sets.iter().cloned().map(lowest).collect()
 }
 
 /// A device's folder inside the data directory is created at its first start.
@@ -38,13 +59,18 @@ pub fn nearest_existing(slot: &Slot) -> Option<(&Path, u64)> {
 
 /// The size of a device's file system in bytes, divided among the devices on it.
 pub fn size(slots: &[Slot], name: &str) -> u64 {
+    capacity(slots, name, Some(0))
+}
+
+/// Like [`size`], without the reserve. `reserve` is the setting `storage.reserve`.
+pub fn capacity(slots: &[Slot], name: &str, reserve: Option<u64>) -> u64 {
     let Some((path, own)) = slots.iter().find(|slot| slot.device == name).and_then(nearest_existing) else {
         return 0;
     };
     let sharing = slots.iter().filter_map(nearest_existing).filter(|(_, other)| *other == own).count();
     let usable = rustix::fs::statvfs(path)
         .map(|it| (it.f_blocks.saturating_sub(it.f_bfree) + it.f_bavail) * it.f_frsize);
-    usable.unwrap_or(0) / sharing.max(1) as u64
+    kodiak_storage_node::Node::capacity_of(usable.unwrap_or(0), reserve) / sharing.max(1) as u64
 }
 
 /// Prints a warning if a path outside the data directory is missing, or looks like an empty mount point.
@@ -61,9 +87,10 @@ pub fn warn_if_unmounted(path: &Path, folder: &Path) {
 
 /// Prints a warning for each disk that holds several devices.
 pub fn warn_if_shared(slots: &[Slot]) {
-    let mut by_disk: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-    for (slot, (_, file_system)) in slots.iter().filter_map(|slot| Some((slot, nearest_existing(slot)?))) {
-        by_disk.entry(under(file_system)).or_default().push(&slot.device);
+    let mut by_disk: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    let file_systems = slots.iter().filter_map(|slot| Some((slot.device.clone(), nearest_existing(slot)?.1)));
+    for (device, disk) in of_devices(&file_systems.collect()) {
+        by_disk.entry(disk).or_default().push(device);
     }
     for names in by_disk.values().filter(|names| names.len() > 1) {
         let (count, names) = (names.len(), names.join(", "));
@@ -75,8 +102,8 @@ pub fn warn_if_shared(slots: &[Slot]) {
 
 /// Prints a warning if a new device is on one of `disks`, which are by device name. Touches no other device.
 pub fn warn_if_taken(new: &Slot, disks: &BTreeMap<String, u64>) {
-    let own = nearest_existing(new).map(|(_, file_system)| under(file_system));
-    if let Some((other, _)) = disks.iter().find(|(name, disk)| **name != new.device && Some(**disk) == own) {
+    let own = nearest_existing(new).map(|(_, file_system)| under(file_system)).unwrap_or_default();
+    if let Some((other, _)) = disks.iter().find(|(name, disk)| **name != new.device && own.contains(*disk)) {
         complain(format_args!(
             "Warning: devices {other} and {} share a disk, and fail together.",
             new.device
@@ -104,7 +131,15 @@ mod tests {
         {
             std::os::unix::fs::symlink(at(source), at(link)).unwrap();
         }
-        let found = ["sda/sda1", "dm-0", "md0", "unknown"].map(|name| whole_disk(&at(name)));
-        assert_eq!(found, [Some(makedev(8, 0)), Some(makedev(8, 0)), Some(makedev(9, 0)), None]);
+        let found =
+            ["sda/sda1", "dm-0", "md0", "unknown"].map(|name| whole_disks(&at(name)).map(Vec::from_iter));
+        let [sda, sdb] = [makedev(8, 0), makedev(8, 16)];
+        assert_eq!(found, [Some(vec![sda]), Some(vec![sda]), Some(vec![sda, sdb]), None]);
+    }
+
+    #[test]
+    fn volumes_that_span_a_common_disk_fail_together() {
+        let sets = [vec![3], vec![1, 2], vec![4, 5], vec![2, 3]].map(BTreeSet::from_iter);
+        assert_eq!(lowest_connected(&sets), [1, 1, 4, 1]);
     }
 }

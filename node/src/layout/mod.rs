@@ -65,7 +65,7 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
 /// The policy of a store that has just been created on this node.
 pub fn of_new_store(settings: &Settings) -> Result<PolicyLayout> {
     let slots = data::slots(settings);
-    let size = |device: &Device| disks::size(&slots, &device.name);
+    let size = |device: &Device| disks::capacity(&slots, &device.name, settings.storage.reserve);
     Ok(policies(&placement::placement(settings)?, size).swap_remove(0))
 }
 

@@ -38,7 +38,7 @@ struct State {
 
 /// What this node knows of lost objects.
 pub struct LossWatch {
-    store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     node: Arc<Node>,
     file: PathBuf,
     repair_time: Duration,

@@ -67,6 +67,13 @@ pub fn adjust(folder: &Path, available: u64) {
     }
 }
 
+/// Whether the file system has few inodes besides those that devices have held back. The limit is the one at which they
+/// take them again, so freeing them does not hide the shortage.
+pub fn lacks_inodes(folder: &Path) -> bool {
+    let is_held = || folder.join(INODE_FOLDER).exists();
+    statvfs(folder).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail <= 4 * INODES && !is_held())
+}
+
 /// See [`private::tighten`].
 pub fn tighten(folder: &Path) {
     let inodes = folder.join(INODE_FOLDER);

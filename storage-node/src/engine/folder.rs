@@ -51,6 +51,7 @@ pub struct Folder {
     /// Concurrent probes would share one temporary file, and the loser would report a healthy disk as failed.
     probing: Mutex<()>,
     space: Mutex<Option<Space>>,
+    lacks_inodes: AtomicBool,
     /// Whether the file [`UNCHECKED`] exists.
     is_unchecked: AtomicBool,
     /// Whether the file [`LOST_RECORDS`] exists.
@@ -98,6 +99,7 @@ impl Folder {
             index: IndexLocation::default(),
             probing: Mutex::new(()),
             space: Mutex::default(),
+            lacks_inodes: false.into(),
             is_unchecked,
             has_lost_records,
         };
@@ -111,6 +113,7 @@ impl Folder {
         {
             let _operation = self.health.deadline.operations.begin();
             ballast::adjust(&self.path, space.available);
+            self.lacks_inodes.store(ballast::lacks_inodes(&self.path), Ordering::Relaxed);
             if self.lost_records().is_some_and(|marker| matches!(marker.try_exists(), Ok(false))) {
                 self.has_lost_records.store(false, Ordering::Release);
             }
@@ -127,6 +130,11 @@ impl Folder {
     /// The file system's space a moment ago. Does not touch the disk.
     pub fn last_space(&self) -> Option<Space> {
         *self.space.lock()
+    }
+
+    /// Whether the file system was out of inodes a moment ago. Does not touch the disk.
+    pub fn lacks_inodes(&self) -> bool {
+        self.lacks_inodes.load(Ordering::Relaxed)
     }
 
     /// The marker file, while any object on the device could be missing or outdated.

@@ -26,3 +26,12 @@ pub(crate) mod volume;
 pub(crate) mod watched;
 pub(crate) mod work;
 pub(crate) mod writer;
+
+/// What the operator should do about a device that has failed with this error. It is text, as RocksDB reports it.
+pub(crate) fn advice_for(error: &str) -> &'static str {
+    if error.contains("No space left on device") || error.contains("Disk quota exceeded") {
+        "The disk is full, so do not replace it. Free space or inodes on its file system, and restart the node"
+    } else {
+        "Check the disk, or see `kodiak device replace --help`"
+    }
+}

@@ -20,6 +20,7 @@ mod quotas;
 mod records;
 mod relocate;
 mod resume;
+mod risks;
 mod schedules;
 #[cfg(test)]
 mod shared_tests;
@@ -53,6 +54,7 @@ pub use images::NewImage;
 pub use place::{Demand, Hints, choose};
 pub use quotas::QUOTAS;
 pub use records::FORMAT;
+pub use risks::{Risks, risks};
 pub use types::VISIBLE;
 pub use volumes::{Delete, Source, Wanted};
 

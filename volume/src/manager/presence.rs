@@ -9,9 +9,11 @@ use kodiak_service::{Result, values};
 use tokio::time::timeout;
 
 use super::Volumes;
+use super::risks::LOCAL_STORAGE;
 use super::upkeep::{LONGEST, late};
 use crate::deployment::Role;
 use crate::model::{Capabilities, GIB, Service, ServiceKind};
+use crate::settings::BackendSettings;
 use crate::tasks::Backend;
 
 /// Set in the capabilities of a process that can reach the compute service.
@@ -136,5 +138,10 @@ async fn capabilities(volumes: &Volumes, backend: &Backend) -> Result<Attributes
         qos_support: false,
         location_info: backend.driver.shared_location(),
     };
-    Ok(serde_json::to_value(capabilities).unwrap_or_default().as_object().cloned().unwrap_or_default())
+    let mut all =
+        serde_json::to_value(capabilities).unwrap_or_default().as_object().cloned().unwrap_or_default();
+    let settings = volumes.settings.backends.get(backend.name());
+    let is_local = matches!(settings, Some(BackendSettings::File { .. } | BackendSettings::Lvm { .. }));
+    all.insert(LOCAL_STORAGE.into(), is_local.into());
+    Ok(all)
 }

@@ -1,16 +1,30 @@
 //! Backups that nobody asks for each time.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::Select;
+use kodiak_service::db::{Connection, Record, Select};
 use kodiak_service::{Error, Result, values};
 use serde_json::Value;
 use uuid::Builder;
 
 use super::{NewBackup, Volumes, Who};
 use crate::model::{
-    Backup, BackupStatus, CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED,
-    Schedule, Volume, VolumeType, has_schedule, is_scheduled,
+    Backup, BackupStatus, CONTAINER, CONTAINER_OF_TYPE, Made, Message, Reason, SCHEDULE, SCHEDULE_OF_TYPE,
+    SCHEDULED, Schedule, Volume, VolumeStatus, VolumeType, has_schedule, is_scheduled,
 };
+
+/// Precedes the reason in the message about a stopped schedule.
+pub(super) const STOPPED_PREFIX: &str = "scheduled backup:";
+/// A backup may wait this long for a busy volume before the schedule counts as stopped.
+const GRACE: Duration = Duration::from_secs(6 * 3600);
+
+/// The messages about schedules that were stopped at the last check.
+pub(super) async fn stop_messages(db: &mut Connection) -> Result<Vec<Message>> {
+    let messages = Select::<Message>::new().equal("event_id", Reason::Schedule.event_id()).all(db).await?;
+    Ok(messages)
+}
 
 impl Who {
     /// Removes an inherited schedule that the caller could not have set. A refusal would keep the caller from the data.
@@ -48,14 +62,45 @@ impl Volumes {
             let wish = Wish { schedule: said(SCHEDULE)?, container: said(CONTAINER) };
             Some((volume, wish))
         }));
+        // A volume that was never placed has no data.
+        wanted.retain(|(volume, _)| volume.host.is_some());
+        let mut stopped = BTreeMap::new();
         for (volume, wish) in wanted {
             if let Err(error) = self.follow(&volume, wish, now).await {
                 tracing::warn!(%error, volume = volume.id, "failed to apply backup schedule");
+                let mut message = Reason::Schedule.message(&volume.project_id, &volume.id, "");
+                if error.status().is_client_error() {
+                    message.user_message = format!("{STOPPED_PREFIX}{error}");
+                }
+                stopped.insert(volume.id, message);
             }
         }
-        Ok(())
+        self.replace_stop_messages(stopped).await
     }
 
+    /// Leaves exactly one message for each stopped schedule. `stopped` is by volume ID.
+    async fn replace_stop_messages(&self, mut stopped: BTreeMap<String, Message>) -> Result<()> {
+        if stopped.is_empty() && stop_messages(&mut *self.db.read().await?).await?.is_empty() {
+            return Ok(());
+        }
+
+        let mut db = self.db.write().await?;
+        for old in stop_messages(&mut db).await? {
+            let new = stopped.get(&old.resource_id);
+            if new.is_some_and(|new| new.user_message == old.user_message && new.project_id == old.project_id)
+            {
+                stopped.remove(&old.resource_id);
+            } else {
+                Message::delete(&mut db, &old.id).await?;
+            }
+        }
+        for message in stopped.into_values() {
+            message.insert(&mut db).await?;
+        }
+        Ok(db.commit().await?)
+    }
+
+    /// Fails if the schedule creates no backups.
     async fn follow(&self, volume: &Volume, wish: Wish, now: Timestamp) -> Result<()> {
         let schedule: Schedule = wish.schedule.parse()?;
         let pattern = format!("%\"{SCHEDULED}\"%");
@@ -75,7 +120,7 @@ impl Volumes {
             }
         }
         if !schedule.is_due(&made, now) {
-            return Ok(());
+            return if wish.schedule == "none" { Ok(()) } else { check_last(&backups) };
         }
         let name = volume.name.as_deref().filter(|name| !name.is_empty()).unwrap_or(&volume.id);
         let who = Who {
@@ -94,10 +139,33 @@ impl Volumes {
             ..NewBackup::default()
         };
         match self.back_up(&who, (volume, None), new).await {
-            // Somebody else was quicker, or the volume is doing something: the next look is soon.
-            Err(Error::Conflict(_) | Error::Invalid(_)) => Ok(()),
-            done => done.map(drop),
+            // After a conflict, another process has started this backup.
+            Ok(_) | Err(Error::Conflict(_)) => check_last(&backups),
+            Err(error) => {
+                let Some(current) = Volume::get(&mut *self.db.read().await?, &volume.id).await? else {
+                    return Ok(());
+                };
+                let is_idle = matches!(
+                    current.status,
+                    VolumeStatus::Available | VolumeStatus::InUse | VolumeStatus::Error
+                );
+                let last = backups.last().map_or(volume.created_at, |backup| backup.created_at);
+                let deadline = now.before(GRACE);
+                let is_overdue =
+                    last < deadline && schedule.is_due(&[Made::new(String::new(), last, None)], deadline);
+                if is_idle || is_overdue { Err(error) } else { check_last(&backups) }
+            }
         }
+    }
+}
+
+/// Fails if the newest backup that has ended is in error. `backups` has the oldest first.
+fn check_last(backups: &[Backup]) -> Result<()> {
+    match backups.iter().rfind(|backup| backup.status != BackupStatus::Creating) {
+        Some(backup) if backup.status == BackupStatus::Error => {
+            Err(Error::Conflict(format!("Backup {} has failed.", backup.id)))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kodiak_service::Result;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Volumes;
 use crate::settings::BackendSettings;
-use crate::tasks::{Backend, open_detached};
+use crate::tasks::{Backend, detached_with_logs, open_detached};
 
 /// Each attempt reads a volume's whole write log.
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(15);
@@ -20,6 +21,20 @@ impl Volumes {
     /// Sets the bytes of volume data that the object store can still take. No `object` back end reports more free space.
     pub fn set_store_free_space(&self, bytes: u64) {
         self.store_free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The IDs of this node's detached volumes whose last writes have not reached the object store.
+    pub fn with_unstored_writes(&self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move {
+            let mut ids = Vec::new();
+            for backend in &self.backends {
+                if self.is_in_store(backend) {
+                    ids.extend(detached_with_logs(backend).await?);
+                }
+            }
+            ids.sort();
+            Ok(ids)
+        })
     }
 
     /// The most free bytes that a back end can have, whatever its driver reports.

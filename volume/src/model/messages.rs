@@ -62,6 +62,8 @@ pub enum Reason {
     Restore,
     /// What is said of a backup in its container is not as it should be.
     Record,
+    /// A volume's schedule creates no backups.
+    Schedule,
 }
 
 impl Reason {
@@ -97,20 +99,27 @@ impl Reason {
                 "013_001",
                 "keep record of backup:Failed to write or delete the backup record in its container.",
             ),
+            Reason::Schedule => ("VOLUME", "013_001", "scheduled backup:An unknown error occurred."),
             Reason::SnapshotDelete => {
                 ("VOLUME_SNAPSHOT", "010_016", "delete snapshot:Snapshot failed to delete.")
             }
         }
     }
 
+    /// The `event_id` of its messages.
+    pub fn event_id(self) -> String {
+        let (kind, numbers, _) = self.parts();
+        format!("VOLUME_{kind}_{numbers}")
+    }
+
     /// The message for a project about one of its things.
     pub fn message(self, project: &str, thing: &str, request: &str) -> Message {
-        let (kind, numbers, words) = self.parts();
+        let (kind, _, words) = self.parts();
         let now = Timestamp::now();
         Message {
             id: new_id(),
             project_id: project.into(),
-            event_id: format!("VOLUME_{kind}_{numbers}"),
+            event_id: self.event_id(),
             user_message: words.into(),
             resource_type: kind.into(),
             resource_id: thing.into(),

@@ -54,7 +54,7 @@ pub use moves::MoveVolume;
 pub use rekey::RekeyVolume;
 use renew_export::RenewExport;
 pub use restores::{RestoreBackup, begin_restore, end_uncounted_restores};
-pub use settle::{open_detached, settle_disks};
+pub use settle::{detached_with_logs, open_detached, settle_disks};
 pub use snapshots::{DeleteSnapshots, MakeSnapshots, NewSnapshot};
 pub use volumes::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, Origin, RevertVolume};
 

@@ -45,12 +45,25 @@ pub async fn settle_disks(database: &Database, queue: &Queue) -> Result<HashSet<
 
 /// Opens the detached volumes that still have a local log, because their last fold failed.
 pub async fn open_detached(backend: &Backend) -> Result<Vec<Arc<dyn Device>>> {
-    let services = Select::<Service>::new().all(&mut *backend.db.read().await?).await?;
     let mut opened = Vec::new();
+    for id in detached_with_logs(backend).await? {
+        let disk = Disk::Volume(id);
+        match backend.driver.open(&disk).await {
+            Ok(device) => opened.push(device),
+            Err(error) => tracing::warn!(?error, %disk, "failed to open a detached volume"),
+        }
+    }
+    Ok(opened)
+}
+
+/// The IDs of the detached volumes whose flushed writes can be only in a local write log.
+pub async fn detached_with_logs(backend: &Backend) -> Result<HashSet<String>> {
+    let services = Select::<Service>::new().all(&mut *backend.db.read().await?).await?;
+    let mut ids = HashSet::new();
     // Opening could fence a peer that has just taken the volume. With peers, flushed writes are in the store anyway.
     let mut own = services.iter().filter(|it| it.host == backend.host);
     if own.any(|own| services.iter().any(|other| other.id != own.id && other.shares_storage_with(own))) {
-        return Ok(opened);
+        return Ok(ids);
     }
     let sql = "SELECT id FROM volume_objects JOIN volumes ON disk = $1 || id
                WHERE manifest = $2 AND host = $3 AND exported = 0 AND job IS NULL";
@@ -61,13 +74,9 @@ pub async fn open_detached(backend: &Backend) -> Result<Vec<Arc<dyn Device>>> {
         };
         let values = values![format!("{}/volume-", backend.name()), manifest, backend.pool()];
         let Some(found) = row(&mut *backend.db.read().await?, sql, values).await? else { continue };
-        let disk = Disk::Volume(found.get("id")?);
-        match backend.driver.open(&disk).await {
-            Ok(device) => opened.push(device),
-            Err(error) => tracing::warn!(?error, %disk, "failed to open a detached volume"),
-        }
+        ids.insert(found.get::<String>("id")?);
     }
-    Ok(opened)
+    Ok(ids)
 }
 
 #[derive(Default, Serialize, Deserialize)]

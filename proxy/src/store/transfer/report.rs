@@ -46,6 +46,14 @@ impl Report {
 }
 
 impl Store {
+    /// The state of every import and replication, as `kodiak import status --json` prints it.
+    ///
+    /// # Errors
+    /// When the store is unavailable.
+    pub async fn transfer_status(self: &Arc<Self>) -> Result<serde_json::Value, StoreError> {
+        Ok(serde_json::json!(self.transfer_reports(None, None).await?))
+    }
+
     pub(crate) async fn transfer_reports(
         self: &Arc<Self>,
         account: Option<&str>,

@@ -1,0 +1,81 @@
+//! The titles of findings, and the page with a finding's procedure.
+
+use askama::Template;
+
+use crate::i18n::{Text, t};
+use crate::status::Finding;
+use crate::ui::{Link, Page};
+
+const TITLES: &[(&str, Text)] = &[
+    ("objects-lost", t("Objects are lost")),
+    ("unlisted-loss", t("Data was given up with a disk")),
+    ("records-lost", t("Log records are lost")),
+    ("no-quorum", t("Partitions have no quorum")),
+    ("certificate-expired", t("A certificate has expired")),
+    ("node-down", t("A node is down")),
+    ("node-cut-off", t("A node cannot reach the others")),
+    ("device-failed", t("A device has failed")),
+    ("device-rolled-back", t("A device was rolled back")),
+    ("device-full", t("A disk is almost full")),
+    ("no-inodes", t("A disk is out of inodes")),
+    ("backfill-stalled", t("A backfill has stalled")),
+    ("compaction-failing", t("Deleted data is not freed")),
+    ("index-path-unusable", t("An index path is unusable")),
+    ("data-directory-full", t("A data directory is full")),
+    ("too-few-devices", t("A policy has too few devices")),
+    ("weak-metadata", t("Metadata has too few replicas")),
+    ("repair-pending", t("Repair is in progress")),
+    ("objects-damaged", t("Copies are damaged")),
+    ("clock-wrong", t("A clock is wrong")),
+    ("control-plane-down", t("The control plane is down")),
+    ("settings-differ", t("Nodes have different settings")),
+    ("role-missing", t("No node has a required role")),
+    ("certificate-expiring", t("A certificate expires soon")),
+    ("backup-stopped", t("A backup schedule has stopped")),
+    ("volume-writes-pending", t("Volume writes are not stored yet")),
+    ("checkpoint-failing", t("Checkpoints need attention")),
+    ("transfer-failing", t("An import or replication needs attention")),
+    ("node-problem", t("A node reports a problem")),
+    ("state-unknown", t("Part of the state is unknown")),
+    ("no-redundancy", t("Objects have no redundancy")),
+    ("local-volumes", t("Volumes are not replicated")),
+    ("local-state", t("Data depends on one data directory")),
+    ("local-server-disks", t("Server disks are not replicated")),
+    ("shared-disk", t("Replicas share a disk")),
+    ("older-release", t("A node runs an older release")),
+    ("recovery-kit", t("A recovery kit is needed")),
+    ("replication-unconfirmed", t("A replication is unconfirmed")),
+];
+
+pub fn title(finding: &Finding) -> String {
+    super::translated(TITLES, &finding.code)
+}
+
+#[derive(Template)]
+#[template(path = "procedure.html")]
+struct Procedure {
+    paragraphs: Vec<String>,
+}
+
+/// `None` if no finding has this code any more.
+pub fn procedure(findings: &[Finding], code: &str) -> Option<Page> {
+    let matching = || findings.iter().filter(|finding| finding.code == code);
+    let first = matching().next()?;
+    let messages = matching().map(|finding| finding.message.clone());
+    let paragraphs = messages.chain(first.steps.split("\n\n").map(without_links)).collect();
+
+    let mut page = Page::new(title(first));
+    page.status = Some(super::verdict(&first.severity));
+    page.crumbs = vec![Link::new(t("Health"), "/health")];
+    Some(page.block(&Procedure { paragraphs }))
+}
+
+/// Turns `[text](page.md)` into `text (docs/page.md)`, because the dashboard does not serve the rest of the manual.
+fn without_links(markdown: &str) -> String {
+    let mut text = markdown.to_owned();
+    while let Some((before, target)) = text.split_once("](") {
+        let (start, label) = before.rsplit_once('[').unwrap_or(("", before));
+        text = format!("{start}{label} (docs/{target}");
+    }
+    text
+}

@@ -1,0 +1,150 @@
+//! The findings about volumes and servers.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use kodiak_service::db::{Database, row};
+use kodiak_service::values;
+use kodiak_volume::Volumes;
+use serde::{Deserialize, Serialize};
+
+use super::{Code, Facts, Finding};
+use crate::config::settings::Settings;
+use crate::layout::count;
+use crate::transfers::printable;
+
+/// Further volumes or servers with the same problem are not named.
+const MAX_NAMED: usize = 20;
+
+/// The parts of a running control plane that an assessment reads.
+#[derive(Clone)]
+pub struct CloudSource {
+    pub database: Database,
+    pub volumes: Option<Volumes>,
+}
+
+/// What one node has found.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Cloud {
+    /// The same on all nodes that share the database.
+    shared: Vec<Finding>,
+    own: Vec<Finding>,
+}
+
+impl CloudSource {
+    /// Covers the services of other nodes too, so that a node that is down hides nothing.
+    pub(super) async fn read(&self, settings: &Settings) -> Result<Cloud> {
+        let mut cloud = Cloud::default();
+        if self.database.has_table("volumes").await? {
+            let risks = kodiak_volume::risks(&self.database).await?;
+            for (backend, volumes) in risks.local_volumes {
+                cloud.shared.push(Code::LOCAL_VOLUMES.finding(format!(
+                    "Backend {backend} has {} without a replica. Use an `object` backend, or keep backups.",
+                    count(volumes, "volume")
+                )));
+            }
+            for backend in risks.unknown_backends {
+                cloud.shared.push(Code::LOCAL_VOLUMES.finding(format!(
+                    "Backend {backend} runs an older release, so whether its volumes have replicas is unknown."
+                )));
+            }
+            for backend in risks.backends_with_write_logs {
+                cloud.shared.push(Code::LOCAL_STATE.finding(format!(
+                    "The latest writes to the attached volumes of {backend} are only in its node's data directory."
+                )));
+            }
+            cloud.add_schedules("volume", &risks.stopped_schedules);
+        }
+
+        if self.database.has_table("compute_servers").await? {
+            let risks = kodiak_compute::risks(&self.database).await?;
+            if risks.local_servers > 0 {
+                cloud.shared.push(Code::LOCAL_SERVER_DISKS.finding(format!(
+                    "The local disks of {} have no replica. Use highly available servers, or keep backups.",
+                    count(risks.local_servers, "server")
+                )));
+            }
+            cloud.add_schedules("server", &risks.stopped_schedules);
+        }
+
+        if settings.database.url.is_none() {
+            let is_member = settings.cluster.folder.is_some();
+            if self.has_rows("volume_objects", "SELECT disk FROM volume_objects LIMIT 1").await?
+                || is_member && self.has_rows("chunks", "SELECT id FROM chunks LIMIT 1").await?
+            {
+                let loss = if is_member { "volumes and images" } else { "recent changes to volumes" };
+                let message = format!("{loss} would be lost with the SQLite database in its data directory");
+                cloud.own.push(Code::LOCAL_STATE.finding(message));
+            }
+        }
+
+        if let Some(volumes) = &self.volumes {
+            for id in volumes.with_unstored_writes().await?.iter().take(MAX_NAMED) {
+                cloud.own.push(Code::VOLUME_WRITES_PENDING.finding(format!(
+                    "the last writes of detached volume {id} are only in its write log. Free space in the store"
+                )));
+            }
+        }
+        Ok(cloud)
+    }
+
+    async fn has_rows(&self, table: &str, sql: &'static str) -> Result<bool> {
+        Ok(self.database.has_table(table).await?
+            && row(&mut *self.database.read().await?, sql, values![]).await?.is_some())
+    }
+}
+
+impl Cloud {
+    fn add_schedules(&mut self, kind: &str, stopped: &BTreeMap<String, String>) {
+        for (id, reason) in stopped.iter().take(MAX_NAMED) {
+            let message = format!("The backup schedule of {kind} {id} has stopped. {}", printable(reason));
+            self.shared.push(Code::BACKUP_STOPPED.finding(message));
+        }
+        if stopped.len() > MAX_NAMED {
+            let more = count(stopped.len() - MAX_NAMED, &format!("more {kind}"));
+            self.shared.push(Code::BACKUP_STOPPED.finding(format!("Backups have stopped for {more}.")));
+        }
+    }
+}
+
+/// The findings of all nodes, without duplicates.
+pub fn findings(nodes: &BTreeMap<String, Facts>, is_any_down: bool) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = Vec::new();
+    for (node, facts) in nodes {
+        match &facts.cloud {
+            None => {}
+            Some(Ok(cloud)) => {
+                findings.retain(|known| !cloud.shared.contains(known));
+                findings.extend(cloud.shared.iter().cloned());
+                findings.extend(cloud.own.iter().map(|finding| finding.on_node(node)));
+            }
+            Some(Err(reason)) => findings.push(Code::STATE_UNKNOWN.finding(format!(
+                "Node {node}: whether volumes and servers are protected is unknown ({reason})."
+            ))),
+        }
+    }
+
+    if is_any_down
+        && nodes.values().all(|it| it.cloud.is_none())
+        && nodes.values().any(|it| it.has_remote_database)
+    {
+        findings.push(Code::STATE_UNKNOWN.finding(
+            "No running node has the database, so whether volumes and servers are protected is unknown.",
+        ));
+    }
+    findings
+}
+
+/// Whether one of the results of [`findings`] means that a single failed disk could lose data.
+pub fn removes_margin(finding: &Finding) -> bool {
+    [
+        Code::LOCAL_VOLUMES,
+        Code::LOCAL_STATE,
+        Code::LOCAL_SERVER_DISKS,
+        Code::VOLUME_WRITES_PENDING,
+        Code::STATE_UNKNOWN,
+    ]
+    .into_iter()
+    .any(|code| finding.is(code))
+}

@@ -1,0 +1,149 @@
+//! What only an assessment asks of a node. Unlike a report, it reads files and the database.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::cloud::Cloud;
+use super::{Code, Finding, Node, agreement, certificates, unlisted};
+use crate::config::settings::Settings;
+use crate::control_plane::binding;
+use crate::local::{self, Request};
+use crate::metrics::Sources;
+use crate::operator::Operator;
+
+/// Shorter than the timeout of a call between members.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Every member asks. A result that took longer to read is reused for ten times as long.
+const SLOW_READ: Duration = Duration::from_millis(500);
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// It is JSON, so later releases can add fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// Problems of this node alone.
+    pub(super) findings: Vec<Finding>,
+    pub(super) version: String,
+    /// A keyed digest of each shared setting that the node uses.
+    pub(super) settings: BTreeMap<String, String>,
+    /// The roles that the node's configuration calls for, and whether the node has them.
+    pub(super) roles: BTreeMap<String, bool>,
+    /// `None` if the node knows of neither volumes nor servers.
+    pub(super) cloud: Option<Result<Cloud, String>>,
+    /// The cloud has a database, which this node does not use.
+    pub(super) has_remote_database: bool,
+}
+
+impl Sources {
+    pub async fn facts(&self) -> Facts {
+        let settings = self.health.settings();
+        let tls = self.health.tls.clone();
+        let own = settings.clone();
+        let identity_key = self.health.identity_key.get().cloned();
+        let read_files = move || {
+            let mut facts = Facts {
+                findings: certificates::check(&own, tls.as_deref()),
+                version: crate::process::version().to_owned(),
+                roles: agreement::roles(&own),
+                ..Facts::default()
+            };
+            facts.findings.extend(unlisted::finding(&own));
+            match agreement::digests(&own) {
+                Ok(digests) => facts.settings = digests,
+                Err(error) => facts.findings.push(unknown("its shared settings", format!("{error:#}"))),
+            }
+            facts.settings.extend(identity_key.map(|digest| ("identity.key".to_owned(), digest)));
+            facts
+        };
+        let mut facts = tokio::task::spawn_blocking(read_files).await.unwrap_or_else(|error| Facts {
+            findings: vec![unknown("its settings and certificates", error.to_string())],
+            ..Facts::default()
+        });
+
+        let cloud = self.read_cloud().await.map_err(|error| format!("{error:#}"));
+        let has_disks = settings.volume.is_some() || settings.compute.is_some();
+        facts.cloud = (cloud.is_ok() || has_disks && settings.uses_database()).then_some(cloud);
+        if self.membership.is_some() && !settings.uses_database() {
+            let is_recorded = Box::pin(binding::is_recorded(self.losses.store.clone()));
+            facts.has_remote_database = matches!(timeout(STORE_TIMEOUT, is_recorded).await, Ok(Ok(true)));
+        }
+        facts
+    }
+
+    async fn read_cloud(&self) -> Result<Cloud> {
+        let is_down = self.control_plane.borrow().problem().is_some();
+        let source = self.health.cloud.lock().clone().filter(|_| !is_down);
+        let source = source.context("the control plane is not running")?;
+        let read = async {
+            let mut last = self.health.last_cloud.lock().await;
+            let begun = Instant::now();
+            if let Some((cloud, _)) = last.as_ref().filter(|(_, stale)| begun < *stale) {
+                return anyhow::Ok(cloud.clone());
+            }
+            let cloud = source.read(self.health.settings()).await?;
+            let took = begun.elapsed();
+            *last = (took > SLOW_READ).then(|| (cloud.clone(), begun + took * 10));
+            Ok(cloud)
+        };
+        timeout(DATABASE_TIMEOUT, read).await.context("the database has not responded")?
+    }
+}
+
+fn unknown(subject: &str, reason: String) -> Finding {
+    Code::STATE_UNKNOWN.finding(format!("{subject} are unknown ({reason})"))
+}
+
+/// The response of each node, by name. Blocks.
+pub(super) fn ask_all(settings: &Settings) -> Result<BTreeMap<String, Result<Option<Facts>>>> {
+    let Some(home) = &settings.cluster.folder else {
+        return Ok([(settings.cluster.node.clone(), local::ask::<Facts>(settings, &Request::Facts))].into());
+    };
+    let mut operator = Operator::at(home, &settings.cluster, None)?;
+    // If this fails, the stored map has to do.
+    let _ = operator.refresh();
+    let names = operator.map().members.iter().map(|member| member.name.clone());
+    Ok(names.zip(operator.facts()).collect())
+}
+
+/// The facts of all nodes.
+#[derive(Default)]
+pub(super) struct Gathered {
+    /// By node name. Nodes that are down or run release 0.3.0 are missing.
+    pub facts: BTreeMap<String, Facts>,
+    /// The problems of single nodes.
+    pub findings: Vec<Finding>,
+    /// A node that is up has failed to respond.
+    pub has_gaps: bool,
+}
+
+impl Gathered {
+    /// Blocks.
+    pub fn from_nodes(settings: &Settings, nodes: &[Node]) -> Result<Gathered> {
+        let mut all = Gathered::default();
+        let capable = nodes.iter().filter(|node| node.status.as_ref().is_ok_and(|it| it.report.can_survey));
+        let capable: BTreeSet<&String> = capable.map(|node| &node.name).collect();
+        if capable.is_empty() {
+            return Ok(all);
+        }
+
+        let mut responses = ask_all(settings)?;
+        for name in capable {
+            match responses.remove(name).unwrap_or(Ok(None)).and_then(|it| it.context("no response")) {
+                Ok(facts) => {
+                    all.findings.extend(facts.findings.iter().map(|finding| finding.on_node(name)));
+                    all.facts.insert(name.clone(), facts);
+                }
+                Err(error) => {
+                    all.has_gaps = true;
+                    all.findings
+                        .push(unknown("its settings and services", format!("{error:#}")).on_node(name));
+                }
+            }
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,137 @@
+//! Losses that `kodiak check` cannot find, because the listings that named the objects are gone too.
+
+use std::collections::HashSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use kodiak_ring::Device;
+use kodiak_storage_api::Placement;
+
+use super::facts::ask_all;
+use super::{Code, Finding, gather};
+use crate::config::data;
+use crate::config::settings::Settings;
+use crate::object_plane::{placement, standalone};
+use crate::output::complain;
+
+/// Names what was given up.
+const MARKER: &str = "unlisted-loss";
+
+/// Disks that are about to be given up, although they have the last copy of some listings.
+pub struct UnlistedLoss {
+    marker: PathBuf,
+    subject: String,
+}
+
+impl UnlistedLoss {
+    /// Call it before a local device is replaced or removed by force.
+    pub fn predict(folder: &Path, settings: &Settings, device: &str) -> Option<UnlistedLoss> {
+        let leaves = |it: &Device| it.node == settings.cluster.node && it.name == device;
+        UnlistedLoss::of(folder, settings, format!("device {device}"), &leaves)
+    }
+
+    /// Call it before members are replaced by force or abandoned.
+    pub fn predict_for_nodes(folder: &Path, settings: &Settings, names: &[String]) -> Option<UnlistedLoss> {
+        UnlistedLoss::of(folder, settings, format!("node {}", names.join(", ")), &|it| {
+            names.contains(&it.node)
+        })
+    }
+
+    /// Call it before a member is removed by force, which drops its data even if it runs.
+    pub fn predict_for_removal(folder: &Path, settings: &Settings, name: &str) -> Option<UnlistedLoss> {
+        let has_only_copies = placement::placement(settings).is_ok_and(|Placement { containers, .. }| {
+            containers
+                .all_partitions()
+                .any(|partition| containers.primaries(partition).all(|it| it.node == name))
+        });
+        if has_only_copies {
+            return Some(UnlistedLoss {
+                marker: settings.state_file(MARKER),
+                subject: format!("node {name}"),
+            });
+        }
+        UnlistedLoss::predict_for_nodes(folder, settings, &[name.to_owned()])
+    }
+
+    fn of(
+        folder: &Path,
+        settings: &Settings,
+        subject: String,
+        leaves: &dyn Fn(&Device) -> bool,
+    ) -> Option<UnlistedLoss> {
+        // A forced command must work on a store that cannot be assessed.
+        let is_loss = loses_listings(folder, settings, leaves).unwrap_or_else(|error| {
+            complain(format_args!(
+                "Warning: cannot tell whether {subject} has the last copy of any listing: {error:#}"
+            ));
+            false
+        });
+        is_loss.then(|| UnlistedLoss { marker: settings.state_file(MARKER), subject })
+    }
+
+    /// Runs the change. The loss is recorded first, so that an interruption cannot hide it, and dropped if that fails.
+    pub fn record_with(loss: Option<UnlistedLoss>, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        let Some(loss) = loss.filter(|loss| !loss.marker.exists()) else { return change() };
+        loss.record()?;
+        change().inspect_err(|_| drop(std::fs::remove_file(&loss.marker)))
+    }
+
+    /// Reports the loss from now on, until the operator accepts it.
+    pub fn record(&self) -> Result<()> {
+        data::write_secret(&self.marker, self.subject.as_bytes())
+    }
+
+    /// Forgets the loss that this node has recorded.
+    pub fn accept(settings: &Settings) -> Result<()> {
+        let marker = settings.state_file(MARKER);
+        match std::fs::remove_file(&marker) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("cannot delete {}", marker.display())),
+        }
+    }
+
+    /// A message for each reachable node that has recorded a loss.
+    pub fn messages(settings: &Settings) -> Vec<String> {
+        let mut messages = Vec::new();
+        for (node, response) in ask_all(settings).unwrap_or_default() {
+            let Ok(Some(facts)) = response else { continue };
+            let losses = facts.findings.iter().filter(|it| it.is(Code::UNLISTED_LOSS));
+            messages.extend(losses.map(|it| it.on_node(&node).message));
+        }
+        messages
+    }
+}
+
+/// A working device is drained, and a node that is down can come back unless it leaves.
+fn loses_listings(folder: &Path, settings: &Settings, leaves: &dyn Fn(&Device) -> bool) -> Result<bool> {
+    let (placement, nodes) = gather(folder, settings)?;
+    let mut failed = HashSet::new();
+    for node in &nodes {
+        let names: Vec<String> = match &node.status {
+            Ok(status) => status.devices.iter().filter(|it| it.failed).map(|it| it.name.clone()).collect(),
+            Err(_) if node.name == settings.cluster.node => {
+                let disks = standalone::disks(settings)?;
+                let slots = data::slots(settings).into_iter();
+                slots.filter(|slot| disks.problem(slot).is_some()).map(|slot| slot.device).collect()
+            }
+            Err(_) => continue,
+        };
+        failed.extend(names.into_iter().map(|name| (node.name.clone(), name)));
+    }
+
+    let is_down = |name: &str| nodes.iter().any(|node| node.name == name && node.status.is_err());
+    let is_gone =
+        |it: &Device| failed.contains(&(it.node.clone(), it.name.clone())) || leaves(it) && is_down(&it.node);
+    let ring = &placement.containers;
+    Ok(ring.all_partitions().any(|it| ring.primaries(it).any(leaves) && ring.primaries(it).all(is_gone)))
+}
+
+pub fn finding(settings: &Settings) -> Option<Finding> {
+    let marker = Some(settings.state_file(MARKER)).filter(|marker| marker.exists())?;
+    let subject = std::fs::read_to_string(marker).unwrap_or_default();
+    Some(Code::UNLISTED_LOSS.finding(format!(
+        "{subject} was given up with the last copy of some listings, so an unknown number of objects is lost. \
+         Restore them from a backup, then run `kodiak check --accept-loss` on that node"
+    )))
+}
