@@ -20,7 +20,7 @@ CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
 # The prometheus package has promtool.
-OPERATOR_PACKAGES := prometheus pgbouncer strace time
+OPERATOR_PACKAGES := prometheus pgbouncer strace time haproxy
 # What the test of the Debian package needs.
 INSTALL_PACKAGES := dpkg-dev adduser systemd man-db zsh fish
 # The client tests in the gate, by file in tests/clients.
@@ -241,13 +241,14 @@ fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
 ##@ Other tests
 
 rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built from git history (needs root)
-	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES)
+	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES) haproxy
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/volumes_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
 	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \
@@ -297,6 +298,9 @@ bench-growth: build ## Compare ten million objects with one million
 
 bench-idle: build ## Compare the background cost of idle clusters of different sizes
 	@$(ENV) bench/scale/idle.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-status: build ## Compare the cost of `kodiak status` at ten times the objects
+	@$(ENV) bench/scale/status.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-services: build ## Identity beside Keystone; images and volumes beside Glance, qemu-nbd and restic
 	@$(ENV) bench/identity/run "$$CARGO_TARGET_DIR/release"

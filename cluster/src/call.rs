@@ -14,6 +14,7 @@ use http::uri::{PathAndQuery, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kodiak_storage_api::connect_with_fallback;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -57,6 +58,8 @@ pub struct TlsPeers {
     config: Arc<ClientConfig>,
     kept: Mutex<HashMap<SocketAddr, Connection>>,
     addresses: BTreeMap<String, String>,
+    /// When each member last responded, by name.
+    responses: Mutex<HashMap<String, Instant>>,
 }
 
 impl TlsPeers {
@@ -65,13 +68,19 @@ impl TlsPeers {
         TlsPeers::with_addresses(cluster, config, BTreeMap::new())
     }
 
-    /// Reaches the named members at `HOST:PORT` instead of their address in the map. Each connection resolves the host.
+    /// Reaches the named members at `HOST:PORT` instead of their address in the map. Each connection resolves the host,
+    /// and falls back to the map if a host name does not lead to the member.
     pub fn with_addresses(
         cluster: ClusterId,
         config: Arc<ClientConfig>,
         addresses: BTreeMap<String, String>,
     ) -> Arc<TlsPeers> {
-        Arc::new(TlsPeers { cluster, config, kept: Mutex::default(), addresses })
+        Arc::new(TlsPeers { cluster, config, kept: Mutex::default(), addresses, responses: Mutex::default() })
+    }
+
+    /// Whether a member has recently responded to a [`Request`], such as a heartbeat, without refusing it.
+    pub fn has_responded(&self, member: &str, within: Duration) -> bool {
+        self.responses.lock().get(member).is_some_and(|at| at.elapsed() < within)
     }
 
     async fn connection(&self, peer: &Peer) -> Result<Connection, CallError> {
@@ -84,8 +93,13 @@ impl TlsPeers {
     }
 
     async fn connect(&self, peer: &Peer) -> Result<Connection, CallError> {
-        let address = self.addresses.get(&peer.name).cloned().unwrap_or_else(|| peer.address.to_string());
-        connect(&self.config, self.cluster, peer, &address).await
+        let in_map = peer.address.to_string();
+        let address = self.addresses.get(&peer.name).unwrap_or(&in_map);
+        let preferred = Box::pin(connect(&self.config, self.cluster, peer, address));
+        // DNS can keep giving the old address of a member that has restarted elsewhere.
+        let fallback = Box::pin(connect(&self.config, self.cluster, peer, &in_map));
+        let is_host_name = address.parse::<SocketAddr>().is_err();
+        connect_with_fallback(preferred, is_host_name.then_some(fallback)).await
     }
 
     /// A connection that can be used, and is to this peer.
@@ -110,6 +124,8 @@ impl Peers for TlsPeers {
         if answer.is_err() {
             // Whatever it was, the next call begins with a new connection.
             self.kept.lock().remove(&peer.address);
+        } else if !matches!(answer, Ok(Response::Refused(_))) {
+            self.responses.lock().insert(peer.name.clone(), Instant::now());
         }
         answer
     }

@@ -93,7 +93,7 @@ enum Command {
     /// Create, join, manage and inspect a cluster.
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
-    /// Drain, remove and replace cluster nodes.
+    /// Drain, remove and replace cluster nodes, and check whether one may stop.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
     /// Add, replace, remove and reweight devices.

@@ -23,9 +23,12 @@ use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::config::roles::{Role, Roles};
 use crate::control_plane::state::State;
+use crate::health::Monitor;
+use crate::lifecycle::{Lifecycle, is_cut_off};
 use crate::object_plane::devices::Inventory;
 use crate::object_plane::losses::LossWatch;
 use crate::object_plane::readiness::Probe;
+use crate::object_plane::witness::Witness;
 
 /// Upper bounds of the latency histograms, seconds.
 pub const LATENCIES: [f64; 14] =
@@ -36,6 +39,8 @@ const GROUPS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 const UPKEEP: Duration = Duration::from_secs(5);
 /// Time for a request's head.
 const HEAD: Duration = Duration::from_secs(10);
+/// The longest `wait` of `/may-stop`.
+const MAX_WAIT: Duration = Duration::from_secs(600);
 const LIMITS: Limits = Limits {
     max_connections: 1024,
     when_full: WhenFull::Refuse,
@@ -63,10 +68,13 @@ pub struct Sources {
     pub probe: Probe,
     pub roles: Roles,
     pub control_plane: watch::Receiver<State>,
-    /// Set from the end of the start to the beginning of the shutdown.
+    /// Set from the end of the start until the listeners close.
     pub is_serving: AtomicBool,
+    pub lifecycle: Lifecycle,
+    pub health: Monitor,
     pub time: Arc<Timekeeper>,
     pub losses: LossWatch,
+    pub witness: Arc<Witness>,
     pub inventory: parking_lot::Mutex<Inventory>,
     pub membership: Option<Arc<Membership>>,
     /// Reaches the other members of a cluster.
@@ -75,7 +83,7 @@ pub struct Sources {
     pub checkpoints: std::sync::OnceLock<Arc<Checkpoints>>,
 }
 
-/// Serves `/metrics`, `/healthz` and `/readyz` until the process ends.
+/// Serves `/metrics`, `/healthz`, `/readyz` and `/may-stop` until the process ends.
 pub async fn serve(listener: Listener, sources: Arc<Sources>) {
     let upkeep = sources.recorder.clone();
     tokio::spawn(async move {
@@ -107,10 +115,14 @@ async fn connection(accepted: Connection, sources: Arc<Sources>) {
 async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<Bytes>> {
     const TEXT: &str = "text/plain; version=0.0.4";
     const JSON: &str = "application/json";
+    if request.uri().path().starts_with("/readyz") {
+        sources.lifecycle.note_readiness_check();
+    }
     let ((status, text), kind) = match request.uri().path() {
         "/metrics" => {
             devices(&sources.node);
             background(&sources.jobs);
+            sources.health.export(sources.is_serving.load(Ordering::Relaxed));
             let losses = sources.losses.losses();
             metrics::gauge!("kodiak_objects_lost").set(losses.lost as f64);
             metrics::gauge!("kodiak_objects_damaged").set(losses.damaged as f64);
@@ -123,10 +135,22 @@ async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<
         }
         "/readyz/control-plane" => {
             let state = sources.control_plane.borrow().clone();
-            ((if state == State::Running { 200 } else { 503 }, format!("{}\n", json!(state))), JSON)
+            let is_ready = state == State::Running && !sources.lifecycle.is_stopping();
+            ((if is_ready { 200 } else { 503 }, format!("{}\n", json!(state))), JSON)
         }
+        "/may-stop" => match requested_wait(request.uri().query().unwrap_or("")) {
+            Some(wait) => {
+                let verdict = sources.lifecycle.stop_check.verdict(wait).await;
+                ((if verdict.may_stop { 200 } else { 412 }, format!("{}\n", json!(*verdict))), JSON)
+            }
+            None => ((400, "the only parameter is wait, from wait=0s to wait=10m\n".to_owned()), TEXT),
+        },
         _ => (
-            (404, "see /metrics, /healthz, /readyz, /readyz/node and /readyz/control-plane\n".to_owned()),
+            (
+                404,
+                "see /metrics, /healthz, /readyz, /readyz/node, /readyz/control-plane and /may-stop\n"
+                    .to_owned(),
+            ),
             TEXT,
         ),
     };
@@ -135,6 +159,14 @@ async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<
     let kind = hyper::header::HeaderValue::from_static(kind);
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
     response
+}
+
+/// Returns `None` if the query string is invalid.
+fn requested_wait(query: &str) -> Option<Duration> {
+    if query.is_empty() {
+        return Some(Duration::ZERO);
+    }
+    humantime::parse_duration(query.strip_prefix("wait=")?).ok().filter(|wait| *wait <= MAX_WAIT)
 }
 
 /// 503 means that the node needs the operator. A database outage is not the node's fault, and a restart would not help.
@@ -156,8 +188,9 @@ async fn readiness(sources: &Sources) -> (u16, String) {
     let mut readiness = sources.probe.check().await;
     let control_plane = sources.control_plane.borrow().clone();
     let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
-    readiness.ready &=
-        sources.is_serving.load(Ordering::Relaxed) && (serves_objects || control_plane == State::Running);
+    readiness.ready &= sources.is_serving.load(Ordering::Relaxed)
+        && !sources.lifecycle.is_stopping()
+        && (serves_objects || control_plane == State::Running);
     let mut body = json!(readiness);
     body["control_plane"] = json!(control_plane);
     (if readiness.ready { 200 } else { 503 }, format!("{body}\n"))
@@ -165,21 +198,23 @@ async fn readiness(sources: &Sources) -> (u16, String) {
 
 /// Why another node would serve clients better. It calls nothing, so a few dead nodes cannot fail all others.
 pub fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
+    if sources.lifecycle.is_stopping() {
+        return Some("the node is stopping");
+    }
     if !sources.is_serving.load(Ordering::Relaxed) {
-        return Some("the node is starting or stopping");
+        return Some("the node is starting");
     }
     let serves_objects = sources.roles.has(Role::Proxy) || sources.roles.has(Role::Storage);
     if !serves_objects && *sources.control_plane.borrow() != State::Running {
         return Some("the control plane is not running");
     }
-    let Some(membership) = &sources.membership else {
+    let (Some(membership), Some(peers)) = (&sources.membership, &sources.peers) else {
         return sources.node.status().iter().all(|device| device.failed).then_some("every device has failed");
     };
-    let map = membership.map();
-    let is_heard =
-        |name: &str| name == membership.name() || membership.hears(name) || sources.time.hears(name);
-    let heard = map.active().filter(|member| is_heard(&member.name)).count();
-    (2 * heard < map.active().count()).then_some("the node is cut off from most storage nodes")
+    if is_cut_off(membership, peers) {
+        return Some("the node is cut off from most storage nodes");
+    }
+    sources.lifecycle.waiting_for()
 }
 
 /// The recorder never forgets a series, so a removed device would keep its alerts firing.

@@ -14,14 +14,17 @@ use tokio::runtime::Runtime;
 
 use crate::config::settings::{ClusterSettings, Settings};
 use crate::config::{data, running};
-use crate::report::{Query, Report};
+use crate::query::Query;
+use crate::report::Report;
 
 /// A person at a member's machine.
+#[derive(Clone)]
 pub struct Operator {
-    runtime: Runtime,
+    runtime: Arc<Runtime>,
     peers: Arc<TlsPeers>,
     map: Arc<ClusterMap>,
     authority: Fingerprint,
+    skipped: Vec<String>,
     /// This machine's member.
     pub node: String,
 }
@@ -65,10 +68,11 @@ impl Operator {
                 .for_each(|member| member.address = address);
         }
         Ok(Operator {
-            runtime: runtime()?,
+            runtime: Arc::new(runtime()?),
             peers: TlsPeers::with_addresses(map.cluster, opened.credentials.client()?, cluster.peers.clone()),
             map,
             authority: opened.authority.fingerprint(),
+            skipped: Vec::new(),
             node: node.to_owned(),
         })
     }
@@ -138,6 +142,12 @@ impl Operator {
         })
     }
 
+    /// A copy that does not call the members whose [`Operator::statuses`] have failed. Each call would wait for a timeout.
+    pub fn skipping_failed(&self, statuses: &[Result<NodeStatus, String>]) -> Operator {
+        let failed = self.map.members.iter().zip(statuses).filter(|(_, status)| status.is_err());
+        Operator { skipped: failed.map(|(member, _)| member.name.clone()).collect(), ..self.clone() }
+    }
+
     /// What each member does in the background, in the order of the map.
     pub fn jobs(&self) -> Vec<Result<Vec<JobStatus>, String>> {
         self.ask_each(&Request::Jobs, |response| match response {
@@ -156,9 +166,28 @@ impl Operator {
 
     /// Each member's report, in the order of the map. It is empty if the member is down or runs an older release.
     pub fn reports(&self) -> Vec<Report> {
-        let asked = self.map.members.iter().map(|member| Query::Report.send(&self.peers, member));
-        let responses = self.runtime.block_on(futures_util::future::join_all(asked));
-        responses.into_iter().map(|response| response.ok().flatten().unwrap_or_default()).collect()
+        let ask = async |member: &kodiak_cluster::Member| {
+            if self.skipped.contains(&member.name) {
+                return Report::default();
+            }
+            Query::Report.send::<Report>(&self.peers, member).await.ok().flatten().unwrap_or_default()
+        };
+        self.runtime.block_on(futures_util::future::join_all(self.map.members.iter().map(ask)))
+    }
+
+    /// Sends a query to one member. Returns `None` if the member is down or does not know the query.
+    pub fn query<T: serde::de::DeserializeOwned>(
+        &self,
+        member: &kodiak_cluster::Member,
+        query: Query,
+    ) -> Option<T> {
+        self.runtime.block_on(query.send(&self.peers, member)).ok().flatten()
+    }
+
+    /// Each member's facts, in the order of the map. A member of release 0.3.0 has none.
+    pub fn facts(&self) -> Vec<Result<Option<crate::health::Facts>>> {
+        let asked = self.map.members.iter().map(|member| Query::Facts.send(&self.peers, member));
+        self.runtime.block_on(futures_util::future::join_all(asked))
     }
 
     /// What tells members' users from each other, in the order of the map.
@@ -178,6 +207,9 @@ impl Operator {
     /// Asks all members at once; the answers are in the order of the map.
     fn ask_each<T>(&self, request: &Request, read: impl Fn(Response) -> Option<T>) -> Vec<Result<T, String>> {
         let ask = async |member: &kodiak_cluster::Member| {
+            if self.skipped.contains(&member.name) {
+                return Err("it is down".to_owned());
+            }
             if member.address.port() == 0 {
                 return Err("it has not been up yet".to_owned());
             }

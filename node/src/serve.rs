@@ -4,10 +4,12 @@
 //! 2. The other cluster members hear of this start.
 //! 3. The control plane gets one attempt to start. If its database is down, it continues in the background.
 //! 4. The requested buckets get one attempt too. The node is not ready until they exist.
-//! 5. The proxy accepts connections.
+//! 5. The proxy accepts connections. A restarted member reports ready once it has caught up.
 //!
 //! A member registers with the cluster in step 2, but on its first start only after step 3. Registering gives a new
 //! member a vote and a share of the data, so nothing that can fail may follow it.
+//!
+//! After a signal the node reports unready, serves on for the shutdown delay, and then drains its listeners.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -24,11 +26,13 @@ use kodiak_service::keystone::Keystone;
 use kodiak_service::log::Log;
 use kodiak_storage_api::remote::Gate;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 
 use crate::audit::Auditing;
 use crate::bootstrap::{Bootstrap, formation};
+use crate::clock::Timekeeper;
 use crate::config::data::{require_distinct_devices, take_guest_shutdown_request};
 use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
@@ -36,11 +40,13 @@ use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::Environment;
 use crate::control_plane::state::State;
 use crate::control_plane::supervisor::Supervisor;
+use crate::health::Monitor;
+use crate::lifecycle::{Lifecycle, rejoin};
 use crate::listeners::ClientListeners;
 use crate::metrics::{self, Sources};
 use crate::object_plane::devices::{Current, Devices, Inventory};
 use crate::object_plane::losses::LossWatch;
-use crate::object_plane::member::Serving;
+use crate::object_plane::member::{Enlisted, Serving};
 use crate::object_plane::open::{ObjectPlane, with_object_plane};
 use crate::object_plane::proxy::{Proxy, transfer_front};
 use crate::object_plane::readiness::Probe;
@@ -84,27 +90,28 @@ struct Process<'a> {
 impl Process<'_> {
     async fn run(self, plane: ObjectPlane, bootstrap: &Bootstrap, publish: Publish<'_>) -> Result<()> {
         let Process { settings, folder, log, recorder, transport } = self;
-        let ObjectPlane { store, node, jobs, member, time, mirror, gate } = plane;
-        let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
-        share_clock(time.clock.clone());
-        tokio::spawn(time.clone().run(cluster.clone()));
+        let ObjectPlane { store, node, jobs, member, time, mirror, gate, witness } = plane;
+        keep_time(&time, member.as_ref());
         let listeners = ClientListeners::bind(settings, &transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
         endpoints.cluster = member.as_ref().map(|member| member.address);
         let state = watch::Sender::new(if settings.uses_database() { State::Starting } else { State::Off });
         let sources = Arc::new(Sources {
             recorder,
-            probe: Probe::new(store.clone(), node.clone()),
+            probe: Probe::new(settings, store.clone(), node.clone()),
             losses: LossWatch::new(settings, store.clone(), node.clone()),
             inventory: Inventory::of(settings).into(),
             peers: member.as_ref().map(|member| member.peers.clone()),
-            membership: cluster.map(|(membership, _)| membership),
+            membership: member.as_ref().map(Enlisted::membership),
+            witness,
             time,
             node,
             jobs,
             roles: settings.roles.clone(),
             control_plane: state.subscribe(),
             is_serving: AtomicBool::new(false),
+            lifecycle: Lifecycle::new(settings, folder, store.clone()),
+            health: Monitor::new(settings, folder, transport.tls.clone()),
             checkpoints: Default::default(),
         });
         sources.serve_queries();
@@ -128,7 +135,7 @@ impl Process<'_> {
         configure(&store, settings);
 
         let (stop, stopped) = watch::channel(false);
-        let serving = member.map(|member| member.serve(store.clone(), stopped.clone()));
+        let serving = member.map(|member| member.serve(store.clone(), &sources.witness, stopped.clone()));
         let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {
             settings,
@@ -161,8 +168,11 @@ fn serve_metrics(listener: Option<kodiak_listener::Listener>, sources: &Arc<Sour
     }
 }
 
-fn share_clock(clock: Arc<kodiak_storage_api::Clock>) {
+/// Shares the clock with the control plane, and keeps it on the right time.
+fn keep_time(time: &Arc<Timekeeper>, member: Option<&Enlisted>) {
+    let clock = time.clock.clone();
     kodiak_service::clock::set_source(move || clock.wall_micros());
+    tokio::spawn(time.clone().run(member.map(|member| (member.membership(), member.peers.clone()))));
 }
 
 /// Every role coordinates reads and writes, so these settings apply to all of them.
@@ -179,6 +189,28 @@ async fn serve_once_formed(proxy: Proxy, formed: Arc<Notify>, mut stopped: watch
     tokio::select! {
         () = formed.notified() => proxy.serve(stopped).await,
         _ = stopped.changed() => {}
+    }
+}
+
+/// SIGTERM and SIGINT.
+struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    fn listen() -> Result<StopSignals> {
+        Ok(StopSignals {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+        })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
     }
 }
 
@@ -239,8 +271,10 @@ impl Server<'_> {
         bootstrap: &Bootstrap,
         publish: Publish<'_>,
     ) -> Result<()> {
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let signals = StopSignals::listen()?;
+        if !is_first_start {
+            rejoin::start(&self.sources, &self.settings.cluster);
+        }
         let (mut serving, registered) = (None, Notify::new());
         let (sources, member, current) =
             (&*self.sources, self.member.as_ref(), Current::new(self.settings)?.into());
@@ -276,23 +310,52 @@ impl Server<'_> {
             member.keep_up().await
         };
         let ended = tokio::select! {
-            _ = terminate.recv() => Ok(()),
-            _ = interrupt.recv() => Ok(()),
+            () = self.until_time_to_stop(signals) => Ok(()),
             Err(error) = work => Err(error),
             refusal = keep_up => Err(refusal.into()),
         };
+        tokio::select! {
+            stopped = Box::pin(self.shut_down(serving)) => stopped?,
+            never = Box::pin(self.follow_maps()) => match never {},
+        }
+        ended
+    }
+
+    /// Waits for a signal, and then for load balancers to notice that the node is unready. A second signal ends that.
+    async fn until_time_to_stop(&self, mut signals: StopSignals) {
+        signals.next().await;
+        self.sources.lifecycle.begin_shutdown();
+
+        let delay = self.sources.lifecycle.shutdown_delay(&self.settings.cluster);
+        if !delay.is_zero() && self.sources.is_serving.load(Ordering::Relaxed) {
+            tracing::info!(?delay, "reporting unready before the shutdown");
+            let _ = tokio::time::timeout(delay, signals.next()).await;
+        }
+    }
+
+    /// Shuts the guests down if that was requested, and drains the proxy.
+    async fn shut_down(&self, serving: Option<JoinHandle<()>>) -> Result<()> {
+        self.sources.lifecycle.begin_shutdown();
         // Both requests must be cleared.
         let in_data_folder = self.folder.is_some_and(take_guest_shutdown_request);
         if take_guest_shutdown_request(&self.settings.host.folder) || in_data_folder {
             self.supervisor.shut_down_guests().await;
         }
         tracing::info!("stopping");
-        sources.is_serving.store(false, Ordering::Relaxed);
+        self.sources.is_serving.store(false, Ordering::Relaxed);
         self.stop.send_replace(true);
         if let Some(serving) = serving {
             serving.await.context("the proxy server task failed")?;
         }
-        ended
+        Ok(())
+    }
+
+    /// Peers would refuse the last requests of a stopping node if it no longer applied new maps.
+    async fn follow_maps(&self) -> Infallible {
+        if let Some(member) = &self.member {
+            member.follow().await;
+        }
+        std::future::pending().await
     }
 
     /// Tries the last steps of the start, and returns why the node is not ready yet.

@@ -220,6 +220,10 @@ impl Shared {
             // Who was never told to send a body goes on with the next request, whose first bytes would be taken for that.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
+        if self.fronts.s3.is_stopping() || self.fronts.swift.is_stopping() {
+            // Closing the connection later, without notice, would race with the client's next request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         traffic.sent.increment(response.body().size_hint().exact().unwrap_or_else(|| declared(&response)));
         let took = begun.elapsed();
         let status = response.status().as_u16();

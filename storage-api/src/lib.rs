@@ -8,6 +8,7 @@
 pub mod budget;
 mod buffers;
 pub mod checked_json;
+mod dial;
 mod directory;
 mod erasure;
 mod error;
@@ -34,6 +35,7 @@ mod version;
 mod votes;
 
 pub use buffers::{Buffer, Buffers};
+pub use dial::connect_with_fallback;
 pub use directory::{
     DELETED, Directory, DirectoryChange, DirectoryInfo, DirectoryWrite, Entry, HeaderValue, ListQuery, Page,
     Row, Stats,

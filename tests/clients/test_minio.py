@@ -177,7 +177,7 @@ def test_health_routes_need_no_credentials(store):
         for method in "GET", "HEAD":
             response = requests.request(method, url + name)
             assert (response.status_code, response.text) == (200, ""), (method, name)
-    assert requests.get(url + "cluster?maintenance=true").status_code == 501
+    assert requests.get(url + "cluster?maintenance=true").status_code == 412
     assert requests.get(url + "other").status_code == requests.put(url + "live").status_code == 403
 
 

@@ -40,6 +40,10 @@ pub struct Down {
 /// Stops the store and waits until it is gone.
 pub fn run(arguments: Down) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
+    if running::endpoints(&folder).is_some() {
+        super::node::may_stop::warn_before_stop(&folder);
+    }
+
     let host_settings = host_settings(&folder);
     let host = (!arguments.keep_guests && folder.exists()).then(|| Host::new(host_settings.clone()));
     let host_runs = host.as_ref().is_some_and(|host| host.instance().is_some());

@@ -1,6 +1,7 @@
 //! `kodiak node`: machines that leave a cluster.
 
 mod abandon;
+pub(super) mod may_stop;
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
 use kodiak_node::config::data;
 use kodiak_node::config::endpoints::shell_word;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::health::UnlistedLoss;
 use kodiak_node::object_plane::last_copy::{Departure, FORCE};
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
@@ -22,12 +24,15 @@ const REMOVE: &str = "Examples:
   kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
 n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
-If n2 is down both now and then, and other nodes have its data, it is removed. Otherwise it is drained:
+If n2 has failed, and other nodes have its data, it is removed. Otherwise it is drained:
 run `kodiak node remove n2` afterwards.";
 
 /// See `kodiak node --help`.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
+    /// Check whether reads and writes would go on without a node.
+    #[command(after_help = may_stop::EXAMPLES)]
+    MayStop(may_stop::MayStop),
     /// Move all data off a node.
     #[command(after_help = DRAIN)]
     Drain(Named),
@@ -86,6 +91,7 @@ pub fn run(command: NodeCommand) -> Result<()> {
         _ => None,
     };
     let (change, name, data) = match command {
+        NodeCommand::MayStop(arguments) => return may_stop::run(arguments),
         NodeCommand::Abandon(arguments) => return abandon::run(arguments),
         NodeCommand::Drain(Named { name, data }) => (Change::Drain { name: name.clone() }, name, data),
         NodeCommand::Remove(Remove { node: Named { name, data }, force }) => {
@@ -103,7 +109,7 @@ pub fn run(command: NodeCommand) -> Result<()> {
 
     let folder = data.unwrap_or_else(data::default_folder);
     let mut operator = Operator::open(&folder)?;
-    operator.change(change)?;
+    UnlistedLoss::record_with(unlisted_loss(&folder, &change)?, || operator.change(change))?;
     let map = operator.map();
     let held = change::partitions_of(map, &name)?;
     match map.member(&name) {
@@ -124,12 +130,23 @@ pub fn run(command: NodeCommand) -> Result<()> {
             say!("{name} has no devices, so `kodiak node remove {name}` can run now.");
         }
         Some(Member { name: old, .. }) => {
-            say!("Now start {name}. {old} will then be drained, or removed if it is down both now and then.")
+            say!("Now start {name}. {old} will then be drained, or removed if it has failed.")
         }
         None => {}
     }
     say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+fn unlisted_loss(folder: &Path, change: &Change) -> Result<Option<UnlistedLoss>> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    Ok(match change {
+        Change::Remove { name, force: true } => UnlistedLoss::predict_for_removal(folder, &settings, name),
+        Change::Replace { old, .. } => {
+            UnlistedLoss::predict_for_nodes(folder, &settings, std::slice::from_ref(old))
+        }
+        _ => None,
+    })
 }
 
 /// The cluster drains a node that works, but drops any other at once.

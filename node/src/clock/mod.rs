@@ -21,7 +21,7 @@ pub use vote::Reading;
 use vote::{SECOND, agree};
 
 use crate::config::settings::Settings;
-use crate::report::Query;
+use crate::query::Query;
 
 const UNCONFIRMED: i64 = i64::MIN;
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -110,11 +110,6 @@ impl Timekeeper {
     /// What is wrong with the clock, and what to do.
     pub fn problem(&self) -> Option<String> {
         self.state.lock().problem.clone()
-    }
-
-    /// Whether a voter has responded recently.
-    pub fn hears(&self, voter: &str) -> bool {
-        self.state.lock().heard.contains_key(voter)
     }
 
     /// Takes the operator's word that the system clock is right. A majority of voters still overrules it.

@@ -110,6 +110,12 @@ pub fn settings(
     addresses: (SocketAddr, SocketAddr),
     users: Vec<FixedUser>,
 ) -> Settings {
+    let mut server = kodiak_proxy::server::ServerSettings::default();
+    if cluster.folder.is_some() {
+        // Other nodes serve meanwhile, so long transfers can finish. It fits the Helm chart's grace period of 60 s.
+        server.drain = 40;
+    }
+
     Settings {
         name: None,
         roles: Default::default(),
@@ -119,7 +125,7 @@ pub fn settings(
             public_url: None,
             roles: Default::default(),
             keystone: None,
-            server: Default::default(),
+            server,
             swift: Default::default(),
             s3: Default::default(),
             website: Default::default(),

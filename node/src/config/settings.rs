@@ -158,9 +158,17 @@ pub struct ClusterSettings {
     /// Where a member serves the other ones: an address that they can reach. Port 0 picks a free one the first time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// `HOST:PORT` of other members by name, used instead of their addresses in the cluster map.
+    /// `HOST:PORT` of other members by name, used instead of their addresses in the cluster map. Only a host name falls
+    /// back to the map.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub peers: BTreeMap<String, String>,
+    /// Seconds for which a stopping node reports unready but accepts requests. Default: 5 for a member whose readiness
+    /// was checked in the last minute, and otherwise 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_delay: Option<u64>,
+    /// Seconds after which a restarted member reports ready, even if it has not caught up. Default 300.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up_timeout: Option<u64>,
 }
 
 /// The front door.

@@ -120,6 +120,8 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         ovn_failover: false,
         mode: Vec::new(),
         peers: Default::default(),
+        shutdown_delay: None,
+        catch_up_timeout: None,
         folder: None,
         listen: None,
     };

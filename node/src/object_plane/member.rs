@@ -32,6 +32,7 @@ use crate::object_plane::assignments;
 use crate::object_plane::last_copy::Departure;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
+use crate::object_plane::witness::Witness;
 use crate::recovery::mirror::{self, Mirror};
 
 /// Between two looks at this node's certificate.
@@ -68,7 +69,7 @@ impl Machine {
         let cluster = settings.cluster.clone();
         let (Some(folder), Some(listen)) = (&cluster.folder, cluster.listen) else { return Ok(None) };
         let home = Home::new(folder);
-        let opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
+        let mut opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
         for name in cluster.peers.keys().filter(|name| map.member(name).is_none()) {
             tracing::warn!("cluster.peers.{name} has no effect yet: the cluster has no node of that name");
@@ -96,6 +97,7 @@ impl Machine {
                 Err(error) => excluded.push(failed_device(&slot, &error.to_string())),
             }
         }
+        mirror::restore_register(settings, &usable, &mut opened.stored)?;
         let weights = weights(&usable)?;
         let devices = usable.into_iter().zip(disks).zip(weights);
         let devices =
@@ -314,9 +316,14 @@ impl Enlisted {
     ///
     /// # Errors
     /// When a member refuses this process.
-    pub async fn serve(self, store: Arc<Store>, stop: watch::Receiver<bool>) -> Result<Serving> {
-        let Enlisted { part, server, listener, address, .. } = self;
-        let server = tokio::spawn(server.run(listener, stop));
+    pub async fn serve(
+        self,
+        store: Arc<Store>,
+        witness: &Arc<Witness>,
+        stop: watch::Receiver<bool>,
+    ) -> Result<Serving> {
+        let Enlisted { part, server, listener, address, peers } = self;
+        let server = witness.join(&part.membership, peers, || tokio::spawn(server.run(listener, stop))).await;
         // A copy of a machine that runs must not serve clients.
         part.membership.announce_start(address).await?;
         let serving = Serving { part, store, server, address, placing: tokio::sync::Mutex::default() };
@@ -457,7 +464,7 @@ impl Serving {
     }
 
     /// Gives the store each newer map's rings.
-    async fn follow(&self) {
+    pub async fn follow(&self) {
         let mut maps = self.part.membership.watch();
         // The one before may have come between.
         maps.mark_changed();

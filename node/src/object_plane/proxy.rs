@@ -81,11 +81,20 @@ pub fn transfer_front(proxy: Option<&Proxy>, settings: &Settings, store: &Arc<St
 #[async_trait]
 impl HealthCheck for Sources {
     fn node_problem(&self) -> Option<&'static str> {
+        self.lifecycle.note_readiness_check();
         why_no_traffic(self)
     }
 
     async fn has_quorum(&self) -> bool {
         self.probe.check().await.ready
+    }
+
+    async fn may_stop(&self) -> bool {
+        self.lifecycle.stop_check.verdict(Duration::ZERO).await.may_stop
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.lifecycle.is_stopping()
     }
 }
 

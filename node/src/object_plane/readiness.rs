@@ -1,6 +1,6 @@
 //! Whether every partition has a quorum, as seen from this node.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,11 @@ use futures_util::{StreamExt, stream};
 use kodiak_proxy::store::Store;
 use kodiak_storage_api::{DeviceIndex, Health, Map, Mode, NodeError, Partition, Replica, Tree};
 use kodiak_storage_node::Node;
+use kodiak_storage_node::repair::survey::{self, DeviceName, Scope, Survey};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
+
+use crate::config::settings::Settings;
 
 /// A result is reused for this long, because the endpoint has no authentication and a check calls every device.
 const CACHE_TIME: Duration = Duration::from_secs(1);
@@ -46,6 +49,8 @@ pub struct DeviceHealth {
 pub struct Probe {
     store: Arc<Store>,
     node: Arc<Node>,
+    name: String,
+    pub has_write_affinity: bool,
     last: Mutex<Option<(Instant, Readiness)>>,
 }
 
@@ -59,8 +64,29 @@ pub(super) fn key(replica: &Replica) -> DeviceKey {
 }
 
 impl Probe {
-    pub fn new(store: Arc<Store>, node: Arc<Node>) -> Probe {
-        Probe { store, node, last: Mutex::default() }
+    pub fn new(settings: &Settings, store: Arc<Store>, node: Arc<Node>) -> Probe {
+        let has_write_affinity = settings.proxy.write_affinity != Default::default();
+        Probe { store, node, name: settings.cluster.node.clone(), has_write_affinity, last: Mutex::default() }
+    }
+
+    /// Looks for writes that some replicas lack, and starts their repair.
+    pub async fn survey(&self, scope: &Scope) -> Survey {
+        Box::pin(survey::survey(&self.store.current_map(), scope)).await
+    }
+
+    /// Whether this node's devices hold every write that their peers had when the call began. Backfills do not count,
+    /// nor do devices that have failed or are full. Only a device for which `is_down` holds may fail to respond.
+    pub async fn has_caught_up(&self, is_down: impl Fn(&DeviceName) -> bool) -> bool {
+        let full = self.node.full_devices();
+        let devices = self.node.status().into_iter().filter(|it| !it.failed && !full.contains(&it.name));
+        let own: BTreeSet<_> = devices.map(|device| (self.name.clone(), device.name)).collect();
+        if own.is_empty() {
+            return true;
+        }
+        let mut scope = Scope::default();
+        scope.only = Some(own.clone());
+        let survey = self.survey(&scope).await;
+        survey.lagging.is_disjoint(&own) && survey.unreachable.iter().all(is_down)
     }
 
     pub async fn check(&self) -> Readiness {

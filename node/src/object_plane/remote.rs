@@ -1,6 +1,7 @@
 //! The storage nodes of a cluster: this machine's own, and the others over the network.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -106,6 +107,9 @@ impl Remotes {
             };
             let node = known.entry(member.clock).or_insert_with(make);
             node.moved(&address);
+            // DNS can keep giving the old address of a member that has restarted elsewhere.
+            let is_host_name = address.parse::<SocketAddr>().is_err();
+            node.set_fallback(is_host_name.then(|| member.address.to_string()));
             node.set_distance(here.map_or(0, |here| self.affinity.distance(here, place(member))));
             nodes.insert(member.name.clone(), node.placed_by(epoch));
         }

@@ -48,6 +48,11 @@ pub trait Front: Send + Sync + 'static {
         false
     }
 
+    /// Whether the server is about to stop, so that clients should not reuse their connections.
+    fn is_stopping(&self) -> bool {
+        false
+    }
+
     /// Answers one request. Never fails: errors are answers.
     async fn handle(
         &self,

@@ -332,6 +332,10 @@ impl Front for S3Front {
         self.website_of_host(host).is_some()
     }
 
+    fn is_stopping(&self) -> bool {
+        self.health.get().is_some_and(|health| health.is_stopping())
+    }
+
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {
         let (mut parts, mut body) = request.into_parts();
         Client::default_to(&mut parts.extensions, context.peer.ip());

@@ -24,6 +24,7 @@ use super::{
     BULK_PATH, Carries, Chunks, Frame, MAX_ANSWER, Party, Received, Socket, collect, host_name, identify,
     socket, with_alpn,
 };
+use crate::connect_with_fallback;
 
 /// Connections for blocks that are kept for the next.
 const MAX_IDLE: usize = 16;
@@ -69,6 +70,7 @@ pub(super) struct Link {
     party: Arc<Party>,
     peer: String,
     address: Mutex<String>,
+    fallback: Mutex<Option<String>>,
     connect_deadline: Duration,
     host: String,
     for_messages: Arc<ClientConfig>,
@@ -94,6 +96,7 @@ impl Link {
             party,
             peer: peer.to_owned(),
             address: Mutex::new(address.to_owned()),
+            fallback: Mutex::default(),
             connect_deadline,
             breaker: Breaker::new(peer),
             messages: (0..crate::budget::grown(1)).map(|_| Mutex::new(Slot::Empty)).collect(),
@@ -114,6 +117,14 @@ impl Link {
         }
     }
 
+    pub fn set_fallback(&self, address: Option<String>) {
+        let mut current = self.fallback.lock();
+        if *current != address {
+            *current = address;
+            self.reset();
+        }
+    }
+
     /// Another process answers now: connections to the one before, and its failures, are forgotten.
     pub fn reset(&self) {
         self.messages.iter().for_each(|slot| *slot.lock() = Slot::Empty);
@@ -122,40 +133,48 @@ impl Link {
     }
 
     /// Connects, and makes sure that it is the node that is meant; with the version that both speak.
-    async fn connect(&self, carries: Carries) -> Result<(TlsStream<Socket>, u8), String> {
+    async fn connect_to(&self, address: String, carries: Carries) -> Result<(TlsStream<Socket>, u8), String> {
         let versions = self.party.versions();
         let config = match carries {
             Carries::Messages => &self.for_messages,
             Carries::Blocks => &self.for_blocks,
         };
-        let address = self.address.lock().clone();
-        let connect = async {
-            let stream = TcpStream::connect(&address).await.map_err(|error| error.to_string())?;
-            let stream = socket(stream).map_err(|error| error.to_string())?;
-            let host = ServerName::try_from(self.host.clone()).map_err(|error| error.to_string())?;
-            let stream = TlsConnector::from(config.clone()).connect(host, stream).await;
-            let mut stream = stream.map_err(|error| match explained(&error) {
-                error if error.contains("NoApplicationProtocol") => format!(
-                    "the peer does not support node protocol {versions}: nodes must run the same or adjacent \
+        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+        let stream = socket(stream).map_err(|error| error.to_string())?;
+        let host = ServerName::try_from(self.host.clone()).map_err(|error| error.to_string())?;
+        let stream = TlsConnector::from(config.clone()).connect(host, stream).await;
+        let mut stream = stream.map_err(|error| match explained(&error) {
+            error if error.contains("NoApplicationProtocol") => format!(
+                "the peer does not support node protocol {versions}: nodes must run the same or adjacent \
                  versions, so upgrade one version at a time ({error})"
-                ),
-                error => error,
-            })?;
-            if carries == Carries::Messages {
-                // With TLS 1.3 a server looks at our certificate when for us the handshake is over. It speaks
-                // first: what it says, or why it does not, shows before anything is sent.
-                stream.fill_buf().await.map_err(|error| explained(&error))?;
-            }
-            let (_, session) = stream.get_ref();
-            let agreed = session.alpn_protocol().and_then(|protocol| versions.agreed(protocol));
-            let Some((_, version)) = agreed.filter(|(carried, _)| *carried == carries) else {
-                return Err("the peer is not a storage node".into());
-            };
-            let certificate = session.peer_certificates().and_then(|chain| chain.first());
-            let identity = identify(certificate.ok_or("no certificate")?, self.party.cluster())?;
-            self.party.view().admit(&identity.node, &identity.certificate)?;
-            Ok((stream, version))
+            ),
+            error => error,
+        })?;
+        if carries == Carries::Messages {
+            // With TLS 1.3 a server looks at our certificate when for us the handshake is over. It speaks
+            // first: what it says, or why it does not, shows before anything is sent.
+            stream.fill_buf().await.map_err(|error| explained(&error))?;
+        }
+        let (_, session) = stream.get_ref();
+        let agreed = session.alpn_protocol().and_then(|protocol| versions.agreed(protocol));
+        let Some((_, version)) = agreed.filter(|(carried, _)| *carried == carries) else {
+            return Err("the peer is not a storage node".into());
         };
+        let certificate = session.peer_certificates().and_then(|chain| chain.first());
+        let identity = identify(certificate.ok_or("no certificate")?, self.party.cluster())?;
+        self.party.view().admit(&identity.node, &identity.certificate)?;
+        Ok((stream, version))
+    }
+
+    /// Connects to either address within the deadline, and tells the breaker of a failure.
+    async fn connect(&self, carries: Carries) -> Result<(TlsStream<Socket>, u8), String> {
+        let address = self.address.lock().clone();
+        let fallback = self.fallback.lock().clone();
+        // Boxed, so that a call over an open connection does not reserve space for handshakes.
+        let connect = connect_with_fallback(
+            self.connect_to(address.clone(), carries).boxed(),
+            fallback.map(|fallback| self.connect_to(fallback, carries).boxed()),
+        );
         let mut connect = std::pin::pin!(connect);
         let mut deadlines = 0;
         let connected = loop {

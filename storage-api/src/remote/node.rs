@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::health::{Filling, Pace};
+use super::health::{Filling, MissedWrites, Pace};
 use super::link::{Failure, Link};
 use super::meters::{Meters, Outcome};
 use super::{Call, Frame, Party, Received, Reply, Request, Response};
@@ -114,6 +114,7 @@ pub struct Peer {
     meters: Meters,
     distance: AtomicU32,
     filling: Filling,
+    missed_writes: MissedWrites,
 }
 
 impl RemoteNode {
@@ -135,6 +136,7 @@ impl RemoteNode {
             meters: Meters::new(peer),
             distance: AtomicU32::new(0),
             filling: Filling::default(),
+            missed_writes: MissedWrites::default(),
         };
         Arc::new(RemoteNode { peer: Arc::new(peer), epoch: 0 })
     }
@@ -147,6 +149,11 @@ impl RemoteNode {
     /// The peer has moved: later calls go to this address.
     pub fn moved(&self, address: &str) {
         self.link.moved(address);
+    }
+
+    /// Sets a second address, which connections try if the first one fails or is slow.
+    pub fn set_fallback(&self, address: Option<String>) {
+        self.link.set_fallback(address);
     }
 
     /// The peer has started anew and serves: the next call goes to it, however many have failed.
@@ -199,6 +206,14 @@ impl RemoteNode {
     ) -> Result<(Reply, Vec<Bytes>), NodeError> {
         let (name, bulk, begun) = (call.name(), call.is_bulk(), Instant::now());
         let lane = if bulk { &self.blocks } else { &self.messages };
+        let is_write = matches!(
+            call,
+            Call::WriteObject { .. }
+                | Call::WriteBlock { .. }
+                | Call::WriteRows { .. }
+                | Call::WriteDirectory { .. }
+        );
+        let write = is_write.then(|| self.missed_writes.begin());
         let frame = self.frame(device, call, payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
         let room = match lane.room.try_acquire() {
@@ -241,6 +256,12 @@ impl RemoteNode {
             Ok(Err(Failure::Broken(why))) => (Outcome::Failed, Err(failed(why))),
             Err(_) => (Outcome::Late, Err(failed(format!("timed out after {:?}", lane.deadline)))),
         };
+        if matches!(outcome, Outcome::Answered)
+            && !matches!(result, Err(NodeError::Overloaded))
+            && let Some(write) = write
+        {
+            write.confirm();
+        }
         ended(outcome);
         result
     }
@@ -292,6 +313,10 @@ impl StorageNode for RemoteNode {
             });
         }
         found.and_then(|index| u16::try_from(index).ok()).map(DeviceIndex)
+    }
+
+    fn take_missed_writes(&self) -> bool {
+        self.missed_writes.take()
     }
 
     fn health(&self) -> Health {

@@ -158,6 +158,8 @@ impl NewMachine {
             default_policy: None,
             ovn_failover: false,
             peers: Default::default(),
+            shutdown_delay: None,
+            catch_up_timeout: None,
             folder: Some(FOLDER.into()),
             listen: Some(self.cluster_listen),
         };

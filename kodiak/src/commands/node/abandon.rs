@@ -14,6 +14,7 @@ use kodiak_cluster::message::MapBytes;
 use kodiak_cluster::{ChangeError, ClusterMap, Home, Request, Response};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::health::UnlistedLoss;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::{complain, say};
 
@@ -60,7 +61,15 @@ pub fn run(arguments: Abandon) -> Result<()> {
         "this would remove {lost} without a quorum, and lose the writes that no other node has. Make sure that \
          {lost} can never run again, then repeat the command with --force"
     );
-    let (request, mut adopted) = (Request::Announce(MapBytes::of(&next)?), false);
+    let loss = UnlistedLoss::predict_for_nodes(&folder, &Settings::load(&folder.join(data::CONFIG))?, &names);
+    UnlistedLoss::record_with(loss, || announce(&operator, &next))?;
+    say!("Map {}: removed {lost}. The cluster has a quorum again.{}", next.epoch, super::knew(&folder));
+    say!("{}", super::watch_hint(&folder));
+    Ok(())
+}
+
+fn announce(operator: &Operator, next: &ClusterMap) -> Result<()> {
+    let (request, mut adopted) = (Request::Announce(MapBytes::of(next)?), false);
     for member in next.members.iter().filter(|member| member.has_started()) {
         let problem = match operator.call(member, request.clone()) {
             Ok(Response::Done(_)) => {
@@ -74,8 +83,6 @@ pub fn run(arguments: Abandon) -> Result<()> {
         complain(format_args!("Warning: {} did not confirm map {}: {problem}", member.name, next.epoch));
     }
     ensure!(adopted, "no node confirmed the new map: check `kodiak cluster status` before retrying");
-    say!("Map {}: removed {lost}. The cluster has a quorum again.{}", next.epoch, super::knew(&folder));
-    say!("{}", super::watch_hint(&folder));
     Ok(())
 }
 

@@ -24,6 +24,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # After SIGTERM a member serves for 5 s while it leaves the Service, and then finishes its requests.
+      terminationGracePeriodSeconds: 60
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}

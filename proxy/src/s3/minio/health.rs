@@ -17,7 +17,7 @@ const OBJECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Any other parameter, such as a signature, makes the request an S3 request.
 const PARAMETERS: [&str; 3] = ["deployment-type", "distributed", "maintenance"];
 
-/// The state that the health routes report. Anonymous clients trigger both checks, so they must be cheap or cached.
+/// The state that the health routes report. Anonymous clients trigger the checks, so their work must be bounded.
 #[async_trait]
 pub trait HealthCheck: Send + Sync {
     /// Why this node should get no traffic, or `None` if it is ready.
@@ -25,6 +25,16 @@ pub trait HealthCheck: Send + Sync {
 
     /// Whether every partition has a quorum.
     async fn has_quorum(&self) -> bool;
+
+    /// Whether reads and writes would go on without this node.
+    async fn may_stop(&self) -> bool {
+        false
+    }
+
+    /// Whether the shutdown has begun. It is called for every response.
+    fn is_stopping(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,12 +77,14 @@ impl S3Front {
     /// A public object at the probe's path supplies the body of a success. It cannot hide a failure, or cause one.
     pub(super) async fn answer_probe(&self, probe: Probe, object: impl Future<Output = Answer>) -> Answer {
         let Some(health) = self.health.get() else { return object.await };
-        if probe == Probe::Maintenance {
-            return Err(super::unsupported(
-                "Kodiak does not support maintenance=true. Use kodiak cluster status instead.",
-            ));
+        if probe == Probe::Maintenance && !health.may_stop().await {
+            let message = "This node may not stop now. Run kodiak node may-stop for the reasons.";
+            return Err(S3Error::new(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", message));
         }
-        let mut problem = if probe == Probe::Live { None } else { health.node_problem() };
+        let mut problem = match probe {
+            Probe::Live | Probe::Maintenance => None,
+            Probe::Ready | Probe::Cluster => health.node_problem(),
+        };
         if problem.is_none() && probe == Probe::Cluster && !health.has_quorum().await {
             problem = Some("some partitions have no quorum");
         }

@@ -26,6 +26,8 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("chunks.free_after", Kind::Duration(SECONDS)),
     ("chunks.memory", Kind::Size(BYTES)),
     ("chunks.size", Kind::Size(BYTES)),
+    ("cluster.catch_up_timeout", Kind::Duration(SECONDS)),
+    ("cluster.shutdown_delay", Kind::Duration(SECONDS)),
     ("compute.console.listen", Kind::Address),
     ("compute.console.token_lifetime", Kind::Duration(SECONDS)),
     ("compute.host_timeout", Kind::Duration(SECONDS)),

@@ -1,0 +1,87 @@
+//! Restarts that clients do not notice.
+//!
+//! A member that starts serves at once, but reports ready only after [`rejoin`]. A member that stops reports unready
+//! first, and serves until load balancers have noticed. [`may_stop`] tells whether the cluster can spare it.
+
+pub mod may_stop;
+pub mod rejoin;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kodiak_cluster::{Membership, TlsPeers};
+use kodiak_proxy::store::Store;
+use parking_lot::Mutex;
+
+use crate::config::settings::{ClusterSettings, Settings};
+use may_stop::StopCheck;
+
+/// The default of `cluster.shutdown_delay`. A load balancer that checks every second or two notices within it.
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(5);
+/// A node whose readiness was not checked for this long has no load balancer to warn.
+const CHECK_WINDOW: Duration = Duration::from_secs(60);
+/// How long a peer's response counts. A round of heartbeats takes 5 s while another peer hangs, and one may be missed.
+const RESPONSE_VALIDITY: Duration = Duration::from_secs(15);
+
+/// Where this process is between its start and its end.
+pub struct Lifecycle {
+    store: Arc<Store>,
+    /// What a restarted member still waits for.
+    waiting_for: Mutex<Option<&'static str>>,
+    is_stopping: AtomicBool,
+    last_readiness_check: Mutex<Option<Instant>>,
+    pub stop_check: StopCheck,
+}
+
+impl Lifecycle {
+    pub fn new(settings: &Settings, folder: Option<&Path>, store: Arc<Store>) -> Lifecycle {
+        Lifecycle {
+            store,
+            waiting_for: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            last_readiness_check: Mutex::default(),
+            stop_check: StopCheck::new(settings, folder),
+        }
+    }
+
+    /// Why a restarted member is not ready yet.
+    pub fn waiting_for(&self) -> Option<&'static str> {
+        *self.waiting_for.lock()
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a load balancer may be watching this node.
+    pub fn note_readiness_check(&self) {
+        *self.last_readiness_check.lock() = Some(Instant::now());
+    }
+
+    /// Fails the readiness checks from now on.
+    pub fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// How long a stopping node should keep accepting requests.
+    pub fn shutdown_delay(&self, cluster: &ClusterSettings) -> Duration {
+        let is_watched = self.last_readiness_check.lock().is_some_and(|at| at.elapsed() < CHECK_WINDOW);
+        match cluster.shutdown_delay {
+            Some(seconds) => Duration::from_secs(seconds),
+            // No other node can take a standalone node's requests.
+            None if is_watched && cluster.folder.is_some() => SHUTDOWN_DELAY,
+            None => Duration::ZERO,
+        }
+    }
+}
+
+/// Whether more than half of the storage nodes do not respond to this one. Their own calls to it prove nothing.
+///
+/// Exactly half is enough to serve, so that one dead node of two does not make the other unready.
+pub fn is_cut_off(membership: &Membership, peers: &TlsPeers) -> bool {
+    let map = membership.map();
+    let responds = |name: &str| name == membership.name() || peers.has_responded(name, RESPONSE_VALIDITY);
+    2 * map.active().filter(|member| responds(&member.name)).count() < map.active().count()
+}

@@ -1,0 +1,73 @@
+//! Questions between the members of a cluster. They are JSON, so later releases can add more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use kodiak_cluster::{Member, Peer, TlsPeers};
+use kodiak_storage_node::repair::survey::Scope;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::clock::Reading;
+use crate::metrics::Sources;
+use crate::object_plane::witness::Announcement;
+
+/// A survey ends by itself well within this time.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A question to another member.
+#[derive(Serialize, Deserialize)]
+pub enum Query {
+    /// Carries the caller's clock. The response is a [`Reading`] too.
+    Clock(Reading),
+    /// The response is a [`crate::report::Report`].
+    Report,
+    /// The response is a [`kodiak_storage_node::repair::survey::Survey`].
+    Survey(Scope),
+    /// The response is [`crate::health::Facts`].
+    Facts,
+    /// Asks the member to make a storage call to the caller. The response says whether that worked.
+    CallBack,
+    /// The response is a [`crate::object_plane::witness::Receipt`].
+    Positions(Announcement),
+}
+
+impl Query {
+    /// Returns `None` for a member of a release without queries. One that does not know this query returns an error.
+    pub async fn send<T: DeserializeOwned>(self, peers: &TlsPeers, member: &Member) -> Result<Option<T>> {
+        let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
+        let text = serde_json::to_string(&self)?;
+        let response = match self {
+            Query::Survey(_) => peers.query_within(&peer, text, SURVEY_TIMEOUT).await?,
+            _ => peers.query(&peer, text).await?,
+        };
+        Ok(response.map(|text| serde_json::from_str(&text)).transpose()?)
+    }
+}
+
+impl Sources {
+    /// Responds to the queries of other members from now on.
+    pub fn serve_queries(self: &Arc<Self>) {
+        let (Some(membership), sources) = (&self.membership, Arc::downgrade(self)) else { return };
+        membership.on_query_async(move |caller, text| {
+            let (sources, caller) = (sources.upgrade(), caller.to_owned());
+            let query: Option<Query> = serde_json::from_str(text).ok();
+            async move { sources?.respond(&caller, query?).await.ok() }
+        });
+    }
+
+    async fn respond(&self, caller: &str, query: Query) -> serde_json::Result<String> {
+        match query {
+            Query::Report => serde_json::to_string(&self.report()),
+            Query::Survey(scope) => serde_json::to_string(&self.probe.survey(&scope).await),
+            Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
+            Query::Facts => serde_json::to_string(&self.facts().await),
+            Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
+            Query::Clock(reading) => {
+                self.time.hear(caller, Some(reading));
+                serde_json::to_string(&self.time.reading())
+            }
+        }
+    }
+}
