@@ -19,6 +19,7 @@ use crate::{
     NodeCertificate, Peer, Peers, Refusal, Register, Request, Response, Stored, TokenHash, certificates,
 };
 
+mod abstain;
 pub(crate) mod audit;
 mod propose;
 mod settle;
@@ -83,7 +84,8 @@ struct Presence {
 
 /// Is told of a member that has started.
 type OnStart = Box<dyn Fn(&Member) + Send + Sync>;
-type OnQuery = Box<dyn Fn(&str, &str) -> Option<String> + Send + Sync>;
+type OnQuery =
+    Box<dyn Fn(&str, &str) -> std::pin::Pin<Box<dyn Future<Output = Option<String>> + Send>> + Send + Sync>;
 
 /// This machine as a member of the cluster.
 pub struct Membership {
@@ -101,6 +103,7 @@ pub struct Membership {
     on_start: OnceLock<OnStart>,
     pub(crate) on_query: OnceLock<OnQuery>,
     on_operation: OnceLock<audit::OnOperation>,
+    may_be_rolled_back: OnceLock<abstain::Condition>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -128,6 +131,7 @@ impl Membership {
             on_start: OnceLock::new(),
             on_query: OnceLock::new(),
             on_operation: OnceLock::new(),
+            may_be_rolled_back: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),
@@ -158,7 +162,24 @@ impl Membership {
     /// Sets what responds to [`TlsPeers::query`](crate::TlsPeers::query), given the caller's name and text. It must
     /// return at once. Only the first one given is kept.
     pub fn on_query(&self, respond: impl Fn(&str, &str) -> Option<String> + Send + Sync + 'static) {
-        let _ = self.on_query.set(Box::new(respond));
+        self.on_query_async(move |caller, text| std::future::ready(respond(caller, text)));
+    }
+
+    /// The ID of this process.
+    pub fn boot(&self) -> BootId {
+        self.boot
+    }
+
+    /// The process whose heartbeat this node has last accepted for a member.
+    pub fn boot_of(&self, member: &str) -> Option<BootId> {
+        self.presences.lock().get(member).map(|presence| presence.boot)
+    }
+
+    /// Exempts a member's next heartbeat from [`Refusal::Past`], because the member checks its own disks for a rollback.
+    pub fn forget_reached(&self, member: &str) {
+        if let Some(presence) = self.presences.lock().get_mut(member) {
+            presence.reached = Timestamp::ZERO;
+        }
     }
 
     /// Whether a member has sent a heartbeat recently.
@@ -216,6 +237,7 @@ impl Membership {
             }
             Request::Prepare { boot, epoch, digest, ballot } => {
                 self.is_known(&caller, boot)?;
+                self.ensure_may_vote().await?;
                 match self.vote(move |register| register.prepare((epoch, digest), ballot)).await? {
                     Ok(accepted) => promised(accepted),
                     Err(denied) => denial(denied),
@@ -223,6 +245,7 @@ impl Membership {
             }
             Request::Accept { boot, ballot, map } => {
                 self.is_known(&caller, boot)?;
+                self.ensure_may_vote().await?;
                 let map = Arc::new(ClusterMap::decode(&map.0).map_err(map_failed)?);
                 let epoch = map.epoch;
                 match self.vote(move |register| register.accept(ballot, map)).await? {

@@ -149,6 +149,21 @@ impl Stored {
         Ok(answer)
     }
 
+    /// Takes over a copy of the file if that is ahead, which means that the file was rolled back. Returns whether it was.
+    ///
+    /// # Errors
+    /// When the copy is damaged, or the file cannot be written.
+    pub fn catch_up(&mut self, copy: &[u8]) -> Result<bool, StoreError> {
+        let copy = read(copy, &self.path)?;
+        let progress = |it: &Register| (it.map().epoch, it.promised(), it.accepted().map(|vote| vote.ballot));
+        let is_ahead =
+            copy.map().cluster == self.register.map().cluster && progress(&copy) > progress(&self.register);
+        if is_ahead {
+            self.update(|register| *register = copy)?;
+        }
+        Ok(is_ahead)
+    }
+
     fn save(&self, register: &Register) -> Result<(), StoreError> {
         let failed = |error| StoreError::Map { path: self.path.clone(), error };
         let accepted = register

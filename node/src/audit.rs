@@ -127,6 +127,7 @@ pub fn describe_device_change(change: &DeviceChange) -> (&'static str, String) {
             ("ReplaceDevice", format!("{} force={force}", device.name))
         }
         DeviceChange::Remove { name, force } => ("RemoveDevice", format!("{name} force={force}")),
+        DeviceChange::Accept(name) => ("AcceptDevice", name.clone()),
         DeviceChange::AddPolicy(policy) => ("AddPolicy", policy.name.clone()),
         DeviceChange::SetReplicas(count) => {
             ("SetReplicas", format!("replicas={} {}", count.replicas, count.policies.join(" ")))

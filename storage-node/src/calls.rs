@@ -51,7 +51,7 @@ fn due_work(
 ) -> Result<Vec<WorkItem>, NodeError> {
     // A client that deletes to free space should not wait for it.
     let at_once = kind == WorkKind::Free && device.is_short_of_room();
-    work::next(&device.shared, kind, if at_once { u64::MAX } else { now }, limit, after)
+    work::next(device, kind, if at_once { u64::MAX } else { now }, limit, after)
 }
 
 impl Node {
@@ -134,6 +134,10 @@ impl StorageNode for Node {
             return Ok(reply);
         }
         match note {
+            Note::CatchUp => {
+                device.shared.health.request_catch_up();
+                Ok(NoteReply::Yes)
+            }
             Note::IsChosen(key, ballot) => {
                 let entry = device.blocking(move |device| device.shared.applier.object(&key)).await?;
                 Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.ballot == ballot).into())
@@ -333,12 +337,23 @@ impl StorageNode for Node {
     ) -> Result<Vec<Digest>, NodeError> {
         let device = self.at(device)?;
         device.inquiries.fetch_add(1, Ordering::Relaxed);
+        if device.rollback.hides_partition(tree, partition) {
+            return Err(Share::no_vote());
+        }
         let buckets = move |device: &Device| digests::buckets(&device.shared.applier.index, tree, partition);
-        device.courtesy.after_clients(device.blocking(buckets)).await
+        // Not throttled: the read is small, and a survey needs the replicas' responses from nearly the same moment.
+        device.blocking(buckets).await
     }
 
     async fn scan(&self, device: DeviceIndex, mut query: ScanQuery) -> Result<ScanPage, NodeError> {
         let device = self.at(device)?;
+        let is_hidden = match log_order::state(query.after.as_ref()) {
+            Some(_) => device.rollback.cause().is_some(),
+            None => device.rollback.hides_partition(query.tree, query.partition),
+        };
+        if is_hidden {
+            return Err(Share::no_vote());
+        }
         query.limit = device.courtesy.at_once(query.limit);
         let keys = device.courtesy.at_once(trees::KEYS_AT_ONCE);
         let scan = move |device: &Device| match log_order::state(query.after.as_ref()) {
@@ -393,6 +408,9 @@ impl StorageNode for Node {
         partitions: Vec<Partition>,
     ) -> Result<(), NodeError> {
         let device = self.at(device)?;
+        if partitions.iter().any(|partition| device.rollback.hides_partition(tree, *partition)) {
+            return Err(Share::no_vote());
+        }
         // New replicas must not all depend on one disk's log. A client may be waiting for a single partition.
         if tree == Tree::Containers && partitions.len() > 1 && self.devices.open().count() > 1 {
             self.flush_listings().await;

@@ -33,4 +33,5 @@ pub use engine::disk;
 pub use engine::index_location::IndexSettings;
 pub use node::{DeviceSettings, DeviceStatus, FailedDevice, Node, NodeSettings, OpenError};
 pub use replica::audit::{AuditCursor, Audited};
+pub use replica::position::{Position, Positions};
 pub use server::{Body, Extension, Server, ServerSettings};

@@ -37,6 +37,10 @@ impl Node {
         device: &Arc<Device>,
         key: ObjectKey,
     ) -> Result<bool, NodeError> {
+        // Not even a promise, which would show the coordinator a version that may have been deleted.
+        if device.rollback.hides(Tree::Objects(key.policy), key.place()) {
+            return Err(Share::no_vote());
+        }
         if !device.held.is_missing(&[Tree::Objects(key.policy)], key.place()) {
             return Ok(true);
         }

@@ -1,6 +1,7 @@
 //! The node: its devices, and the work that keeps them in order.
 
 mod attach;
+mod positions;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -145,6 +146,7 @@ pub struct Node {
     opener: Arc<Opener>,
     /// Never falls when a device fails, which peers would take for a rollback.
     reached: Mutex<Timestamp>,
+    evidence: positions::Evidence,
     disk: Arc<dyn Disk>,
     /// Ends last, because a shutdown still needs it.
     watchdog: Option<(Sender<()>, JoinHandle<()>)>,
@@ -251,6 +253,7 @@ impl Node {
             monitors: Mutex::default(),
             opener: opener.clone(),
             reached: Mutex::default(),
+            evidence: positions::Evidence::default(),
             disk: disk.clone(),
             watchdog: None,
             damaged: false,
@@ -532,6 +535,9 @@ impl Node {
 
     /// The device of this place.
     pub(crate) fn at(&self, device: DeviceIndex) -> Result<Arc<Device>, NodeError> {
+        if self.awaits_witnesses() {
+            return Err(NodeError::Unavailable("the node is starting".into()));
+        }
         self.devices.get(device)
     }
 }

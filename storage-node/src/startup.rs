@@ -218,8 +218,7 @@ impl Failures<'_> {
             OpenError::Io { source, .. } => source.to_string(),
             OpenError::Index { message, .. } => message.clone(),
         };
-        let reason =
-            format!("cannot be opened ({cause}). Check the disk, or see `kodiak device replace --help`");
+        let reason = format!("cannot be opened ({cause}). {}", crate::engine::advice_for(&cause));
         self.slots[number].health.fail(Failure::Out, reason);
         self.first.get_or_insert(error);
         Ok(())

@@ -161,6 +161,7 @@ impl Membership {
         wanted: Arc<ClusterMap>,
         round: u64,
     ) -> Result<Attempt, Refusal> {
+        self.ensure_may_vote().await?;
         let clock = base.member(&self.name).map_or(0, |member| member.clock);
         let follows = (base.epoch, wanted.follows);
         // This machine's own promise comes first and is stored: no ballot of its is ever used twice.

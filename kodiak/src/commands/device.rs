@@ -11,6 +11,7 @@ use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{Change, ChangeError, ClusterMap, Home, Member, Refusal};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::health::UnlistedLoss;
 use kodiak_node::layout::disks;
 use kodiak_node::local::{self, Request};
 use kodiak_node::object_plane::devices::{self, DeviceChange, configuration};
@@ -37,6 +38,9 @@ A failed device is backfilled from the other replicas. A working one is drained 
 new name. The command erases nothing.";
 const WEIGHT: &str = "Example: kodiak device set-weight d5 930 --node n2 --data /srv/kodiak
 The default weight is the file system's size in GiB, divided among the devices that share it.";
+const ACCEPT: &str = "Example: kodiak device accept d2 --data /srv/kodiak
+Use this only if the replicas that could backfill the device are lost. Objects that were written, overwritten or
+deleted after the snapshot can return to their earlier state. The node must be running.";
 const RESET: &str = "Example: kodiak device reset d5 --data /srv/kodiak
 Deletes all data on the device, which is then backfilled from the other replicas. Stop the node first.";
 
@@ -62,6 +66,9 @@ pub enum DeviceCommand {
     /// Erase a device on this node and initialize it as a new disk.
     #[command(after_help = RESET)]
     Reset(Named),
+    /// Let a disk that was restored from a snapshot serve its data as it is.
+    #[command(after_help = ACCEPT)]
+    Accept(Named),
 }
 
 /// See [`DeviceCommand::Add`].
@@ -127,11 +134,25 @@ pub struct SetWeight {
 pub fn run(command: DeviceCommand) -> Result<()> {
     match command {
         DeviceCommand::Add(arguments) => add(arguments),
-        DeviceCommand::Replace(arguments) => replace(arguments),
-        DeviceCommand::Remove(arguments) => remove(arguments),
+        DeviceCommand::Replace(arguments) => {
+            let loss = predict_loss(&arguments.device, arguments.force)?;
+            UnlistedLoss::record_with(loss, || replace(arguments))
+        }
+        DeviceCommand::Remove(arguments) => {
+            let loss = predict_loss(&arguments.device, arguments.force)?;
+            UnlistedLoss::record_with(loss, || remove(arguments))
+        }
         DeviceCommand::SetWeight(arguments) => set_weight(arguments),
         DeviceCommand::Reset(arguments) => reset(arguments),
+        DeviceCommand::Accept(arguments) => accept(arguments),
     }
+}
+
+/// The listings that are lost if the device is given up with `--force`.
+fn predict_loss(device: &Named, force: bool) -> Result<Option<UnlistedLoss>> {
+    let folder = folder(device.data.clone());
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    Ok(force.then(|| UnlistedLoss::predict(&folder, &settings, &device.name)).flatten())
 }
 
 fn folder(data: Option<PathBuf>) -> PathBuf {
@@ -399,6 +420,14 @@ fn reset(arguments: Named) -> Result<()> {
     disks.reset(&slot)?;
     drop(lock);
     say!("Erased {}. It will be backfilled when the node starts.", slot.device);
+    Ok(())
+}
+
+fn accept(Named { name, data }: Named) -> Result<()> {
+    let folder = folder(data);
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    ensure!(change_running(&folder, &settings, DeviceChange::Accept(name.clone()))?, local::NOT_RUNNING);
+    say!("Accepted {name} as it is. Run `kodiak check` to look for lost objects.");
     Ok(())
 }
 

@@ -24,7 +24,7 @@ const MARKER: &str = "first-start";
 /// What a start creates in the data directory, besides its devices, its lock and its log.
 const NAMES: [&str; 8] =
     [CONFIG, data::PLACEMENT_KEY, data::IDENTITY_KEY, "rings", "tls", "openrc", "clouds.yaml", "database.id"];
-const PREFIXES: [&str; 2] = ["control.db", "devices-"];
+const PREFIXES: [&str; 3] = ["control.db", "devices-", "positions-"];
 
 /// A first start that is in progress.
 pub struct FirstStart {

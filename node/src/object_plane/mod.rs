@@ -22,3 +22,4 @@ pub(crate) mod standalone_rings;
 mod template;
 pub(crate) mod users;
 pub mod webhooks;
+pub mod witness;

@@ -17,6 +17,7 @@ use crate::config::settings::Settings;
 use crate::object_plane::member::{Enlisted, Machine};
 use crate::object_plane::placement::{key, key_bytes, placement};
 use crate::object_plane::readiness::Probe;
+use crate::object_plane::witness::Witness;
 use crate::object_plane::{fenced, standalone, standalone_rings};
 use crate::recovery::mirror::Mirror;
 
@@ -37,6 +38,7 @@ pub struct ObjectPlane {
     pub mirror: Arc<Mirror>,
     /// Orders the ring changes of a standalone node.
     pub gate: Arc<Gate>,
+    pub witness: Arc<Witness>,
 }
 
 /// Opens the store, runs `work` on a new runtime, and closes the devices whatever the result.
@@ -54,13 +56,23 @@ pub fn with_object_plane<T>(
         Some(machine) => runtime.block_on(machine.agree_on_time(settings))?,
         None => Timekeeper::new(settings, CLOCK, None),
     };
+    let accepts_disks = machine.is_none() && standalone::is_list_deleted(settings)?;
     let excluded = match &machine {
         Some(machine) => machine.excluded.clone(),
         None => standalone::check_devices(settings)?,
     };
     let node = open_node(settings, time.clock.clone(), &excluded)?;
     time.devices_are_open();
-    let done = runtime.block_on(async { work(open(settings, machine, node.clone(), time).await?).await });
+    let done = runtime.block_on(async {
+        let witness = Witness::start(settings, node.clone()).await?;
+        let plane = open(settings, machine, node.clone(), time, witness.clone()).await?;
+        if accepts_disks {
+            accept_needed_disks(settings, &plane).await?;
+        }
+        let done = work(plane).await;
+        witness.finish().await;
+        done
+    });
     // What was acknowledged is durable already; this makes the next start quick.
     runtime.shutdown_timeout(Duration::from_secs(1));
     node.shutdown();
@@ -70,11 +82,26 @@ pub fn with_object_plane<T>(
     done
 }
 
+/// Accepts the rolled-back devices, unless the others can serve and backfill them.
+async fn accept_needed_disks(
+    settings: &Settings,
+    ObjectPlane { store, node, witness, .. }: &ObjectPlane,
+) -> Result<()> {
+    let rolled_back = node.rolled_back_devices();
+    if !rolled_back.is_empty() && !Probe::new(settings, store.clone(), node.clone()).check().await.ready {
+        for name in &rolled_back {
+            witness.accept(store, name).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Opens the local devices, except the `excluded` ones.
 pub fn open_node(settings: &Settings, clock: Arc<Clock>, excluded: &[FailedDevice]) -> Result<Arc<Node>> {
     let (storage, index) =
         (crate::memory::storage(settings.storage.clone()), settings.index.clone().unwrap_or_default());
     Node::open_with_indexes(storage, index, clock, excluded, Arc::new(SystemDisk))
+        .inspect(|node| node.begin_positions())
         .context("cannot open the storage node")
 }
 
@@ -93,10 +120,11 @@ pub fn offline_backfilled<T>(
 ) -> Result<T> {
     with_object_plane(settings, async |ObjectPlane { store, node, jobs, member, .. }| {
         drop(member);
-        let probe = Probe::new(store.clone(), node.clone());
+        let probe = Probe::new(settings, store.clone(), node.clone());
         let must_wait = async || {
             node.failed_devices().is_empty()
                 && node.stalled_devices().is_empty()
+                && node.rolled_back_devices().is_empty()
                 && !probe.check().await.ready
         };
         if settings.cluster.folder.is_none() && must_wait().await {
@@ -117,6 +145,7 @@ async fn open(
     machine: Option<Machine>,
     node: Arc<Node>,
     time: Arc<Timekeeper>,
+    witness: Arc<Witness>,
 ) -> Result<ObjectPlane> {
     let (clock, gate) = (time.clock.clone(), Arc::new(Gate::default()));
     let (jobs, mirror) =
@@ -129,7 +158,7 @@ async fn open(
         let (placement, nodes) = member.placement().await?;
         let store = Store::new(placement, &nodes, clock)?;
         store.set_encryption(settings.proxy.encryption.clone(), &key_bytes(settings)?)?;
-        return Ok(ObjectPlane { store, node, jobs, member: Some(member), time, mirror, gate });
+        return Ok(ObjectPlane { store, node, jobs, member: Some(member), time, mirror, gate, witness });
     }
     let name = settings.cluster.node.clone();
     let placement = placement(settings)?;
@@ -145,5 +174,5 @@ async fn open(
         // Every record is on this node, and no block is anywhere else.
         node.sweep_orphans().context("cannot start the orphan block sweeper")?;
     }
-    Ok(ObjectPlane { store, node, jobs, member: None, time, mirror, gate })
+    Ok(ObjectPlane { store, node, jobs, member: None, time, mirror, gate, witness })
 }

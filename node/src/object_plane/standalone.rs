@@ -71,6 +71,12 @@ pub fn device_list(settings: &Settings) -> Result<(ClusterId, PathBuf)> {
     ))
 }
 
+/// Whether the list of disks is absent. The operator deletes it to accept a disk that was restored from a backup.
+pub fn is_list_deleted(settings: &Settings) -> Result<bool> {
+    let (_, list) = device_list(settings)?;
+    Ok(is_writable(&list) && !list.exists())
+}
+
 /// The list of disks, of a cluster member too.
 pub fn disks(settings: &Settings) -> Result<Disks> {
     let (Some(home), node) = (&settings.cluster.folder, &settings.cluster.node) else {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use kodiak_cluster::Home;
 use kodiak_cluster::disk::{DiskError, Disks, Slot};
+use kodiak_cluster::{Home, Stored};
 use kodiak_storage_api::{Clock, Timestamp};
 use kodiak_storage_node::Node;
 use parking_lot::Mutex;
@@ -73,6 +73,17 @@ pub fn check_replacements(settings: &Settings, disks: &Disks, slots: &[Slot]) ->
             unknown.device,
             unknown.path.display()
         );
+    }
+    Ok(())
+}
+
+/// Restores the cluster map and the vote that a rolled-back data directory has forgotten.
+pub fn restore_register(settings: &Settings, slots: &[Slot], stored: &mut Stored) -> Result<()> {
+    let key = placement::key_bytes(settings)?;
+    for copy in slots.iter().filter_map(|slot| NodeState::read(&slot.path, &key)?.register) {
+        if stored.catch_up(&copy)? {
+            tracing::warn!("the data directory was rolled back: restored the cluster map from a device");
+        }
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
-use kodiak_storage_api::{Assignment, Clock, NodeError};
+use kodiak_storage_api::{Assignment, Clock, NodeError, Tree};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -31,6 +31,8 @@ use crate::node::{NodeSettings, OpenError};
 use crate::object::promise::Ceiling;
 use crate::replica::courtesy::Courtesy;
 use crate::replica::held::Held;
+use crate::replica::position::History;
+use crate::replica::rollback::Rollback;
 
 /// Requests that may wait for a device's writer; more are refused as overload.
 const QUEUE: usize = 4096;
@@ -79,6 +81,10 @@ pub struct Device {
     pub ceiling: Arc<Ceiling>,
     /// Which partitions it holds whole.
     pub held: Arc<Held>,
+    /// The positions that it has passed.
+    pub history: Arc<History>,
+    /// Whether its disk was restored from a snapshot.
+    pub rollback: Arc<Rollback>,
     /// Lets clients go before the repair.
     pub courtesy: Courtesy,
     /// What may be deleted after the next checkpoint.
@@ -100,6 +106,10 @@ pub struct Lasting {
     pub ceiling: Arc<Ceiling>,
     /// The partitions it holds completely.
     pub held: Arc<Held>,
+    /// The positions that it has passed.
+    pub history: Arc<History>,
+    /// Whether its disk was restored from a snapshot.
+    pub rollback: Arc<Rollback>,
     clock: Arc<Clock>,
 }
 
@@ -118,7 +128,7 @@ impl Lasting {
             return Err(error);
         }
         // A dead disk must not keep the node on the old rings, and must not serve reads by them.
-        health.fail(Failure::Out, format!("{error}. Check the disk, or see `kodiak device replace --help`"));
+        health.fail(Failure::Out, format!("{error}. {}", super::advice_for(&error.to_string())));
         Ok(())
     }
 
@@ -190,13 +200,17 @@ impl Found {
         let failed = |source| OpenError::Io { device: folder.name.clone(), source };
         let is_new = self.shared.applier.volumes.all().is_empty();
         let ceiling = Ceiling::open(folder.disk.clone(), &folder.path, is_new, &clock).map_err(failed)?;
-        let held = Held::open(folder.disk.clone(), &folder.path).map_err(failed)?;
-        Ok(Lasting { folder, ceiling: Arc::new(ceiling), held: Arc::new(held), clock })
+        let held = Arc::new(Held::open(folder.disk.clone(), &folder.path).map_err(failed)?);
+        let is_unassigned = !held.was_assigned(Tree::Accounts);
+        let history =
+            Arc::new(History::open(folder.clone(), is_unassigned, clock.wall_micros()).map_err(failed)?);
+        let rollback = Arc::new(Rollback::open(folder.clone(), held.clone()).map_err(failed)?);
+        Ok(Lasting { folder, ceiling: Arc::new(ceiling), held, history, rollback, clock })
     }
 
     /// Starts the writer, once the device has the listing entries from the other devices' logs.
     pub fn start(self, context: &Context, lasting: Lasting) -> Result<Device, OpenError> {
-        let Lasting { folder, ceiling, held, .. } = lasting;
+        let Lasting { folder, ceiling, held, history, rollback, .. } = lasting;
         let (name, settings) = (self.shared.name.clone(), &context.settings);
         let failed = |source| OpenError::Io { device: name.clone(), source };
         let total = folder.disk.space(&folder.path).map_err(failed)?.total;
@@ -237,6 +251,8 @@ impl Found {
             inquiries: 0.into(),
             ceiling,
             held,
+            history,
+            rollback,
             courtesy: Courtesy::default(),
             evacuated: Mutex::default(),
             compaction_failure: Mutex::default(),
@@ -308,6 +324,8 @@ impl Device {
             folder: self.folder.clone(),
             ceiling: self.ceiling.clone(),
             held: self.held.clone(),
+            history: self.history.clone(),
+            rollback: self.rollback.clone(),
             clock: self.shared.clock.clone(),
         }
     }

@@ -159,6 +159,9 @@ impl Sources {
         let peer = self.peer(source).filter(|peer| peer.pending.load(Ordering::Acquire))?;
         let mut state = self.state.lock();
         let source = state.current.sources.get_mut(&peer.name)?;
+        // A source whose checkpoint has moved back may have been rolled back, and its log may have deleted entries.
+        let is_independent = source.entries == Entries::None && !self.is_rebuilt;
+        let earliest = if is_independent { source.position } else { Checkpoint::START };
         source.position = if self.is_rebuilt {
             Checkpoint::START
         } else if source.entries == Entries::None || self.is_legacy && theirs.is_legacy {
@@ -167,7 +170,7 @@ impl Sources {
             // The source's checkpoint is the earlier one if the source was wiped.
             source.position.min(checkpoint)
         };
-        Some(source.position)
+        Some(source.position.max(earliest))
     }
 
     /// Records that the index has the entries of a source's log, in memory at least.
@@ -187,6 +190,11 @@ impl Sources {
     /// Whether the index may lack acknowledged entries from a source's log.
     pub fn awaits(&self, source: usize) -> bool {
         self.peer(source).is_some_and(|peer| peer.is_awaited())
+    }
+
+    /// Whether the index has ever taken entries from a device's log that its own log lacks.
+    pub fn depends_on(&self, device: &str) -> bool {
+        self.state.lock().current.sources.get(device).is_some_and(|source| source.entries != Entries::None)
     }
 
     /// Fails if acknowledged listing entries may be only in a log that could not be replayed.

@@ -1,24 +1,26 @@
 //! The queues of work that a device keeps for the cluster's workers.
 
-use kodiak_storage_api::{NodeError, ObjectPath, Timestamp, Work, WorkId, WorkItem, WorkKind};
+use kodiak_storage_api::{NodeError, ObjectPath, Timestamp, Tree, Work, WorkId, WorkItem, WorkKind};
 use rocksdb::ReadOptions;
 
 use crate::engine::apply::{FreedValue, Unlisted};
+use crate::engine::device::Device;
 use crate::engine::index::{Family, WriteBatch, decode, directory_key, parse_directory_key};
 use crate::engine::writer::Shared;
 
 /// The first items that are due and follow `after`. Every replaced block is due at [`u64::MAX`].
 pub fn next(
-    shared: &Shared,
+    device: &Device,
     kind: WorkKind,
     now: u64,
     limit: usize,
     after: Option<WorkId>,
 ) -> Result<Vec<WorkItem>, NodeError> {
+    let shared = &*device.shared;
     let mut options = ReadOptions::default();
     match kind {
         // This queue is unordered, and puts new items first by itself.
-        WorkKind::Totals => return if after.is_some() { Ok(Vec::new()) } else { changed(shared, limit) },
+        WorkKind::Totals => return if after.is_some() { Ok(Vec::new()) } else { changed(device, limit) },
         WorkKind::Expire | WorkKind::Reap => options.set_iterate_upper_bound((now + 1).to_be_bytes()),
         WorkKind::Free | WorkKind::Rows => options = until(now),
     }
@@ -79,11 +81,13 @@ fn collect(
     Ok(items)
 }
 
-fn changed(shared: &Shared, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
-    let directories = &shared.directories;
+fn changed(device: &Device, limit: usize) -> Result<Vec<WorkItem>, NodeError> {
+    let directories = &device.shared.directories;
     let mut items = Vec::new();
     for key in directories.take_changed(limit) {
-        match directories.read(&key)? {
+        // Its totals could put a deleted container back into the account. The backfill queues it again.
+        let is_hidden = device.rollback.hides(Tree::Containers, key.place());
+        match directories.read(&key)?.filter(|_| !is_hidden) {
             Some(info) => {
                 items.push(WorkItem { id: WorkId(directory_key(&key).to_vec()), work: Work::Totals { info } })
             }

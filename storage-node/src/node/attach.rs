@@ -25,6 +25,7 @@ impl Node {
         let opened =
             slot.health.detached(move || Ok(opener.open_slot(opener.context.devices.slot(index)?, disk)));
         let opened = opened.unwrap_or_else(|error| Err(OpenError::index(&settings.name, &error)));
+        self.begin_positions();
         let watched = self.monitor(index).map_err(|error| OpenError::index(&settings.name, &error));
         opened
             .and(watched)

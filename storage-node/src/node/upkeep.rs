@@ -53,7 +53,7 @@ impl Node {
         let _ = tokio::task::spawn_blocking(move || maintenance.try_checkpoint()).await;
     }
 
-    /// Whether erasure-coded writes from an outage may still lack fragments on the devices or their peers.
+    /// Whether a device is looking for writes that it missed during an outage.
     pub fn is_catching_up(&self) -> bool {
         self.devices.slots().any(|slot| slot.health.is_ok() && slot.health.is_catching_up())
     }
@@ -109,7 +109,8 @@ impl Node {
         let content: Arc<[u8]> = content.into();
         parallel::map(&devices, |device| {
             let content = content.clone();
-            let written = device.detached(move |Device { folder, .. }| {
+            let written = device.detached(move |Device { folder, history, .. }| {
+                history.touch();
                 folder
                     .disk
                     .replace(&folder.path.join(name), &content)

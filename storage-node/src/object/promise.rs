@@ -7,6 +7,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use kodiak_storage_api::{Clock, NodeError, Timestamp, checked_json};
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ pub struct Ceiling {
     bar: Mutex<Timestamp>,
     /// Held while the file is written; the writer goes on meanwhile.
     saving: Mutex<()>,
+    ballots: AtomicU64,
 }
 
 struct State {
@@ -68,6 +70,7 @@ impl Ceiling {
             bar: Mutex::new(start),
             state: Mutex::new(State { durable: start, highest: start }),
             saving: Mutex::new(()),
+            ballots: AtomicU64::new(0),
         })
     }
 
@@ -91,6 +94,11 @@ impl Ceiling {
         Ok(())
     }
 
+    /// Counts the ballots taken since the start. Unlike [`Ceiling::reached`], it does not follow the clock.
+    pub fn ballots(&self) -> u64 {
+        self.ballots.load(Ordering::Relaxed)
+    }
+
     /// What is barred.
     pub fn barred(&self) -> Timestamp {
         *self.bar.lock()
@@ -98,6 +106,7 @@ impl Ceiling {
 
     /// Takes a ballot; on stable storage before it returns is that it may have been.
     pub fn raise_above(&self, ballot: Timestamp) -> Result<(), NodeError> {
+        self.ballots.fetch_add(1, Ordering::Relaxed);
         if ballot > self.taken(ballot) {
             let _saving = self.saving.lock();
             if ballot > self.taken(ballot) {

@@ -86,6 +86,26 @@ impl Held {
         })
     }
 
+    /// Like [`Held::doubt`], but also for the trees that have no other replica.
+    pub fn lose_all(&self) -> io::Result<()> {
+        let adopted = self.adopted.lock();
+        let mut nothing = Vec::new();
+        for (tree, power, ..) in self.assigned() {
+            nothing.push(Assignment {
+                tree,
+                power,
+                partitions: Vec::new(),
+                begins: Begins::Lacking,
+                alone: false,
+            });
+        }
+        let empty = Share::default().adopt(&nothing).doubted();
+        self.replace(match &*adopted {
+            Some(assignments) => empty.adopt(assignments),
+            None => empty,
+        })
+    }
+
     /// Like [`Held::doubt`], for one tree that has other replicas.
     pub fn doubt_tree(&self, tree: Tree) -> io::Result<()> {
         let adopted = self.adopted.lock();

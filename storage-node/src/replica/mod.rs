@@ -6,5 +6,7 @@ pub(crate) mod digests;
 pub(crate) mod forget;
 pub(crate) mod held;
 pub(crate) mod log_order;
+pub(crate) mod position;
 pub(crate) mod quarantine;
+pub(crate) mod rollback;
 pub(crate) mod trees;

@@ -51,6 +51,8 @@ pub enum DeviceChange {
         name: String,
         force: bool,
     },
+    /// Lets a rolled-back device vote without a backfill.
+    Accept(String),
     AddPolicy(NewPolicy),
     SetReplicas(ReplicaCount),
 }
@@ -129,7 +131,8 @@ impl Current {
 /// What to do about a device that has filled up during its backfill.
 pub fn stalled_error(name: &str) -> String {
     format!(
-        "device {name} is too full for its share of the data. Free space on it, or run `kodiak device remove {name}`"
+        "device {name} is too full for its share of the data. Delete objects, add a disk with `kodiak device add`, \
+         or move to a larger one with `kodiak device replace {name} PATH`"
     )
 }
 
@@ -201,6 +204,7 @@ impl Devices<'_> {
                 self.replace(current, folder, device, force).await.map(|()| 0)
             }
             DeviceChange::Remove { name, force } => self.remove(current, folder, name, force).await,
+            DeviceChange::Accept(name) => self.accept(name).await.map(|()| 0),
             DeviceChange::AddPolicy(new) => self.add_policy(current, folder, new).await,
             DeviceChange::SetReplicas(count) => self.set_replicas(current, count).await,
         }
@@ -246,6 +250,15 @@ impl Devices<'_> {
         current.with(move |settings| initialize_replacement(&folder, settings, &new)).await?;
         self.attach(current, device).await?;
         self.register(current).await
+    }
+
+    async fn accept(&self, name: String) -> Result<()> {
+        ensure!(
+            self.sources.node.rolled_back_devices().contains(&name),
+            "this node has no rolled-back device {name} that waits for a backfill: see `kodiak status`"
+        );
+        ensure!(!self.has_failed(&name), "device {name} has failed: see `kodiak status`");
+        self.sources.witness.accept(self.store, &name).await
     }
 
     fn has_failed(&self, name: &str) -> bool {
