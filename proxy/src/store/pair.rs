@@ -1,32 +1,39 @@
-//! Listing entries of an account or container that has two replicas.
+//! Listing entries of an account or container whose replica count has just doubled, as from one to a pair.
 //!
-//! A write needs both, but a replica that is being backfilled rejects entries until it has the record that they belong
-//! to. Waiting for repair to copy it would fail writes while a store grows from one replica.
+//! A majority then includes a new replica. While that is being backfilled, it rejects entries until it has the record
+//! that they belong to. Waiting for repair to copy the record would fail writes, and the reads that write back.
 
-use kodiak_storage_api::{DirectoryKey, NodeError, Replica, Row, RowDurability, Share};
+use kodiak_storage_api::{Directory, DirectoryKey, NodeError, Replica, Row, RowDurability, Share};
 
-use super::missing_record;
+use super::{missing_record, quorum};
 
-/// The other replica, if there are exactly two.
-pub(super) fn partner(replicas: &[Replica], index: usize) -> Option<Replica> {
-    (replicas.len() == 2).then(|| replicas[1 - index].clone())
+/// The replicas to read a missing record from. With an odd count, the old replicas are a majority by themselves.
+pub(super) fn sources(replicas: &[Replica]) -> Option<Vec<Replica>> {
+    replicas.len().is_multiple_of(2).then(|| replicas.to_vec())
 }
 
-/// Writes an entry durably. If the replica lacks the record, copies it from `partner` first, as repair would.
+/// Writes an entry durably. If the replica lacks the record, copies it from `sources` first, as repair would.
 pub(super) async fn write_row(
     replica: Replica,
-    partner: Option<Replica>,
+    sources: Option<Vec<Replica>>,
     key: DirectoryKey,
     row: Row,
 ) -> Result<(), NodeError> {
     let write = |row| replica.node.write_rows(replica.device, key, vec![row], RowDurability::Synced);
-    let Some(partner) = partner else { return write(row).await };
+    let Some(sources) = sources else { return write(row).await };
     match write(row.clone()).await {
         Err(error) if error == Share::no_vote() => {}
         written => return written,
     }
-    let found = partner.node.read_directory(partner.device, key).await?;
-    let record = found.map(|info| info.directory).filter(|record| record.exists());
+    let record = Box::pin(read_record(&sources, key)).await?;
     missing_record::copy(record.ok_or_else(Share::no_vote)?, &replica, key).await?;
     write(row).await
+}
+
+/// Returns `None` if the account or container does not exist.
+async fn read_record(replicas: &[Replica], key: DirectoryKey) -> Result<Option<Directory>, NodeError> {
+    let read = |_, replica: Replica| async move { replica.node.read_directory(replica.device, key).await };
+    let responses = quorum::read(replicas, read).await?;
+    let records = responses.into_iter().filter_map(|(_, info)| Some(info?.directory));
+    Ok(records.reduce(Directory::merge).filter(Directory::exists))
 }

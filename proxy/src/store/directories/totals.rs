@@ -117,8 +117,8 @@ impl Store {
         let key = self.map().account(account);
         let write_all = || async {
             let replicas = self.map().account_replicas(key);
-            let write = |index, replica: Replica| {
-                let written = pair::write_row(replica, pair::partner(&replicas, index), key, row.clone());
+            let write = |_, replica: Replica| {
+                let written = pair::write_row(replica, pair::sources(&replicas), key, row.clone());
                 async move {
                     match written.await {
                         // Accounts have no bounds.

@@ -348,8 +348,8 @@ impl Register<'_> {
         }
         let row = proposal.version.row(&self.path, self.key.policy, proposal.stamp.ballot);
         let write = |index: usize| {
-            let partner = pair::partner(replicas, index);
-            tokio::spawn(pair::write_row(replicas[index].clone(), partner, directory, row.clone()))
+            let sources = pair::sources(replicas);
+            tokio::spawn(pair::write_row(replicas[index].clone(), sources, directory, row.clone()))
         };
         let mut asked: FuturesUnordered<_> = (0..replicas.len()).filter(wanted).map(write).collect();
         let (mut gone, mut moved, mut errors) = (0, 0, Vec::new());
