@@ -1,4 +1,4 @@
-//! Finds lost and damaged objects. It changes nothing.
+//! Finds lost and damaged objects. It quarantines damaged copies, and changes nothing else.
 //!
 //! Names come from the listings, because a lost record has no name. An object counts as lost only if every device
 //! that could hold the missing part has responded.

@@ -1,8 +1,9 @@
 //! Checks the record and the blocks of one object on their devices.
 
+use kodiak_storage_api::jobs::yielding;
 use kodiak_storage_api::{
-    BlockKey, Layout, ListQuery, NodeError, ObjectPath, ObjectRecord, PolicyIndex, Replica, StoredVersion,
-    Tree,
+    BlockKey, ItemKey, Layout, ListQuery, NodeError, ObjectPath, ObjectRecord, PolicyIndex, Replica,
+    StoredVersion, Tree,
 };
 
 use super::Finding;
@@ -133,6 +134,9 @@ impl Store {
                 let data = data || map.object_replicas(policy, key.place())?.len() == 1;
                 for replica in replicas {
                     let read = replica.node.read_object(replica.device, key, data).await;
+                    if matches!(read, Err(NodeError::Corrupt(_))) {
+                        quarantine(&replica, ItemKey::Object(key)).await;
+                    }
                     versions.extend(copies.add(read).map(|stored| (policy, stored)));
                 }
             }
@@ -167,7 +171,18 @@ async fn probe(replica: &Replica, key: BlockKey, data: bool) -> Result<Option<()
     let info = replica.node.block_infos(replica.device, vec![key]).await?.pop().flatten();
     if info.is_none() || data {
         // A read also tells a quarantined block from one that is absent.
-        replica.node.read_block(replica.device, key, 0..info.map_or(1, |info| info.len)).await?;
+        let read = replica.node.read_block(replica.device, key, 0..info.map_or(1, |info| info.len)).await;
+        if matches!(read, Err(NodeError::Corrupt(_))) {
+            quarantine(replica, ItemKey::Block(key)).await;
+        }
+        read?;
     }
     Ok(Some(()))
+}
+
+/// Makes a damaged copy known to repair and to `kodiak status`. A device audits each item that fails a repair read.
+async fn quarantine(replica: &Replica, key: ItemKey) {
+    if let Err(error) = yielding(|| replica.node.read_items(replica.device, vec![key.clone()])).await {
+        tracing::warn!(%error, "failed to quarantine a damaged copy");
+    }
 }
