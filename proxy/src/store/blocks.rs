@@ -16,6 +16,9 @@ use kodiak_storage_api::{
 use super::affinity::WriteAffinity;
 use super::{Store, StoreError, handoff, hedge, quorum};
 
+/// Each write to a replica holds one, because it continues after a majority has responded.
+pub(super) type InFlight = tokio::sync::watch::Receiver<()>;
+
 impl Store {
     /// Where blocks go at first from now on.
     pub fn set_write_affinity(&self, affinity: WriteAffinity) {
@@ -30,8 +33,9 @@ impl Store {
         policy: PolicyIndex,
         id: (DataId, u32),
         (digest, data): ([u8; 32], Bytes),
+        in_flight: &InFlight,
     ) -> Result<(), StoreError> {
-        self.by_newest_map(|| self.place_block(owner, policy, id, (digest, data.clone()))).await
+        self.by_newest_map(|| self.place_block(owner, policy, id, (digest, data.clone()), in_flight)).await
     }
 
     async fn place_block(
@@ -40,6 +44,7 @@ impl Store {
         policy: PolicyIndex,
         id: (DataId, u32),
         (digest, data): ([u8; 32], Bytes),
+        in_flight: &InFlight,
     ) -> Result<(), StoreError> {
         let key = self.map().block(policy, id.0, id.1)?;
         if let Some(fragments) = self.fragments(owner, key, data.len())? {
@@ -48,7 +53,11 @@ impl Store {
         let replicas = self.map().block_replicas(policy, key.place)?;
         let write = |_, replica: Replica| {
             let block = BlockWrite { key, owner: owner.clone(), digest, data: vec![data.clone()] };
-            async move { replica.node.write_block(replica.device, block).await }
+            let in_flight = in_flight.clone();
+            async move {
+                let _in_flight = in_flight;
+                replica.node.write_block(replica.device, block).await
+            }
         };
         let place = (Tree::Blocks(policy), key.place);
         let affinity = self.write_affinity.load();

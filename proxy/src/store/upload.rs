@@ -4,6 +4,7 @@ mod encrypt;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -11,10 +12,11 @@ use kodiak_storage_api::{
     BLOCK_SIZE, BlockKey, DataId, Extent, INLINE_MAX, Layout, ObjectPath, ObjectRecord, PolicyIndex,
 };
 use rand::RngCore;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::blocks::InFlight;
 use super::commit::new_record;
 use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
@@ -22,6 +24,8 @@ use super::partial::{Partial, Position};
 use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
 use encrypt::Encrypting;
 
+/// How long an aborted upload waits for its writes. The garbage collector deletes any block that arrives later.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest body that is kept with its record under an erasure code: records have more copies there than fragments have room.
 const CUT_FROM: usize = 16 << 10;
 /// Pieces smaller than this are copied together: thousands of tiny ones would cost more than their bytes.
@@ -99,6 +103,8 @@ pub(super) struct Blocks {
     begun: u32,
     since: Instant,
     writes: JoinSet<Result<(), StoreError>>,
+    /// Created with the first block. It is closed while no replica is being written.
+    in_flight: Option<watch::Sender<()>>,
 }
 
 impl Store {
@@ -318,6 +324,7 @@ impl Upload {
         let id = (self.blocks.data, self.blocks.begun);
         self.blocks.begun += 1;
         let cipher = self.cipher().filter(|_| !md5.is_off()).cloned();
+        let in_flight = self.blocks.track_write();
         self.blocks.writes.spawn(async move {
             let next = async {
                 let hashers = || store.hashers.get_or_init(Hashers::start);
@@ -338,7 +345,7 @@ impl Upload {
                 let _ = hashed.send(md5);
                 Ok(())
             };
-            let write = store.write_block(&owner, policy, id, (digest, data.clone()));
+            let write = store.write_block(&owner, policy, id, (digest, data.clone()), &in_flight);
             let ((), ()) = tokio::try_join!(next, write)?;
             Ok(())
         });
@@ -349,7 +356,19 @@ impl Upload {
 impl Blocks {
     pub(super) fn new(store: &SharedStore, policy: PolicyIndex) -> Blocks {
         let (since, data) = (Instant::now(), store.data_ids.next());
-        Blocks { store: store.clone(), policy, data, begun: 0, since, writes: JoinSet::new() }
+        Blocks {
+            store: store.clone(),
+            policy,
+            data,
+            begun: 0,
+            since,
+            writes: JoinSet::new(),
+            in_flight: None,
+        }
+    }
+
+    fn track_write(&mut self) -> InFlight {
+        self.in_flight.get_or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 
     /// Writes the first and only block, and returns the extent by which it is read.
@@ -362,8 +381,10 @@ impl Blocks {
         let (store, policy) = (self.store.clone(), self.policy);
         let extent = Extent { data: self.data, len: bytes.len() as u64 };
         self.begun = 1;
-        self.writes
-            .spawn(async move { store.write_block(&owner, policy, (extent.data, 0), (digest, bytes)).await });
+        let in_flight = self.track_write();
+        self.writes.spawn(async move {
+            store.write_block(&owner, policy, (extent.data, 0), (digest, bytes), &in_flight).await
+        });
         self.drain(0).await?;
         Ok(extent)
     }
@@ -395,11 +416,15 @@ impl Drop for Blocks {
             return;
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let in_flight = self.in_flight.take();
         let mut writes = std::mem::take(&mut self.writes);
         let (store, policy) = (self.store.clone(), self.policy);
         let extent = Extent { data: self.data, len: u64::from(self.begun) * BLOCK_SIZE as u64 };
         runtime.spawn(async move {
             // No write may come after the deletes.
+            if let Some(in_flight) = in_flight {
+                let _ = timeout(ABORT_TIMEOUT, in_flight.closed()).await;
+            }
             writes.shutdown().await;
             if let Err(error) = store.delete_extents(policy, &[extent]).await {
                 tracing::warn!(%error, "failed to delete the blocks of an aborted upload");
