@@ -9,7 +9,7 @@ import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
-from machines import KODIAK, Cluster  # noqa: E402
+from machines import KODIAK, Cluster, Machine, add_bridge, sh  # noqa: E402
 
 SEED = int(os.environ.get("KODIAK_SEED", "1"))
 #: A database of the PostgreSQL server that `scripts/postgres` has started for this run.
@@ -31,6 +31,30 @@ def cluster(request):
         for machine in cluster.machines:
             print(f"--- {machine.name}\n{machine.log.read_text()[-4000:]}" if machine.log.exists() else machine.name)
     cluster.close()
+
+
+@pytest.fixture
+def machines(root):
+    """The network namespace of each node, by the node's name."""
+    add_bridge()
+    machines = {f"n{number}": Machine(number, root) for number in (1, 2, 3)}
+    yield machines
+    for machine in machines.values():
+        machine.remove_network()
+    sh("ip", "link", "del", "cluster")
+
+
+@pytest.fixture
+def new_node_in_namespace(machines, new_node):
+    """Like `new_node` of tests/framework, for the names in `machines`."""
+
+    def create(name):
+        node = new_node(name)
+        node.wrapper = ("ip", "netns", "exec", machines[name].name)
+        node.listen = f"{machines[name].address}:0"
+        return node
+
+    return create
 
 
 def pytest_configure(config):

@@ -59,6 +59,11 @@ class Machine:
         self.inside("ip", "link", "set", "eth0", "up")
         self.inside("ip", "link", "set", "lo", "up")
 
+    def remove_network(self):
+        # A namespace takes its links along, but later.
+        sh("ip", "link", "del", self.name)
+        sh("ip", "netns", "del", self.name)
+
     def inside(self, *command, check=True):
         """Runs a command in the machine's network."""
         return sh("ip", "netns", "exec", self.name, *command, check=check)
@@ -202,15 +207,20 @@ class Relay:
         self.loop.call_soon_threadsafe(self.server.close)
 
 
+def add_bridge():
+    """Creates the link named `cluster`, which every machine connects to."""
+    sh("ip", "link", "add", "cluster", "type", "bridge")
+    sh("ip", "address", "add", f"{NETWORK}.1/24", "dev", "cluster")
+    sh("ip", "link", "set", "cluster", "up")
+
+
 class Cluster:
     """Machines in a row, the first of which began the cluster."""
 
     def __init__(self, folder, count, devices=2, replicas=3, init=(), binary=KODIAK, erasure=None):
         protection = ("--erasure", erasure, "--part-power", 7) if erasure else ("--replicas", replicas)
         self.folder, self.devices, self.binary = folder, devices, binary
-        sh("ip", "link", "add", "cluster", "type", "bridge")
-        sh("ip", "address", "add", f"{NETWORK}.1/24", "dev", "cluster")
-        sh("ip", "link", "set", "cluster", "up")
+        add_bridge()
         self.machines = []
         for number in range(1, count + 1):
             machine = self.add_machine(number)
@@ -250,8 +260,6 @@ class Cluster:
             if machine.process and machine.process.poll() is None:
                 machine.resume()
                 machine.kill()
-            # A namespace takes its links along, but later.
-            sh("ip", "link", "del", machine.name)
-            sh("ip", "netns", "del", machine.name)
+            machine.remove_network()
         sh("ip", "link", "del", "cluster")
         shutil.rmtree(self.folder, ignore_errors=True)

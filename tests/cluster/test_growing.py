@@ -186,7 +186,7 @@ def check(stored, first, host):
 def check_monitoring(address):
     """A load balancer and Prometheus reach the node on the port that the guide names."""
     listener = Api(f"http://{address}:8082")
-    assert listener("GET", "/readyz/node").text == "ok\n"
+    wait_until("the node is ready", lambda: listener.send("GET", "/readyz/node").text, accept=lambda it: it == "ok\n")
     assert "kodiak_device_available_bytes" in listener("GET", "/metrics").text
 
 

@@ -48,7 +48,8 @@ class Cluster:
         number = len(self.nodes) + 1
         node = self._new_node(f"n{number}")
 
-        options = ("--devices", self._devices, "--zone", number, *options)
+        devices = () if "--device" in options else ("--devices", self._devices)
+        options = (*devices, "--zone", number, *options)
         if self.nodes:
             node.join(self._running_node(), *options)
         else:

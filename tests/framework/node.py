@@ -35,18 +35,22 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
         #: Another binary than $KODIAK for this node's next commands, such as that of an earlier release.
         self.binary: str | Path | None = None
+        #: The command that Kodiak runs under, such as `ip netns exec NAME`.
+        self.wrapper: tuple[str, ...] = ()
+        #: Where `init` and `join` make the node listen.
+        self.listen = FREE_PORT
         open_nodes.add(self)
 
     # Commands
 
     def cli(self, *arguments: object, check: bool = True, **environment: str) -> subprocess.CompletedProcess[str]:
         """Runs a command with `--data` set to this node's folder."""
-        return run(self._program(), *arguments, "--data", self.folder, check=check, **environment)
+        return run(*self.wrapper, self._program(), *arguments, "--data", self.folder, check=check, **environment)
 
     def spawn(self, *arguments: object, **environment: str) -> None:
         """Starts a server with any command line, such as `run --config FILE`, without waiting for it."""
         assert not self.is_running, f"{self.name} is already running"
-        self.process = spawn(self._program(), *arguments, log=self.log, environment=environment)
+        self.process = spawn(*self.wrapper, self._program(), *arguments, log=self.log, environment=environment)
 
     def _program(self) -> str | Path:
         return self.binary or os.environ["KODIAK"]
@@ -137,7 +141,7 @@ class Node:
         return self
 
     def _identity(self) -> tuple[str, ...]:
-        return ("--node", self.name, "--listen", FREE_PORT, "--cluster-listen", FREE_PORT)
+        return ("--node", self.name, "--listen", self.listen, "--cluster-listen", self.listen)
 
     def join_token(self) -> str:
         return next(word for word in self.cli("cluster", "token").stdout.split() if word.startswith("kodiak1-"))

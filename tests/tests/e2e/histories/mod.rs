@@ -6,6 +6,7 @@
 mod disks;
 mod network;
 mod nodes;
+mod prediction;
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -29,6 +30,8 @@ enum Faults {
     LostDisks,
     NewDisk,
     NewNode,
+    /// An outage, and then the failure that `kodiak status` allows.
+    Predictions,
 }
 
 /// Disturbs one node at a time until the sender of `stop` is dropped. Returns the number of faults.
@@ -45,6 +48,7 @@ fn inject(nodes: &mut Nodes, faults: Faults, seed: u64, stop: &Receiver<()>) -> 
             Faults::LostDisks => nodes.lose_disk(node, &device, || _ = wait(duration))?,
             Faults::NewDisk => return nodes.add_disk(node, &format!("added{seed}")).map(|()| 1),
             Faults::NewNode => return nodes.add_node().and_then(|()| nodes.wait_until_settled()).map(|()| 1),
+            Faults::Predictions => nodes.check_prediction(node, &mut random)?,
             Faults::Kills => {
                 nodes.signal(node, Signal::KILL)?;
                 wait(duration / 4);
@@ -66,6 +70,7 @@ fn inject(nodes: &mut Nodes, faults: Faults, seed: u64, stop: &Receiver<()>) -> 
         }
         count += 1;
     }
+    ensure!(faults != Faults::Predictions || count > 0, "the round ended before any prediction was tested");
     Ok(count)
 }
 
@@ -143,7 +148,7 @@ fn histories_through_three_nodes_are_valid() -> Result<()> {
 #[test]
 #[ignore = "takes minutes and needs network namespaces: make histories"]
 fn long_histories_are_valid_under_every_fault() -> Result<()> {
-    let all = [Faults::None, Faults::Kills, Faults::Pauses, Faults::Partitions];
+    let all = [Faults::None, Faults::Kills, Faults::Pauses, Faults::Partitions, Faults::Predictions];
     let faults = selected("HISTORY_FAULTS", &all, |faults| format!("{faults:?}"))?;
     let buckets = selected("HISTORY_BUCKETS", &BUCKETS, |bucket| bucket.name.to_owned())?;
     let (operations, seed) = (number("HISTORY_OPERATIONS", 100_000)?, number("HISTORY_SEED", 0)?);
@@ -168,5 +173,5 @@ fn erasure_on_one_node_with_six_disks_that_grows_to_three() -> Result<()> {
 #[test]
 #[ignore = "takes minutes: make histories"]
 fn erasure_on_three_nodes_with_four_disks() -> Result<()> {
-    check_erasure(3, 4, &[Faults::Kills, Faults::Pauses])
+    check_erasure(3, 4, &[Faults::Kills, Faults::Pauses, Faults::Predictions])
 }

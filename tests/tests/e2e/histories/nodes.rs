@@ -24,7 +24,7 @@ use super::network::{Network, output};
 use crate::cluster::settled;
 
 pub const NODES: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(240);
+pub const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The nodes that a run starts with.
 #[derive(Clone, Copy)]
@@ -44,6 +44,10 @@ pub struct Connections {
 }
 
 impl Connections {
+    pub fn endpoints_of(&self, node: usize) -> Endpoints {
+        self.endpoints.lock()[node].clone()
+    }
+
     pub fn user_and_key(&self) -> (String, String) {
         let swift = self.endpoints.lock()[0].swift.clone();
         (swift.user, swift.key)
