@@ -51,7 +51,8 @@ impl Rollback {
     pub fn open(folder: Arc<Folder>, held: Arc<Held>) -> io::Result<Rollback> {
         let marker: Option<Marker> = match fault::read_state(folder.disk.as_ref(), &folder.path.join(FILE))? {
             StateFile::Intact(marker) => Some(marker),
-            StateFile::Damaged(_) => Some(Marker::default()),
+            // A read error does not show that the file exists.
+            StateFile::Damaged(_) => folder.path.join(FILE).try_exists()?.then(Marker::default),
             StateFile::Missing => None,
         };
         let interrupted = marker.clone().filter(|marker| !marker.is_withdrawn);
