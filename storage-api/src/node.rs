@@ -219,6 +219,11 @@ pub trait StorageNode: Send + Sync + 'static {
         Health::Local
     }
 
+    /// Whether a write of this process may have missed the node since the last call.
+    fn take_missed_writes(&self) -> bool {
+        false
+    }
+
     /// Stores a version unless the device has a newer one or has promised to take none so old
     /// ([`NodeError::Stale`]), and then its row, which is seen by every later listing and comes back by itself after a crash.
     /// [`NodeError::NoDirectory`], [`NodeError::Moved`]: the version is stored, but its row was not taken.

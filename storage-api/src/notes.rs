@@ -50,6 +50,8 @@ pub enum Note {
     },
     /// Ends the turn of this ticket.
     EndTurn(ObjectKey, Timestamp),
+    /// The device may have missed writes, and should fetch them without waiting for its next repair pass.
+    CatchUp,
 }
 
 /// The response to a [`Note`].
@@ -118,7 +120,9 @@ impl Notes {
                 self.turns.get(&key).is_some_and(|turn| turn.ticket == ticket)
                     && self.turns.remove(&key).is_some()
             }
-            Note::Close(..) | Note::IsOpen(..) | Note::Chosen(_) | Note::IsChosen(..) => return None,
+            Note::Close(..) | Note::IsOpen(..) | Note::Chosen(_) | Note::IsChosen(..) | Note::CatchUp => {
+                return None;
+            }
         };
         Some(is_yes.into())
     }

@@ -1,7 +1,8 @@
 //! A method whose messages the program defines, as text. Releases up to e5b74ca do not implement it.
 
-use std::future::{Ready, ready};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper::body::Incoming;
 use tonic::Status;
@@ -14,14 +15,37 @@ use crate::{Caller, Membership, Peer, Refusal};
 
 pub(super) const PATH: &str = "/kodiak.Cluster/Query";
 
+impl Membership {
+    /// Like [`Membership::on_query`], for responses that take time.
+    pub fn on_query_async<F>(&self, respond: impl Fn(&str, &str) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Option<String>> + Send + 'static,
+    {
+        let _ = self.on_query.set(Box::new(move |caller, text| Box::pin(respond(caller, text))));
+    }
+}
+
 impl TlsPeers {
     /// Sends text to a member's [`Membership::on_query`]. Returns `None` if its release has no such method.
     ///
     /// # Errors
     /// When the member is unreachable, or does not understand the text.
     pub async fn query(&self, peer: &Peer, text: String) -> Result<Option<String>, CallError> {
+        self.query_within(peer, text, ANSWER).await
+    }
+
+    /// Like [`TlsPeers::query`], with a timeout of the caller's choice.
+    ///
+    /// # Errors
+    /// When the member is unreachable, or does not understand the text.
+    pub async fn query_within(
+        &self,
+        peer: &Peer,
+        text: String,
+        timeout: Duration,
+    ) -> Result<Option<String>, CallError> {
         let exchange = async { self.connection(peer).await?.unary(PATH, text).await };
-        in_time(peer, ANSWER, exchange).await.inspect_err(|_| _ = self.kept.lock().remove(&peer.address))
+        in_time(peer, timeout, exchange).await.inspect_err(|_| _ = self.kept.lock().remove(&peer.address))
     }
 }
 
@@ -45,11 +69,13 @@ struct Service {
 
 impl tonic::server::UnaryService<String> for Service {
     type Response = String;
-    type Future = Ready<Result<tonic::Response<String>, Status>>;
+    type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<String>, Status>> + Send>>;
 
     fn call(&mut self, request: tonic::Request<String>) -> Self::Future {
-        let response =
-            self.membership.on_query.get().and_then(|respond| respond(&self.caller, request.get_ref()));
-        ready(response.map(tonic::Response::new).ok_or_else(|| Status::invalid_argument("unknown query")))
+        let response = self.membership.on_query.get().map(|respond| respond(&self.caller, request.get_ref()));
+        Box::pin(async move {
+            let unknown = || Status::invalid_argument("unknown query");
+            response.ok_or_else(unknown)?.await.map(tonic::Response::new).ok_or_else(unknown)
+        })
     }
 }

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 use crate::control_plane::control::CHUNKS;
 use crate::control_plane::objects::ACCOUNT;
 use crate::metrics::Sources;
-use crate::report::{Query, Report};
+use crate::query::Query;
+use crate::report::Report;
 
 /// The same as between the heartbeats of a volume back end, which publish the result.
 const INTERVAL: Duration = Duration::from_secs(10);

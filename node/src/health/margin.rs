@@ -1,12 +1,12 @@
 //! How many more disks or nodes may fail.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 
-use kodiak_storage_api::{Placement, Tolerance, Tree};
+use kodiak_storage_api::{Placement, Tolerance};
 use serde::Serialize;
 
 use super::Node;
-use super::dispersion::wanted;
+use super::replicas::{Device, Inventory, Replicas, can_survey};
 
 /// Failures that the worst partition survives: so many disks, or so many nodes.
 #[derive(Clone, Copy, Serialize)]
@@ -15,20 +15,23 @@ pub struct Margin {
     pub nodes: usize,
 }
 
-/// Counts only replicas that are reachable and backfilled.
-#[derive(Serialize)]
+/// Counts only replicas that are reachable, backfilled and hold the data.
+#[derive(Clone, Serialize)]
 pub struct Margins {
     pub without_outage: Margin,
     pub without_data_loss: Margin,
     #[serde(skip)]
     pub unavailable_partitions: usize,
-    /// Some writes from an outage may not have all their fragments yet.
+    /// Partitions in which a working replica lacks a write, or has a damaged copy of it.
     #[serde(skip)]
-    pub lacks_fragments: bool,
+    pub degraded_partitions: usize,
+    /// Partitions whose replicas differ and could not be compared. They count as having no redundancy.
+    #[serde(skip)]
+    pub unknown_partitions: usize,
+    /// A running node can compare the replicas that differ. Releases up to 0.3.0 cannot.
+    #[serde(skip)]
+    pub can_survey: bool,
 }
-
-/// A node, and a disk in it. A device whose disk is unknown counts as a disk of its own.
-type Disk<'a> = (&'a str, Result<u64, &'a str>);
 
 /// How many of the largest groups can go while `needed` replicas remain.
 fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
@@ -38,61 +41,46 @@ fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
 }
 
 impl Margin {
-    fn limit(&mut self, replicas: &[Disk<'_>], needed: usize) {
-        self.disks = self.disks.min(survives(replicas.iter(), needed));
-        self.nodes = self.nodes.min(survives(replicas.iter().map(|(node, _)| node), needed));
+    pub const NONE: Margin = Margin { disks: 0, nodes: 0 };
+    const UNLIMITED: Margin = Margin { disks: usize::MAX, nodes: usize::MAX };
+
+    fn limit(&mut self, devices: &[Device<'_>], needed: usize) {
+        self.disks = self.disks.min(survives(devices.iter().map(|it| (it.node, it.disk)), needed));
+        self.nodes = self.nodes.min(survives(devices.iter().map(|it| it.node), needed));
+    }
+}
+
+impl Margins {
+    fn add(&mut self, replicas: &Replicas<'_>) {
+        let Replicas { complete, holders, .. } = replicas;
+        self.unavailable_partitions += usize::from(!replicas.is_available());
+        self.unknown_partitions += usize::from(holders.is_none());
+        self.degraded_partitions +=
+            usize::from(holders.iter().flatten().any(|set| set.len() < complete.len()));
+        if holders.is_none() || replicas.may_hide_writes() {
+            (self.without_outage, self.without_data_loss) = (Margin::NONE, Margin::NONE);
+        }
+
+        // A replica that has missed a write still votes, but a read also needs the data.
+        self.without_outage.limit(complete, replicas.read_quorum());
+        self.without_data_loss.limit(complete, replicas.copies_needed());
+        for set in holders.iter().flatten() {
+            self.without_outage.limit(set, replicas.copies_needed());
+            self.without_data_loss.limit(set, replicas.copies_needed());
+        }
     }
 }
 
 pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
-    let mut working = HashMap::new();
-    for (node, status) in
-        nodes.iter().filter_map(|node| Some((node.name.as_str(), node.status.as_ref().ok()?)))
-    {
-        for holding in &status.holdings {
-            let name = holding.device.as_str();
-            let disk: Disk<'_> = (node, status.report.disks.get(name).copied().ok_or(name));
-            working.insert(
-                (node, name, holding.tree),
-                (
-                    disk,
-                    holding.lacking.iter().collect::<HashSet<_>>(),
-                    holding.whole.iter().copied().collect::<HashMap<_, _>>(),
-                ),
-            );
-        }
-    }
-    let is_catching_up =
-        nodes.iter().flat_map(|node| &node.status).any(|status| status.report.is_catching_up);
-    let all = Margin { disks: usize::MAX, nodes: usize::MAX };
     let mut margins = Margins {
-        without_outage: all,
-        without_data_loss: all,
+        without_outage: Margin::UNLIMITED,
+        without_data_loss: Margin::UNLIMITED,
         unavailable_partitions: 0,
-        lacks_fragments: false,
+        degraded_partitions: 0,
+        unknown_partitions: 0,
+        can_survey: can_survey(nodes),
     };
-    for wanted in wanted(placement) {
-        let is_blocks = matches!(wanted.tree, Tree::Blocks(_));
-        for partition in wanted.ring.all_partitions() {
-            let primaries = wanted.ring.primaries(partition).take(wanted.replicas);
-            let up: Vec<_> = primaries
-                .filter_map(|it| working.get(&(it.node.as_str(), it.name.as_str(), wanted.tree)))
-                .collect();
-            let complete = up.iter().filter(|(_, lacking, _)| !lacking.contains(&partition.number()));
-            let digests: HashSet<_> =
-                complete.clone().map(|(.., digests)| digests.get(&partition.number())).collect();
-            let mut complete: Vec<Disk<'_>> = complete.map(|(disk, ..)| *disk).collect();
-            // One or two replicas are served while they are backfilled.
-            let serving = if wanted.replicas <= 2 { up.len() } else { complete.len() };
-            margins.unavailable_partitions += usize::from(serving < wanted.needed);
-            if is_catching_up && is_blocks && wanted.needed > 1 && digests.len() > 1 {
-                margins.lacks_fragments = true;
-                complete.truncate(wanted.needed);
-            }
-            margins.without_outage.limit(&complete, wanted.needed);
-            margins.without_data_loss.limit(&complete, if is_blocks { wanted.needed } else { 1 });
-        }
-    }
+    Inventory::of(placement, nodes).partitions().for_each(|replicas| margins.add(&replicas));
     margins
 }
 

@@ -78,7 +78,7 @@ impl UnlistedLoss {
     }
 
     /// Reports the loss from now on, until the operator accepts it.
-    pub fn record(&self) -> Result<()> {
+    fn record(&self) -> Result<()> {
         data::write_secret(&self.marker, self.subject.as_bytes())
     }
 

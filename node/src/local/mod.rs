@@ -15,6 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_cluster::message::DeviceRoom;
 use kodiak_proxy::store::Finding;
 use kodiak_storage_api::Holding;
+use kodiak_storage_node::repair::survey::{Scope, Survey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -34,6 +35,12 @@ pub const NOT_RUNNING: &str = "the node is not running, or runs an older release
 pub enum Request {
     /// The result is a [`Status`].
     Status,
+    /// The result is a [`Survey`].
+    Survey(Scope),
+    /// The result is [`crate::health::Facts`].
+    Facts,
+    /// The result is the report of each import and replication.
+    Transfers,
     /// The result is an `Inspection` without its findings, which come before it.
     Check { deep: bool },
     /// The result is [`Contents`].
@@ -57,6 +64,9 @@ pub struct Status {
     pub report: Report,
     /// The digest of the ring files that a standalone node uses.
     pub rings: String,
+    /// A survey of the whole cluster. The caller adds it to the status of one node.
+    #[serde(skip)]
+    pub survey: Option<Survey>,
 }
 
 /// What decides which replica counts must be raised, and whether that fits.
@@ -118,7 +128,9 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         "user {user}, who owns none of the node's files, responds in its place"
     );
     stream.set_read_timeout(match request {
-        Request::Status | Request::Contents => Some(STATUS_TIMEOUT),
+        Request::Status | Request::Survey(_) | Request::Facts | Request::Transfers | Request::Contents => {
+            Some(STATUS_TIMEOUT)
+        }
         Request::Record { .. } => Some(RECORD_TIMEOUT),
         _ => None,
     })?;

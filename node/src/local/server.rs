@@ -69,8 +69,12 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
             let node = sources.node.clone();
             let holdings = tokio::task::spawn_blocking(move || node.holdings()).await??;
             let rings = sources.inventory.lock().rings.clone();
-            json!(Status { devices: member::rooms(&sources.node), holdings, report: sources.report(), rings })
+            let devices = member::rooms(&sources.node);
+            json!(Status { devices, holdings, report: sources.report(), rings, survey: None })
         }
+        Request::Survey(scope) => json!(sources.probe.survey(&scope).await),
+        Request::Facts => json!(sources.facts().await),
+        Request::Transfers => crate::health::Transfers::reports(sources).await?,
         Request::Check { deep } => check(stream, sources, deep).await?,
         Request::Contents => json!(contents(devices).await?),
         Request::Checkpoint => {

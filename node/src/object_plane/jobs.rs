@@ -8,7 +8,7 @@ use kodiak_proxy::store::{Store, Waits};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_api::{DeviceIndex, StorageNode};
 use kodiak_storage_node::Node;
-use kodiak_storage_node::repair::{CurrentMap, Repairer, audit};
+use kodiak_storage_node::repair::{CurrentMap, Repairer, audit, notify_returning_peers};
 use tokio::sync::watch;
 
 use crate::config::roles::Role;
@@ -19,7 +19,7 @@ const DEVICE_POLL: Duration = Duration::from_millis(250);
 const UPGRADE_POLL: Duration = Duration::from_secs(3);
 
 /// Starts the devices' queues, lifecycle rules, garbage collection, audit and repair. Without the storage role this
-/// does nothing.
+/// only tells other nodes of the writes that they have missed.
 pub fn start(
     settings: &Settings,
     store: &Arc<Store>,
@@ -27,6 +27,15 @@ pub fn start(
     jobs: &Arc<Jobs>,
     stopped: &watch::Receiver<bool>,
 ) {
+    if settings.cluster.folder.is_some() {
+        let (store, mut stopped) = (store.clone(), stopped.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = stopped.changed() => {}
+                _ = notify_returning_peers(Arc::new(move || store.current_map())) => {}
+            }
+        });
+    }
     if !settings.roles.has(Role::Storage) {
         return;
     }

@@ -3,6 +3,7 @@
 //! A majority then includes a new replica. While that is being backfilled, it rejects entries until it has the record
 //! that they belong to. Waiting for repair to copy the record would fail writes, and the reads that write back.
 
+use futures_util::future::BoxFuture;
 use kodiak_storage_api::{Directory, DirectoryKey, NodeError, Replica, Row, RowDurability, Share};
 
 use super::{missing_record, quorum};
@@ -25,15 +26,23 @@ pub(super) async fn write_row(
         Err(error) if error == Share::no_vote() => {}
         written => return written,
     }
-    let record = Box::pin(read_record(&sources, key)).await?;
+    let record = read_record(&sources, key).await?;
     missing_record::copy(record.ok_or_else(Share::no_vote)?, &replica, key).await?;
     write(row).await
 }
 
 /// Returns `None` if the account or container does not exist.
-async fn read_record(replicas: &[Replica], key: DirectoryKey) -> Result<Option<Directory>, NodeError> {
-    let read = |_, replica: Replica| async move { replica.node.read_directory(replica.device, key).await };
-    let responses = quorum::read(replicas, read).await?;
-    let records = responses.into_iter().filter_map(|(_, info)| Some(info?.directory));
-    Ok(records.reduce(Directory::merge).filter(Directory::exists))
+///
+/// The future's type is erased. Otherwise crates that await a write exceed the compiler's default recursion limit.
+fn read_record(
+    replicas: &[Replica],
+    key: DirectoryKey,
+) -> BoxFuture<'_, Result<Option<Directory>, NodeError>> {
+    Box::pin(async move {
+        let read =
+            |_, replica: Replica| async move { replica.node.read_directory(replica.device, key).await };
+        let responses = quorum::read(replicas, read).await?;
+        let records = responses.into_iter().filter_map(|(_, info)| Some(info?.directory));
+        Ok(records.reduce(Directory::merge).filter(Directory::exists))
+    })
 }

@@ -73,6 +73,35 @@ impl Filling {
     }
 }
 
+/// Whether a write has ended without the peer's response.
+#[derive(Debug, Default)]
+pub(super) struct MissedWrites(AtomicBool);
+
+impl MissedWrites {
+    pub fn begin(&self) -> UnconfirmedWrite<'_> {
+        UnconfirmedWrite(self)
+    }
+
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// Counts as missed when it is dropped, so a cancelled write counts too.
+pub(super) struct UnconfirmedWrite<'a>(&'a MissedWrites);
+
+impl UnconfirmedWrite<'_> {
+    pub fn confirm(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for UnconfirmedWrite<'_> {
+    fn drop(&mut self) {
+        self.0.0.store(true, Ordering::Relaxed);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

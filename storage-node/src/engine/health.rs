@@ -32,7 +32,8 @@ pub struct Health {
     reason: Mutex<Option<String>>,
     suspect: AtomicBool,
     failures: AtomicU64,
-    /// One more than the count of failures at the start of the last catch-up, or zero while one is due.
+    catch_up_requests: AtomicU64,
+    /// [`Health::catch_up_causes`] at the start of the last catch-up.
     caught_up: AtomicU64,
 }
 
@@ -47,6 +48,7 @@ impl Health {
             reason: Mutex::new(None),
             suspect: false.into(),
             failures: 0.into(),
+            catch_up_requests: 1.into(),
             caught_up: 0.into(),
         }
     }
@@ -71,14 +73,24 @@ impl Health {
         self.failures.load(Ordering::Acquire)
     }
 
-    /// Whether the device or a peer has been down, and repair has not yet restored the fragments written meanwhile.
+    /// Whether the device may have missed writes, and has not looked for them yet.
     pub fn is_catching_up(&self) -> bool {
-        self.caught_up.load(Ordering::Acquire) <= self.failures()
+        self.caught_up.load(Ordering::Acquire) < self.catch_up_causes()
     }
 
-    /// Records a catch-up that covers the first so many [failures](Health::failures). `None` asks for a new one.
-    pub fn set_caught_up(&self, failures: Option<u64>) {
-        self.caught_up.store(failures.map_or(0, |count| count.saturating_add(1)), Ordering::Release);
+    /// Asks for a catch-up that begins after this call.
+    pub fn request_catch_up(&self) {
+        self.catch_up_requests.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Counts the device's start, its failures and the requests to catch up.
+    pub fn catch_up_causes(&self) -> u64 {
+        self.failures() + self.catch_up_requests.load(Ordering::Acquire)
+    }
+
+    /// Records a catch-up that covers the first so many [causes](Health::catch_up_causes).
+    pub fn set_caught_up(&self, causes: u64) {
+        self.caught_up.store(causes, Ordering::Release);
     }
 
     /// What failed and what the operator should do.
@@ -139,7 +151,7 @@ impl Health {
 
     /// Records a failed write or sync.
     pub fn write_failed(&self, error: &std::io::Error) {
-        let advice = "Check the disk, or see `kodiak device replace --help`";
+        let advice = super::advice_for(&error.to_string());
         self.fail(Failure::ReadOnly, format!("a write failed ({error}). {advice}"));
     }
 

@@ -60,12 +60,14 @@ impl Survey {
 impl Healer {
     /// Mends the fragments of a partition that `local` lacks, from the primaries and from `others`; or, where it is no
     /// primary but the first of the others, gives the primaries those that they lack.
+    /// With `only_own`, a primary leaves the other primaries' fragments to them.
     pub(super) async fn heal_fragments(
         &self,
         codec: &Codec,
         slice: Slice,
         local: &Replica,
         others: &[Replica],
+        only_own: bool,
     ) -> Result<Healed, NodeError> {
         let primaries = self.map.replicas(slice.tree, slice.partition)?;
         let mine = primaries.iter().position(|primary| primary.is(local));
@@ -79,7 +81,7 @@ impl Healer {
         let is_backfilling = local.node.missing(local.device).await?.contains(&(slice.tree, slice.partition));
         for (block, fragments) in found {
             let targets: Vec<usize> = match mine {
-                Some(mine) if is_backfilling => vec![mine],
+                Some(mine) if is_backfilling || only_own => vec![mine],
                 // The primaries take turns, and a missing fragment must not wait for that of its own.
                 Some(_) => (0..primaries.len()).collect(),
                 // What is held for others is theirs alone: nothing is computed for it.

@@ -9,6 +9,7 @@
 //! only replicas that are being filled get it at once.
 
 mod chosen;
+mod directories;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -19,9 +20,9 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use kodiak_storage_api::jobs::{Pace, yielding};
 use kodiak_storage_api::{
-    BUCKETS, BlockWrite, BucketSet, Clock, Digest, DirectoryChange, DirectoryKey, DirectoryWrite, Item,
-    ItemCopy, ItemKey, Map, Mode, NodeError, ObjectKey, ObjectWrite, Partition, Replica, Row, RowDurability,
-    ScanPage, ScanQuery, Stamp, Tree, Version,
+    BUCKETS, BlockWrite, BucketSet, Clock, Digest, DirectoryKey, Item, ItemCopy, ItemKey, Map, Mode,
+    NodeError, ObjectKey, ObjectWrite, Partition, Replica, Row, RowDurability, ScanPage, ScanQuery, Stamp,
+    Tree, Version,
 };
 use tokio::sync::Mutex;
 
@@ -145,8 +146,18 @@ impl Healer {
     /// Brings the primaries of a partition together, and gives them what `extra` has: a device that holds
     /// it for them.
     pub async fn heal(&self, slice: Slice, extra: Option<&Replica>) -> Result<Healed, NodeError> {
+        self.heal_among(slice, None, extra).await
+    }
+
+    /// Like [`Healer::heal`]. Primaries that are not in `only` are treated as unreachable.
+    pub(super) async fn heal_among(
+        &self,
+        slice: Slice,
+        only: Option<&[Replica]>,
+        extra: Option<&Replica>,
+    ) -> Result<Healed, NodeError> {
         let mut healed = Healed::default();
-        let (members, differing) = self.gather(slice, extra, &mut healed).await?;
+        let (members, differing) = self.gather(slice, only, extra, &mut healed).await?;
         let has_directories = matches!(slice.tree, Tree::Accounts | Tree::Containers);
         if has_directories && !differing.is_empty() {
             // A row needs its directory, which may be in another bucket. What fails now is tried again at the end.
@@ -217,6 +228,7 @@ impl Healer {
     async fn gather(
         &self,
         slice: Slice,
+        only: Option<&[Replica]>,
         extra: Option<&Replica>,
         healed: &mut Healed,
     ) -> Result<(Members, Vec<u8>), NodeError> {
@@ -230,6 +242,10 @@ impl Healer {
         }
         let mut all: Vec<Vec<Digest>> = Vec::new();
         for (index, replica) in primaries.iter().chain(extra).enumerate() {
+            if index < of && only.is_some_and(|only| !only.iter().any(|it| it.is(replica))) {
+                healed.away += 1;
+                continue;
+            }
             match yielding(|| replica.node.buckets(replica.device, tree, partition)).await {
                 Ok(buckets) => {
                     members.primaries += usize::from(index < of);
@@ -346,41 +362,6 @@ impl Healer {
     /// Whether the writer may still be about to finish it.
     fn is_young(&self, item: &Item) -> bool {
         item.timestamp.micros() + self.quiet.as_micros() as u64 > self.clock.wall_micros()
-    }
-
-    async fn merge(&self, members: &Members, key: DirectoryKey, held: &Held, healed: &mut Healed) {
-        let holders = held.iter().zip(&members.replicas).filter(|(item, _)| item.is_some());
-        let mut merged: Option<kodiak_storage_api::Directory> = None;
-        for (_, replica) in holders {
-            match read_items(replica, &[ItemKey::Directory(key)]).await {
-                Ok(mut copies) => match copies.pop() {
-                    Some(Ok(Some(ItemCopy::Directory(found)))) => {
-                        merged = Some(match merged {
-                            Some(known) => known.merge(found),
-                            None => found,
-                        });
-                    }
-                    _ => healed.failed += 1,
-                },
-                Err(_) => healed.failed += 1,
-            }
-        }
-        let Some(merged) = merged else { return };
-        let digest = Digest::of_directory(&key.hash, &merged);
-        for (item, replica) in held.iter().zip(&members.replicas).take(members.primaries) {
-            if item.as_ref().is_some_and(|item| item.digest == digest) {
-                continue;
-            }
-            let write = DirectoryWrite {
-                key,
-                name: merged.name.clone(),
-                timestamp: merged.created.max(merged.deleted),
-                change: DirectoryChange::Merge(Box::new(merged.clone())),
-            };
-            let written = yielding(|| replica.node.write_directory(replica.device, write.clone())).await;
-            // A deletion waits for the tombstones of the rows that are left.
-            count(written.map(|_| (1, 512)), healed);
-        }
     }
 
     async fn copy_rows(
@@ -560,7 +541,7 @@ pub async fn scan(
 }
 
 /// Stops when there is one more than `most`.
-async fn items_of(
+pub(super) async fn items_of(
     replica: &Replica,
     slice: Slice,
     (buckets, most): (BucketSet, usize),
@@ -583,7 +564,7 @@ fn is_directory(key: &ItemKey) -> bool {
     matches!(key, ItemKey::Directory(_))
 }
 
-fn set_of(buckets: &[u8]) -> BucketSet {
+pub(super) fn set_of(buckets: &[u8]) -> BucketSet {
     let mut set = BucketSet::default();
     buckets.iter().for_each(|bucket| set.insert(*bucket));
     set

@@ -12,10 +12,12 @@ mod hand_back;
 pub mod heal;
 pub(crate) mod on_demand;
 mod own_log;
+mod purge;
 mod quarantined;
 pub mod replicator;
 mod sequential;
 mod settle;
+pub mod survey;
 mod tombstones;
 
 use std::path::{Path, PathBuf};
@@ -31,7 +33,7 @@ use tokio::sync::{Mutex, watch};
 use crate::engine::disk::{Disk, SystemDisk};
 use crate::engine::fault;
 use crate::node::Node;
-use catch_up::CatchUp;
+pub use catch_up::notify_returning_peers;
 use heal::Healer;
 use replicator::{Pass, PassJobs};
 
@@ -166,6 +168,7 @@ impl Repairer {
 
     /// Replicas come to differ only when one of them changes. That one makes a pass, and wakes the others.
     async fn pass_unless_idle(&self, device: &mut Device, healer: &Healer, local: &Replica) -> Option<Pass> {
+        self.purge(&healer.map, local).await;
         let changes = self.changes(local);
         if let Some(idle) = &mut device.idle
             && Arc::ptr_eq(&idle.map, &healer.map)
@@ -192,6 +195,7 @@ impl Repairer {
             tokio::spawn(async move {
                 tokio::select! {
                     _ = stop.changed() => {}
+                    _ = repairer.keep_caught_up(device.index) => {}
                     () = repairer.keep(device) => {}
                 }
             });
@@ -217,6 +221,18 @@ impl Repairer {
         }
     }
 
+    fn healer(&self, pace: &Arc<Pace>) -> Healer {
+        let now = self.clock.wall_micros() / 1_000_000;
+        Healer {
+            map: (self.map)(),
+            clock: self.clock.clone(),
+            pace: pace.clone(),
+            quiet: Duration::from_secs(self.settings.quiet),
+            turn: Some(now / (PASSES_OF_A_TURN * self.settings.interval.max(1))),
+            many: Mutex::default(),
+        }
+    }
+
     /// Passes over a device for ever.
     async fn keep(&self, device: LocalDevice) {
         let mut device = self.device(device);
@@ -224,30 +240,15 @@ impl Repairer {
         // A process that is often started again reclaims all the same.
         let mut reclaimed = device.reclaimed.load().unwrap_or(0);
         let (interval, mut rest) = (Duration::from_secs(self.settings.interval), Duration::ZERO);
-        let slot = self.local.get().and_then(|node| node.devices.slot(device.device.index).ok());
-        let mut catch_up = slot.map(|slot| CatchUp::new(slot.health.clone()));
         loop {
-            let mut healer = Healer {
-                map: (self.map)(),
-                clock: self.clock.clone(),
-                pace: device.pace.clone(),
-                quiet: Duration::from_secs(self.settings.quiet),
-                turn: Some(now() / (PASSES_OF_A_TURN * self.settings.interval.max(1))),
-                many: Mutex::default(),
-            };
+            let healer = self.healer(&device.pace);
             // As the map names it: a replica is known by that.
             let Some(node) = healer.map.node(&self.node).cloned() else {
                 tokio::time::sleep(interval).await;
                 continue;
             };
             let local = Replica { node, device: device.device.index };
-            if catch_up.as_mut().is_some_and(|it| it.begin(&mut healer)) {
-                device.idle = None;
-            }
             let pass = self.pass_unless_idle(&mut device, &healer, &local).await;
-            if catch_up.as_mut().is_some_and(|it| it.end(pass.as_ref())) {
-                continue;
-            }
             if pass.is_some()
                 && now().abs_diff(reclaimed) >= RECLAIM_EVERY.as_secs().min(self.settings.reclaim_age)
             {
@@ -257,11 +258,7 @@ impl Repairer {
                     tracing::warn!(device = device.device.name, %error, "failed to save the time of the last tombstone scan");
                 }
             }
-            rest = next_rest(
-                pass.as_ref().filter(|_| !catch_up.as_ref().is_some_and(CatchUp::is_due)),
-                rest,
-                interval,
-            );
+            rest = next_rest(pass.as_ref(), rest, interval);
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
                 () = self.newer_map(&healer.map) => rest = Duration::ZERO,
@@ -363,14 +360,19 @@ const LOST: &str = "it keeps handoffs that may be deleted objects, because tombs
 
 fn note(device: &str, pass: &Pass) {
     let label = || device.to_owned();
-    metrics::counter!("kodiak_repair_items_total", "device" => label()).increment(pass.healed.copied);
-    metrics::counter!("kodiak_repair_bytes_total", "device" => label()).increment(pass.healed.bytes);
-    metrics::counter!("kodiak_repair_settled_total", "device" => label()).increment(pass.healed.settled);
-    metrics::counter!("kodiak_repair_handed_back_total", "device" => label()).increment(pass.handed_back);
     metrics::gauge!("kodiak_repair_differing", "device" => label()).set(pass.differing as f64);
     metrics::gauge!("kodiak_repair_failed", "device" => label())
         .set((pass.healed.failed + pass.healed.short) as f64);
     metrics::gauge!("kodiak_repair_waiting", "device" => label()).set(pass.waiting as f64);
+    count_repairs(device, pass);
+}
+
+fn count_repairs(device: &str, pass: &Pass) {
+    let label = || device.to_owned();
+    metrics::counter!("kodiak_repair_items_total", "device" => label()).increment(pass.healed.copied);
+    metrics::counter!("kodiak_repair_bytes_total", "device" => label()).increment(pass.healed.bytes);
+    metrics::counter!("kodiak_repair_settled_total", "device" => label()).increment(pass.healed.settled);
+    metrics::counter!("kodiak_repair_handed_back_total", "device" => label()).increment(pass.handed_back);
     if pass.healed.copied > 0 || pass.handed_back > 0 || pass.filled > 0 {
         tracing::info!(
             device,

@@ -21,7 +21,7 @@ use crate::node::Node;
 /// Partitions that are compared by one message.
 pub(super) const PARTITIONS_AT_ONCE: u32 = 1 << 14;
 /// Partitions that are healed at once: their writes share a device's syncs.
-const HEALED_AT_ONCE: usize = 16;
+pub(super) const HEALED_AT_ONCE: usize = 16;
 
 /// What a pass has found and done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -123,6 +123,12 @@ impl PassJobs {
             .await
     }
 
+    /// Whether the device was rolled back, and the other primaries have not yet vouched for the partition.
+    fn is_hidden(&self, local: &Replica, tree: Tree, partition: Partition) -> bool {
+        let device = self.node.as_ref().and_then(|node| node.at(local.device).ok());
+        device.is_some_and(|device| device.rollback.hides_partition(tree, partition))
+    }
+
     fn healing(&self, map: &Map, tree: Tree) -> Result<&Job, NodeError> {
         Ok(if is_cut(map, tree)? { &self.fragments } else { &self.heal })
     }
@@ -210,7 +216,7 @@ pub async fn pass(healer: &Healer, local: &Replica, give: bool, jobs: &PassJobs)
             }
             // Whatever was acknowledged before this device was a replica, one of the others had when it was
             // compared: see `docs/design/rings.md`.
-            whole.retain(|partition| missing.contains(&(tree, *partition)));
+            whole.retain(|it| missing.contains(&(tree, *it)) && !jobs.is_hidden(local, tree, *it));
             let slices: Vec<_> = whole.iter().map(|partition| (tree, *partition)).collect();
             unvouched.extend(fill::unvouched(&healer.map, local, &slices).await?);
             let (doubtful, whole): (Vec<_>, Vec<_>) =
@@ -247,7 +253,7 @@ pub(super) async fn heal(
     if let Tree::Blocks(policy) = slice.tree
         && let Some(codec) = healer.map.codec(policy)?
     {
-        return healer.heal_fragments(&codec, slice, local, others).await;
+        return healer.heal_fragments(&codec, slice, local, others, false).await;
     }
     let mut healed = healer.heal(slice, others.first()).await?;
     for other in others.iter().skip(1) {

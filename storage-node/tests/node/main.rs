@@ -25,3 +25,4 @@ mod rig;
 mod running_faults;
 mod small;
 mod space;
+mod survey;

@@ -10,10 +10,13 @@ use anyhow::Result;
 use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::health::Node;
+use kodiak_node::health::margin::margins;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::{complain, say};
 use kodiak_node::progress::Progress;
 use kodiak_node::report::{Losses, Report};
+use kodiak_storage_api::Placement;
 use serde::Serialize;
 use serde_json::json;
 
@@ -22,7 +25,7 @@ pub const EXAMPLES: &str = "Examples:
   kodiak cluster watch --data /srv/kodiak --timeout 2h && kodiak node remove n2 --data /srv/kodiak
   kodiak cluster watch --data /srv/kodiak --timeout 0 --json      check once
 Works on a standalone node too. Interrupting the command does not stop the work. Exit codes:
-  0  every node uses the newest rings, and no backfill, handoff or deferred move is left
+  0  every node uses the newest rings, and no backfill, handoff, deferred move or missed write is left
   1  the command failed
   2  the timeout has expired
   3  the work is complete, but objects are lost";
@@ -84,11 +87,32 @@ impl Observation {
         self.objects = Losses::of(reports);
         if self.is_complete() {
             let is_catching_up = reports.iter().any(|report| report.is_catching_up);
-            self.waiting_for.extend(is_catching_up.then(|| "repair is looking for missed fragments".into()));
+            self.waiting_for.extend(is_catching_up.then(|| "repair is looking for missed writes".into()));
             let leaving = reports.iter().flat_map(|report| &report.leaving);
             self.waiting_for.extend(leaving.map(|name| format!("the removed device {name} is being closed")));
             self.waiting_for
                 .extend(self.objects.check_pending.then(|| "the objects are being checked".into()));
+        }
+    }
+
+    /// Once nothing else is left, looks for writes that a replica has missed and for damaged copies.
+    fn add_missed_writes(&mut self, gather: impl FnOnce() -> Result<(Placement, Vec<Node>)>) {
+        if !self.is_complete() || self.objects.lost > 0 {
+            return;
+        }
+        let found = match gather() {
+            Ok((placement, nodes)) => margins(&placement, &nodes),
+            Err(error) => return self.lacks_report(format!("{error:#}")),
+        };
+        if found.degraded_partitions > 0 {
+            let why = "some replicas lack writes or are damaged. If this lasts, look for a full device with `kodiak status`";
+            self.waiting_for.push(why.into());
+        } else if found.unknown_partitions > 0 && found.can_survey {
+            self.waiting_for.push("some replicas differ, and are being compared".into());
+        } else if found.unknown_partitions > 0 {
+            self.warnings.push(
+                "replicas differ, and nodes before 0.4.0 cannot tell whether they missed writes".into(),
+            );
         }
     }
 
@@ -126,7 +150,12 @@ pub fn run(arguments: Watch) -> Result<()> {
         // The operator may change the configuration and restart the node meanwhile.
         let settings = Settings::load(&config)?;
         match is_member {
-            true => members::observe(Operator::open(&folder)?, &settings),
+            true => {
+                let mut operator = Operator::open(&folder)?;
+                let mut seen = members::observe(&mut operator, &settings)?;
+                seen.add_missed_writes(|| kodiak_node::health::members(&operator, &settings));
+                Ok(seen)
+            }
             false => single::observe(&folder, &settings),
         }
     };
@@ -163,7 +192,8 @@ pub fn run(arguments: Watch) -> Result<()> {
 
 /// Shows the progress of a cluster's moves until they are complete.
 pub fn wait_for_cluster(folder: &std::path::Path) -> Result<()> {
-    let poll = || members::observe(Operator::open(folder)?, &Settings::load(&folder.join(data::CONFIG))?);
+    let poll =
+        || members::observe(&mut Operator::open(folder)?, &Settings::load(&folder.join(data::CONFIG))?);
     follow(poll, &Progress::new("Partition moves", 0), None).map(drop)
 }
 

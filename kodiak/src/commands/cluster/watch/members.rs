@@ -21,7 +21,7 @@ struct Report {
 ///
 /// # Errors
 /// If the cluster rejects this node, since waiting would not help.
-pub fn observe(mut operator: Operator, settings: &Settings) -> Result<Observation> {
+pub fn observe(operator: &mut Operator, settings: &Settings) -> Result<Observation> {
     let mut seen = Observation::default();
     match operator.refresh() {
         Ok(()) => {}

@@ -30,6 +30,7 @@ pub fn observe(folder: &Path, settings: &Settings) -> Result<Observation> {
             seen.lacks_report(format!("device {name} has failed: {problem}"));
         }
         seen.add_reports(&[status.report]);
+        seen.add_missed_writes(|| kodiak_node::health::gather(folder, settings));
         return Ok(seen);
     }
     // The node is down, or runs an older release.
