@@ -339,3 +339,28 @@ def test_the_loss_of_a_node_with_only_replicas_is_reported(new_cluster, is_runni
         third.kill()
     first.cli("node", "remove", "n3", "--force")
     assert "node n3 was given up" in findings(first)["unlisted-loss"]
+
+
+@pytest.mark.long
+def test_abandoning_a_majority_is_reported_as_a_possible_loss(new_cluster):
+    first, *others = new_cluster(3)
+    for node in others:
+        node.kill()
+    first.cli("node", "abandon", "n2", "n3", "--force")
+    assert "node n2, n3 was given up" in findings(first)["unlisted-loss"]
+
+
+@pytest.mark.long
+def test_a_node_that_may_have_written_alone_is_replaced_only_by_force(new_cluster):
+    nodes = first, _, third = new_cluster(3, devices=2)
+    first.cli("cluster", "policy", "add", "loose", "--replicas", 3, "--mode", "available")
+    nodes.wait_until_settled()
+    third.kill()
+    nodes.add()
+
+    refused = first.cli("node", "replace", "n3", "n4", check=False)
+    assert refused.returncode == 1 and "`available` policy" in refused.stderr
+    assert "unlisted-loss" not in findings(first)
+
+    first.cli("node", "replace", "n3", "n4", "--force")
+    assert "node n3 was given up" in findings(first)["unlisted-loss"]

@@ -144,6 +144,7 @@ pub fn may_stop(placement: &Placement, nodes: &[Node], name: &str) -> StopVerdic
 
     let may_stop = reasons.is_empty();
     if !may_stop {
+        reasons.extend((nodes.len() == 1).then(|| "The store has no other node.".to_owned()));
         reasons.extend(nodes.iter().filter(|node| node.name != name).flat_map(causes));
     }
     StopVerdict { may_stop, reasons }

@@ -3,7 +3,7 @@
 mod text;
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::path::Path;
 
 use anyhow::Result;
@@ -74,7 +74,7 @@ struct Space {
 struct Repair {
     backfill: usize,
     handoffs: u64,
-    /// Partitions whose replicas differ. A write in progress counts too.
+    /// Partitions in which a replica lacks an acknowledged write, or may lack one.
     out_of_sync: usize,
 }
 
@@ -108,17 +108,6 @@ fn used_percent(size: u64, available: u64) -> u64 {
     (u128::from(size.saturating_sub(available)) * 100).checked_div(size.into()).unwrap_or(0) as u64
 }
 
-fn out_of_sync(nodes: &[Node]) -> usize {
-    let mut partitions = HashMap::new();
-    for holding in nodes.iter().flat_map(|node| &node.status).flat_map(|status| &status.holdings) {
-        for (partition, digest) in &holding.whole {
-            let (first, differs) = partitions.entry((holding.tree, partition)).or_insert((digest, false));
-            *differs |= *first != digest;
-        }
-    }
-    partitions.values().filter(|(_, differs)| *differs).count()
-}
-
 impl Summary {
     /// Judges what [`super::gather()`] has returned. It asks the nodes for further facts, and blocks.
     pub fn assess(
@@ -138,9 +127,12 @@ impl Summary {
             policies: super::layouts(placement, nodes),
             unavailable_partitions: may_fail.unavailable_partitions,
             objects_may_fail: may_fail.clone(),
-            may_fail,
+            may_fail: may_fail.clone(),
             space: Space::default(),
-            repair: Repair { out_of_sync: out_of_sync(nodes), ..Repair::default() },
+            repair: Repair {
+                out_of_sync: may_fail.degraded_partitions + may_fail.unknown_partitions,
+                ..Repair::default()
+            },
             objects: Losses::of(reports()),
             transfers: None,
             checkpoint: reports()

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kodiak_ring::Device;
-use kodiak_storage_api::Placement;
+use kodiak_storage_api::{Mode, Placement};
 
 use super::facts::ask_all;
 use super::{Code, Finding, gather};
@@ -18,7 +18,7 @@ use crate::output::complain;
 /// Names what was given up.
 const MARKER: &str = "unlisted-loss";
 
-/// Disks that are about to be given up, although they have the last copy of some listings.
+/// Disks that are about to be given up, although they may have the last copy of some listings.
 pub struct UnlistedLoss {
     marker: PathBuf,
     subject: String,
@@ -123,15 +123,22 @@ fn loses_listings(folder: &Path, settings: &Settings, leaves: &dyn Fn(&Device) -
     let is_down = |name: &str| nodes.iter().any(|node| node.name == name && node.status.is_err());
     let is_gone =
         |it: &Device| failed.contains(&(it.node.clone(), it.name.clone())) || leaves(it) && is_down(&it.node);
+    // An acknowledged write may have reached only a majority. Under an `available` policy, any devices count.
+    let were_a_quorum = |devices: Vec<&Device>, replicas: usize| {
+        devices.iter().any(|it| leaves(it) && is_gone(it))
+            && 2 * devices.iter().filter(|it| is_gone(it)).count() > replicas
+    };
     let ring = &placement.containers;
-    Ok(ring.all_partitions().any(|it| ring.primaries(it).any(leaves) && ring.primaries(it).all(is_gone)))
+    let mut available = placement.objects.iter().filter(|policy| policy.mode == Mode::Available);
+    Ok(ring.all_partitions().any(|it| were_a_quorum(ring.primaries(it).collect(), ring.replicas()))
+        || available.any(|policy| were_a_quorum(policy.ring.devices().collect(), policy.ring.replicas())))
 }
 
 pub fn finding(settings: &Settings) -> Option<Finding> {
     let marker = Some(settings.state_file(MARKER)).filter(|marker| marker.exists())?;
     let subject = std::fs::read_to_string(marker).unwrap_or_default();
     Some(Code::UNLISTED_LOSS.finding(format!(
-        "{subject} was given up with the last copy of some listings, so an unknown number of objects is lost. \
+        "{subject} was given up, and may have had the last copy of some writes. Objects can be missing or outdated. \
          Restore them from a backup, then run `kodiak check --accept-loss` on that node"
     )))
 }

@@ -48,7 +48,7 @@ pub struct Watch {
     json: bool,
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, humantime::DurationError> {
+pub fn parse_timeout(text: &str) -> Result<Duration, humantime::DurationError> {
     text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
 }
 
@@ -88,6 +88,9 @@ impl Observation {
         if self.is_complete() {
             let is_catching_up = reports.iter().any(|report| report.is_catching_up);
             self.waiting_for.extend(is_catching_up.then(|| "repair is looking for missed writes".into()));
+            let restored = reports.iter().flat_map(|report| &report.rolled_back);
+            self.waiting_for
+                .extend(restored.map(|name| format!("the rolled-back device {name} is being compared")));
             let leaving = reports.iter().flat_map(|report| &report.leaving);
             self.waiting_for.extend(leaving.map(|name| format!("the removed device {name} is being closed")));
             self.waiting_for

@@ -12,6 +12,8 @@ use kodiak_node::health::gather;
 use kodiak_node::health::stop::{StopVerdict, may_stop};
 use kodiak_node::output::{complain, say};
 
+use crate::commands::cluster::watch::parse_timeout;
+
 pub const EXAMPLES: &str = "Examples:
   kodiak node may-stop n2
   kodiak node may-stop --wait 10m && systemctl restart kodiak
@@ -33,7 +35,7 @@ pub struct MayStop {
     /// Node name. Default: the local node.
     name: Option<String>,
     /// Keep asking for this long, such as `10m`, until the node may stop.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     wait: Option<Duration>,
     /// Print JSON.
     #[arg(long)]
@@ -48,12 +50,14 @@ pub fn run(arguments: MayStop) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let name = arguments.name.as_ref().unwrap_or(&settings.cluster.node);
 
+    // Nothing can take over from a standalone node.
+    let wait = arguments.wait.filter(|_| settings.cluster.folder.is_some()).unwrap_or_default();
     let begun = Instant::now();
     let mut shown = Vec::new();
     let verdict = loop {
         let asked = Instant::now();
         let verdict = assess(&folder, &settings, name)?;
-        if verdict.may_stop || begun.elapsed() >= arguments.wait.unwrap_or_default() {
+        if verdict.may_stop || begun.elapsed() >= wait {
             break verdict;
         }
         if verdict.reasons != shown {

@@ -8,11 +8,13 @@ mod outside;
 
 use anyhow::{Context, Result, ensure};
 use kodiak_proxy::store::Store;
-use kodiak_storage_api::{Partition, Replica, Tree};
+use kodiak_storage_api::{Map, Mode, Partition, Replica, Tree};
 
 use super::readiness::{self, Responses};
 
 const TOO_FEW: &str = "too few other replicas are reachable and backfilled";
+const ANY_DEVICES: &str =
+    "under an `available` policy, the devices that are down can have taken writes by themselves";
 
 /// What is to be given up.
 #[derive(Clone, Copy)]
@@ -51,6 +53,7 @@ impl<'a> Departure<'a> {
             if let Some(codec) = codec {
                 Box::pin(fragments::check(store, &map, &survey, tree, &codec)).await?;
             } else if self.checks_replicas {
+                ensure!(!survey.may_have_written_alone(&map, tree)?, ANY_DEVICES);
                 for partition in map.partitions(tree)? {
                     let replicas = map.replicas(tree, partition)?;
                     let staying =
@@ -84,6 +87,17 @@ struct Survey<'a> {
 }
 
 impl Survey<'_> {
+    /// An `available` policy acknowledges a write on any devices, if there are as many as a majority of its replicas.
+    fn may_have_written_alone(&self, map: &Map, tree: Tree) -> Result<bool> {
+        let (Tree::Objects(policy), Some(partition)) = (tree, map.partitions(tree)?.next()) else {
+            return Ok(false);
+        };
+        let down: Vec<&Replica> = map.devices(tree)?.filter(|device| !self.responds(device)).collect();
+        Ok(map.mode(policy)? == Mode::Available
+            && down.iter().any(|device| (self.leaves)(device))
+            && 2 * down.len() > map.replicas(tree, partition)?.len())
+    }
+
     fn responds(&self, device: &Replica) -> bool {
         self.responses.get(&readiness::key(device)).is_some_and(Option::is_some)
     }
