@@ -150,16 +150,22 @@ impl Process<'_> {
             formed: Arc::default(),
             auditing,
         };
-        let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
-        if !is_first_start {
-            server.register().await;
-        }
+        let is_first_start = register_unless_first_start(&server).await;
         bucket_names::start(&server.store, settings.proxy.s3.bucket_names, server.member.is_some()).await?;
         server.store.run_notifications(hooks, &settings.proxy.s3.region, &stopped);
         transfer_front(proxy.as_ref(), settings, &server.store).run_transfers(remotes, &stopped);
         serve_metrics(listeners.metrics, &server.sources);
         server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
     }
+}
+
+/// Returns whether this is a member's first start.
+async fn register_unless_first_start(server: &Server<'_>) -> bool {
+    let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
+    if !is_first_start {
+        server.register().await;
+    }
+    is_first_start
 }
 
 fn serve_metrics(listener: Option<kodiak_listener::Listener>, sources: &Arc<Sources>) {
