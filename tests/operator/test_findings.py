@@ -364,3 +364,16 @@ def test_a_node_that_may_have_written_alone_is_replaced_only_by_force(new_cluste
 
     first.cli("node", "replace", "n3", "n4", "--force")
     assert "node n3 was given up" in findings(first)["unlisted-loss"]
+
+
+@pytest.mark.long
+def test_the_write_affinity_of_a_lost_node_is_remembered(new_cluster):
+    nodes = first, _, third = new_cluster(3, devices=2)
+    third.configure("proxy", write_affinity="r1z3").restart()
+    fill(third, count=4)
+    wait_until("the affinity is recorded", lambda: "recorded the use of a write affinity" in third.log_text())
+    third.kill()
+    nodes.add()
+
+    refused = first.cli("node", "replace", "n3", "n4", check=False)
+    assert refused.returncode == 1 and "write affinity" in refused.stderr

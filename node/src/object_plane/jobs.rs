@@ -19,7 +19,7 @@ const DEVICE_POLL: Duration = Duration::from_millis(250);
 const UPGRADE_POLL: Duration = Duration::from_secs(3);
 
 /// Starts the devices' queues, lifecycle rules, garbage collection, audit and repair. Without the storage role this
-/// only tells other nodes of the writes that they have missed.
+/// starts only the jobs that belong to the node's own writes.
 pub fn start(
     settings: &Settings,
     store: &Arc<Store>,
@@ -28,13 +28,11 @@ pub fn start(
     stopped: &watch::Receiver<bool>,
 ) {
     if settings.cluster.folder.is_some() {
-        let (store, mut stopped) = (store.clone(), stopped.clone());
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = stopped.changed() => {}
-                _ = notify_returning_peers(Arc::new(move || store.current_map())) => {}
-            }
-        });
+        let store = store.clone();
+        spawn_until(stopped, notify_returning_peers(Arc::new(move || store.current_map())));
+    }
+    if settings.proxy.write_affinity != Default::default() {
+        spawn_until(stopped, super::last_copy::affinity::record(store.clone()));
     }
     if !settings.roles.has(Role::Storage) {
         return;
@@ -76,6 +74,16 @@ pub fn start(
     tokio::spawn(async move {
         while tokio::time::timeout(DEVICE_POLL, stopped.changed()).await.is_err() {
             follow_devices();
+        }
+    });
+}
+
+fn spawn_until(stopped: &watch::Receiver<bool>, job: impl Future + Send + 'static) {
+    let mut stopped = stopped.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = stopped.changed() => {}
+            _ = job => {}
         }
     });
 }

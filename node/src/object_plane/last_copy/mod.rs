@@ -3,6 +3,7 @@
 //! A replicated write is on a majority, so counting complete replicas is enough. An erasure-coded write from an outage
 //! may have no spare fragment until it is repaired, so the fragments themselves are counted.
 
+pub(super) mod affinity;
 mod fragments;
 mod outside;
 
@@ -13,8 +14,7 @@ use kodiak_storage_api::{Map, Mode, Partition, Replica, Tree};
 use super::readiness::{self, Responses};
 
 const TOO_FEW: &str = "too few other replicas are reachable and backfilled";
-const ANY_DEVICES: &str =
-    "under an `available` policy, the devices that are down can have taken writes by themselves";
+const ALONE: &str = "the devices that are down can have taken writes by themselves";
 
 /// What is to be given up.
 #[derive(Clone, Copy)]
@@ -53,7 +53,6 @@ impl<'a> Departure<'a> {
             if let Some(codec) = codec {
                 Box::pin(fragments::check(store, &map, &survey, tree, &codec)).await?;
             } else if self.checks_replicas {
-                ensure!(!survey.may_have_written_alone(&map, tree)?, ANY_DEVICES);
                 for partition in map.partitions(tree)? {
                     let replicas = map.replicas(tree, partition)?;
                     let staying =
@@ -61,6 +60,12 @@ impl<'a> Departure<'a> {
                     // An only replica that is being backfilled may still be on this device.
                     let may_hold = replicas.len() == 1 || replicas.iter().any(leaves);
                     ensure!(!may_hold || staying.count() >= replicas.len().div_ceil(2), TOO_FEW);
+                }
+                if let Tree::Blocks(policy) = tree
+                    && survey.are_enough_down(&map, tree)?
+                {
+                    ensure!(map.mode(policy)? != Mode::Available, "under an `available` policy, {ALONE}");
+                    ensure!(!Box::pin(affinity::was_used(store)).await?, "under a write affinity, {ALONE}");
                 }
             }
         }
@@ -87,14 +92,12 @@ struct Survey<'a> {
 }
 
 impl Survey<'_> {
-    /// An `available` policy acknowledges a write on any devices, if there are as many as a majority of its replicas.
-    fn may_have_written_alone(&self, map: &Map, tree: Tree) -> Result<bool> {
-        let (Tree::Objects(policy), Some(partition)) = (tree, map.partitions(tree)?.next()) else {
-            return Ok(false);
-        };
+    /// Whether the devices that are down include a leaving one, and are as many as a majority of the replicas. An
+    /// `available` policy or a write affinity acknowledges a write on any such set.
+    fn are_enough_down(&self, map: &Map, tree: Tree) -> Result<bool> {
+        let Some(partition) = map.partitions(tree)?.next() else { return Ok(false) };
         let down: Vec<&Replica> = map.devices(tree)?.filter(|device| !self.responds(device)).collect();
-        Ok(map.mode(policy)? == Mode::Available
-            && down.iter().any(|device| (self.leaves)(device))
+        Ok(down.iter().any(|device| (self.leaves)(device))
             && 2 * down.len() > map.replicas(tree, partition)?.len())
     }
 
