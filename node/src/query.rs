@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Reading;
+use crate::health::UnlistedLoss;
 use crate::metrics::Sources;
 use crate::object_plane::witness::Announcement;
 
@@ -31,6 +32,8 @@ pub enum Query {
     CallBack,
     /// The response is a [`crate::object_plane::witness::Receipt`].
     Positions(Announcement),
+    /// Sets or clears the member's record of an [`UnlistedLoss`]. The response says whether that worked.
+    UnlistedLoss(Option<String>),
 }
 
 impl Query {
@@ -64,6 +67,11 @@ impl Sources {
             Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
+            Query::UnlistedLoss(subject) => {
+                let settings = self.health.settings().clone();
+                let save = move || UnlistedLoss::save(&settings, subject.as_deref());
+                serde_json::to_string(&matches!(tokio::task::spawn_blocking(save).await, Ok(Ok(()))))
+            }
             Query::Clock(reading) => {
                 self.time.hear(caller, Some(reading));
                 serde_json::to_string(&self.time.reading())

@@ -364,6 +364,13 @@ def test_a_node_that_may_have_written_alone_is_replaced_only_by_force(new_cluste
 
     first.cli("node", "replace", "n3", "n4", "--force")
     assert "node n3 was given up" in findings(first)["unlisted-loss"]
+    assert [finding["code"] for finding in summary(first)["findings"]].count("unlisted-loss") == 1
+
+    first.kill()
+    assert "node n3 was given up" in findings(nodes[1])["unlisted-loss"]
+    first.up()
+    nodes[1].cli("check", "--accept-loss", check=False)
+    assert "unlisted-loss" not in findings(first)
 
 
 @pytest.mark.long

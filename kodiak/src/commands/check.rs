@@ -32,7 +32,7 @@ pub struct Check {
     /// Read every copy of all data. Otherwise only the damage that the auditor has found is seen.
     #[arg(long)]
     deep: bool,
-    /// Stop reporting that this node gave up disks which may have had the last copy of some writes.
+    /// Stop reporting that disks were given up which may have had the last copy of some writes.
     #[arg(long)]
     accept_loss: bool,
     /// Print JSON.

@@ -131,10 +131,15 @@ impl Gathered {
         }
 
         let mut responses = ask_all(settings)?;
+        let mut losses = BTreeSet::new();
         for name in capable {
             match responses.remove(name).unwrap_or(Ok(None)).and_then(|it| it.context("no response")) {
                 Ok(facts) => {
-                    all.findings.extend(facts.findings.iter().map(|finding| finding.on_node(name)));
+                    // Every member has a copy of a loss's record.
+                    let is_new =
+                        |it: &&Finding| !it.is(Code::UNLISTED_LOSS) || losses.insert(it.message.clone());
+                    all.findings
+                        .extend(facts.findings.iter().filter(is_new).map(|finding| finding.on_node(name)));
                     all.facts.insert(name.clone(), facts);
                 }
                 Err(error) => {

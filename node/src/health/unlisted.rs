@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use kodiak_ring::Device;
@@ -13,14 +13,16 @@ use super::{Code, Finding, gather};
 use crate::config::data;
 use crate::config::settings::Settings;
 use crate::object_plane::{placement, standalone};
+use crate::operator::Operator;
 use crate::output::complain;
+use crate::query::Query;
 
 /// Names what was given up.
 const MARKER: &str = "unlisted-loss";
 
 /// Disks that are about to be given up, although they may have the last copy of some listings.
 pub struct UnlistedLoss {
-    marker: PathBuf,
+    settings: Settings,
     subject: String,
 }
 
@@ -46,10 +48,7 @@ impl UnlistedLoss {
                 .any(|partition| containers.primaries(partition).all(|it| it.node == name))
         });
         if has_only_copies {
-            return Some(UnlistedLoss {
-                marker: settings.state_file(MARKER),
-                subject: format!("node {name}"),
-            });
+            return Some(UnlistedLoss { settings: settings.clone(), subject: format!("node {name}") });
         }
         UnlistedLoss::predict_for_nodes(folder, settings, &[name.to_owned()])
     }
@@ -67,39 +66,68 @@ impl UnlistedLoss {
             ));
             false
         });
-        is_loss.then(|| UnlistedLoss { marker: settings.state_file(MARKER), subject })
+        is_loss.then(|| UnlistedLoss { settings: settings.clone(), subject })
     }
 
     /// Runs the change. The loss is recorded first, so that an interruption cannot hide it, and dropped if that fails.
     pub fn record_with(loss: Option<UnlistedLoss>, change: impl FnOnce() -> Result<()>) -> Result<()> {
-        let Some(loss) = loss.filter(|loss| !loss.marker.exists()) else { return change() };
-        loss.record()?;
-        change().inspect_err(|_| drop(std::fs::remove_file(&loss.marker)))
+        let Some(UnlistedLoss { settings, subject }) = loss.filter(|it| finding(&it.settings).is_none())
+        else {
+            return change();
+        };
+        UnlistedLoss::save(&settings, Some(&subject))?;
+        change().inspect_err(|_| drop(UnlistedLoss::save(&settings, None)))?;
+        tell_members(&settings, Some(subject));
+        Ok(())
     }
 
-    /// Reports the loss from now on, until the operator accepts it.
-    fn record(&self) -> Result<()> {
-        data::write_secret(&self.marker, self.subject.as_bytes())
-    }
-
-    /// Forgets the loss that this node has recorded.
+    /// Forgets the loss on this node and on every member that is up.
     pub fn accept(settings: &Settings) -> Result<()> {
+        tell_members(settings, None);
+        UnlistedLoss::save(settings, None)
+    }
+
+    /// Sets or clears this node's record.
+    pub(crate) fn save(settings: &Settings, subject: Option<&str>) -> Result<()> {
         let marker = settings.state_file(MARKER);
+        if let Some(subject) = subject {
+            return data::write_secret(&marker, subject.as_bytes());
+        }
         match std::fs::remove_file(&marker) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.with_context(|| format!("cannot delete {}", marker.display())),
         }
     }
 
-    /// A message for each reachable node that has recorded a loss.
+    /// A message for each loss that a reachable node has recorded.
     pub fn messages(settings: &Settings) -> Vec<String> {
         let mut messages = Vec::new();
+        let mut seen = HashSet::new();
         for (node, response) in ask_all(settings).unwrap_or_default() {
             let Ok(Some(facts)) = response else { continue };
-            let losses = facts.findings.iter().filter(|it| it.is(Code::UNLISTED_LOSS));
+            let losses = facts
+                .findings
+                .iter()
+                .filter(|it| it.is(Code::UNLISTED_LOSS) && seen.insert(it.message.clone()));
             messages.extend(losses.map(|it| it.on_node(&node).message));
         }
         messages
+    }
+}
+
+/// Copies the record to the members that are up, so that it outlives this node.
+fn tell_members(settings: &Settings, subject: Option<String>) {
+    let Some(home) = &settings.cluster.folder else { return };
+    let Ok(mut operator) = Operator::at(home, &settings.cluster, None) else { return };
+    // If this fails, the stored map has to do.
+    let _ = operator.refresh();
+    for member in operator.map().members.iter().filter(|it| it.has_started() && it.name != operator.node) {
+        if operator.query(member, Query::UnlistedLoss(subject.clone())) != Some(true) {
+            complain(format_args!(
+                "Warning: cannot update the record of lost writes on node {}.",
+                member.name
+            ));
+        }
     }
 }
 
@@ -139,6 +167,6 @@ pub fn finding(settings: &Settings) -> Option<Finding> {
     let subject = std::fs::read_to_string(marker).unwrap_or_default();
     Some(Code::UNLISTED_LOSS.finding(format!(
         "{subject} was given up, and may have had the last copy of some writes. Objects can be missing or outdated. \
-         Restore them from a backup, then run `kodiak check --accept-loss` on that node"
+         Restore them from a backup, then run `kodiak check --accept-loss`"
     )))
 }
