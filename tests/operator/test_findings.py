@@ -384,3 +384,21 @@ def test_the_write_affinity_of_a_lost_node_is_remembered(new_cluster):
 
     refused = first.cli("node", "replace", "n3", "n4", check=False)
     assert refused.returncode == 1 and "write affinity" in refused.stderr
+
+
+@pytest.mark.long
+def test_btrfs_subvolumes_fail_together(new_node, root):
+    image, mount = root / "btrfs.img", root / "btrfs"
+    run("truncate", "--size", "1G", image)
+    run("mkfs.btrfs", "--quiet", image)
+    if run("mount", "--mkdir", "-o", "loop", image, mount, check=False).returncode:
+        pytest.skip("cannot mount Btrfs")
+    try:
+        subvolumes = [mount / name for name in "abc"]
+        for path in subvolumes:
+            run("btrfs", "subvolume", "create", path)
+        node = new_node().up("--services", "none", "--device", *subvolumes)
+        assert "d1, d2, d3." in findings(node)["shared-disk"]
+        assert summary(node)["may_fail"]["without_data_loss"] == NOTHING
+    finally:
+        run("umount", "--lazy", mount)

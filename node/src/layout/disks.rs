@@ -7,6 +7,7 @@ use std::path::Path;
 use kodiak_cluster::disk::Slot;
 use rustix::fs::{major, makedev, minor};
 
+use super::pools::file_system_of;
 use crate::config::data;
 use crate::output::complain;
 
@@ -54,7 +55,7 @@ fn lowest_connected(sets: &[BTreeSet<u64>]) -> Vec<u64> {
 
 /// A device's folder inside the data directory is created at its first start.
 pub fn nearest_existing(slot: &Slot) -> Option<(&Path, u64)> {
-    slot.path.ancestors().find_map(|path| Some((path, path.metadata().ok()?.dev())))
+    slot.path.ancestors().find_map(|path| Some((path, file_system_of(path).ok()?)))
 }
 
 /// The size of a device's file system in bytes, divided among the devices on it.

@@ -2,6 +2,7 @@
 
 pub mod disks;
 pub mod initial;
+pub(crate) mod pools;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -9,7 +9,6 @@ mod removal;
 mod returning;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,6 +33,7 @@ use crate::config::roles::Role;
 use crate::config::running::ring_digest;
 use crate::config::settings::Settings;
 use crate::layout::disks::nearest_existing;
+use crate::layout::pools::file_system_of;
 use crate::metrics::Sources;
 use crate::recovery::mirror::Mirror;
 
@@ -296,7 +296,7 @@ impl Devices<'_> {
                 it.device == device.name || failed.iter().all(|failed| failed.name != it.device)
             });
             let (weight, file_system) =
-                (member::weights(&working)?.pop().unwrap_or(1), device.path.metadata()?.dev());
+                (member::weights(&working)?.pop().unwrap_or(1), file_system_of(&device.path)?);
             let opened = node.attach(&device);
             Ok((MemberDevice { name: device.name, disk, weight }, file_system, opened))
         };
