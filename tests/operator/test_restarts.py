@@ -157,3 +157,16 @@ def test_peers_reach_a_moved_node_although_its_name_gives_the_old_address(new_cl
         swift("PUT", "/moved")
         swift("PUT", "/moved/block", data=bytes(300_000))
         assert [member["up"] for member in first.status()["members"]] == [True, False, True]
+
+
+@pytest.mark.long
+def test_the_services_of_a_stopping_node_ask_clients_to_reconnect(new_node):
+    node = new_node().up("--services", "image,volume").configure("cluster", shutdown_delay="1h").restart()
+    token = node.admin_token()
+    services = [node.keystone(token), node.glance(token), node.cinder(token)]
+    assert all(api.send("GET").headers.get("Connection") != "close" for api in services)
+
+    node.process.terminate()
+    wait_until("the node is unready", lambda: readiness(node) == "the node is stopping")
+    assert [api.send("GET").headers.get("Connection") for api in services] == ["close"] * 3
+    node.stop()

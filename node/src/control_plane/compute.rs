@@ -125,6 +125,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     wiring.endpoints.services.insert("console".into(), console.url.clone());
     let compute = run(own, console.url, wiring).await?;
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    let router = wiring.sources.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(compute.serve_console_on(console.listener, wiring.stopped.clone()));
     Ok(())

@@ -90,6 +90,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
     let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
     let stop = wiring.stopped.clone();
+    let router = wiring.sources.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(())
 }

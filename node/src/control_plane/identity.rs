@@ -76,7 +76,7 @@ impl Serving {
         let always: &[&str] =
             if environment.settings.cluster.ovn_failover { &["compute", "network"] } else { &[] };
         self.identity.prefer_endpoints_always_for(REGION, own_endpoints(environment, &urls), always);
-        let router = self.identity.router()?;
+        let router = environment.sources.close_when_stopping(self.identity.router()?);
         self.tasks.spawn(serve::run_on(listener, router, &own.server, stopped.clone()));
         self.tasks.spawn(self.identity.clone().background(stopped.clone()));
         tracing::info!(url, "identity service started");

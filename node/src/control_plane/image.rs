@@ -51,6 +51,7 @@ async fn serve_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<Images> {
     let images = kodiak_image::open(own, dependencies).await?;
     images.offer(wiring.settings.image_catalogue.clone().unwrap_or_default().load()?);
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    let router = wiring.sources.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(images)
 }

@@ -37,6 +37,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         networks.bootstrap(project).await.context("cannot create the default networks")?;
     }
     let (router, stop) = (networks.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    let router = wiring.sources.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(networks.clone().background(wiring.stopped.clone()));
     wiring.networks = Some(networks);

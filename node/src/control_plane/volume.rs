@@ -110,6 +110,7 @@ async fn start(role: Role, bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> 
     let volumes = open(role, wiring).await?;
     let server = section(wiring.settings)?.server.clone();
     let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
+    let router = wiring.sources.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
     Ok(())

@@ -3,6 +3,7 @@
 //! A member that starts serves at once, but reports ready only after [`rejoin`]. A member that stops reports unready
 //! first, and serves until load balancers have noticed. [`may_stop`] tells whether the cluster can spare it.
 
+mod keep_alive;
 pub mod may_stop;
 pub mod rejoin;
 
