@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{INTERVAL, Witness};
 use crate::query::Query;
+use crate::report::Report;
 
 /// How long a start waits for witnesses that do not respond.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +48,14 @@ pub(super) struct Cluster {
     links: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Link>>>>,
     /// Members of an earlier release, and when they were last asked.
     outdated: Mutex<HashMap<String, Instant>>,
+}
+
+impl Cluster {
+    async fn runs_earlier_release(&self, member: &Member) -> bool {
+        // A member that has long been silent would only cost another timeout.
+        self.peers.has_responded(&member.name, OLD_RELEASE_PAUSE)
+            && matches!(Query::Report.send::<Report>(&self.peers, member).await, Ok(Some(report)) if !report.can_survey)
+    }
 }
 
 /// What this process has told one witness.
@@ -165,7 +174,7 @@ impl Witness {
             let response = Query::Positions(announcement).send::<Receipt>(&cluster.peers, &member).await;
             let Receipt { record, last_acceptance } = match response {
                 Ok(Some(receipt)) => receipt,
-                Err(error) if !error.to_string().contains("unknown query") => continue,
+                Err(_) if !cluster.runs_earlier_release(&member).await => continue,
                 Ok(None) | Err(_) => {
                     cluster.outdated.lock().insert(member.name.clone(), Instant::now());
                     return;
