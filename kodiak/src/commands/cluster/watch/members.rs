@@ -77,7 +77,9 @@ fn add_member(
             return seen.warnings.push(format!("{name} is down ({problem}). It holds no data"));
         }
         Err(problem) => {
-            let advice = if_lost(format!("`kodiak node remove {name} --force`"));
+            let advice = if_lost(format!(
+                "`kodiak node remove {name} --force`, or `kodiak node abandon` if no quorum is left"
+            ));
             return seen.lacks_report(format!("{name} is down ({problem}). Start it. {advice}"));
         }
     };
