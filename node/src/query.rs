@@ -54,7 +54,8 @@ impl Sources {
     pub fn serve_queries(self: &Arc<Self>) {
         let (Some(membership), sources) = (&self.membership, Arc::downgrade(self)) else { return };
         membership.on_query_async(move |caller, text| {
-            let (sources, caller) = (sources.upgrade(), caller.to_owned());
+            let sources = sources.upgrade();
+            let caller = caller.to_owned();
             let query: Option<Query> = serde_json::from_str(text).ok();
             async move { sources?.respond(&caller, query?).await.ok() }
         });

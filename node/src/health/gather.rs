@@ -44,7 +44,8 @@ fn standalone(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node
         "the running node does not respond to this release's commands. Restart it"
     );
     let node = Node { name: settings.cluster.node.clone(), devices: settings.storage.devices.len(), status };
-    let (placement, mut nodes) = (placement::placement(settings)?, vec![node]);
+    let placement = placement::placement(settings)?;
+    let mut nodes = vec![node];
     if let Some(scope) = Inventory::of(&placement, &nodes).survey_scope() {
         attach(&mut nodes, local::ask(settings, &Request::Survey(scope)).ok().flatten());
     }

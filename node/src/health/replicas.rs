@@ -173,7 +173,9 @@ impl<'a> Inventory<'a> {
     }
 
     fn replicas<'s>(&'s self, wanted: &'s Wanted, partition: Partition) -> Replicas<'s> {
-        let (tree, number, rule) = (wanted.tree, partition.number(), self.rule(wanted.tree));
+        let tree = wanted.tree;
+        let number = partition.number();
+        let rule = self.rule(wanted.tree);
         let find = |node: &'s str, name: &'s str| self.contents.get(&(node, name, tree));
         let primaries = || wanted.ring.primaries(partition).take(wanted.replicas);
         let up: Vec<&Contents<'_>> = primaries().filter_map(|it| find(&it.node, &it.name)).collect();

@@ -37,7 +37,8 @@ impl Repairer {
         let mut attempts = 0;
         loop {
             if health.is_ok() && health.is_catching_up() {
-                let (causes, begun) = (health.catch_up_causes(), Instant::now());
+                let causes = health.catch_up_causes();
+                let begun = Instant::now();
                 let healed = self.catch_up(index, &pace).await;
                 super::count_repairs(&health.name, &Pass { healed, ..Pass::default() });
                 attempts = if healed.away == 0 && healed.failed == 0 { 0 } else { (attempts + 1) % ATTEMPTS };
@@ -53,7 +54,8 @@ impl Repairer {
     }
 
     async fn catch_up(&self, device: DeviceIndex, pace: &Arc<Pace>) -> Healed {
-        let (healer, mut total) = (&self.healer(pace), Healed::default());
+        let healer = &self.healer(pace);
+        let mut total = Healed::default();
         let Some(node) = healer.map.node(&self.node).cloned() else { return total };
         let local = &Replica { node, device };
         // A write that lacks fragments can be left with no redundancy at all.

@@ -49,7 +49,8 @@ async fn store(
     record: &Directory,
     healed: &mut Healed,
 ) -> usize {
-    let (digest, mut refusals) = (Digest::of_directory(&key.hash, record), 0);
+    let digest = Digest::of_directory(&key.hash, record);
+    let mut refusals = 0;
     for (index, replica) in members.replicas.iter().enumerate().take(members.primaries) {
         if held[index].as_ref().is_some_and(|item| item.digest == digest) {
             continue;

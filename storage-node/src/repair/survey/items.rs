@@ -34,8 +34,10 @@ pub(super) async fn examine(
     }
 
     let permit = permits.acquire().await;
-    let (mut sets, mut incomplete) = (BTreeSet::new(), Vec::new());
-    let (items, quorum) = (list(suspect, buckets).await?, quorum(map, suspect)?);
+    let mut sets = BTreeSet::new();
+    let mut incomplete = Vec::new();
+    let items = list(suspect, buckets).await?;
+    let quorum = quorum(map, suspect)?;
     let damaged = damaged_copies(suspect, &items, quorum).await?;
     for (key, held) in items {
         let quorum = Quorum { absent: quorum.absent + damaged.get(&key).unwrap_or(&0), ..quorum };
@@ -161,7 +163,8 @@ async fn damaged_copies(
 ) -> Result<BTreeMap<ItemKey, usize>, NodeError> {
     let mut damaged = BTreeMap::new();
     for (index, member) in suspect.members.iter().enumerate() {
-        let (mut doubtful, mut stored) = (Vec::new(), Vec::new());
+        let mut doubtful = Vec::new();
+        let mut stored = Vec::new();
         for (key, _) in
             items.iter().filter(|(_, held)| held[index].is_none() && quorum.rules_out_newest(held))
         {

@@ -72,13 +72,15 @@ pub struct Gap {
 
 /// Compares the replicas, and starts the repair of those that lag.
 pub async fn survey(map: &Map, scope: &Scope) -> Survey {
-    let (mut survey, mut suspects) = (Survey::default(), Vec::new());
+    let mut survey = Survey::default();
+    let mut suspects = Vec::new();
     for sampled in join_all(map.trees().into_iter().map(|tree| digests::sample(map, tree, scope))).await {
         survey.unreachable.extend(sampled.unreachable);
         suspects.extend(sampled.suspects);
     }
 
-    let (begun, has_gaps) = (Instant::now(), &AtomicBool::new(false));
+    let begun = Instant::now();
+    let has_gaps = &AtomicBool::new(false);
     let permits = &Semaphore::new(ACTIVE_PARTITIONS);
     let examine = |suspect: Suspect| async move {
         let sets = tokio::select! {
