@@ -509,7 +509,11 @@ impl Device {
     /// Whether what the index has in memory can go to the disk. What is kept free suffices for that, however full the disk is of
     /// our own; but somebody else may have taken it.
     pub fn has_room_for_index(&self) -> bool {
-        let needed = self.space_for_index();
+        let mut needed = self.space_for_index();
+        if !self.evacuated.lock().is_empty() {
+            // Compaction left that much before its last copies were indexed, and only this flush returns their space.
+            needed -= needed.min(MARGIN) / 2;
+        }
         self.space().is_ok_and(|space| space.available > needed) && self.folder.has_spare_inodes()
     }
 

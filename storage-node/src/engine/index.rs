@@ -163,12 +163,16 @@ fn cached_only() -> ReadOptions {
 const MEMTABLE: usize = 32 << 20;
 /// The size of a memtable's Bloom filter, as a share of [`MEMTABLE`].
 const MEMTABLE_FILTER: f64 = 0.005;
+/// RocksDB reports a memtable's size in whole blocks. With its default of 1 MiB, a few entries in each column family
+/// would seem too large to flush to a full disk.
+const ARENA_BLOCK: usize = 64 << 10;
 
 fn family_options(memory: &IndexMemory) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&tables::options(&memory.cache));
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(MEMTABLE);
+    options.set_arena_block_size(ARENA_BLOCK);
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }

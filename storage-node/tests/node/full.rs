@@ -280,6 +280,12 @@ async fn replaced_metadata_is_garbage_too() {
 
 #[tokio::test]
 async fn a_compaction_that_lacks_space_says_so_and_continues_when_a_little_returns() {
+    for returned in [3 * MIB, 7 * MIB / 2, 4 * MIB] {
+        compaction_continues_with(returned).await;
+    }
+}
+
+async fn compaction_continues_with(returned: u64) {
     let mut full = Full::new(4, 24 * MIB).await;
     full.fill(&[200 << 10]).await;
     // Gives up the ballast, and takes that too.
@@ -292,7 +298,7 @@ async fn a_compaction_that_lacks_space_says_so_and_continues_when_a_little_retur
     full.compact().await.unwrap();
     assert_eq!(full.rig.node.compaction_failures(), [("d1".to_owned(), NodeError::Full)]);
 
-    full.disk.leave(4 * MIB);
+    full.disk.leave(returned);
     full.compact().await.unwrap();
     assert_eq!(full.rig.node.compaction_failures(), []);
     assert!(full.disk.available() > 2 * MIB + deleted * 9 / 10, "{} bytes are free", full.disk.available());
