@@ -46,6 +46,8 @@ pub struct Report {
     pub devices_without_inodes: Vec<String>,
     /// Devices that have no vote, because they are older than their peers remember.
     pub rolled_back: BTreeSet<String>,
+    /// Devices that still lack some of their partitions.
+    pub backfilling: BTreeSet<String>,
     /// The setting `storage.reserve`.
     pub reserve: Option<u64>,
     /// The garbage that compaction is due to free on its devices.
@@ -152,8 +154,11 @@ impl Sources {
         let mut full_devices = BTreeSet::from_iter(self.node.full_devices());
         full_devices.extend(devices_without_inodes.iter().cloned());
 
+        let backfilling =
+            self.node.status().into_iter().filter(|it| it.missing > 0).map(|it| it.name).collect();
         let inventory = self.inventory.lock();
         Report {
+            backfilling,
             problems: findings.iter().map(|finding| finding.message.clone()).collect(),
             findings,
             failures: self

@@ -62,7 +62,8 @@ def test_a_volume_in_a_file_counts_against_the_margin(new_node, disk):
     assert before["without_data_loss"]["disks"] == 1
 
     cinder = node.cinder(node.admin_token())
-    volume = create(cinder, "volume", size=1)
+    cinder.create("/types", volume_type={"name": "file", "extra_specs": {"volume_backend_name": "file"}})
+    volume = create(cinder, "volume", size=1, volume_type="file")
     status = summary(node)
     assert (status["health"], status["may_fail"]["without_data_loss"]) == ("unprotected", NOTHING)
     assert status["objects_may_fail"] == before and "1 volume" in findings(node)["local-volumes"]
@@ -72,9 +73,10 @@ def test_a_volume_in_a_file_counts_against_the_margin(new_node, disk):
 
 
 @pytest.mark.long
-def test_a_volume_in_the_store_of_one_node_depends_on_its_data_directory(new_node, disk, root):
+def test_a_volume_in_the_store_depends_on_a_database_without_backups(new_node, disk, root):
     node = new_node()
-    cinder = start(node, "--device", *(disk(name, 200) for name in "abc"))
+    start(node, "--device", *(disk(name, 200) for name in "abc"))
+    cinder = node.configure("database", copy_every=0).restart().cinder(node.admin_token())
     volume = create(cinder, "volume", size=1)
     attachment, url = attach(cinder, volume)
     assert write(url, root, 0) and "attached volumes" in findings(node)["local-state"]
@@ -108,8 +110,8 @@ def test_a_schedule_at_its_quota_is_reported_to_the_operator_and_the_owner(new_n
     cinder = node.cinder(node.admin_token())
     volume = create(cinder, "volume", size=1)
     quota = "/os-quota-sets/" + cinder("GET", f"/volumes/{volume}").json()["volume"]["os-vol-tenant-attr:tenant_id"]
-    cinder("PUT", quota, json={"quota_set": {"backups": 0}})
     cinder("POST", f"/volumes/{volume}/metadata", json={"metadata": {"backup_schedule": "daily=7"}})
+    cinder("PUT", quota, json={"quota_set": {"backups": 0}})
 
     # A start checks the schedules at once.
     cinder = node.restart().cinder(node.admin_token())

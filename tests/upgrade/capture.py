@@ -160,9 +160,9 @@ def populate(deployment: Deployment) -> dict[str, Any]:
     remote = Client(remote_node, records["site"])
     remote.s3.create_bucket(Bucket=site.CHECKPOINT_BUCKET)
 
-    # A standalone node gets its object backend only now, so that the earlier volumes are in files.
     sections = site.remote_config(remote_node) + iam.CONFIG + audit.CONFIG
-    sections += "" if is_cluster else object_volumes.CONFIG
+    # Up to release 0.3.0, a standalone node has no object backend by default.
+    sections += "" if object_volumes.CONFIG in (first.folder / "kodiak.toml").read_text() else object_volumes.CONFIG
     client = restart_with(deployment, lambda config: config + sections)
     records["iam"] = iam.populate(client, first)
     records["object_volumes"] = object_volumes.populate(client, first, has_journals=is_cluster)

@@ -36,8 +36,9 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 pub use api::actions;
 pub use clients::Glance;
 pub use deployment::{Deployment, Role};
-pub use drivers::{release_usual_group, stop_idle_exports, take_usual_group};
+pub use drivers::{exports_in_use, release_usual_group, stop_idle_exports, take_usual_group};
 pub use manager::{Dependencies, Risks, Volumes, risks};
+pub use model::{StoreRank, Survives};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
 pub use tasks::settle_disks;
 
@@ -87,6 +88,8 @@ impl Volumes {
         let unseen = api::unseen::Unseen { volumes: self.clone(), gate: gate.clone() };
         let routes = routes.into_router(self.clone(), gate);
         let routes = routes.layer(middleware::from_fn_with_state(unseen, api::unseen::hide));
+        let routes =
+            routes.layer(middleware::map_response_with_state(self.clone(), api::protection::replicate));
         // The path is put right before the routes look at it.
         let router = Router::new()
             .fallback_service(routes)

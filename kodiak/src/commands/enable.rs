@@ -7,14 +7,20 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use kodiak_node::config::data;
-use kodiak_node::config::settings::Settings;
+use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::control_plane::descriptor::{
     Descriptor, NewService, SERVICES, member_address, port_or_free,
 };
+use kodiak_node::control_plane::volume::missing_shared_backend;
 use kodiak_node::output::say;
+use toml_edit::{DocumentMut, Item, Table, value};
 
 const EXAMPLES: &str = "Example: kodiak enable network compute --data /srv/kodiak
-This appends a section with default settings to kodiak.toml for each service. They run after the next start.";
+This appends a section with default settings to kodiak.toml for each service. They run after the next start.
+
+Example: kodiak enable volume-store
+This adds a volume backend in the object store. New disks stay where they went before, unless you add --default.";
+const VOLUME_STORE: &str = "volume-store";
 
 /// See `kodiak enable --help`.
 #[derive(Args, Debug)]
@@ -22,8 +28,11 @@ This appends a section with default settings to kodiak.toml for each service. Th
 pub struct Enable {
     /// The services to add. Each requires identity.
     #[arg(required = true, value_name = "SERVICE")]
-    #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name).chain(["identity"])))]
+    #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name).chain(["identity", VOLUME_STORE])))]
     services: Vec<String>,
+    /// With volume-store: put new volumes and root disks in the object store by default.
+    #[arg(long)]
+    default: bool,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -36,6 +45,9 @@ pub fn run(arguments: Enable) -> Result<()> {
     let mut settings = Settings::load(&file)?;
     let before = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let (mut text, mut report) = (before.clone(), Vec::new());
+    let wants_store = arguments.services.iter().any(|name| name == VOLUME_STORE);
+    ensure!(wants_store || !arguments.default, "--default applies only to {VOLUME_STORE}");
+    let defaults = settings.volume_defaults.clone();
     let wants_identity = arguments.services.iter().any(|name| name == "identity");
     if wants_identity && settings.identity.is_some() {
         report.push("identity is already enabled.".into());
@@ -70,10 +82,14 @@ pub fn run(arguments: Enable) -> Result<()> {
         text = format!("{text}\n{}", toml::to_string_pretty(&toml::Table::from_iter([section]))?);
         report.push(format!("Enabled {name} on {listen}. {note}").trim_end().to_owned());
     }
+    if settings.volume_defaults != defaults {
+        set(&mut text, &["volume_defaults"], "placement", "auto")?;
+    }
+    if wants_store {
+        report.extend(add_store(&mut text, &settings, arguments.default)?);
+    }
     if text != before {
-        kodiak_node::config::settings::units::parse(&text)
-            .context("cannot extend the configuration")?
-            .check()?;
+        units::parse(&text).context("cannot extend the configuration")?.check()?;
         data::write_secret(&file, text.as_bytes())?;
         report.push(format!(
             "Restart to apply: kodiak down --keep-guests --data {0} && kodiak up -d --data {0}",
@@ -81,6 +97,57 @@ pub fn run(arguments: Enable) -> Result<()> {
         ));
     }
     say!("{}", report.join("\n"));
+    Ok(())
+}
+
+/// Adds an `object` backend to the text of a configuration. Returns the lines to print.
+fn add_store(text: &mut String, settings: &Settings, as_default: bool) -> Result<Vec<String>> {
+    ensure!(
+        settings.volume.is_some(),
+        "{VOLUME_STORE} requires the volume service: run `kodiak enable volume`"
+    );
+    let mut report = Vec::new();
+    if let Some(name) = missing_shared_backend(settings) {
+        if text.parse::<DocumentMut>()?["volume"].get("backend").is_none() {
+            // The default backend applies only while the file names none.
+            set(text, &["volume", "backend", "file"], "driver", "file")?;
+            set(text, &["volume", "backend", "file"], "folder", "volumes")?;
+        }
+        set(text, &["volume", "backend", name], "driver", "object")?;
+        report.push(format!("Added the volume backend {name}, in the object store."));
+        if settings.volume_defaults.is_default() && !as_default && settings.cluster.folder.is_none() {
+            // By capacity, the new backend would take every volume. A member follows its peers, which have one.
+            set(text, &["volume_defaults"], "placement", "local")?;
+            report
+                .push("New disks stay outside the store. To change that, repeat this with --default.".into());
+        }
+    } else {
+        report.push(format!("{VOLUME_STORE} is already enabled."));
+    }
+
+    if as_default {
+        set(text, &["volume_defaults"], "placement", "store")?;
+        report.push("New volumes and root disks go to the store.".into());
+    }
+    report.push(
+        "Move existing disks with `kodiak volume move-to-store` and `kodiak server move-to-store`.".into(),
+    );
+    Ok(report)
+}
+
+/// Sets a key, and creates the tables of its section.
+fn set(text: &mut String, section: &[&str], key: &str, new: &str) -> Result<()> {
+    let mut document: DocumentMut = text.parse()?;
+    let mut item = document.as_item_mut();
+    for name in section {
+        let mut table = Table::new();
+        table.set_implicit(true);
+        let empty =
+            if item.is_inline_table() { value(table.into_inline_table()) } else { Item::Table(table) };
+        item = item[*name].or_insert(empty);
+    }
+    item[key] = value(new);
+    *text = document.to_string();
     Ok(())
 }
 

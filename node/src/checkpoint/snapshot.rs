@@ -13,6 +13,7 @@ use kodiak_service::db::{Database, DatabaseSettings, Migration, Row, Value, exec
 use kodiak_service::nbd::Device;
 use kodiak_service::values;
 
+use crate::control_plane::backup::changes::stop_capture;
 use crate::control_plane::control::truncate_wal;
 use crate::layout::count;
 
@@ -99,6 +100,7 @@ impl Snapshot {
     pub async fn take(database: &Database, path: &Path) -> Result<Snapshot> {
         database.snapshot_to(path, &SERVICES).await.context("cannot copy the database")?;
         let snapshot = Snapshot::open(path).await?;
+        stop_capture(&snapshot.0.db).await?;
         snapshot.0.query(PREPARE, values![]).await?;
         Ok(snapshot)
     }

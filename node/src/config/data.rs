@@ -156,6 +156,7 @@ pub fn settings(
         image: None,
         image_catalogue: None,
         volume: None,
+        volume_defaults: Default::default(),
         network: None,
         compute: None,
         host: Default::default(),

@@ -30,6 +30,7 @@ pub use issuer::IssuerSettings;
 pub use keystone_roles::RoleSettings;
 pub use remote::RemoteSettings;
 pub use tls::{ForwardingSettings, TlsSettings};
+pub use volume_defaults::{VolumeDefaults, VolumePlacement};
 pub use webhook::WebhookSettings;
 
 mod audit;
@@ -41,6 +42,7 @@ mod remote;
 pub mod services;
 pub(super) mod tls;
 pub mod units;
+mod volume_defaults;
 mod webhook;
 mod website;
 
@@ -100,6 +102,9 @@ pub struct Settings {
     /// Cinder, which is served if this section is there. Its users are those of `[identity]` or `[proxy.keystone]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<kodiak_volume::Settings>,
+    /// Whether new volumes and root disks go to the object store.
+    #[serde(default, skip_serializing_if = "VolumeDefaults::is_default")]
+    pub volume_defaults: VolumeDefaults,
     /// Neutron, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<kodiak_network::Settings>,

@@ -15,6 +15,7 @@ use kodiak_proxy::store::Store;
 use kodiak_service::Error;
 use kodiak_service::chunks::find_space;
 use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Database, DatabaseSettings};
 use kodiak_service::elsewhere::Elsewhere;
 use kodiak_service::objects::Objects;
 use kodiak_service::vault::{SEAL, Vault};
@@ -28,6 +29,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::binding::NodeRecord;
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{identity, migration};
+use changes::{Position, Segments};
 pub use schedule::{State, is_enabled};
 
 /// The container of the cloud's own store, and the folder in one elsewhere.
@@ -45,6 +47,10 @@ pub struct Backups {
     /// What their names begin with; nothing in the cloud's own store.
     folder: String,
     vault: Vault,
+    /// Only the cloud's own store has a change log.
+    segments: Option<Segments>,
+    /// Where the change log continues the copy that is added next.
+    position: Option<Position>,
 }
 
 /// What makes pieces a copy.
@@ -57,13 +63,16 @@ struct Head {
     space: String,
     /// The file of that name, if there was one.
     openrc: Option<String>,
+    /// The first segment of the change log that the copy may lack.
+    changes: Option<Position>,
 }
 
 impl Backups {
     /// Those in the cloud's own store.
     pub fn own(store: Arc<Store>, settings: &Settings) -> Result<Backups> {
+        let segments = Some(Segments(Arc::new(Inside::new(store.clone(), changes::CONTAINER))));
         let objects = Arc::new(Inside::new(store, PLACE));
-        Ok(Backups { objects, folder: String::new(), vault: vault(settings)? })
+        Ok(Backups { objects, folder: String::new(), vault: vault(settings)?, segments, position: None })
     }
 
     /// Those in a store elsewhere, in a folder that only clouds with this `identity.key` have.
@@ -75,7 +84,7 @@ impl Backups {
         let key = std::fs::read_to_string(master_key(settings)?)?;
         let whose = Sha256::new().chain_update("kodiak copies of the state").chain_update(key.trim());
         let folder = format!("{PLACE}/{}/", &hex::encode(whose.finalize())[..32]);
-        Ok(Backups { objects, folder, vault })
+        Ok(Backups { objects, folder, vault, segments: None, position: None })
     }
 
     /// When those were made that there are, the oldest first.
@@ -129,7 +138,7 @@ impl Backups {
                  `kodiak identity restore --from`, or delete {} if they are no longer needed",
                 self.folder
             );
-            if head.digest == digest {
+            if head.digest == digest && head.changes == self.position {
                 return Ok(None);
             }
             // A restore takes the last name, also after a clock was ahead.
@@ -139,20 +148,34 @@ impl Backups {
         let pieces = file.metadata().await?.len().div_ceil(PIECE as u64);
         for number in 0..pieces {
             let sealed = self.vault.seal_bytes(&purpose(&time, number, pieces), &next(&mut file).await?)?;
-            self.objects.put(&self.piece(&time, number), sealed.into()).await?;
+            if let Err(error) = self.objects.put(&self.piece(&time, number), sealed.into()).await {
+                if matches!(error, Error::Full(_)) {
+                    // Repeated attempts would otherwise take all space that is freed.
+                    let _ = self.tidy(&known).await;
+                }
+                return Err(error.into());
+            }
         }
-        let head = serde_json::to_vec(&Head { pieces, digest, space: space.to_owned(), openrc })?;
+        let changes = self.position.clone();
+        let head = serde_json::to_vec(&Head { pieces, digest, space: space.to_owned(), openrc, changes })?;
         let sealed = self.vault.seal_bytes(&purpose_of_head(&time), &head)?;
         self.objects.put(&self.name(&time), sealed.into()).await?;
         known.push(time);
+        if let Err(error) = self.expire(&known, keep).await {
+            tracing::warn!("failed to delete old database backups: {error:#}");
+        }
+        Ok(known.pop())
+    }
+
+    /// Deletes all but the newest `keep` of the `known` copies.
+    async fn expire(&self, known: &[String], keep: usize) -> Result<()> {
         let expired = known.len().saturating_sub(keep.max(1));
         for pair in known.windows(2).take(expired) {
             if self.is_superseded(&pair[0], &pair[1]).await? {
                 self.objects.delete(&self.name(&pair[0])).await?;
             }
         }
-        self.tidy(&known[expired..]).await?;
-        Ok(known.pop())
+        self.tidy(&known[expired..]).await
     }
 
     /// Whether the next copy is of the same database. The last copy of a replaced database never expires, and neither
@@ -241,6 +264,16 @@ impl Backups {
         target.sync_all().await?;
         Ok(head)
     }
+
+    /// Brings a copy that [`Backups::write`] has written up to date. Returns whether it has a change log.
+    async fn replay(&self, head: Option<&Head>, copy: &DatabaseSettings) -> Result<bool> {
+        let Some(segments) = &self.segments else { return Ok(false) };
+        let Some(position) = head.and_then(|head| head.changes.clone()) else { return Ok(false) };
+        let database = Database::open_unmigrated(copy).await?;
+        let replayed = segments.replay(&database, &self.vault, position).await;
+        database.close().await;
+        Ok(replayed.map(|()| true)?)
+    }
 }
 
 /// A piece opens only in its place, of its copy, with all the others.
@@ -309,6 +342,8 @@ fn with_end(file: &Path, end: &str) -> PathBuf {
 
 /// Puts the copy of this time, or the newest one, in the place of the database of a data folder; its time. Tokens that had ended
 /// since then would be good again, so all end.
+///
+/// Without a time, it also replays the change log, and the result says so.
 pub async fn restore(
     backups: Backups,
     (settings, folder): (&Settings, &Path),
@@ -335,6 +370,12 @@ pub async fn restore(
         }
     }
     let head = backups.write(chosen, &restored.database.file).await?;
+    let replay = backups.replay(head.as_ref().filter(|_| time.is_none()), &restored.database);
+    let is_current = replay.await.with_context(|| {
+        format!(
+            "cannot apply the changes since backup {chosen}. To give them up, run `kodiak identity restore --copy {chosen}`"
+        )
+    })?;
     let database = identity::open_database(&restored).await?;
     identity::open(&restored, database.clone()).await?.end_all_tokens().await?;
     stale::correct(&database, settings).await?;
@@ -349,9 +390,10 @@ pub async fn restore(
         data::write_secret(&folder.join(identity::OPENRC), openrc.as_bytes())?;
     }
     replace(&settings.database.file, &restored.database.file).await?;
-    Ok(chosen.clone())
+    Ok(if is_current { format!("{chosen} and the changes since then") } else { chosen.clone() })
 }
 
+pub(crate) mod changes;
 mod schedule;
 mod stale;
 #[cfg(test)]

@@ -14,9 +14,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::config::settings::Settings;
+use crate::control_plane::backup::changes::{self, ChangeLog, Segments};
 use crate::control_plane::backup::{self, State};
 use crate::control_plane::objects::Inside;
-use crate::control_plane::{binding, identity};
+use crate::control_plane::{binding, identity, survival};
 
 /// The container of the chunks.
 pub const CHUNKS: &str = "chunks";
@@ -66,6 +67,7 @@ pub struct Control {
     pub log: Log,
     tasks: JoinSet<()>,
     backup_requests: Option<mpsc::Receiver<BackupRequest>>,
+    changes: Option<Arc<ChangeLog>>,
 }
 
 impl Control {
@@ -79,6 +81,11 @@ impl Control {
             return Ok(None);
         }
         let (database, watcher) = binding::open(settings, store).await?;
+        if settings.database.url.is_none()
+            && let Err(error) = changes::stop_capture(&database).await
+        {
+            tracing::warn!(%error, "failed to remove the previous process's change log from the database");
+        }
         let queue =
             Queue::open(settings.queue.clone(), database.clone()).await.context("cannot open the queue")?;
         let chunks = open_chunks(settings, store, database.clone()).await?;
@@ -91,8 +98,33 @@ impl Control {
         });
         tasks.spawn(queue.clone().background(stopped.clone()));
         let (sender, backup_requests) = backup::is_enabled(settings).then(|| mpsc::channel(1)).unzip();
+        let changes = sender.clone().map(|backups| {
+            let store = store.clone();
+            let segments = Segments(Arc::new(Inside::new(store.clone(), changes::CONTAINER)));
+            let is_redundant = move || survival::is_redundant(&store.current_map());
+            Arc::new(ChangeLog::new(database.clone(), segments, backups, is_redundant))
+        });
+        if let Some(changes) = changes.clone() {
+            chunks.set_database_replica(changes.clone());
+            let mut stop = stopped.clone();
+            tasks.spawn(async move {
+                tokio::select! {
+                    () = changes.follow() => {}
+                    _ = stop.changed() => {}
+                }
+            });
+        }
         tasks.spawn(chunks.clone().background_with_backups(sender, stopped.clone()));
-        Ok(Some(Control { database, queue, chunks, store: store.clone(), log, tasks, backup_requests }))
+        Ok(Some(Control {
+            database,
+            queue,
+            chunks,
+            store: store.clone(),
+            log,
+            tasks,
+            backup_requests,
+            changes,
+        }))
     }
 
     /// Copies the state into the stores, with the administrator's password in a `folder` of `kodiak up`. Copies are sealed with
@@ -110,6 +142,7 @@ impl Control {
                 chunks: self.chunks.clone(),
                 openrc: folder.map(|folder| folder.join(identity::OPENRC)),
                 settings: settings.clone(),
+                changes: self.changes.clone(),
             };
             self.tasks.spawn(state.keep_copies(self.backup_requests.take(), stopped.clone()));
         }
@@ -118,5 +151,10 @@ impl Control {
     /// Waits until everything has ended.
     pub async fn end(self) {
         self.tasks.join_all().await;
+        if let Some(changes) = self.changes
+            && let Err(error) = changes.close().await
+        {
+            tracing::warn!(%error, "failed to copy the database's last changes to the object store");
+        }
     }
 }

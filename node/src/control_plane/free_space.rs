@@ -1,4 +1,4 @@
-//! Measures how much more volume data the object store can take.
+//! Measures how much more volume data the object store can take, and how well it protects that data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,12 +8,14 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use kodiak_proxy::store::{Store, StoreError};
 use kodiak_storage_api::{DeviceIndex, ErasureCode, Map, PolicyIndex, StorageNode, Tree};
-use kodiak_volume::Volumes;
+use kodiak_volume::{StoreRank, Survives, Volumes};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::config::settings::VolumePlacement;
 use crate::control_plane::control::CHUNKS;
 use crate::control_plane::objects::ACCOUNT;
+use crate::control_plane::survival::{self, Devices};
 use crate::metrics::Sources;
 use crate::query::Query;
 use crate::report::Report;
@@ -35,10 +37,7 @@ impl Gauge {
     pub async fn keep_reporting(self, volumes: Volumes, mut stop: watch::Receiver<bool>) {
         let reporting = async {
             loop {
-                match self.measure().await {
-                    Ok(bytes) => volumes.set_store_free_space(bytes),
-                    Err(error) => tracing::debug!(%error, "failed to measure the object store's free space"),
-                }
+                self.report(&volumes).await;
                 sleep(INTERVAL).await;
             }
         };
@@ -48,17 +47,50 @@ impl Gauge {
         }
     }
 
-    async fn measure(&self) -> Result<u64> {
-        let policy = match self.store.container(ACCOUNT, CHUNKS).await {
-            Err(StoreError::NoAccount | StoreError::NoContainer) => {
-                self.store.current_map().internal_policy()
-            }
-            info => info?.directory.policy,
-        };
-        let reports = self.reports().await;
+    /// Passes one measurement to the volume service.
+    pub async fn report(&self, volumes: &Volumes) {
+        if let Err(error) = self.measure(volumes).await {
+            tracing::debug!(%error, "failed to measure the object store");
+        }
+    }
 
+    async fn measure(&self, volumes: &Volumes) -> Result<()> {
+        let container = self.store.container(ACCOUNT, CHUNKS).await;
+        let reports = self.reports().await;
         let map = self.store.current_map();
-        tokio::task::spawn_blocking(move || usable_bytes(&map, policy, &reports)).await?
+        let policy = container.as_ref().map_or(map.internal_policy(), |info| info.directory.policy);
+        let is_readable = matches!(container, Ok(_) | Err(StoreError::NoAccount | StoreError::NoContainer));
+
+        let settings = self.sources.health.settings().clone();
+        let is_database_safe = settings.database.url.is_some() || volumes.has_database_replica();
+        // A standalone node's PostgreSQL is often on one of its own disks.
+        let is_database_unknown = settings.database.url.is_some() && settings.cluster.folder.is_none();
+        let measuring = tokio::task::spawn_blocking(move || {
+            let survives = |counted| survival::of_policy(&map, policy, &reports, counted);
+            let rank = match settings.volume_defaults.placement {
+                VolumePlacement::Capacity => StoreRank::Equal,
+                VolumePlacement::Store => StoreRank::First,
+                // A failure must not send new volumes to a local disk.
+                VolumePlacement::Auto if !map.has_one_node() && survival::is_redundant(&map) => {
+                    StoreRank::First
+                }
+                VolumePlacement::Auto if survives(Devices::All)? >= Survives::Disk => StoreRank::First,
+                VolumePlacement::Auto if settings.cluster.folder.is_some() => StoreRank::Equal,
+                VolumePlacement::Auto | VolumePlacement::Local => StoreRank::Last,
+            };
+            anyhow::Ok((usable_bytes(&map, policy, &reports)?, survives(Devices::Complete)?, rank))
+        });
+        let (free_bytes, survives, rank) = measuring.await??;
+
+        if is_readable {
+            volumes.set_store_free_space(free_bytes);
+        }
+        let survives = match survives {
+            _ if !is_readable || !is_database_safe => Survives::Nothing,
+            Survives::Disk if is_database_unknown => Survives::Unknown,
+            measured => measured,
+        };
+        Ok(volumes.set_store_protection(survives, rank).await?)
     }
 
     /// The reports of the nodes that respond, by name.
@@ -83,7 +115,7 @@ impl Gauge {
 /// A number for each device, by the address of its node's object and its index there.
 type PerDevice = HashMap<(usize, DeviceIndex), u64>;
 
-fn key(node: &Arc<dyn StorageNode>, device: DeviceIndex) -> (usize, DeviceIndex) {
+pub fn key(node: &Arc<dyn StorageNode>, device: DeviceIndex) -> (usize, DeviceIndex) {
     (Arc::as_ptr(node).addr(), device)
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod objects;
 pub(crate) mod services;
 pub(crate) mod state;
 pub(crate) mod supervisor;
+mod survival;
 pub(crate) mod verifier;
 pub mod volume;
 pub(crate) mod wiring;

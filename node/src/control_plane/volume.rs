@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use kodiak_service::serve;
 use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
 
-use crate::config::settings::Settings;
+use crate::config::settings::{Settings, VolumePlacement};
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
@@ -25,7 +25,7 @@ pub const SHARED_CAPACITY: u64 = 10_240;
 pub const SERVICE: Descriptor = Descriptor {
     name: "volume",
     help: "Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0 \
-           on first start, volumes are stored as files even if an LVM volume group is available",
+           on first start, an available LVM volume group is not used",
     port: 8776,
     catalog: &[
         Entry { kind: "block-storage", name: "cinder", path: "/v3" },
@@ -42,6 +42,9 @@ pub const SERVICE: Descriptor = Descriptor {
 /// volume group for that. A cloud on free ports is there for a while, as those of tests are, and leaves the machine's disks alone.
 fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_>) -> Result<Option<String>> {
     let mut settings = kodiak_volume::Settings { listen, ..Default::default() };
+    if all.volume_defaults.is_default() {
+        all.volume_defaults.placement = VolumePlacement::Auto;
+    }
     if all.cluster.folder.is_some() {
         let host = all.cluster.node.clone();
         all.volume = Some(kodiak_volume::Settings { host, ..cluster_wide(&settings) });
@@ -50,21 +53,24 @@ fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_
     let data = data.canonicalize().with_context(|| format!("cannot use {}", data.display()))?;
     let is_to_stay = listen.port() != 0;
     let take = async { if is_to_stay { kodiak_volume::take_usual_group(&data).await } else { Ok(None) } };
-    let told = match operator::runtime()?.block_on(take) {
-        Ok(None) => "Volumes are stored as files in the data directory.".into(),
+    let local = match operator::runtime()?.block_on(take) {
+        Ok(None) => "as files in the data directory.".into(),
         Ok(Some((group, pool))) => {
             let thin = pool.as_ref().map_or("no thin pool".into(), |pool| format!("thin pool {pool}"));
-            let told = format!("Volumes are stored in LVM volume group {group}, with {thin}.");
+            let told = format!("in LVM volume group {group}, with {thin}.");
             settings.backends = [("lvm".into(), BackendSettings::Lvm { group, pool })].into();
             told
         }
         Err(error) => {
             let why = error.source().map_or_else(|| error.to_string(), ToString::to_string);
-            format!("Volumes are stored as files because the LVM volume group cannot be used ({why}).")
+            format!("as files because the LVM volume group cannot be used ({why}).")
         }
     };
+    settings.backends.insert("store".into(), BackendSettings::Object { capacity: SHARED_CAPACITY });
     all.volume = Some(settings);
-    Ok(Some(told))
+    Ok(Some(format!(
+        "New volumes go to the object store if it survives a failed disk. Otherwise they are stored {local}"
+    )))
 }
 
 fn is_shared(backend: &BackendSettings) -> bool {
@@ -142,6 +148,14 @@ async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
     if role != Role::Api && section(wiring.settings)?.backends.values().any(is_shared) {
         let node = wiring.settings.cluster.node.clone();
         let gauge = Gauge { node, store: store.clone(), sources: wiring.sources.clone() };
+        if wiring.settings.cluster.folder.is_none() {
+            // The first request must find the default. A member would have to wait for its peers.
+            gauge.report(&volumes).await;
+        }
+        // An upgrade must not open a backend that the operator has limited to private types.
+        if !wiring.settings.volume_defaults.is_default() {
+            volumes.ensure_store_type().await?;
+        }
         wiring.tasks.spawn(gauge.keep_reporting(volumes.clone(), wiring.stopped.clone()));
     }
     wiring.volumes = Some(volumes.clone());

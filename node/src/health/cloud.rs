@@ -36,11 +36,16 @@ impl CloudSource {
     /// Covers the services of other nodes too, so that a node that is down hides nothing.
     pub(super) async fn read(&self, settings: &Settings) -> Result<Cloud> {
         let mut cloud = Cloud::default();
+        let has_replica = self.volumes.as_ref().is_some_and(Volumes::has_database_replica);
+        let is_database_local = settings.database.url.is_none() && !has_replica;
+        let mut enable = "Add the volume service with `kodiak enable volume`. ";
         if self.database.has_table("volumes").await? {
             let risks = kodiak_volume::risks(&self.database).await?;
+            enable = if risks.has_store { "" } else { "Add a backend with `kodiak enable volume-store`. " };
             for (backend, volumes) in risks.local_volumes {
                 cloud.shared.push(Code::LOCAL_VOLUMES.finding(format!(
-                    "Backend {backend} has {} without a replica. Use an `object` backend, or keep backups.",
+                    "Backend {backend} has {} without a replica. {enable}Run `kodiak volume move-to-store VOLUME`, \
+                     or keep backups.",
                     count(volumes, "volume")
                 )));
             }
@@ -49,7 +54,7 @@ impl CloudSource {
                     "Backend {backend} runs an older release, so whether its volumes have replicas is unknown."
                 )));
             }
-            for backend in risks.backends_with_write_logs {
+            for backend in risks.backends_with_write_logs.iter().filter(|_| is_database_local) {
                 cloud.shared.push(Code::LOCAL_STATE.finding(format!(
                     "The latest writes to the attached volumes of {backend} are only in its node's data directory."
                 )));
@@ -61,14 +66,15 @@ impl CloudSource {
             let risks = kodiak_compute::risks(&self.database).await?;
             if risks.local_servers > 0 {
                 cloud.shared.push(Code::LOCAL_SERVER_DISKS.finding(format!(
-                    "The local disks of {} have no replica. Use highly available servers, or keep backups.",
+                    "The local disks of {} have no replica. {enable}Run `kodiak server move-to-store SERVER`, \
+                     or keep backups.",
                     count(risks.local_servers, "server")
                 )));
             }
             cloud.add_schedules("server", &risks.stopped_schedules);
         }
 
-        if settings.database.url.is_none() {
+        if is_database_local {
             let is_member = settings.cluster.folder.is_some();
             if self.has_rows("volume_objects", "SELECT disk FROM volume_objects LIMIT 1").await?
                 || is_member && self.has_rows("chunks", "SELECT id FROM chunks LIMIT 1").await?

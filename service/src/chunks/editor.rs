@@ -14,6 +14,7 @@
 //! - or in the log, synced, if that is as good: the store has nothing on other machines ([`Objects::is_here`]), and the rows
 //!   are a file on the disk that has the log. A disk that dies takes rows and log then, and without the rows nobody would find
 //!   what the store has. This is decided anew at each flush: a cloud that has grown brings everything to the store at the next one.
+//!   The log is never enough while the database has a [replica](super::DatabaseReplica).
 //!
 //! [`Editor::settle`] and [`Editor::copy`] always fold.
 //!
@@ -374,7 +375,9 @@ impl Disk {
     /// Whether the log, once synced, is as good as the store. Nobody else can have opened this then, and deleted the log: the
     /// store is part of this process.
     fn may_stay_in_log(&self) -> bool {
-        self.is_beside && self.chunks.objects(OWN).is_ok_and(|objects| objects.is_here())
+        self.is_beside
+            && self.chunks.database_replica().is_none()
+            && self.chunks.objects(OWN).is_ok_and(|objects| objects.is_here())
     }
 
     pub fn wants_journal(&self) -> bool {

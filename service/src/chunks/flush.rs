@@ -113,9 +113,12 @@ impl Disk {
             stored: stored.iter().filter_map(|it| it.new).collect(),
             positions: stored.into_iter().flat_map(|it| it.rows).collect(),
         };
-        if let Err(error) =
-            self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await
-        {
+        let mut spliced =
+            self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await;
+        if spliced.is_ok() {
+            spliced = self.chunks.sync_replica().await;
+        }
+        if let Err(error) = spliced {
             if store::is_lost(&error) {
                 self.journal.fence();
             }

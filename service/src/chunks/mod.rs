@@ -67,6 +67,7 @@ mod pins;
 mod power_tests;
 mod random;
 mod reader;
+mod replica;
 mod space;
 mod store;
 mod sweep;
@@ -77,8 +78,8 @@ mod writer;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -102,6 +103,7 @@ pub use marks::mark;
 pub use pins::Pins;
 pub use random::Random;
 pub use reader::Reader;
+pub use replica::DatabaseReplica;
 pub use space::{ensure_space, find_space, has_own_chunks};
 pub use sweep::BackupRequest;
 pub use writer::{Gather, Writer, Written};
@@ -175,6 +177,7 @@ struct Parts {
     names: Names,
     /// See [`Chunks::set_older_release`].
     has_older_release: AtomicBool,
+    replica: OnceLock<Arc<dyn DatabaseReplica>>,
 }
 
 /// Lets go of something, in the transaction that takes away what named it. Who reads it may go on for a while.
@@ -219,6 +222,7 @@ impl Chunks {
             kept,
             names,
             has_older_release: false.into(),
+            replica: OnceLock::new(),
         })))
     }
 

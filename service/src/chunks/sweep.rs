@@ -126,6 +126,7 @@ impl Chunks {
             if freed.is_empty() {
                 return Ok(());
             }
+            self.sync_replica_for_deletion().await?;
             let names: Vec<String> = freed.iter().map(|chunk| self.name(chunk)).collect();
             let deleted = stream::iter(names).map(|name| async move { objects.delete(&name).await });
             deleted.buffer_unordered(AT_ONCE).try_collect::<()>().await?;

@@ -104,6 +104,8 @@ async fn versions(db: &mut Write, sql: &'static str, service: &str) -> Result<BT
 /// Runs a migration's statements. They have no time limit, so a dead connection is detected from outside.
 async fn apply(database: &Database, db: &mut Write, migration: &Migration) -> Result<(), sqlx::Error> {
     let Connections::Postgres(postgres) = &database.writers.connections else {
+        // Its triggers name every column, and would block a change of one.
+        super::stop_capture(db).await?;
         return db.execute(AssertSqlSafe(migration.sql)).await.map(drop);
     };
     let pool = postgres.pool().await?;

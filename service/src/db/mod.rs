@@ -9,6 +9,7 @@
 //! PostgreSQL may fail or go silent. `timeouts` has the limits on every wait, and `postgres` reconnects.
 
 mod bulk;
+mod capture;
 mod failure;
 mod group;
 mod listener;
@@ -42,6 +43,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use bulk::Bulk;
+pub use capture::stop_capture;
 pub use failure::is_transient;
 pub use group::Work;
 pub(crate) use listener::Listener;

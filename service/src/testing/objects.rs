@@ -24,6 +24,7 @@ pub struct MemoryObjects {
     refuses: AtomicBool,
     is_here: AtomicBool,
     journals: AtomicBool,
+    fails_puts: AtomicBool,
     is_cut_off: AtomicBool,
 }
 
@@ -41,6 +42,11 @@ impl MemoryObjects {
     /// Has projects' containers be out of reach, or no longer.
     pub fn refuse(&self, refuses: bool) {
         self.refuses.store(refuses, Ordering::Relaxed);
+    }
+
+    /// While this is set, [`Objects::put`] stores nothing and fails.
+    pub fn fail_puts(&self, fails: bool) {
+        self.fails_puts.store(fails, Ordering::Relaxed);
     }
 
     /// Has it pass for a store of this machine only, or no longer.
@@ -88,6 +94,9 @@ impl MemoryObjects {
 #[async_trait]
 impl Objects for MemoryObjects {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
+        if self.fails_puts.load(Ordering::Relaxed) {
+            return Err(Error::Unavailable("The store refuses writes.".into()));
+        }
         self.moment().await;
         self.objects.lock().insert(name.to_owned(), bytes);
         self.moment().await;

@@ -19,6 +19,7 @@ mod manage;
 mod messages;
 mod metadata;
 mod operation;
+pub mod protection;
 mod quotas;
 mod schedules;
 pub mod service_token;
@@ -38,6 +39,7 @@ pub fn routes() -> Routes<Volumes> {
     discovery::routes()
         .and(volumes::routes())
         .and(actions::routes())
+        .and(protection::routes())
         .and(metadata::routes())
         .and(snapshots::routes())
         .and(attachments::routes())
@@ -52,6 +54,7 @@ pub fn routes() -> Routes<Volumes> {
         .and(manage::routes())
         .and(messages::routes())
         .and(quotas::routes())
+        .and(schedules::routes())
         .and(operation::routes())
         .and(logs::routes())
         .and(operation::cleanup_routes())

@@ -238,6 +238,7 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
     let hints = hints.resolve(&volumes, &call).await?;
     let wanted = Wanted { hints, ..wanted(&volumes, &call, sent.body.volume).await? };
     call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
+    volumes.check_new_schedule(call.project()?, &wanted.metadata, wanted.final_size()?).await?;
     let make = sent.once.run(&volumes.db, (volumes.clone(), call, wanted), |(volumes, call, wanted), db| {
         Box::pin(async move {
             let volume = volumes.create(db, &call.who()?, wanted).await?;
@@ -331,6 +332,11 @@ async fn update(
     if call.knows(53) && changes.name.is_none() && changes.description.is_none() && changes.metadata.is_none()
     {
         return Err(Error::invalid("Specify a name, a description or metadata."));
+    }
+    if let Some(metadata) = &changes.metadata {
+        let metadata = Attributes::from(metadata.clone());
+        call.permit_volume_metadata(&volume.project_id, &volume.metadata, &metadata)?;
+        volumes.check_schedule_change(&volume, &metadata).await?;
     }
     let change = |volume: &mut Volume| {
         if let Some(name) = changes.name {

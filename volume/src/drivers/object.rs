@@ -3,9 +3,11 @@
 //! The bytes are chunks there, and a disk is a manifest that names them. Copies name the same ones, and whoever writes to
 //! a disk gives it new ones. What a client has flushed is in the store, with as many replicas as its policy says; what it has
 //! only written is in a log of this machine's for a few seconds, in case this process dies before the client does. Where the
-//! store is nothing but this machine, what was flushed may be in the log too, for a minute: `service/src/chunks/editor.rs`.
+//! store has a single replica, what was flushed may be in the log too, for a minute: `service/src/chunks/editor.rs`.
 
-use std::collections::HashMap;
+mod spares;
+
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -39,13 +41,23 @@ pub struct ObjectDriver {
     logs: PathBuf,
     /// Those that are in use: a disk is opened once.
     open: Mutex<HashMap<Disk, Weak<Editor>>>,
+    /// The manifests of snapshots that need no spare.
+    small_manifests: Mutex<HashSet<String>>,
 }
 
 impl ObjectDriver {
     /// A back end of this name, in the store that has the backups. `logs`: a folder that nobody else may enter.
     pub fn new(name: &str, capacity: u64, logs: &Path, (db, chunks): (Database, Chunks)) -> ObjectDriver {
         let (name, logs) = (name.to_owned(), logs.to_owned());
-        ObjectDriver { name, db, chunks, capacity, logs, open: Mutex::default() }
+        ObjectDriver {
+            name,
+            db,
+            chunks,
+            capacity,
+            logs,
+            open: Mutex::default(),
+            small_manifests: Mutex::default(),
+        }
     }
 
     fn key(&self, disk: &Disk) -> String {
@@ -71,16 +83,22 @@ impl ObjectDriver {
         Ok(editor)
     }
 
+    async fn release(&self, db: &mut Connection, disk: &Disk) -> Result<()> {
+        if let Some(old) = self.manifest(db, disk).await? {
+            spares::release(db, &old).await?;
+            chunks::release(db, &old).await?;
+            execute(db, "DELETE FROM volume_objects WHERE disk = $1", values![self.key(disk)]).await?;
+            // Afterwards nobody would know its name.
+            self.chunks.discard_log(&old, &self.logs).await?;
+        }
+        Ok(())
+    }
+
     /// Gives a disk other bytes, and lets go of those that it had: in one transaction.
     async fn replace(&self, disk: &Disk, written: Option<&Written>) -> Result<()> {
         let mut open = self.open.lock().await;
         let mut db = self.db.write().await?;
-        if let Some(old) = self.manifest(&mut db, disk).await? {
-            chunks::release(&mut db, &old).await?;
-            execute(&mut db, "DELETE FROM volume_objects WHERE disk = $1", values![self.key(disk)]).await?;
-            // Afterwards nobody would know its name.
-            self.chunks.discard_log(&old, &self.logs).await?;
-        }
+        self.release(&mut db, disk).await?;
         if let Some(written) = written {
             let sql = "INSERT INTO volume_objects (disk, manifest) VALUES ($1, $2)";
             execute(&mut db, sql, values![self.key(disk), written.id]).await?;
@@ -124,8 +142,15 @@ impl Driver for ObjectDriver {
     }
 
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
+        if matches!(from, Disk::Snapshot(_)) && self.take_spare(from, to, size).await? {
+            return Ok(());
+        }
         let copied = self.editor(from).await?.snapshot().await?;
         self.replace(to, Some(&Written { size: size.max(copied.size), ..copied })).await
+    }
+
+    async fn prepare_copies(&self, snapshots: &[Disk]) -> Result<()> {
+        self.create_spares(snapshots).await
     }
 
     async fn resize(&self, disk: &Disk, size: u64) -> Result<()> {

@@ -16,11 +16,14 @@ mod marks;
 mod moves;
 mod place;
 mod presence;
+mod protection;
 mod quotas;
 mod records;
 mod relocate;
 mod resume;
+pub(crate) mod revert;
 mod risks;
+pub(crate) mod schedule_quota;
 mod schedules;
 #[cfg(test)]
 mod shared_tests;
@@ -63,7 +66,7 @@ use crate::deployment::{Deployment, Role};
 use crate::drivers::{
     CinderlibDriver, Clearing, Driver, Exports, Late, LvmDriver, ObjectDriver, RbdDriver, nfs,
 };
-use crate::model::{GIB, Owned};
+use crate::model::{GIB, Owned, StoreRank, Survives};
 use crate::settings::{BackendSettings, Settings};
 use crate::store::{MIGRATIONS, install_totals};
 use crate::tasks::Backend;
@@ -101,7 +104,7 @@ pub struct Parts {
     exports: Option<Arc<Exports>>,
     images: Option<Arc<Glance>>,
     vault: Option<Arc<Vault>>,
-    chunks: Chunks,
+    pub(crate) chunks: Chunks,
     containers: Arc<dyn Containers>,
     log: Log,
     compute: Arc<OnceLock<Peer>>,
@@ -119,6 +122,8 @@ pub struct Parts {
     has_exported: watch::Sender<bool>,
     /// See [`Volumes::set_store_free_space`]. It is `u64::MAX` until the first measurement.
     store_free_bytes: AtomicU64,
+    /// See [`Volumes::set_store_protection`].
+    store_protection: parking_lot::Mutex<(Survives, StoreRank)>,
 }
 
 impl Deref for Volumes {
@@ -189,6 +194,7 @@ impl Volumes {
             is_isolated: watch::Sender::new(false),
             has_exported: watch::Sender::new(false),
             store_free_bytes: u64::MAX.into(),
+            store_protection: Default::default(),
             settings,
             db,
             queue,

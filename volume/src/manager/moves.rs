@@ -11,7 +11,7 @@ use super::{Source, Volumes, Who, again, get};
 use crate::drivers::Disk;
 use crate::model::{Service, Snapshot, Volume, VolumeStatus, VolumeType, new_id, topic};
 use crate::store;
-use crate::tasks::{MoveVolume, RekeyVolume};
+use crate::tasks::{MoveAttached, MoveVolume, RekeyVolume};
 
 impl Volumes {
     /// Begins to take a volume to a host, which is named with its back end.
@@ -39,11 +39,24 @@ impl Volumes {
         (services, kind): (&[Service], &VolumeType),
         status: VolumeStatus,
     ) -> Result<()> {
-        let from = may_leave(db, &volume).await?;
+        let is_attached = status == VolumeStatus::Retyping
+            && matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Reserved);
+        let from = if is_attached {
+            self.may_leave_attached(db, &volume).await?
+        } else {
+            may_leave(db, &volume).await?
+        };
+        not_copied(db, &volume.id).await?;
         let promised = store::promised(db).await?;
         let demand = Demand { size: volume.size, zone: None, kind };
         let mut services = services.to_vec();
         services.retain(|service| service.pool() != from);
+        if is_attached {
+            // The attachments name a socket on that node.
+            services.retain(|service| from.split('@').next() == Some(service.machine()));
+            // An older release does not know the task.
+            services.retain(|service| service.capabilities.contains_key(Service::SURVIVES));
+        }
         let chosen = choose_near(&self.settings.host, &services, &promised, demand);
         let chosen = chosen.ok_or_else(|| Error::invalid("No valid backend was found for the volume."))?;
         let sql = "SELECT host FROM volume_leftovers WHERE volume = $1";
@@ -71,7 +84,34 @@ impl Volumes {
             pools,
         };
         volume.migration_status = Some("migrating".into());
-        self.begin(db, &mut volume, (status, &topic(&task.pools.1)), &task).await
+        let topic = topic(&task.pools.1);
+        if is_attached {
+            return self.begin(db, &mut volume, (status, &topic), &MoveAttached(task)).await;
+        }
+        self.begin(db, &mut volume, (status, &topic), &task).await
+    }
+
+    /// Like [`may_leave`], for a volume with attachments. Its own node checks for clients again.
+    async fn may_leave_attached(&self, db: &mut Connection, volume: &Volume) -> Result<String> {
+        if volume.target_password.is_some() {
+            return Err(Error::invalid(format!(
+                "Volume {} is attached over iSCSI. Detach it first.",
+                volume.id
+            )));
+        }
+        let detached = Volume { status: VolumeStatus::Available, exported: false, ..volume.clone() };
+        let pool = may_leave(db, &detached).await?;
+        if is_in_store(db, &pool, &volume.id).await? {
+            // Another node could take it over, and serve it during the copy.
+            return Err(Error::invalid(format!(
+                "Volume {} must be detached to leave its backend.",
+                volume.id
+            )));
+        }
+        if self.exports.as_ref().is_some_and(|exports| exports.is_used(&volume.id)) {
+            return Err(MoveAttached::refusal(&volume.id));
+        }
+        Ok(pool)
     }
 
     /// Migrates within shared storage. A copy would overwrite its own source, and the cleanup would delete the only disk.
@@ -138,7 +178,7 @@ fn sees_disks_of(service: &Service, pool: &str) -> bool {
     own == pool || (service.location().is_some() && backend_name(&own) == backend_name(pool))
 }
 
-async fn is_in_store(db: &mut Connection, pool: &str, volume: &str) -> Result<bool> {
+pub(super) async fn is_in_store(db: &mut Connection, pool: &str, volume: &str) -> Result<bool> {
     let key = format!("{}/{}", backend_name(pool), Disk::Volume(volume.to_owned()));
     Ok(row(db, "SELECT disk FROM volume_objects WHERE disk = $1", values![key]).await?.is_some())
 }
@@ -149,6 +189,11 @@ pub(super) async fn may_leave(db: &mut Connection, volume: &Volume) -> Result<St
     let free = volume.status == VolumeStatus::Available && !volume.exported && volume.group_id.is_none();
     match &volume.host {
         Some(pool) if free && snapshots.is_none() => Ok(pool.clone()),
+        Some(_) if free => Err(Error::invalid(format!(
+            "Invalid volume: Volume {} has snapshots, which cannot leave its backend. Delete them first, or replace \
+             them with backups.",
+            volume.id
+        ))),
         _ => Err(Error::invalid(format!(
             "Invalid volume: Volume {} is {}. To leave its backend it must be available, have no snapshots \
              and belong to no group.",

@@ -42,16 +42,26 @@ pub fn may_be_in(kind: &VolumeType, zone: &str) -> bool {
     kind.spec(ZONES).is_none_or(|zones| zones.split(',').any(|known| known.trim() == zone))
 }
 
+/// The running backends of the highest rank among those that the demand allows. Free space does not count, so a full
+/// store does not send volumes to a backend without replicas.
+pub fn candidates<'s>(services: &'s [Service], demand: Demand<'_>) -> Vec<&'s Service> {
+    let open = services.iter().filter(|service| service.accepts_volumes());
+    let there = open.filter(|service| demand.zone.is_none_or(|zone| service.zone == zone));
+    let mut fit: Vec<&Service> = there
+        .filter(|service| may_be_in(demand.kind, &service.zone) && meets(service, demand.kind))
+        .collect();
+    let highest = fit.iter().map(|service| service.rank(services)).max();
+    fit.retain(|service| Some(service.rank(services)) == highest);
+    fit
+}
+
 /// The back end that serves the demand and has most room, given what each pool's volumes have been promised, GiB.
 pub fn choose<'s>(
     services: &'s [Service],
     promised: &BTreeMap<String, i64>,
     demand: Demand<'_>,
 ) -> Option<&'s Service> {
-    let open = services.iter().filter(|service| service.accepts_volumes());
-    let there = open.filter(|service| demand.zone.is_none_or(|zone| service.zone == zone));
-    let fit = there.filter(|service| may_be_in(demand.kind, &service.zone) && meets(service, demand.kind));
-    let rooms = fit.map(|service| (room(service, promised), service));
+    let rooms = candidates(services, demand).into_iter().map(|service| (room(service, promised), service));
     let rooms = rooms.filter(|(room, _)| *room >= as_gb(demand.size));
     rooms.max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, service)| service)
 }
@@ -88,7 +98,7 @@ fn as_gb(size: i64) -> f64 {
 }
 
 /// Whether the back end is as the type's extra specs say.
-fn meets(service: &Service, kind: &VolumeType) -> bool {
+pub fn meets(service: &Service, kind: &VolumeType) -> bool {
     let can = serde_json::to_value(service.capabilities()).unwrap_or_default();
     kind.extra_specs.iter().all(|(name, wanted)| {
         // Names with another scope are for drivers.

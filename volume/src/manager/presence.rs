@@ -6,13 +6,14 @@ use futures_util::future::join_all;
 use kodiak_service::body::Attributes;
 use kodiak_service::db::{Connection, Record, Select, execute};
 use kodiak_service::{Result, values};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::Volumes;
 use super::risks::LOCAL_STORAGE;
 use super::upkeep::{LONGEST, late};
 use crate::deployment::Role;
-use crate::model::{Capabilities, GIB, Service, ServiceKind};
+use crate::model::{Capabilities, GIB, Service, ServiceKind, Survives};
 use crate::settings::BackendSettings;
 use crate::tasks::Backend;
 
@@ -143,5 +144,11 @@ async fn capabilities(volumes: &Volumes, backend: &Backend) -> Result<Attributes
     let settings = volumes.settings.backends.get(backend.name());
     let is_local = matches!(settings, Some(BackendSettings::File { .. } | BackendSettings::Lvm { .. }));
     all.insert(LOCAL_STORAGE.into(), is_local.into());
+    all.insert(Service::SURVIVES.into(), json!(if is_local { Survives::Nothing } else { Survives::Unknown }));
+    if backend.driver.shared_location().is_some() {
+        let (survives, rank) = *volumes.store_protection.lock();
+        all.insert(Service::SURVIVES.into(), json!(survives));
+        all.insert(Service::RANK.into(), json!(rank));
+    }
     Ok(all)
 }

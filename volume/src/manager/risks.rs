@@ -17,6 +17,8 @@ pub(super) const LOCAL_STORAGE: &str = "local_storage";
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Risks {
+    /// Whether any node has an `object` backend.
+    pub has_store: bool,
     /// The number of volumes on each `file` or `lvm` back end that has any.
     pub local_volumes: BTreeMap<String, usize>,
     /// Back ends that have volumes, and whose release does not say where it keeps them.
@@ -36,6 +38,7 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
         for backend in &backends {
             let is_local = backend.capabilities.get(LOCAL_STORAGE).and_then(Value::as_bool);
             let is_in_store = backend.location().is_some();
+            risks.has_store |= is_in_store;
             let has_peer =
                 backends.iter().any(|other| other.id != backend.id && other.shares_storage_with(backend));
             if has_peer || !is_in_store && is_local == Some(false) {

@@ -77,6 +77,6 @@ impl Volumes {
     }
 }
 
-async fn by_name(db: &mut Connection, name: &str) -> Result<Option<VolumeType>> {
+pub(super) async fn by_name(db: &mut Connection, name: &str) -> Result<Option<VolumeType>> {
     Ok(Select::new().equal("name", name).first(db).await?)
 }

@@ -66,6 +66,7 @@ impl Volumes {
             worker.does::<AnnounceExtension>().does::<AnnounceReimage>().run()
         };
         workers.spawn(run_while(self.takes_events.subscribe(), stop.clone(), events));
+        workers.spawn(self.clone().keep_reverts_prepared(stop.clone()));
         workers.spawn(self.clone().keep_records(stop.clone()));
         workers.spawn(self.clone().watch_store(stop.clone()));
         workers.spawn(self.clone().keep_storing_backlogs(stop.clone()));
@@ -223,7 +224,7 @@ async fn end_idle(exports: &Exports) {
     let _ = timeout(LEAVING, all_left).await;
     for volume in running {
         if !exports.is_used(&volume)
-            && let Err(error) = exports.stop(&volume).await
+            && let Err(error) = exports.stop_without_killing(&volume).await
         {
             tracing::warn!(%error, volume, "failed to stop volume export at shutdown");
         }

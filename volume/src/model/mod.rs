@@ -7,6 +7,7 @@ mod image_properties;
 mod logs;
 mod messages;
 mod original;
+mod protection;
 mod schedules;
 mod services;
 mod snapshots;
@@ -22,9 +23,10 @@ pub use image_properties::{inherited_min_ram, inherited_properties};
 pub use logs::LogLevel;
 pub use messages::{Message, Reason};
 pub use original::{Original, RESTORED_PREFIX};
+pub use protection::{StoreRank, Survives};
 pub use schedules::{
-    CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED, Schedule, check_schedule,
-    has_schedule, is_scheduled,
+    COMMON_SCHEDULE, CONTAINER, CONTAINER_OF_TYPE, Made, SCHEDULE, SCHEDULE_OF_TYPE, SCHEDULED,
+    SERVER_BACKUP, Schedule, check_schedule, has_schedule, is_scheduled, schedule_of,
 };
 pub use services::{Capabilities, Service, ServiceKind};
 pub use snapshots::{Snapshot, SnapshotStatus};

@@ -10,6 +10,7 @@ mod images;
 #[cfg(test)]
 mod late_tests;
 mod logs;
+mod move_attached;
 mod moves;
 mod parts;
 mod rekey;
@@ -50,6 +51,7 @@ pub use fence::Fence;
 pub use found::{AdoptDisk, AdoptSnapshot, FindDisks};
 pub use images::{Picture, ReimageVolume, UploadImage, converted};
 pub use logs::SetLog;
+pub use move_attached::MoveAttached;
 pub use moves::MoveVolume;
 pub use rekey::RekeyVolume;
 use renew_export::RenewExport;
@@ -108,7 +110,8 @@ impl Backend {
         let worker = worker.does::<RevertVolume>().does::<MakeSnapshots>().does::<DeleteSnapshots>();
         let worker = worker.does::<MakeBackup>().does::<RestoreBackup>().does::<CopyBackup>();
         let worker = worker.does::<UploadImage>().does::<Connect>().does::<Disconnect>().does::<MoveVolume>();
-        let worker = worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>();
+        let worker =
+            worker.does::<AdoptDisk>().does::<FindDisks>().does::<RekeyVolume>().does::<MoveAttached>();
         let worker = worker.does::<AdoptSnapshot>().does::<ReimageVolume>().does::<SetLog>().does::<Fence>();
         tokio::join!(worker.does::<RenewExport>().at_once(AT_ONCE).run(), carrier, settler);
     }
@@ -128,6 +131,7 @@ impl Backend {
 
     /// Serves a volume, which is encrypted if it has a key; where.
     pub async fn export(&self, volume: &str, key: Option<&str>) -> Result<PathBuf> {
+        self.ensure_not_migrating(volume).await?;
         let disk = Disk::Volume(volume.to_owned());
         match (self.driver.path(&disk).await?, self.key(key)?) {
             (Some(path), None) => self.exports.start(volume, &Opened::file(&path)).await,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kodiak_service::chunks::{self, Written};
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Database, Write, execute, row, rows};
+use kodiak_service::db::{Connection, Database, Record, Write, execute, row, rows};
 use kodiak_service::queue::{Event, Task};
 use kodiak_service::{Error, Result, values};
 use serde::{Deserialize, Serialize};
@@ -88,6 +88,13 @@ impl Backend {
                 && self.queue.is_under_way(&mut *db.read().await?, &job).await?
             {
                 // It may still write there.
+                continue;
+            }
+            let has_moved = Volume::get(&mut *db.read().await?, &name).await?.is_some();
+            if let Some(replica) = self.chunks.database_replica().filter(|_| has_moved)
+                && (replica.is_failing() || replica.sync().await.is_err())
+            {
+                // A restored database would still name this disk.
                 continue;
             }
             self.driver.delete(&leftover(&name)).await?;

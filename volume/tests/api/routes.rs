@@ -40,6 +40,7 @@ const FOR_ALL: &[&str] = &[
     "GET /v3/cgsnapshots/detail",
     "GET /v3/messages",
     "GET /v3/limits",
+    "GET /v3/os-store",
     "GET /v3/os-availability-zone",
 ];
 
@@ -92,6 +93,7 @@ fn body(route: &Route, volume: &str, group: &str) -> Value {
     match route.path {
         "/v3/snapshots" => json!({ "snapshot": { "volume_id": volume } }),
         "/v3/backups" => json!({ "backup": { "volume_id": volume } }),
+        "/v3/os-quota-sets/{project}/schedule-check" => json!({ "schedule": "daily=1" }),
         "/v3/backups/{id}" => json!({ "backup": { "name": "n" } }),
         "/v3/backups/{id}/restore" => json!({ "restore": {} }),
         "/v3/backups/{id}/action" => json!({ "os-force_delete": null }),

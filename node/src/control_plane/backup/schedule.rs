@@ -15,7 +15,8 @@ use tokio::fs::{File, read_to_string, remove_file};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::{Backups, beside};
+use super::changes::{ChangeLog, Position};
+use super::{Backups, beside, vault};
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
 
@@ -44,6 +45,8 @@ pub struct State {
     pub openrc: Option<PathBuf>,
     /// The configuration.
     pub settings: Settings,
+    /// Continues the copies in the cloud's own store.
+    pub changes: Option<Arc<ChangeLog>>,
 }
 
 impl State {
@@ -90,7 +93,8 @@ impl State {
                 _ = turns.tick() => None,
                 Some(request) = async { requests.as_mut()?.recv().await } => Some(request),
             };
-            let copied = self.copy_to(name, turn, interim.as_deref()).await;
+            let mut position = None;
+            let copied = self.copy_to(name, turn, interim.as_deref(), &mut position).await;
             match &copied {
                 Ok(_) if request.is_none() => interim = None,
                 Ok(time) => interim = time.clone().or(interim),
@@ -100,26 +104,30 @@ impl State {
                     "failed to back up the control plane database"
                 ),
             }
-            let Some(request) = request else { continue };
             let is_full =
                 copied.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Error::Full(_))));
-            if is_full {
+            if is_full && request.is_some() {
                 turns.reset_after(RETRY.min(turns.period()));
             }
-            if copied.is_ok() || is_full {
+            if let Some(request) = request.filter(|_| copied.is_ok() || is_full) {
                 let _ = request.send(copied.is_ok());
+            }
+            if let Some((changes, position)) = self.changes.as_ref().zip(position) {
+                changes.prune(&position).await;
             }
         }
     }
 
     /// Makes a copy in a store elsewhere, or in the cloud's own. Returns its time, unless nothing has changed.
+    /// Sets `stored` to the copy's position in the change log.
     async fn copy_to(
         &self,
         name: Option<&str>,
         turn: &Mutex<()>,
         replaces: Option<&str>,
+        stored: &mut Option<Position>,
     ) -> Result<Option<String>> {
-        let backups = match name {
+        let mut backups = match name {
             Some(name) => {
                 // This handle refuses to write to an empty mount point.
                 let objects = self.chunks.external_store(name)?;
@@ -131,11 +139,19 @@ impl State {
             Some(path) => read_to_string(path).await.ok(),
             None => None,
         };
+        let changes = self.changes.as_ref().filter(|_| name.is_none());
+        if let Some(changes) = changes {
+            backups.position = changes.begin_backup(self.chunks.space(), vault(&self.settings)?).await?;
+        }
         let file = self.now(turn).await?;
         // A copy of a replaced database must not pass for one of this database, and push the real ones out.
         self.chunks.check_database().await?;
         let keep = self.settings.database.copies.saturating_add(usize::from(replaces.is_some()));
         let time = backups.add(file, (self.chunks.space(), openrc), keep).await?;
+        if let Some(changes) = changes {
+            changes.end_backup().await;
+            *stored = backups.position.take();
+        }
         if let Some(replaced) = replaces.filter(|_| time.is_some()) {
             // The next copy deletes its pieces.
             backups.objects.delete(&backups.name(replaced)).await?;

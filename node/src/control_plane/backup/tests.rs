@@ -21,7 +21,13 @@ struct Rig {
 impl Rig {
     fn new(folder: &str) -> Rig {
         let (objects, vault) = (Arc::new(MemoryObjects::default()), Vault::new(&[1; 32]));
-        let backups = Backups { objects: objects.clone(), folder: folder.into(), vault };
+        let backups = Backups {
+            objects: objects.clone(),
+            folder: folder.into(),
+            vault,
+            segments: None,
+            position: None,
+        };
         let folder = tempfile::tempdir().unwrap();
         Rig { objects, backups, file: folder.path().join("state"), _folder: folder }
     }

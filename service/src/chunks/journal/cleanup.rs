@@ -24,6 +24,7 @@ impl Chunks {
             if unused.is_empty() {
                 return Ok(());
             }
+            self.sync_replica_for_deletion().await?;
             // Every node sweeps, and this spreads them over the rings.
             unused.shuffle(&mut rand::rng());
             for row in unused {

@@ -90,7 +90,8 @@ async fn lock(file: &Path) -> sqlx::Result<SqliteConnection> {
 
 pub(super) async fn read_tables(connection: &mut SqliteConnection) -> Result<Vec<Table>> {
     let sql = "SELECT type, name, tbl_name, sql FROM sqlite_master
-               WHERE sql IS NOT NULL AND substr(name, 1, 7) <> 'sqlite_' ORDER BY type <> 'table', rowid";
+               WHERE sql IS NOT NULL AND substr(name, 1, 7) <> 'sqlite_' AND name <> 'captured_changes'
+               ORDER BY type <> 'table', rowid";
     let objects: Vec<(String, String, String, String)> =
         sqlx::query_as(sql).fetch_all(&mut *connection).await.map_err(Sqlite)?;
     let mut tables: Vec<Table> = Vec::new();
