@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use http::Method;
+use http::{Method, StatusCode};
 use kodiak_service::body::Attributes;
 use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
@@ -16,6 +16,7 @@ use super::{Acting, unwrap};
 use crate::hypervisor::SnapshotUpload;
 use crate::model::Metadata;
 use crate::model::guest::{ImageId, ServerId};
+use crate::model::server::Server;
 
 /// How long the data of an image may take to arrive.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -47,11 +48,20 @@ pub struct Image {
     other: Attributes,
 }
 
+/// Ends the key of data that is converted to raw. An older conductor refuses such a key.
+pub const CONVERTED: &str = "_raw";
+
 impl Image {
+    /// QEMU can neither migrate nor suspend a guest that has one of these formats open.
+    pub fn needs_conversion(&self) -> bool {
+        matches!(self.disk_format.as_deref(), Some("vdi" | "vhd" | "vhdx" | "vmdk"))
+    }
+
     /// Names this data of this owner. Any project can create an image with the id of a deleted one.
     pub fn data_key(&self) -> ImageId {
         let identity = serde_json::json!([self.owner, self.created_at, self.os_hash_value]).to_string();
-        format!("{}_{}", self.id, &blake3::hash(identity.as_bytes()).to_hex()[..32]).into()
+        let suffix = if self.needs_conversion() { CONVERTED } else { "" };
+        format!("{}_{}{suffix}", self.id, &blake3::hash(identity.as_bytes()).to_hex()[..32]).into()
     }
 
     /// The properties that users have set.
@@ -83,6 +93,35 @@ impl Images {
 
     pub async fn get(&self, acting: Acting<'_>, id: &str) -> Result<Option<Image>> {
         found(acting.sign(self.image(Method::GET, id, "")).receive().await)
+    }
+
+    /// Whether the image service itself says that it has no such image. A proxy's 404 is an error.
+    pub async fn is_deleted(&self, id: &str) -> Result<bool> {
+        match self.image(Method::GET, id, "").send().await {
+            Ok(()) => Ok(false),
+            Err(error) if error.status() == StatusCode::NOT_FOUND && error.to_string().contains(id) => {
+                Ok(true)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The project's images that name the server as their origin, the newest first.
+    pub async fn of_server(&self, acting: Acting<'_>, server: &Server) -> Result<Vec<Image>> {
+        let mut images: Vec<Image> = Vec::new();
+        loop {
+            let mut query = vec![
+                ("instance_uuid".to_owned(), server.id.to_string()),
+                ("owner".to_owned(), server.project_id.clone()),
+                ("sort".to_owned(), "created_at:desc".to_owned()),
+            ];
+            query.extend(images.last().map(|last| ("marker".to_owned(), last.id.to_string())));
+            let page = self.list(acting, &query).await?;
+            if page.is_empty() {
+                return Ok(images);
+            }
+            images.extend(page);
+        }
     }
 
     /// One page, by Glance's query parameters.
@@ -131,6 +170,13 @@ impl Images {
         unwrap(request.query("sort", "created_at:desc").query("limit", "1000"), "images").await
     }
 
+    /// The disk that the image holds. Glance itself lacks this route.
+    pub async fn download_raw(&self, id: &ImageId) -> Result<reqwest::Response> {
+        found(self.image(Method::GET, id, "/raw").download(TRANSFER_TIMEOUT).await)?.ok_or_else(|| {
+            Error::invalid(format!("The image service cannot convert image {id}. Create a volume from it."))
+        })
+    }
+
     pub async fn download(&self, id: &ImageId) -> Result<reqwest::Response> {
         self.image(Method::GET, id, "/file").download(TRANSFER_TIMEOUT).await
     }
@@ -145,6 +191,8 @@ impl SnapshotUpload for Images {
         }
         let request =
             self.image(Method::PUT, image, "/file").header("content-type", "application/octet-stream");
+        // A guest may have written an archive straight to its disk.
+        let request = request.header("x-kodiak-unpack", "false");
         match request.upload(reqwest::Body::wrap_stream(data), TRANSFER_TIMEOUT).await {
             // The image service has not yet noticed the end of an interrupted attempt.
             Err(Error::Conflict(message)) => Err(Error::Unavailable(message)),

@@ -48,6 +48,8 @@ pub enum Acting<'a> {
     User(&'a str),
     /// Those of a member of the server's project, for work that outlasts the user's token.
     OwnerOf(&'a Server),
+    /// The same, for work that outlasts the server.
+    Member { project: &'a str, user: &'a str },
     /// An administrator's.
     Service,
 }
@@ -57,6 +59,7 @@ impl Acting<'_> {
         match self {
             Acting::User(token) => request.as_user(token),
             Acting::OwnerOf(server) => request.on_behalf_of(&server.project_id, &server.user_id),
+            Acting::Member { project, user } => request.on_behalf_of(project, user),
             Acting::Service => request,
         }
     }

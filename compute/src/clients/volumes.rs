@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use http::Method;
 use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::images::Image;
 use super::{Acting, Quota, unwrap};
 use crate::model::backup::{CONTAINER, SERVER_BACKUP};
-use crate::model::devices::{NewVolume, VolumeConnection};
+use crate::model::devices::{ROOT_DEVICE, VolumeConnection, VolumeMapping};
 use crate::model::guest::{ImageId, VolumeId};
 use crate::model::server::Server;
 use crate::model::{AttachmentId, DeviceId, Metadata};
@@ -30,6 +30,12 @@ pub struct Volume {
     pub id: VolumeId,
     pub status: String,
     pub size: i64,
+    pub name: Option<String>,
+    /// The name of the type.
+    pub volume_type: Option<String>,
+    pub updated_at: Option<String>,
+    #[serde(default)]
+    pub attachments: Vec<Value>,
     pub bootable: String,
     #[serde(default)]
     pub multiattach: bool,
@@ -40,6 +46,23 @@ pub struct Volume {
     /// Only the service and administrators see it.
     #[serde(rename = "os-vol-host-attr:host")]
     pub pool: Option<String>,
+}
+
+/// The largest single failure that loses no data, from the least protected.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Survives {
+    Nothing,
+    #[default]
+    Unknown,
+    Disk,
+    Node,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Protection {
+    pub in_store: bool,
+    pub survives: Survives,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +82,7 @@ pub struct Backup {
     pub id: String,
     pub status: String,
     pub size: i64,
+    pub volume_id: VolumeId,
     pub fail_reason: Option<String>,
     #[serde(default)]
     metadata: Value,
@@ -155,14 +179,24 @@ impl Volumes {
     }
 
     /// Creates the volume of a mapping, once.
-    pub async fn create(&self, server: &Server, mapping: &DeviceId, new: &NewVolume) -> Result<Volume> {
+    pub async fn create(&self, server: &Server, mapping: &VolumeMapping) -> Result<Volume> {
+        let new =
+            mapping.new.as_ref().ok_or_else(|| Error::internal("the mapping asks for no new volume"))?;
         let mut volume = json!(new);
         if new.backup_id.is_some() {
             volume["snapshot_id"] = Value::Null;
         }
-        volume["metadata"] = json!({ ORIGIN: mapping });
-        let request = self.owned(server, Method::POST, "volumes").idempotency_key(&**mapping);
-        unwrap(request.json(json!({ "volume": volume })), "volume").await
+        let disk = if mapping.device == ROOT_DEVICE { "root" } else { mapping.device.as_str() };
+        volume["name"] = format!("{:.250}-{disk}", server.name).into();
+        volume["metadata"] = json!({ ORIGIN: mapping.id });
+        let request = self.owned(server, Method::POST, "volumes").idempotency_key(&*mapping.id);
+        match unwrap(request.json(json!({ "volume": volume })), "volume").await {
+            // An earlier attempt sent another name, because the server has been renamed since.
+            Err(error) if error.status() == Error::KeyReused.status() => {
+                self.created_for(server, &mapping.id).await?.pop().ok_or(error)
+            }
+            created => created,
+        }
     }
 
     /// The volumes that [`Volumes::create`] made for a mapping.
@@ -171,13 +205,66 @@ impl Volumes {
         unwrap(request.query("metadata", json!({ ORIGIN: mapping }).to_string()), "volumes").await
     }
 
-    pub async fn delete(&self, server: &Server, id: &VolumeId) -> Result<()> {
-        found(self.owned(server, Method::DELETE, &format!("volumes/{}", segment(id))).send().await).map(drop)
+    pub async fn delete(&self, acting: Acting<'_>, id: &VolumeId) -> Result<()> {
+        found(self.request(acting, Method::DELETE, &format!("volumes/{}", segment(id))).send().await)
+            .map(drop)
+    }
+
+    async fn act(&self, server: &Server, id: &VolumeId, action: Value) -> Result<()> {
+        self.owned(server, Method::POST, &format!("volumes/{}/action", segment(id))).json(action).send().await
     }
 
     pub async fn reimage(&self, server: &Server, id: &VolumeId, image: &ImageId) -> Result<()> {
-        let request = self.owned(server, Method::POST, &format!("volumes/{}/action", segment(id)));
-        request.json(json!({ "os-reimage": { "image_id": image } })).send().await
+        self.act(server, id, json!({ "os-reimage": { "image_id": image } })).await
+    }
+
+    pub async fn reimage_reserved(&self, server: &Server, id: &VolumeId, image: &ImageId) -> Result<()> {
+        self.act(server, id, json!({ "os-reimage": { "image_id": image, "reimage_reserved": true } })).await
+    }
+
+    /// Sets the image that the volume is shown to be created from.
+    pub async fn set_origin(
+        &self,
+        server: &Server,
+        id: &VolumeId,
+        image: &ImageId,
+        name: &str,
+    ) -> Result<()> {
+        let metadata = json!({ "image_id": image, "image_name": name });
+        self.act(server, id, json!({ "os-set_image_metadata": { "metadata": metadata } })).await
+    }
+
+    pub async fn snapshots_of(&self, server: &Server, id: &VolumeId) -> Result<Vec<Snapshot>> {
+        unwrap(self.owned(server, Method::GET, "snapshots").query("volume_id", &**id), "snapshots").await
+    }
+
+    pub async fn revert(&self, server: &Server, id: &VolumeId, snapshot: &str) -> Result<()> {
+        self.act(server, id, json!({ "revert": { "snapshot_id": snapshot } })).await
+    }
+
+    pub async fn extend(&self, server: &Server, id: &VolumeId, size: i64) -> Result<()> {
+        self.act(server, id, json!({ "os-extend": { "new_size": size } })).await
+    }
+
+    pub async fn move_to_store(&self, server: &Server, id: &VolumeId) -> Result<()> {
+        self.owned(server, Method::POST, &format!("volumes/{}/move-to-store", segment(id))).send().await
+    }
+
+    /// Unknown with OpenStack Cinder or an older release.
+    pub async fn protection(&self, acting: Acting<'_>, id: &VolumeId) -> Result<Protection> {
+        let request = self.request(acting, Method::GET, &format!("volumes/{}/protection", segment(id)));
+        Ok(found(unwrap::<Protection>(request, "protection").await)?.unwrap_or_default())
+    }
+
+    /// Fails if a backup schedule cannot fit the project's quota. OpenStack Cinder has no such check.
+    pub async fn check_schedule(&self, server: &Server, schedule: Value) -> Result<()> {
+        let path = format!("os-quota-sets/{}/schedule-check", segment(&server.project_id));
+        found(self.request(Acting::Service, Method::POST, &path).json(schedule).send().await).map(drop)
+    }
+
+    pub async fn restore(&self, server: &Server, id: &VolumeId, backup: &str) -> Result<()> {
+        let request = self.owned(server, Method::POST, &format!("backups/{}/restore", segment(backup)));
+        request.json(json!({ "restore": { "volume_id": id } })).send().await
     }
 
     /// Snapshots an attached volume for an image, once.
@@ -200,8 +287,8 @@ impl Volumes {
             .await
     }
 
-    pub async fn delete_snapshot(&self, server: &Server, id: &str) -> Result<()> {
-        found(self.owned(server, Method::DELETE, &format!("snapshots/{}", segment(id))).send().await)
+    pub async fn delete_snapshot(&self, acting: Acting<'_>, id: &str) -> Result<()> {
+        found(self.request(acting, Method::DELETE, &format!("snapshots/{}", segment(id))).send().await)
             .map(drop)
     }
 

@@ -129,7 +129,7 @@ impl Conductor {
         Ok(backups)
     }
 
-    async fn is_restorable(&self, server: &Server, image: &Image) -> Result<bool> {
+    pub(super) async fn is_restorable(&self, server: &Server, image: &Image) -> Result<bool> {
         let complete =
             self.volume_backups(server, image).await?.into_iter().filter(Backup::is_complete).count();
         let is_whole = parts(image).is_some_and(|parts| parts.len() == complete);
@@ -158,7 +158,7 @@ impl Conductor {
     }
 
     /// The image is marked first and deleted last, so that the next run finishes an interrupted deletion.
-    async fn expire(&self, server: &Server, image: &Image) -> Result<()> {
+    pub(super) async fn expire(&self, server: &Server, image: &Image) -> Result<()> {
         let backups = self.volume_backups(server, image).await?;
         if backups.iter().any(|backup| backup.status == "restoring") {
             return Ok(());

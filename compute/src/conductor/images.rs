@@ -14,18 +14,20 @@ use serde_json::{Value, json};
 
 use super::Conductor;
 use crate::clients::Acting;
-use crate::clients::images::{Image, ImageRecord, Images};
+use crate::clients::images::{CONVERTED, Image, ImageRecord, Images};
+use crate::clients::networks::Port;
 use crate::clients::volumes::Snapshot;
 use crate::hypervisor::SnapshotUpload;
 use crate::model::devices::{ROOT_DEVICE, VolumeMapping};
 use crate::model::guest::{BaseImage, ImageId};
 use crate::model::plan::{Change, NewImage};
+use crate::model::restore_point::{SETTINGS, Settings, is_backup};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes};
 use crate::store;
 
 /// Prefixes of properties that describe one image's bytes or origin, and are false of a snapshot.
-const NOT_INHERITED: [&str; 10] = [
+const NOT_INHERITED: [&str; 11] = [
     "backup_state",
     "backup_type",
     "bdm_v2",
@@ -33,6 +35,7 @@ const NOT_INHERITED: [&str; 10] = [
     "cinder_encryption_",
     "image_",
     "img_signature",
+    SETTINGS,
     "min_",
     "owner_specified.",
     "root_device_name",
@@ -67,8 +70,11 @@ impl BaseImages {
             None => None,
         };
         let data = match shared {
+            _ if key.ends_with(CONVERTED) => {
+                self.store(&image, self.source.download_raw(&image).await?).await?
+            }
             Some(manifest) => self.chunks.copy(&manifest).await?,
-            None => self.download(&image).await?,
+            None => self.store(&image, self.source.download(&image).await?).await?,
         };
         if self.source.get(Acting::Service, &image).await?.is_none_or(|now| now.data_key() != *key) {
             return Err(Error::Conflict(format!("Image {image} was deleted or replaced.")));
@@ -78,8 +84,8 @@ impl BaseImages {
             .await
     }
 
-    async fn download(&self, image: &ImageId) -> Result<Written> {
-        let (mut response, mut writer) = (self.source.download(image).await?, self.chunks.write().await?);
+    async fn store(&self, image: &ImageId, mut response: reqwest::Response) -> Result<Written> {
+        let mut writer = self.chunks.write().await?;
         let interrupted = |_| Error::Unavailable(format!("The download of image {image} was interrupted."));
         while let Some(bytes) = response.chunk().await.map_err(interrupted)? {
             writer.push(bytes).await?;
@@ -129,7 +135,49 @@ fn record(server: &Server, image: &NewImage) -> ImageRecord {
 
 impl Conductor {
     pub(super) async fn create_image(&self, server: &Server, image: &NewImage) -> Result<()> {
-        self.clients.images.create(Acting::OwnerOf(server), record(server, image)).await
+        let mut record = record(server, image);
+        // A snapshot gets none, because it may become a template that other projects see.
+        if is_backup(&record.properties) {
+            let settings = self.settings(server).await?;
+            record.properties.insert(SETTINGS.into(), json!(settings).to_string());
+        }
+        self.clients.images.create(Acting::OwnerOf(server), record).await
+    }
+
+    async fn settings(&self, server: &Server) -> Result<Settings> {
+        let details = &server.details;
+        let mut ports: Vec<Port> = Vec::new();
+        for nic in &details.nics {
+            let Some(id) = nic.port_id() else { continue };
+            ports.extend(self.clients.networks()?.get::<Port>(Acting::Service, id).await?);
+        }
+        let mut security_groups = ports.first().map(|port| port.security_groups.clone()).unwrap_or_default();
+        security_groups.retain(|group| ports.iter().all(|port| port.security_groups.contains(group)));
+
+        let mut volume_types = Metadata::new();
+        for mapping in &details.volumes {
+            let Some(id) = &mapping.volume else { continue };
+            let volume = self.clients.volumes()?.get(Acting::OwnerOf(server), id).await?;
+            volume_types.extend(volume.and_then(|it| it.volume_type).map(|kind| (id.to_string(), kind)));
+        }
+
+        Ok(Settings {
+            flavor: details.flavor.id.to_string(),
+            groups_by_network: ports
+                .iter()
+                .map(|port| (port.network_id.to_string(), port.security_groups.clone()))
+                .collect(),
+            networks: ports.into_iter().map(|port| port.network_id).collect(),
+            security_groups,
+            metadata: details.metadata.clone(),
+            tags: details.tags.clone(),
+            description: server.description.clone(),
+            key: details.key.clone(),
+            group: server.group_id.clone(),
+            zone: details.placement.zone.clone(),
+            config_drive: server.config_drive,
+            volume_types,
+        })
     }
 
     /// An image that its owner has protected stays.
@@ -148,8 +196,21 @@ impl Conductor {
             wanted.iter().all(|(name, value)| properties.get(*name).is_some_and(|found| found == value))
         };
         let complete = backups.iter().filter(|image| image.status == "active" && is_ours(image.properties()));
-        for image in complete.skip(keep).collect::<Vec<_>>() {
-            self.delete_image(server, &image.id).await?;
+        // A backup that lacks a part replaces no older one.
+        let mut restorable = Vec::new();
+        for image in complete.collect::<Vec<_>>() {
+            if !image.properties().contains_key("block_device_mapping")
+                || self.is_restorable(server, image).await?
+            {
+                restorable.push(image);
+            }
+        }
+        for image in restorable.into_iter().skip(keep) {
+            if !image.properties().contains_key("block_device_mapping") {
+                self.delete_image(server, &image.id).await?;
+            } else if !image.protected {
+                self.expire(server, image).await?;
+            }
         }
         Ok(())
     }
@@ -177,7 +238,7 @@ impl Conductor {
             self.await_snapshot(server, &snapshot).await.ok();
             self.outlast(server, &snapshot.id, "backing-up").await?;
             if snapshot.status != "deleting" {
-                self.clients.volumes()?.delete_snapshot(server, &snapshot.id).await?;
+                self.clients.volumes()?.delete_snapshot(Acting::OwnerOf(server), &snapshot.id).await?;
             }
             // The next action may delete the volume, which a snapshot prevents.
             self.outlast(server, &snapshot.id, "deleting").await?;
@@ -220,6 +281,7 @@ impl Conductor {
     pub(super) async fn snapshot_volumes(&self, server: &Server, image: &ImageId) -> Result<()> {
         let mut entries = Vec::new();
         for (mapping, snapshot) in self.take_snapshots(server, image).await? {
+            self.record_part(server, image, &snapshot).await?;
             let mut entry = block_device(mapping, "snapshot", snapshot.size);
             entry["snapshot_id"] = snapshot.id.into();
             entries.push(entry);

@@ -1,8 +1,10 @@
 //! The conductor role: does the steps of an action that involve the image, volume and network services.
 
 mod backups;
+mod disks;
 mod handover;
 pub mod images;
+pub mod leftovers;
 mod ports;
 mod volumes;
 
@@ -59,12 +61,22 @@ impl Conductor {
             Work::ReimageVolume { device, image } => {
                 self.reimage(server, device, image).await.map(no_changes)
             }
+            Work::HoldVolume(device) => self.hold_volume(server, device, &ticket.action).await,
+            Work::RestoreVolume { device, saved } => {
+                self.restore_volume(server, device, saved).await.map(no_changes)
+            }
+            Work::CreateRootVolume(root) => self.create_root_volume(server, root).await,
+            Work::DiscardRootVolume(device) => self.discard_root_volume(server, device).await.map(no_changes),
+            Work::StoreVolume(device) => self.store_volume(server, device).await.map(no_changes),
             Work::DisconnectVolume(device) => self.disconnect_volume(server, device).await,
             Work::DeleteVolume(device) => self.delete_volume(server, device).await.map(no_changes),
             Work::BindPort(device) => self.bind_port(server, device).await,
             Work::RefreshPorts => self.refresh_ports(server).await,
             Work::ReleasePort(device) => self.release_port(server, device).await,
-            Work::CheckVolumes => self.check_volumes(server).await.map(no_changes),
+            Work::CheckVolumes => {
+                self.check_volumes(server).await?;
+                self.grow_root(server).await.map(no_changes)
+            }
             Work::SharePorts => self.share_ports(server).await.map(no_changes),
             Work::HandOver => self.hand_over(server, &ticket.action).await,
         }

@@ -17,12 +17,17 @@ use crate::model::requirements::{check_image, check_memory};
 use crate::model::server::Server;
 use crate::model::{ActionId, AttachmentId, DeviceId};
 
+/// The statuses of a volume whose data is being replaced.
+const FILLING: [&str; 4] = ["creating", "downloading", "restoring-backup", "reverting"];
+/// The other statuses that end by themselves.
+const BUSY: [&str; 4] = ["backing-up", "extending", "retyping", "uploading"];
+
 /// The pauses between two looks at a volume or snapshot that is being filled.
 pub(super) fn pauses() -> impl Iterator<Item = Duration> {
     (0..).map(|look: u64| Duration::from_millis((20 + look * 20).min(1000)))
 }
 
-fn mapping<'a>(server: &'a Server, id: &DeviceId) -> Option<&'a VolumeMapping> {
+pub(super) fn mapping<'a>(server: &'a Server, id: &DeviceId) -> Option<&'a VolumeMapping> {
     server.details.volumes.iter().find(|mapping| mapping.id == *id)
 }
 
@@ -30,29 +35,42 @@ fn detached() -> Error {
     Error::Conflict("The volume is no longer attached to the server.".into())
 }
 
-fn volume_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a VolumeId> {
+pub(super) fn volume_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a VolumeId> {
     mapping(server, id).and_then(|mapping| mapping.volume.as_ref()).ok_or_else(detached)
 }
 
-fn attachment_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a AttachmentId> {
+pub(super) fn attachment_of<'a>(server: &'a Server, id: &DeviceId) -> Result<&'a AttachmentId> {
     mapping(server, id).and_then(|mapping| mapping.attachment.as_ref()).ok_or_else(detached)
 }
 
 impl Conductor {
     /// The volume once it is no longer being filled, or `None` if it is gone.
     async fn await_volume(&self, server: &Server, id: &VolumeId) -> Result<Option<Volume>> {
+        self.outlast_volume(server, id, &FILLING).await
+    }
+
+    /// The volume once the volume service has no job for it, or `None` if it is gone.
+    pub(super) async fn await_idle(&self, server: &Server, id: &VolumeId) -> Result<Option<Volume>> {
+        self.outlast_volume(server, id, &[FILLING, BUSY].concat()).await
+    }
+
+    async fn outlast_volume(
+        &self,
+        server: &Server,
+        id: &VolumeId,
+        statuses: &[&str],
+    ) -> Result<Option<Volume>> {
         let mut pauses = pauses();
         loop {
             match self.clients.volumes()?.get(Acting::OwnerOf(server), id).await? {
-                Some(volume)
-                    if matches!(&*volume.status, "creating" | "downloading" | "restoring-backup") => {}
+                Some(volume) if statuses.contains(&volume.status.as_str()) => {}
                 settled => return Ok(settled),
             }
             tokio::time::sleep(pauses.next().unwrap_or_default()).await;
         }
     }
 
-    async fn usable_volume(&self, server: &Server, id: &VolumeId) -> Result<Volume> {
+    pub(super) async fn usable_volume(&self, server: &Server, id: &VolumeId) -> Result<Volume> {
         match self.await_volume(server, id).await? {
             Some(volume) if !volume.status.starts_with("error") => Ok(volume),
             Some(volume) => Err(Error::invalid(format!("Volume {id} has status {}.", volume.status))),
@@ -98,8 +116,7 @@ impl Conductor {
 
     pub(super) async fn create_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
         let mapping = mapping(server, id).ok_or_else(detached)?;
-        let volume =
-            self.clients.volumes()?.create(server, id, mapping.new.as_ref().ok_or_else(detached)?).await?;
+        let volume = self.clients.volumes()?.create(server, mapping).await?;
         let mut changes = vec![Change::VolumeCreated(id.clone(), volume.id.clone())];
         if mapping.has_snapshot_properties {
             let properties = self.usable_volume(server, &volume.id).await?.volume_image_metadata;
@@ -128,9 +145,10 @@ impl Conductor {
 
     pub(super) async fn connect_volume(&self, server: &Server, id: &DeviceId) -> Result<Vec<Change>> {
         let device = &mapping(server, id).ok_or_else(detached)?.device;
+        let volume = self.usable_volume(server, volume_of(server, id)?).await?;
         let mut connection =
             self.clients.volumes()?.connect(server, attachment_of(server, id)?, device).await?;
-        connection.shareable = self.usable_volume(server, volume_of(server, id)?).await?.multiattach;
+        connection.shareable = volume.multiattach;
         Ok(vec![Change::VolumeConnected(id.clone(), connection)])
     }
 
@@ -163,7 +181,6 @@ impl Conductor {
         Ok(matches!(hosts.as_slice(), [only] if only.node.is_some() && only.is_up()))
     }
 
-    /// A volume that has snapshots or other attachments stays, and the action goes on.
     pub(super) async fn delete_volume(&self, server: &Server, id: &DeviceId) -> Result<()> {
         let volumes = self.clients.volumes()?;
         let doomed = match mapping(server, id).map(|mapping| mapping.volume.clone()) {
@@ -174,13 +191,21 @@ impl Conductor {
             None => Vec::new(),
         };
         for volume in doomed {
-            self.await_volume(server, &volume).await?;
-            match volumes.delete(server, &volume).await {
-                Err(error) if error.status().is_client_error() => {
-                    tracing::warn!(server = %server.id, %volume, %error, "the volume was not deleted");
-                }
-                result => result?,
+            if let Some(volume) = self.await_volume(server, &volume).await? {
+                self.defer_deletion(server, &volume).await?;
+                self.delete_unless_needed(Acting::OwnerOf(server), &volume.id).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// A volume that has snapshots or other attachments stays, and the action goes on.
+    pub(super) async fn delete_unless_needed(&self, owner: Acting<'_>, volume: &VolumeId) -> Result<()> {
+        match self.clients.volumes()?.delete(owner, volume).await {
+            Err(error) if error.status().is_client_error() => {
+                tracing::warn!(%volume, %error, "the volume was not deleted");
+            }
+            result => result?,
         }
         Ok(())
     }

@@ -162,8 +162,14 @@ fn unplace(server: &mut Server) {
         (None, None, None, None, None);
     (details.placement.host, details.placement.zone) = (None, None);
     // An unfinished attach is undone, and an unfinished detach is completed.
-    details.volumes.retain(|it| it.device == ROOT_DEVICE || (it.connection.is_some() && !it.unplugged));
-    details.volumes.iter_mut().filter(|it| it.connection.is_none()).for_each(|root| root.attachment = None);
+    details
+        .volumes
+        .retain(|it| it.device == ROOT_DEVICE || it.is_held() || (it.connection.is_some() && !it.unplugged));
+    details
+        .volumes
+        .iter_mut()
+        .filter(|it| it.connection.is_none() && !it.is_held())
+        .for_each(|root| root.attachment = None);
     details.handover = Some(Handover::Fence);
     (server.task_state, server.power_state) = (None, PowerState::Shutdown);
     Change::Unplaced.apply(server, None);

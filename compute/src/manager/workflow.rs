@@ -83,6 +83,7 @@ fn capabilities(server: &Server, verb: Verb) -> Vec<Capability> {
         Verb::Snapshot | Verb::Backup | Verb::Shelve if server.details.root.is_some() => {
             vec![Capability::Snapshot]
         }
+        Verb::MoveToStore if server.details.root.is_some() => vec![Capability::Snapshot, Capability::Volumes],
         Verb::AttachVolume => [Capability::Volumes].into_iter().chain(hot_plug).collect(),
         Verb::DetachVolume | Verb::AttachPort | Verb::DetachPort => Vec::from_iter(hot_plug),
         _ => Vec::new(),

@@ -49,6 +49,7 @@ pub struct VolumeMapping {
     /// Set from the start of a detach, so that the guest's configuration omits the disk.
     pub unplugged: bool,
     /// The volume has grown. Its export may still have the old size, so it is connected again at the next start.
+    /// It is also set while a rollback or a move into the store has not connected the volume yet.
     pub extended: bool,
     pub delete_on_termination: bool,
     /// A root volume from a snapshot. The image properties of a snapshot are known only once a volume is created of it.
@@ -77,6 +78,21 @@ impl VolumeMapping {
             disc: None,
             tag: None,
         }
+    }
+
+    /// A root disk that compute creates, and deletes with the server.
+    pub fn new_root(new: NewVolume) -> VolumeMapping {
+        VolumeMapping {
+            device: ROOT_DEVICE.into(),
+            new: Some(new),
+            delete_on_termination: true,
+            ..VolumeMapping::empty()
+        }
+    }
+
+    /// Whether an unfinished rollback or move has left it reserved, but not connected.
+    pub fn is_held(&self) -> bool {
+        self.extended && self.attachment.is_some() && self.connection.is_none()
     }
 
     /// Whether it is connected to the volume's own socket, which outlives the attachment. A private socket is named

@@ -103,6 +103,9 @@ pub struct RootDisk {
     pub size: u64,
     /// A new number replaces the local disks with fresh ones, as a rebuild does.
     pub generation: i64,
+    /// This generation comes from a rollback, so its system needs the UEFI variables of the one before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_nvram: bool,
 }
 
 /// An empty local disk: a flavor's ephemeral or swap disk.

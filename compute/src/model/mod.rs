@@ -2,7 +2,9 @@
 
 pub mod action;
 pub mod backup;
+mod change;
 pub mod devices;
+pub mod disk_plan;
 pub mod flavor;
 pub mod guest;
 pub mod hardware;
@@ -15,6 +17,7 @@ pub mod plan;
 pub mod project;
 pub mod recovery;
 pub mod requirements;
+pub mod restore_point;
 pub mod server;
 pub mod state;
 

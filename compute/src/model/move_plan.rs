@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::disk_plan::shut_down_for_resize;
 use super::guest::{Command, PowerState};
 use super::migration::{MigrationStatus as Status, Move};
 use super::plan::Step::{Apply, Conductor, Fail, Guest, OnFailure, OtherHost, Record, When};
@@ -77,19 +78,21 @@ pub fn leave_other_host() -> Vec<Step> {
 pub fn cold(server: &Server, moving: &Move) -> Vec<Step> {
     let stopped = server.vm_state == VmState::Stopped;
     let cancel = [leave_other_host(), vec![Apply(Change::EndResize)]].concat();
-    let copy = vec![
+    let prepare = vec![
         OnFailure(cancel.clone()),
         Conductor(Work::CheckVolumes),
         // The target may have the remains of an earlier placement.
         OtherHost(Command::Destroy),
         OnFailure([cancel, plan::start_unless(stopped)].concat()),
-        plan::shut_down(server),
+    ];
+    let copy = vec![
         OtherHost(Command::FetchDisks { from: moving.source.clone() }),
         Apply(Change::SwitchHosts),
         Apply(Change::SwapFlavors),
         OnFailure([vec![CHECK_SOURCE], return_to_source(POWER_OFF, stopped)].concat()),
     ];
-    [copy, plan::start_unless(stopped), vec![Record(Status::Finished)]].concat()
+    [prepare, shut_down_for_resize(server), copy, plan::start_unless(stopped), vec![Record(Status::Finished)]]
+        .concat()
 }
 
 /// The target need not respond: the start on the source fences the volumes first.

@@ -1,17 +1,16 @@
 //! The steps of each action, as data. They are stored with the action and run by `manager::workflow`.
 
-use kodiak_service::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::action::Failure;
-use super::devices::{BoundPort, NicMapping, ROOT_DEVICE, VolumeConnection, VolumeMapping};
-use super::guest::{BaseImage, Command, ImageId, PowerState, VolumeId};
-use super::migration::{Handover, MigrationStatus};
+pub use super::change::Change;
+use super::devices::{NicMapping, ROOT_DEVICE, VolumeMapping};
+use super::disk_plan::{self, Saved};
+use super::guest::{BaseImage, Command, ImageId};
+use super::migration::MigrationStatus;
 use super::move_plan::Condition;
-use super::requirements::needs_config_drive;
-use super::server::{Fault, Server};
+use super::server::Server;
 use super::state::{Status, Verb, VmState};
-use super::{AttachmentId, DeviceId, Metadata, hardware, move_plan};
+use super::{DeviceId, Metadata, move_plan};
 
 /// How long a guest has to shut down, unless its image sets `os_shutdown_timeout`.
 const SHUTDOWN_SECONDS: u64 = 60;
@@ -76,6 +75,18 @@ pub enum Work {
         device: DeviceId,
         image: ImageId,
     },
+    /// Reserve an attached volume again, so that it stays the server's when its connection ends.
+    HoldVolume(DeviceId),
+    /// Disconnect a held volume, and overwrite it.
+    RestoreVolume {
+        device: DeviceId,
+        saved: Saved,
+    },
+    /// Create and fill a volume, and then make it the root disk instead of the local one.
+    CreateRootVolume(Box<VolumeMapping>),
+    DiscardRootVolume(DeviceId),
+    /// Move a volume of a stopped server into the object store.
+    StoreVolume(DeviceId),
     DisconnectVolume(DeviceId),
     DeleteVolume(DeviceId),
     BindPort(DeviceId),
@@ -83,6 +94,7 @@ pub enum Work {
     RefreshPorts,
     ReleasePort(DeviceId),
     /// Fail if a volume could not be connected on another host.
+    /// In a resize, also grow the root volume. A step of its own would be unreadable to an older control node.
     CheckVolumes,
     /// Let the target of a live migration plug the ports too.
     SharePorts,
@@ -96,122 +108,6 @@ pub struct NewImage {
     pub id: ImageId,
     pub name: String,
     pub properties: Metadata,
-}
-
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Change {
-    State(VmState),
-    Power(PowerState),
-    Placed {
-        host: String,
-        zone: String,
-    },
-    Unplaced,
-    /// Exchange the server's host and the other host of its move.
-    SwitchHosts,
-    EndMove,
-    /// End a failed evacuation, and reopen the move that it interrupted.
-    RestoreMove,
-    /// Whether the guest of a live migration is the target's.
-    Arrived(bool),
-    SharingPorts,
-    HandedOver,
-    /// The guest has been started with its first-boot data.
-    Launched,
-    /// Replace the local disks with new ones on this image.
-    Root(BaseImage),
-    /// The root disk has been written from an image with these properties.
-    ImageProperties(Metadata),
-    Rescue(Option<BaseImage>),
-    ShelvedImage(Option<ImageId>),
-    SwapFlavors,
-    EndResize,
-    VolumeCreated(DeviceId, VolumeId),
-    VolumeReserved(DeviceId, AttachmentId),
-    VolumeConnected(DeviceId, VolumeConnection),
-    VolumeDisconnected(DeviceId),
-    PortBound(DeviceId, BoundPort),
-    Unplugged(DeviceId, bool),
-    Removed(DeviceId),
-}
-
-impl Change {
-    /// Makes the change. `failure` is that of the action, if it is being rolled back.
-    pub fn apply(self, server: &mut Server, failure: Option<&Failure>) {
-        let details = &mut server.details.0;
-        match self {
-            Change::State(state) => enter(server, state, failure),
-            Change::Power(power) => {
-                server.power_state = power;
-                details.out_of_space_since = None;
-            }
-            Change::Placed { host, zone } => {
-                server.set_host(Some(host), Some(zone));
-                server.require_handover(Handover::Reconnect);
-            }
-            Change::Unplaced => {
-                let zone = details.placement.zone.clone();
-                server.set_host(None, zone);
-            }
-            Change::SwitchHosts => server.switch_hosts(),
-            Change::EndMove => server.end_move(),
-            Change::RestoreMove => server.restore_move(),
-            Change::Arrived(has_arrived) => set(details.moving.as_mut(), |it| it.has_arrived = has_arrived),
-            Change::SharingPorts => server.require_handover(Handover::Ports),
-            Change::HandedOver => details.handover = None,
-            Change::Launched => {
-                details.encrypted_admin_password = None;
-                server.launched_at.get_or_insert_with(Timestamp::now);
-            }
-            Change::Root(image) => (details.root, details.generation) = (Some(image), details.generation + 1),
-            Change::ImageProperties(properties) => {
-                server.config_drive |= needs_config_drive(&properties);
-                (details.image_properties, details.hardware_version) = (properties, hardware::CURRENT);
-            }
-            Change::Rescue(image) => details.rescue = image,
-            Change::ShelvedImage(image) => details.shelved_image = image,
-            Change::SwapFlavors => {
-                if let Some(resize) = &mut details.resize {
-                    std::mem::swap(&mut details.flavor, &mut resize.other);
-                }
-            }
-            Change::EndResize => details.resize = None,
-            Change::VolumeCreated(id, volume) => set(details.volume(&id), |it| it.volume = Some(volume)),
-            Change::VolumeReserved(id, made) => set(details.volume(&id), |it| it.attachment = Some(made)),
-            Change::VolumeConnected(id, how) => {
-                set(details.volume(&id), |it| (it.connection, it.extended) = (Some(how), false));
-            }
-            Change::VolumeDisconnected(id) => {
-                set(details.volume(&id), |it| (it.attachment, it.connection) = (None, None));
-            }
-            Change::PortBound(id, port) => set(details.nic(&id), |it| it.port = Some(port)),
-            Change::Unplugged(id, unplugged) => {
-                set(details.volume(&id), |it| it.unplugged = unplugged);
-                set(details.nic(&id), |it| it.unplugged = unplugged);
-            }
-            Change::Removed(id) => {
-                details.volumes.retain(|mapping| mapping.id != id);
-                details.nics.retain(|nic| nic.id != id);
-            }
-        }
-    }
-}
-
-fn set<T>(device: Option<&mut T>, change: impl FnOnce(&mut T)) {
-    device.map(change);
-}
-
-fn enter(server: &mut Server, state: VmState, failure: Option<&Failure>) {
-    let now = Timestamp::now();
-    server.vm_state = state;
-    let failure = failure.filter(|_| state == VmState::Error);
-    server.details.fault = failure.map(|failure| Fault { failure: failure.clone(), at: now });
-    if state == VmState::Deleted {
-        (server.host, server.terminated_at) = (None, Some(now));
-        let details = &mut server.details;
-        (details.user_data, details.encrypted_admin_password, details.posted_password) = (None, None, None);
-    }
 }
 
 impl Step {
@@ -306,11 +202,11 @@ pub fn recover(server: &Server) -> Vec<Step> {
     [vec![OnFailure(vec![ERROR])], start(), Vec::from_iter(pause)].concat()
 }
 
-fn connect(mapping: &VolumeMapping) -> Vec<Step> {
+pub(super) fn connect(mapping: &VolumeMapping) -> Vec<Step> {
     [Work::ReserveVolume, Work::ConnectVolume].map(|work| Conductor(work(mapping.id.clone()))).into()
 }
 
-fn complete(mapping: &VolumeMapping) -> Step {
+pub(super) fn complete(mapping: &VolumeMapping) -> Step {
     Conductor(Work::CompleteAttachment(mapping.id.clone()))
 }
 
@@ -383,6 +279,8 @@ pub fn rebuild(server: &Server, new: Option<NewRoot>) -> Vec<Step> {
             last = Some(complete(root));
         }
     }
+    let held = server.details.volumes.iter().filter(|mapping| mapping.is_held());
+    steps.extend(held.flat_map(disk_plan::reconnect));
     steps.push(Apply(Change::Rescue(None)));
     [steps, start_unless(server.vm_state == VmState::Stopped), Vec::from_iter(last)].concat()
 }
@@ -390,8 +288,10 @@ pub fn rebuild(server: &Server, new: Option<NewRoot>) -> Vec<Step> {
 pub fn resize(server: &Server) -> Vec<Step> {
     let stopped = server.vm_state == VmState::Stopped;
     let cancel = [confirm_resize(), start_unless(stopped)].concat();
-    let mut steps =
-        vec![OnFailure(cancel), shut_down(server), Guest(Command::DropKeptDisks), Guest(Command::KeepDisks)];
+    let mut steps = vec![OnFailure(cancel)];
+    steps.extend(disk_plan::growing_root(server).map(|_| Conductor(Work::CheckVolumes)));
+    steps.extend(disk_plan::shut_down_for_resize(server));
+    steps.extend([Guest(Command::DropKeptDisks), Guest(Command::KeepDisks)]);
     steps.extend([Apply(Change::SwapFlavors), OnFailure(revert(stopped))]);
     [steps, start_unless(stopped), vec![Record(MigrationStatus::Finished)]].concat()
 }

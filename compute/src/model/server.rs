@@ -93,6 +93,12 @@ pub struct Details {
     pub root: Option<BaseImage>,
     /// Counts the replacements of the local disks.
     pub generation: i64,
+    /// See [`RootDisk::keeps_nvram`].
+    #[serde(default)]
+    pub keeps_nvram: bool,
+    /// The firmware that the user chose at launch. A rebuild keeps it, unless the new image names one.
+    #[serde(default)]
+    pub firmware: Option<String>,
     pub rescue: Option<BaseImage>,
     /// The properties of the rescue image, if it is not the server's own. They choose the hardware during the rescue.
     #[serde(default)]
@@ -188,6 +194,8 @@ impl Details {
             placement: Placement::default(),
             root: None,
             generation: 0,
+            keeps_nvram: false,
+            firmware: None,
             rescue: None,
             rescue_properties: None,
             shelved_image: None,
@@ -238,10 +246,23 @@ impl Details {
 
     /// The first unused disk name after the root disk's.
     pub fn free_device(&self) -> Result<String> {
+        self.free_device_where(|_| true)
+    }
+
+    /// Whether a volume with this name is on a bus without hot-plug.
+    pub fn is_fixed_device(&self, name: &str) -> bool {
+        let property = |key: &str| self.image_properties.get(key).map(String::as_str);
+        let count: usize = property("hw_fixed_disks").and_then(|text| text.parse().ok()).unwrap_or(1);
+        matches!(property("hw_disk_bus"), Some("sata" | "ide"))
+            && ('a'..='z').take(count).any(|letter| name.ends_with(letter))
+    }
+
+    pub fn free_device_where(&self, suits: impl Fn(&str) -> bool) -> Result<String> {
         let blank = self.ephemeral_device.iter().chain(&self.swap_device);
         let used: BTreeSet<&String> =
             self.volumes.iter().map(|mapping| &mapping.device).chain(blank).collect();
-        let free = ('b'..='z').map(|letter| format!("vd{letter}")).find(|name| !used.contains(name));
+        let free =
+            ('b'..='z').map(|letter| format!("vd{letter}")).find(|name| !used.contains(name) && suits(name));
         free.ok_or_else(|| {
             Error::Refused("A server can have at most 26 disks. Detach a volume first.".into())
         })
@@ -409,7 +430,12 @@ impl Server {
             name: self.name.clone(),
             vcpus: details.flavor.vcpu_count(),
             memory_mib: details.flavor.memory_mib.unsigned_abs(),
-            root: details.root.clone().map(|image| RootDisk { image, size, generation }),
+            root: details.root.clone().map(|image| RootDisk {
+                image,
+                size,
+                generation,
+                keeps_nvram: details.keeps_nvram,
+            }),
             blank_disks: details.blank_disks(),
             volumes: details.volumes.iter().filter_map(VolumeMapping::disk).collect(),
             nics: details.nics.iter().filter_map(NicMapping::plugged).map(|port| port.nic.clone()).collect(),

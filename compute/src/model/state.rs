@@ -81,6 +81,9 @@ pub enum Verb {
     Suspend,
     Resume,
     Rebuild,
+    /// Return the disks to a snapshot or backup.
+    Rollback,
+    MoveToStore,
     Resize,
     ConfirmResize,
     RevertResize,
@@ -124,6 +127,8 @@ impl Verb {
             Verb::Suspend => "suspend",
             Verb::Resume => "resume",
             Verb::Rebuild => "rebuild",
+            Verb::Rollback => "rollback",
+            Verb::MoveToStore => "move_to_store",
             Verb::Resize => "resize",
             Verb::ConfirmResize => "confirmResize",
             Verb::RevertResize => "revertResize",
@@ -194,8 +199,10 @@ impl State {
             (Verb::Unpause, Paused) => (Some(Task::Unpausing), Some(Active)),
             (Verb::Suspend, Active) => (Some(Task::Suspending), Some(Suspended)),
             (Verb::Resume, Suspended) => (Some(Task::Resuming), Some(Active)),
-            (Verb::Rebuild, Active | Error) => (Some(Task::Rebuilding), Some(Active)),
-            (Verb::Rebuild, Stopped) => (Some(Task::Rebuilding), Some(Stopped)),
+            (Verb::Rebuild, Active | Error) | (Verb::Rollback, Active | Paused | Suspended | Error) => {
+                (Some(Task::Rebuilding), Some(Active))
+            }
+            (Verb::Rebuild | Verb::Rollback, Stopped) => (Some(Task::Rebuilding), Some(Stopped)),
             (Verb::Resize | Verb::Migrate, Active | Stopped) => (Some(Task::Resizing), Some(Resized)),
             (Verb::Relocate, Active | Stopped) => (Some(Task::Resizing), None),
             (Verb::LiveMigrate, Active | Paused) | (Verb::ResumeMigration, _) => {
@@ -208,7 +215,9 @@ impl State {
             (Verb::Unshelve, Shelved) => (Some(Task::Unshelving), Some(Active)),
             (Verb::Rescue, Active | Stopped | Error) => (Some(Task::Rescuing), Some(Rescued)),
             (Verb::Unrescue, Rescued) => (Some(Task::Unrescuing), Some(Active)),
-            (Verb::Snapshot, Active | Stopped | Paused | Suspended) => (Some(Task::Snapshotting), None),
+            (Verb::Snapshot, Active | Stopped | Paused | Suspended) | (Verb::MoveToStore, Stopped) => {
+                (Some(Task::Snapshotting), None)
+            }
             (Verb::Backup | Verb::ScheduledBackup, Active | Stopped | Paused | Suspended) => {
                 (Some(Task::BackingUp), None)
             }

@@ -7,6 +7,7 @@ pub mod flavors;
 pub mod groups;
 pub mod hosts;
 pub mod key_check;
+pub mod leftovers;
 pub mod migrations;
 pub mod quotas;
 pub mod search;
@@ -25,6 +26,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
     Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
     Migration { version: 8, sql: include_str!("../../migrations/0008.sql") },
+    Migration { version: 9, sql: include_str!("../../migrations/0009.sql") },
 ];
 
 /// Nova's lists: the newest first, at most 1,000 a page.

@@ -132,7 +132,10 @@ const fn case(name: &'static str, before: &'static [&'static str], end: VmState)
     Case { name, on_volume: false, before, end }
 }
 
-const CASES: [Case; 23] = [
+const ROLLBACK: &str = "kodiak:rollback";
+const MOVE: &str = "kodiak:moveToStore";
+
+const CASES: [Case; 29] = [
     case("create", &[], VmState::Active),
     case("attach volume", &[], VmState::Active),
     case("shelve", &[], VmState::Shelved),
@@ -156,6 +159,12 @@ const CASES: [Case; 23] = [
     case("createBackup", &[], VmState::Active),
     Case { on_volume: true, ..case("rebuild", &[], VmState::Active) },
     Case { on_volume: true, ..case("createImage", &[], VmState::Active) },
+    Case { on_volume: true, ..case("resize", &[], VmState::Resized) },
+    Case { on_volume: true, ..case(ROLLBACK, &["createImage"], VmState::Active) },
+    Case { on_volume: true, ..case(ROLLBACK, &["attach volume", "createBackup"], VmState::Active) },
+    case(ROLLBACK, &["createImage"], VmState::Active),
+    case(MOVE, &["os-stop"], VmState::Stopped),
+    case(ROLLBACK, &["createImage", "os-stop", MOVE], VmState::Stopped),
 ];
 
 struct Lab {
@@ -206,6 +215,10 @@ impl Lab {
             "resize" => json!({ "flavorRef": "2" }),
             "createImage" => json!({ "name": "kept" }),
             "createBackup" => json!({ "name": "kept", "backup_type": "daily", "rotation": 1 }),
+            ROLLBACK => {
+                let points = cloud.list(ALICE, &format!("{server}/os-restore-points")).await;
+                json!({ "image_id": points[0]["id"] })
+            }
             _ => Value::Null,
         };
         cloud.post(ALICE, &format!("{server}/action"), json!({ name: parameters })).await
@@ -259,6 +272,15 @@ impl Lab {
             "{story}: {history:?}"
         );
         self.check_consistent(&server, &story).await;
+        if case.name == MOVE && !server.deleted {
+            let guest = cloud.act(&id, json!({ "os-start": null })).await.guest(false);
+            assert!(guest.root.is_some() || !guest.volumes.is_empty(), "{story}: no root disk");
+        }
+        if case.name == ROLLBACK && server.vm_state == VmState::Error {
+            self.request(&id, ROLLBACK).await.ok();
+            let repeated = cloud.settled(&id).await;
+            assert_eq!(repeated.vm_state, VmState::Active, "{story}: {:?}", repeated.details.fault);
+        }
         if !server.deleted {
             self.request(&id, "delete").await.ok();
         }
@@ -316,15 +338,17 @@ impl Lab {
             assert_eq!((&image["name"], &image["status"]), (&json!("kept"), &json!("active")), "{story}");
             cloud.delete(ALICE, &format!("/v2/images/{}", image["id"].as_str().unwrap())).await.ok();
         }
-        // A snapshot that the user has been shown is theirs, and keeps its volume.
-        for snapshot in cloud.list(ALICE, "/v3/snapshots").await {
-            let volume = snapshot["volume_id"].as_str().unwrap();
-            cloud.delete(ADMIN, &format!("/v3/volumes/{volume}?cascade=true")).await.ok();
+        for backup in cloud.list(ALICE, "/v3/backups").await {
+            cloud.delete(ALICE, &format!("/v3/backups/{}", backup["id"].as_str().unwrap())).await.ok();
         }
+        let remaining = async || {
+            cloud.compute.conductor().delete_leftovers().await.unwrap();
+            cloud.list(ALICE, "/v3/volumes/detail").await
+        };
         let is_own_only = |volumes: &Vec<Value>| {
             volumes.len() == 1 && volumes[0]["id"] == *self.volume && volumes[0]["status"] == "available"
         };
-        until(async || cloud.list(ALICE, "/v3/volumes/detail").await, is_own_only).await;
+        until(remaining, is_own_only).await;
     }
 }
 

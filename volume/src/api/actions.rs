@@ -159,7 +159,7 @@ async fn work(
         "revert" => {
             let Revert { snapshot_id } = arguments(given)?;
             let visible = visible_snapshot(volumes, call, snapshot_id).await?;
-            volumes.revert(volume, visible.as_deref()).await?;
+            volumes.revert_for(call.requester(), volume, visible.as_deref()).await?;
         }
         _ => volumes.delete(volume, Delete { cascade: false, force: true }).await?,
     }

@@ -146,6 +146,10 @@ async fn create(
         metadata: new.metadata.unwrap_or_default().into(),
     };
     call.permit_backup_metadata(&volume.project_id, &Attributes::new(), &wanted.metadata)?;
+    if !call.is_service() {
+        let size = snapshot.as_ref().map_or(volume.size, |snapshot| snapshot.size);
+        volumes.check_spare_quota(&call.whoever().project, size).await?;
+    }
     let backup = volumes.back_up(&call.whoever(), (&volume, snapshot.as_ref()), wanted).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({ "backup": brief(&call, &backup) }))))
 }
@@ -221,7 +225,9 @@ async fn restore(
         Some(id) => Some(call.find::<Volume>(&volumes, &id).await?),
         None => None,
     };
-    let volume = volumes.restore(&call.who()?, &backup, (volume.as_ref(), text(target.name))).await?;
+    let volume = volumes
+        .restore_for(call.requester(), &call.who()?, &backup, volume.as_ref(), text(target.name))
+        .await?;
     let restore = json!({ "backup_id": backup.id, "volume_id": volume.id, "volume_name": volume.name });
     Ok((StatusCode::ACCEPTED, Json(json!({ "restore": restore }))))
 }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::service_token::ServiceToken;
 use crate::Volumes;
 use crate::manager::Who;
+use crate::manager::revert::Requester;
 use crate::model::Owned;
 
 /// What is served.
@@ -121,6 +122,10 @@ impl Call {
     /// Whether the caller is another service, such as compute.
     pub fn is_service(&self) -> bool {
         self.has_service_token || self.context.asker().roles.iter().any(|role| role.name == "service")
+    }
+
+    pub(crate) fn requester(&self) -> Requester {
+        if self.is_service() { Requester::Service } else { Requester::User }
     }
 
     /// Who they are, for what they make.

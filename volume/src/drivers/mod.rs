@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 pub use cinderlib::CinderlibDriver;
 pub use clearing::{Clearing, clear_from};
 pub use device::FileDevice;
-pub use exports::{Exports, Scratch, stop_idle_exports};
+pub use exports::{Exports, Scratch, exports_in_use, stop_idle_exports};
 pub use file::FileDriver;
 pub use late::Late;
 pub use lvm::{LvmDriver, release_usual_group, take_usual_group};
@@ -104,6 +104,11 @@ pub trait Driver: Send + Sync + 'static {
     /// Makes a disk, in place of one that is there, with the bytes of another and new space behind them. What writes to the
     /// other one must stand still.
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()>;
+
+    /// Does in advance the slow part of the next [`Driver::copy`] of each of these snapshots.
+    async fn prepare_copies(&self, _snapshots: &[Disk]) -> Result<()> {
+        Ok(())
+    }
 
     /// Makes a disk longer, or as short as it was.
     async fn resize(&self, disk: &Disk, size: u64) -> Result<()>;

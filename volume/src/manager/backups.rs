@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::same;
 use super::records::{promise, withdraw};
+use super::revert::Requester;
 use super::volumes::{Source, Wanted, not_copied};
-use super::{Hints, QUOTAS, Volumes, Who, again, get};
+use super::{Hints, Volumes, Who, again, get};
 use crate::drivers::Disk;
 use crate::model::{
     Backup, BackupStatus, Original, RESTORED_PREFIX, Service, ServiceKind, Snapshot, SnapshotStatus, Volume,
@@ -112,7 +113,7 @@ impl Volumes {
         let size = snapshot.map_or(volume.size, |snapshot| snapshot.size);
         let has_project = !who.project.is_empty();
         if has_project {
-            QUOTAS.check(&mut db, &who.project, &[("backups", 1), ("backup_gigabytes", size)]).await?;
+            super::schedule_quota::admit(&mut db, &who.project, &new.metadata, size).await?;
         }
         let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let host = volume.host.clone().ok_or_else(unplaced)?;
@@ -190,6 +191,17 @@ impl Volumes {
         seen: &Backup,
         (volume, name): (Option<&Volume>, Option<String>),
     ) -> Result<Volume> {
+        self.restore_for(Requester::User, who, seen, volume, name).await
+    }
+
+    pub(crate) async fn restore_for(
+        &self,
+        requester: Requester,
+        who: &Who,
+        seen: &Backup,
+        volume: Option<&Volume>,
+        name: Option<String>,
+    ) -> Result<Volume> {
         let mut db = self.db.write().await?;
         let mut backup = again(&mut db, seen).await?;
         let manifest = backup.restorable_manifest()?;
@@ -211,7 +223,7 @@ impl Volumes {
         };
         let mut volume = again(&mut db, volume).await?;
         // Whoever has a connection would go on with the bytes from before.
-        let free = matches!(volume.status, VolumeStatus::Available | VolumeStatus::ErrorRestoring);
+        let free = requester.may_overwrite(&volume) || volume.status == VolumeStatus::ErrorRestoring;
         if !free || volume.exported {
             return Err(Error::invalid("Invalid volume: Volume to be restored to must be available"));
         }

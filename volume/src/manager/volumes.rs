@@ -7,7 +7,6 @@ use kodiak_service::queue::Task;
 use kodiak_service::{Error, Result, values};
 
 use super::inherit::{inherit, type_of_snapshot};
-use super::keys::same;
 use super::place::{Demand, Hints, choose, choose_near, may_be_in, room};
 use super::relocate::current_pool;
 use super::{Volumes, Who, again, get, quotas};
@@ -17,7 +16,7 @@ use crate::model::{
     VolumeStatus, VolumeType, check_schedule, new_id, topic,
 };
 use crate::store;
-use crate::tasks::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume, RevertVolume};
+use crate::tasks::{DeleteVolumes, ExtendVolume, MakeVolumes, NewVolume};
 
 /// What the first bytes of a volume are.
 #[derive(Clone, Debug)]
@@ -292,43 +291,6 @@ impl Volumes {
         Ok(db.commit().await?)
     }
 
-    /// Begins to make a volume what it was when its last snapshot was made.
-    pub async fn revert(&self, seen: &Volume, snapshot: Option<&str>) -> Result<()> {
-        let mut db = self.db.write().await?;
-        let mut volume = again(&mut db, seen).await?;
-        let of = Select::<Snapshot>::new().equal("volume_id", &volume.id);
-        let last = of.order("created_at DESC, id DESC".into()).first(&mut db).await?;
-        let last =
-            last.ok_or_else(|| Error::invalid(format!("Volume {} doesn't have any snapshots.", volume.id)))?;
-        if snapshot != Some(&last.id) {
-            let latest = if last.project_id == volume.project_id {
-                &last.id
-            } else {
-                "which belongs to another project"
-            };
-            let text = format!("Volume {} can only be reverted to its latest snapshot, {latest}.", volume.id);
-            return Err(Error::invalid(text));
-        }
-        same(last.sealed_key.is_some(), volume.sealed_key.is_some())?;
-        if volume.size != last.size {
-            let text = "The volume size must be equal to the snapshot size.";
-            return Err(Error::invalid(format!("Can't revert volume {}: {text}", volume.id)));
-        }
-        let busy = volume.status != VolumeStatus::Available || volume.exported;
-        if busy || last.status != SnapshotStatus::Available {
-            let text = format!("Volume {} and snapshot {} must be available.", volume.id, last.id);
-            return Err(Error::Conflict(text));
-        }
-        not_copied(&mut db, &volume.id).await?;
-        let sql = "UPDATE volume_snapshots SET status = $1 WHERE id = $2";
-        execute(&mut db, sql, values![SnapshotStatus::Restoring, last.id]).await?;
-        let (id, size) = (volume.id.clone(), volume.size);
-        let task = RevertVolume { volume: id, snapshot: last.id, size, key: last.sealed_key };
-        let topic = topic(&last.host);
-        self.begin(&mut db, &mut volume, (VolumeStatus::Reverting, &topic), &task).await?;
-        Ok(db.commit().await?)
-    }
-
     /// Puts a volume into a state of transition, together with the task that ends it.
     pub(super) async fn begin<T: Task>(
         &self,
@@ -342,6 +304,13 @@ impl Volumes {
         volume.updated_at = Some(Timestamp::now());
         volume.update(db).await?;
         Ok(())
+    }
+}
+
+impl Wanted {
+    /// The size that the volume will have, in GiB.
+    pub(crate) fn final_size(&self) -> Result<i64> {
+        size_of(self)
     }
 }
 

@@ -10,6 +10,7 @@ use super::backups::fill;
 use super::{Backend, Step, settle, tell, whole};
 use crate::drivers::Disk;
 use crate::model::{Backup, BackupStatus, Reason, Volume, VolumeStatus};
+use crate::store::follow_attachments;
 
 /// Counts a restore, in the transaction that enqueues its job.
 pub async fn begin_restore(db: &mut Connection, backup: &str) -> Result<()> {
@@ -104,6 +105,7 @@ impl Task for RestoreBackup {
         let is_complete = end_restore(db, &self.backup).await? && event == Event::Done;
         let status = if is_complete { VolumeStatus::Available } else { VolumeStatus::ErrorRestoring };
         settle(db, &self.volume, (VolumeStatus::RestoringBackup, status)).await?;
+        follow_attachments(db, &self.volume).await?;
         if !is_complete {
             return tell::<Backup>(db, Reason::Restore, (&self.backup, &self.request, event.lacked_room()))
                 .await;

@@ -11,6 +11,7 @@ use super::restores::end_restore;
 use super::{Backend, Picture, Step, bytes, images, moves, settle, settle_group, tell, whole};
 use crate::drivers::{Disk, clear_from};
 use crate::model::{Group, GroupStatus, Original, Reason, Snapshot, SnapshotStatus, Volume, VolumeStatus};
+use crate::store::follow_attachments;
 
 /// A volume that is to be made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -265,14 +266,14 @@ impl Task for ExtendVolume {
     }
 }
 
-/// Makes a volume what it was when its last snapshot was made.
+/// Makes a volume what it was when a snapshot was made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RevertVolume {
     /// Which.
     pub volume: String,
     /// The snapshot.
     pub snapshot: String,
-    /// Of both, GiB.
+    /// Of the volume, in GiB. The snapshot may be smaller.
     pub size: i64,
     /// What the snapshot's bytes are encrypted with, sealed.
     #[serde(default)]
@@ -291,7 +292,7 @@ impl Task for RevertVolume {
         // A server that was late to start would go on with the old bytes.
         backend.exports.stop(&self.volume).await?;
         let (from, to) = (Disk::Snapshot(self.snapshot.clone()), Disk::Volume(self.volume.clone()));
-        backend.driver.copy(&from, &to, bytes(self.size)).await
+        backend.driver.copy(&from, &to, whole(self.size, self.key.is_some())).await
     }
 
     /// The volume is whole either way: what it was, or what it was to become.
@@ -306,6 +307,7 @@ impl Task for RevertVolume {
             Event::Failed(_) => VolumeStatus::Error,
         };
         settle(db, &self.volume, (VolumeStatus::Reverting, status)).await?;
+        follow_attachments(db, &self.volume).await?;
         if status == VolumeStatus::Available
             && let Some(mut volume) = Volume::get(db, &self.volume).await?
         {

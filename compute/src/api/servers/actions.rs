@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::create::check_placement;
-use super::{begin_delete, consoles, interfaces, moves, rebuild, snapshots};
+use super::{begin_delete, consoles, interfaces, move_to_store, moves, rebuild, rollback, snapshots};
 use crate::Compute;
 use crate::api::call::Call;
 use crate::api::fields::{Description, Name, parameters};
@@ -24,7 +24,7 @@ use crate::model::server::{Lock, Placement, Server};
 use crate::model::state::{Verb, VmState};
 
 /// Each action and its policy rule.
-const RULES: [(&str, &str); 35] = [
+const RULES: [(&str, &str); 37] = [
     ("addFixedIp", "os_compute_api:os-multinic"),
     ("addSecurityGroup", "os_compute_api:os-security-groups:update"),
     ("changePassword", "os_compute_api:servers:update"),
@@ -34,6 +34,8 @@ const RULES: [(&str, &str); 35] = [
     ("evacuate", "os_compute_api:os-evacuate"),
     ("forceDelete", "os_compute_api:servers:delete"),
     ("injectNetworkInfo", "os_compute_api:os-admin-actions"),
+    ("kodiak:moveToStore", "os_compute_api:servers:resize"),
+    ("kodiak:rollback", "os_compute_api:servers:rebuild"),
     ("lock", "os_compute_api:os-lock-server"),
     ("migrate", "os_compute_api:os-migrate-server:migrate"),
     ("os-getConsoleOutput", "os_compute_api:os-console-output"),
@@ -117,6 +119,8 @@ pub async fn act(
         "lock" => lock(request).await,
         "unlock" => unlock(request).await,
         "rebuild" => rebuild::rebuild(request).await,
+        "kodiak:rollback" => rollback::roll_back(request).await,
+        "kodiak:moveToStore" => move_to_store::move_to_store(request).await,
         "resize" => rebuild::resize(request).await,
         "confirmResize" => request.begin(Verb::ConfirmResize, confirm_resize).await,
         "revertResize" => request.begin(Verb::RevertResize, plan::revert_resize).await,

@@ -1,14 +1,35 @@
 //! Keeps every disk of a highly available server in the object store.
 
-use kodiak_service::Result;
+use kodiak_service::{Error, Result};
 
 use crate::Compute;
 use crate::clients::Acting;
 use crate::clients::volumes::{Pool, Volumes};
-use crate::model::devices::{NewVolume, ROOT_DEVICE, VolumeMapping};
+use crate::model::devices::{NewVolume, VolumeMapping};
 use crate::model::recovery::{check_no_local_data, refusal, turns_on};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes, hardware};
+
+/// Makes the local root disk of a new server a volume in the store.
+pub async fn store_root(compute: &Compute, server: &mut Server) -> Result<()> {
+    if server.details.root.is_none() {
+        return Ok(());
+    }
+    move_root_to_volume(server)?;
+    let named = server.details.image_properties.get("cinder_img_volume_type").cloned();
+    let kind = store_type(compute, server, named).await?;
+    if let Some(new) = server.details.volumes.first_mut().and_then(|root| root.new.as_mut()) {
+        new.volume_type = Some(kind);
+    }
+    Ok(())
+}
+
+fn cannot_store(server: &Server, reason: &str) -> Error {
+    match turns_on(&Metadata::new(), &server.details.metadata) {
+        Ok(true) => refusal(reason),
+        _ => Error::invalid(format!("The root disk cannot be in the object store: {reason}.")),
+    }
+}
 
 /// If a new server is highly available, makes its root disk a volume and chooses the types of its new volumes.
 pub async fn prepare(compute: &Compute, server: &mut Server) -> Result<()> {
@@ -41,57 +62,74 @@ fn move_root_to_volume(server: &mut Server) -> Result<()> {
     let size = gibibytes(details.root_size(&details.flavor)).max(least.unwrap_or(1));
     let Some(root) = details.root.take() else { return Ok(()) };
     if root.is_iso() {
-        return Err(refusal("an ISO image installs to a local disk. Map a cdrom volume and a root volume"));
+        return Err(cannot_store(
+            server,
+            "an ISO image installs to a local disk. Map a cdrom volume and a root volume",
+        ));
     }
-    let new = Some(NewVolume { size, image: server.image_id.take(), ..NewVolume::default() });
-    let root = VolumeMapping {
-        device: ROOT_DEVICE.into(),
-        new,
-        delete_on_termination: true,
-        ..VolumeMapping::empty()
-    };
-    details.volumes.insert(0, root);
+    let new = NewVolume { size, image: server.image_id.take(), ..NewVolume::default() };
+    details.volumes.insert(0, VolumeMapping::new_root(new));
     Ok(())
 }
 
 /// Keeps the type that the request or its image names, or the default. Otherwise takes the first that fits.
 async fn choose_type(compute: &Compute, server: &Server, new: &mut NewVolume) -> Result<()> {
-    let (volumes, mut named) = (compute.clients.volumes()?, new.volume_type.clone());
+    let mut named = new.volume_type.clone();
     if let (None, Some(id)) = (&named, &new.image) {
         let image = compute.clients.images.get(Acting::Service, id).await?;
         named = image.and_then(|image| image.properties().remove("cinder_img_volume_type"));
     }
+    let kind = store_type(compute, server, named).await?;
+    // Without a type, a restored volume gets that of the original, which may be encrypted.
+    let default = compute.clients.volumes()?.type_name(server, "default").await?;
+    if default.as_ref() != Some(&kind) {
+        new.volume_type = Some(kind);
+    }
+    Ok(())
+}
+
+/// The name of a volume type that is limited to the store: `named`, or else the default, or else the first that fits.
+pub async fn store_type(compute: &Compute, server: &Server, named: Option<String>) -> Result<String> {
+    let volumes = compute.clients.volumes()?;
     if let Some(kind) = volumes.type_name(server, named.as_deref().unwrap_or("default")).await?
         && is_in_store(volumes, &kind).await?
     {
-        return Ok(());
+        return Ok(kind);
     }
     if let Some(kind) = named {
-        return Err(refusal(&format!(
-            "volume type {kind} is not limited to the object store. Choose another"
-        )));
+        return Err(cannot_store(
+            server,
+            &format!("volume type {kind} is not limited to the object store. Choose another"),
+        ));
     }
     for kind in volumes.type_ids(server).await? {
-        if is_in_store(volumes, &kind).await? {
-            new.volume_type = Some(kind);
-            return Ok(());
+        if is_in_store(volumes, &kind).await?
+            && let Some(name) = volumes.type_name(server, &kind).await?
+        {
+            return Ok(name);
         }
     }
-    Err(refusal(
+    Err(cannot_store(
+        server,
         "no volume type is limited to the object store. An administrator must create one whose \
          volume_backend_name is a backend with the object driver. See docs/high-availability.md",
     ))
 }
 
-async fn is_in_store(volumes: &Volumes, kind: &str) -> Result<bool> {
+pub async fn is_in_store(volumes: &Volumes, kind: &str) -> Result<bool> {
     let pools = volumes.pools("volume_type", kind).await?;
     Ok(!pools.is_empty() && pools.iter().all(Pool::is_shared))
 }
 
+pub async fn is_volume_in_store(volumes: &Volumes, id: &str) -> Result<bool> {
+    let Some(pool) = volumes.get(Acting::Service, id).await?.and_then(|volume| volume.pool) else {
+        return Ok(false);
+    };
+    Ok(volumes.pools("name", &pool).await?.iter().any(Pool::is_shared))
+}
+
 pub async fn check_volume(volumes: &Volumes, id: &str) -> Result<()> {
-    if let Some(pool) = volumes.get(Acting::Service, id).await?.and_then(|volume| volume.pool)
-        && volumes.pools("name", &pool).await?.iter().any(Pool::is_shared)
-    {
+    if is_volume_in_store(volumes, id).await? {
         return Ok(());
     }
     Err(refusal(&format!("volume {id} is not on a running backend in the object store. Retype it first")))

@@ -188,13 +188,17 @@ pub fn base_image(image: &Image) -> Result<BaseImage> {
     let refuse =
         |why: &str| Err(Error::invalid(format!("Image {} cannot be a local disk: {why}.", image.id)));
     let format = image.disk_format.clone().unwrap_or_else(|| "raw".into());
-    if !matches!(&*format, "raw" | "qcow2" | "iso") {
+    if image.container_format.as_deref() == Some("ova") {
+        return refuse("it is an OVA; import that file with `kodiak server import`");
+    }
+    let is_plain = matches!(&*format, "raw" | "iso");
+    if !is_plain && format != "qcow2" && !image.needs_conversion() {
         return refuse(&format!(
             "its format is {format}; convert it to raw or qcow2, or create a volume from it"
         ));
     }
     // The image service sets the virtual size when it has inspected the data, and refuses images that name other files.
-    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| format != "qcow2")) else {
+    let Some(virtual_size) = image.virtual_size.or(image.size.filter(|_| is_plain)) else {
         return refuse(&format!("its {format} data was not inspected at upload"));
     };
     if virtual_size == 0 {
@@ -206,6 +210,7 @@ pub fn base_image(image: &Image) -> Result<BaseImage> {
     if image.properties().contains_key("cinder_encryption_key_id") {
         return refuse("it is encrypted; create a volume from it");
     }
+    let format = if image.needs_conversion() { "raw".into() } else { format };
     Ok(BaseImage { id: image.data_key(), format, virtual_size })
 }
 
@@ -265,13 +270,15 @@ pub fn check_zero_disk(call: &Call, flavor: &Flavor, project: &str) -> Result<()
 pub struct Request {
     pub image: Option<String>,
     pub devices: Vec<BlockDevice>,
+    /// Overrides `hw_firmware_type`.
+    pub firmware: Option<String>,
     /// More than one server is created.
     pub is_many: bool,
 }
 
 /// Gives a new server its root disk and volumes.
 pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, request: Request) -> Result<()> {
-    let Request { image, mut devices, is_many } = request;
+    let Request { image, mut devices, firmware, is_many } = request;
     let image = match image.filter(|reference| !reference.is_empty()) {
         Some(reference) => Some(bootable_image(compute, call, &reference).await?),
         None => None,
@@ -314,6 +321,12 @@ pub async fn add_disks(compute: &Compute, call: &Call, server: &mut Server, requ
             .ok_or_else(|| invalid("the server needs an imageRef or a disk volume with boot_index 0"))?;
         check_zero_disk(call, &flavor, &server.project_id)?;
         server.details.root = Some(base_image(&image)?);
+    }
+    if let Some(firmware) = firmware {
+        server.details.firmware = Some(firmware.clone());
+        server.details.image_properties.insert("hw_firmware_type".into(), firmware);
+        // The properties of a snapshot would replace it.
+        server.details.volumes.iter_mut().for_each(|mapping| mapping.has_snapshot_properties = false);
     }
     server.config_drive |= needs_config_drive(&server.details.image_properties);
     check_fit(CURRENT, &flavor, &server.details.image_properties, server.details.root.as_ref())?;
@@ -426,6 +439,12 @@ async fn new_volume(
     let (least, properties) = match device.source_type {
         Some(Source::Image) => {
             let image = bootable_image(compute, call, device.source()?).await?;
+            if image.container_format.as_deref() == Some("ova") {
+                return Err(invalid(&format!(
+                    "image {} is an OVA; import that file with `kodiak server import`",
+                    image.id
+                )));
+            }
             new.image = Some(image.id.clone());
             (
                 gibibytes(image.virtual_size.or(image.size).unwrap_or(0)).max(image.min_disk),

@@ -59,6 +59,11 @@ pub async fn count(compute: &Compute, server: &Server, least: i64, most: i64) ->
     Ok(count.most)
 }
 
+/// Refuses a new volume for an existing server if it exceeds a quota.
+pub async fn check_volume(compute: &Compute, server: &Server, new: &NewVolume) -> Result<()> {
+    limit_by_volumes(compute, server, &[new], &mut Count { least: 1, most: 1 }).await
+}
+
 async fn limit_by_volumes(
     compute: &Compute,
     server: &Server,

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::boot::{self, BlockDevice};
-use super::labels::permit_schedule;
+use super::labels::{check_schedule_quota, permit_schedule};
 use super::nics::{self, GroupReference, RequestedNetworks};
-use super::{Basics, availability, capacity, view};
+use super::{Basics, availability, capacity, restore, view};
 use crate::agent::ADMIN_PASSWORD;
 use crate::api::call::Call;
 use crate::api::fields::{
@@ -27,13 +27,13 @@ use crate::api::flavors;
 use crate::api::versions::{REQUESTED_HOST, TAGS_AT_CREATE};
 use crate::api::view::Link;
 use crate::manager::create::Order;
-use crate::model::GroupId;
 use crate::model::action::Failure;
 use crate::model::guest::ServerId;
 use crate::model::project::ServerGroup;
 use crate::model::requirements::check_flavor;
 use crate::model::server::{Details, Placement, Server};
 use crate::model::state::VmState;
+use crate::model::{GroupId, Metadata};
 use crate::{Compute, store};
 
 /// The most servers of one request, which are created in one transaction.
@@ -58,6 +58,10 @@ struct NewServer {
     #[serde(rename = "imageRef")]
     image: Option<String>,
     block_device_mapping_v2: Option<Vec<BlockDevice>>,
+    #[serde(rename = "kodiak:root_disk")]
+    root_disk: Option<RootDisk>,
+    #[serde(rename = "kodiak:firmware")]
+    firmware: Option<String>,
     networks: Option<RequestedNetworks>,
     security_groups: Option<Vec<GroupReference>>,
     key_name: Option<Name>,
@@ -85,6 +89,12 @@ struct NewServer {
     trusted_image_certificates: Option<Vec<Value>>,
     /// The list of the first version of this API.
     block_device_mapping: Option<Vec<Value>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RootDisk {
+    Store,
 }
 
 #[derive(Deserialize, Default)]
@@ -173,9 +183,13 @@ pub async fn create(
         )));
     }
     let wants_reservation = new.return_reservation_id.unwrap_or_default().0;
+    // The schedule that a backup has recorded never blocks its restore.
+    let requested = new.metadata.as_ref().map(|pairs| pairs.0.clone()).unwrap_or_default();
     let checked = async {
         let template = template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await?;
         let max_count = capacity::count(&compute, &template, min_count, max_count.min(MAX_COUNT)).await?;
+        let count = usize::try_from(max_count).map_err(Error::internal)?;
+        check_schedule_quota(&compute, &template, &Metadata::new(), &requested, count).await?;
         Result::Ok((template, max_count))
     };
     let (template, max_count) = match checked.await {
@@ -253,13 +267,19 @@ async fn template(
     let description = description.map(Some);
     Basics { name: None, description, hostname, access_ipv4, access_ipv6, disk_config }
         .apply(call, &mut server)?;
-    let disks =
-        boot::Request { image: new.image, devices: new.block_device_mapping_v2.unwrap_or_default(), is_many };
+
+    let saved = restore::settings(compute, call, new.image.as_deref()).await?;
+    let devices = new.block_device_mapping_v2.unwrap_or_default();
+    let disks = boot::Request { image: new.image, devices, firmware: new.firmware, is_many };
     boot::add_disks(compute, call, &mut server, disks).await?;
+    restore::apply(compute, call, &mut server, &saved).await?;
+    if let Some(RootDisk::Store) = new.root_disk {
+        availability::store_root(compute, &mut server).await?;
+    }
     availability::prepare(compute, &mut server).await?;
     let groups = new.security_groups.unwrap_or_default();
-    server.details.nics =
-        nics::resolve(compute, call, nics::Request { networks: new.networks, groups, is_many }).await?;
+    let requested = nics::Request { networks: new.networks, groups, is_many };
+    server.details.nics = restore::resolve_nics(compute, call, requested, &saved).await?;
     Ok(server)
 }
 

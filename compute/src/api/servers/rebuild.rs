@@ -11,7 +11,8 @@ use super::Basics;
 use super::actions::Request;
 use super::boot::{base_image, bootable_image, check_fit, check_properties, check_zero_disk, properties};
 use super::create::{refuse_unsupported, set_admin_password};
-use super::labels::{check_metadata, permit_schedule};
+use super::labels::{check_metadata, check_schedule_quota, permit_schedule};
+use super::rollback::{self, Scope};
 use super::view::{self, Purpose};
 use crate::api::fields::{
     Description, DiskConfig, Hostname, Name, Password, Reference, UserData, referenced,
@@ -22,6 +23,7 @@ use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
 use crate::manager::moves::Mover;
 use crate::manager::workflow::{admit, inventory};
+use crate::model::disk_plan::Rollback;
 use crate::model::flavor::Flavor;
 use crate::model::guest::{BaseImage, Inventory};
 use crate::model::hardware::{CURRENT, Features};
@@ -97,7 +99,7 @@ async fn new_root(
 }
 
 /// A rebuild gives the server the newest hardware that its host has.
-fn check_rebuild_fit(
+pub fn check_rebuild_fit(
     server: &Server,
     host: &Inventory,
     properties: &Metadata,
@@ -123,7 +125,7 @@ fn check_iso(host: &Inventory, image: &BaseImage) -> Result<()> {
 }
 
 /// The state of a TPM and the keys for Secure Boot are created with the server.
-fn check_same_security(own: &Features, new: &Features, what: &str) -> Result<()> {
+pub fn check_same_security(own: &Features, new: &Features, what: &str) -> Result<()> {
     match (own.tpm, own.secure_boot) == (new.tpm, new.secure_boot) {
         true => Ok(()),
         false => Err(Error::invalid(format!(
@@ -144,6 +146,25 @@ fn check_rescue_image(server: &Server, host: &Inventory, properties: &Metadata) 
     check_same_security(&own, &new, "rescue image")
 }
 
+fn with_firmware(server: &Server, image: &Image) -> Metadata {
+    let mut properties = properties(image);
+    if let Some(firmware) = &server.details.firmware {
+        properties.entry("hw_firmware_type".into()).or_insert_with(|| firmware.clone());
+    }
+    properties
+}
+
+/// The snapshot of a volume-backed server has no data of its own, so a rebuild from it is a rollback.
+async fn as_rollback(request: &Request, image: &Image) -> Result<Option<Rollback>> {
+    match image.size == Some(0)
+        && request.call.has(REIMAGE_VOLUME)
+        && super::restore_points::is_of(&request.server, image)
+    {
+        true => rollback::resolve(request, image, Scope::RootDisk).await.map(Some),
+        false => Ok(None),
+    }
+}
+
 pub async fn rebuild(request: &Request) -> Result<Response> {
     let (Request { compute, call, .. }, new) = (request, request.parameters::<Rebuild>()?);
     refuse_unsupported("personality", &new.personality, "Use user_data.")?;
@@ -158,14 +179,17 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     admit(&request.server, Verb::Rebuild)?;
     if let Some(metadata) = &new.metadata {
         super::availability::check_change(compute, &request.server, &metadata.0).await?;
+        check_schedule_quota(compute, &request.server, &request.server.details.metadata, &metadata.0, 1)
+            .await?;
     }
     let image = bootable_image(compute, call, &new.image).await?;
-    let root = new_root(request, &image).await?;
+    let rollback = as_rollback(request, &image).await?;
+    let root = if rollback.is_some() { None } else { new_root(request, &image).await? };
     let mut edit = request.edit().await?;
     let server = &mut edit.server;
     let host = inventory(&mut edit.db, server).await?;
     let is_local = server.details.root.is_some();
-    let root = root.map(|base| NewRoot { image: base, properties: properties(&image) });
+    let root = root.map(|base| NewRoot { image: base, properties: with_firmware(server, &image) });
     if let Some(NewRoot { image, properties }) = &root {
         check_rebuild_fit(server, &host, properties, is_local.then_some(image))?;
     }
@@ -196,7 +220,10 @@ pub async fn rebuild(request: &Request) -> Result<Response> {
     set_admin_password(compute, server, new.admin_password)?;
     let Rebuild { name, description, hostname, access_ipv4, access_ipv6, disk_config, .. } = new;
     Basics { name, description, hostname, access_ipv4, access_ipv6, disk_config }.apply(call, server)?;
-    let steps = plan::rebuild(server, root);
+    let steps = match rollback {
+        Some(rollback) => rollback::plan(&mut edit, rollback).await?,
+        None => plan::rebuild(server, root),
+    };
     let server = edit.begin(&call.actor(), Verb::Rebuild, steps).await?.server;
     wrap_as(StatusCode::ACCEPTED, "server", view::one(compute, call, &server, Purpose::Rebuild).await?)
 }
@@ -207,6 +234,22 @@ struct Rescue {
     rescue_image_ref: Option<String>,
     #[serde(rename = "adminPass")]
     admin_password: Option<Password>,
+}
+
+/// The image that the root volume was created from.
+async fn origin_of_root_volume(Request { compute, call, server, .. }: &Request) -> Result<BaseImage> {
+    let id = server.details.root_volume().and_then(|root| root.volume.as_deref()).unwrap_or_default();
+    let volume = compute.clients.volumes()?.get(call.acting(), id).await?;
+    let origin = volume.map(|volume| volume.volume_image_metadata).unwrap_or_default();
+    for key in ["image_id", "base_image_ref"] {
+        if let Some(id) = origin.get(key).filter(|id| !id.is_empty())
+            && let Some(image) = compute.clients.images.get(call.acting(), id).await?
+            && image.status == "active"
+        {
+            return base_image(&image);
+        }
+    }
+    Err(Error::invalid("The root volume's image is not available. Name a rescue_image_ref."))
 }
 
 pub async fn rescue(request: &Request) -> Result<Response> {
@@ -223,7 +266,7 @@ pub async fn rescue(request: &Request) -> Result<Response> {
             (base_image(&image)?, Some(properties(&image)))
         }
         (None, Some(root)) => (root.clone(), None),
-        (None, None) => return Err(Error::invalid("A volume-backed server needs a rescue_image_ref.")),
+        (None, None) => (origin_of_root_volume(request).await?, None),
     };
     let largest = server
         .details

@@ -13,10 +13,10 @@ use crate::api::fields::{Description, Name};
 use crate::api::versions::IMAGE_ID_IN_BODY;
 use crate::api::view::wrap_as;
 use crate::manager::backups::can_freeze;
-use crate::model::Metadata;
 use crate::model::guest::ImageId;
 use crate::model::plan::{self, NewImage, Step, Work};
 use crate::model::state::Verb;
+use crate::model::{Metadata, disk_plan};
 
 /// Attributes of an image that its metadata cannot set.
 const RESERVED: [&str; 11] = [
@@ -49,7 +49,7 @@ struct CreateBackup {
     metadata: Option<Pairs>,
 }
 
-fn new_image(name: String, kind: &str, metadata: Option<Pairs>) -> Result<NewImage> {
+pub fn new_image(name: String, kind: &str, metadata: Option<Pairs>) -> Result<NewImage> {
     let mut properties: Metadata = metadata.unwrap_or_default().0;
     if let Some(name) = properties.keys().find(|name| RESERVED.contains(&name.as_str())) {
         return Err(Error::invalid(format!("'{name}' is an attribute of the image and cannot be metadata.")));
@@ -64,7 +64,11 @@ async fn store(request: &Request, verb: Verb, image: NewImage, then: Option<Work
     let mut edit = call.edit_despite_lock(compute, &server.id).await?;
     check_metadata(&mut edit.db, &server.project_id, &image.properties).await?;
     let has_agent = can_freeze(&mut edit.db, &edit.server).await?;
-    let mut steps = plan::snapshot(&edit.server, image, has_agent);
+    let mut steps = if verb == Verb::Backup && edit.server.details.root.is_none() {
+        disk_plan::back_up_volumes(&edit.server, image, has_agent)
+    } else {
+        plan::snapshot(&edit.server, image, has_agent)
+    };
     steps.extend(then.map(Step::Conductor));
     let action = edit.begin(&call.actor(), verb, steps).await?.action;
     compute.wait_for(&action, |action| action.progress.jobs > 0).await?;
@@ -83,9 +87,6 @@ pub async fn create_backup(request: &Request) -> Result<Response> {
     let CreateBackup { name, backup_type: Description(backup_type), rotation, metadata } =
         request.parameters()?;
     let keep = usize::try_from(rotation.0).map_err(|_| Error::invalid("rotation must be at least 0."))?;
-    if request.server.details.root.is_none() {
-        return Err(Error::invalid("A volume-backed server has no backups of its own. Back up its volumes."));
-    }
     let mut image = new_image(name.0, "backup", metadata)?;
     image
         .properties

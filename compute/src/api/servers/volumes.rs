@@ -145,6 +145,10 @@ struct Attachment {
     id: Option<VolumeId>,
 }
 
+fn can_plug(server: &Server, device: &str) -> bool {
+    matches!(server.vm_state, VmState::Stopped | VmState::Shelved) || !server.details.is_fixed_device(device)
+}
+
 async fn attach(
     State(compute): State<Compute>,
     call: Call,
@@ -163,8 +167,9 @@ async fn attach(
     let mut edit = call.edit(&compute, &id).await?;
     check_shelved(&call, &edit.server)?;
     check_attachable(&call, &edit.server, &volume)?;
+    let details = &edit.server.details;
     let mapping = VolumeMapping {
-        device: edit.server.details.free_device()?,
+        device: details.free_device_where(|name| can_plug(&edit.server, name))?,
         volume: Some(volume.id),
         delete_on_termination: new.delete_on_termination.unwrap_or_default().0,
         tag: new.tag.map(|tag| tag.0),
@@ -232,6 +237,13 @@ async fn detach(
     // A delete that overtakes the detach must not take the volume with it.
     mapping.unplugged = true;
     let steps = plan::detach_volume(mapping);
+    let device = mapping.device.clone();
+    if !can_plug(&edit.server, &device) {
+        return Err(Error::Conflict(format!(
+            "Volume {} is a SATA or IDE disk. Stop the server to detach it.",
+            path.volume
+        )));
+    }
     edit.begin(&call.actor(), Verb::DetachVolume, steps).await?;
     empty(StatusCode::ACCEPTED)
 }

@@ -29,7 +29,7 @@ fn guest() -> Guest {
         name: HOSTILE_NAME.into(),
         vcpus: 1,
         memory_mib: 128,
-        root: Some(RootDisk { image, size: 128 * MIB, generation: 1 }),
+        root: Some(RootDisk { image, size: 128 * MIB, generation: 1, keeps_nvram: false }),
         blank_disks: Vec::new(),
         volumes: Vec::new(),
         nics: Vec::new(),

@@ -1,0 +1,107 @@
+//! `GET /servers/{id}/os-protection`: the failures that a server's data survives. Nova's schemas have no room for this.
+
+use axum::extract::{Path, State};
+use axum::response::Response;
+use kodiak_service::Result;
+use serde::Serialize;
+
+use super::restore_points::{self, Status};
+use crate::Compute;
+use crate::api::call::Call;
+use crate::api::view::wrap;
+use crate::clients::volumes::{Protection, Survives};
+use crate::model::backup::SCHEDULE;
+use crate::model::devices::ROOT_DEVICE;
+use crate::model::gibibytes;
+use crate::model::guest::{ServerId, VolumeId};
+use crate::model::restore_point::{Part, is_backup};
+use crate::model::server::Server;
+
+#[derive(Serialize)]
+struct ProtectionView<'a> {
+    /// That of the least protected disk.
+    survives: Survives,
+    in_store: bool,
+    highly_available: bool,
+    backup_schedule: Option<&'a String>,
+    last_backup_at: Option<String>,
+    disks: Vec<DiskView<'a>>,
+}
+
+#[derive(Serialize)]
+struct DiskView<'a> {
+    device: &'a str,
+    volume_id: Option<&'a VolumeId>,
+    name: Option<String>,
+    size_gib: i64,
+    #[serde(flatten)]
+    protection: Protection,
+    delete_on_termination: bool,
+}
+
+fn local_disk(device: &str, size_gib: i64) -> DiskView<'_> {
+    let protection = Protection { in_store: false, survives: Survives::Nothing };
+    DiskView { device, volume_id: None, name: None, size_gib, protection, delete_on_termination: true }
+}
+
+/// Swap is left out, because it holds nothing between boots.
+async fn disks<'a>(compute: &Compute, call: &Call, server: &'a Server) -> Result<Vec<DiskView<'a>>> {
+    let details = &server.details;
+    let mut disks = Vec::new();
+    if details.root.is_some() {
+        disks.push(local_disk(ROOT_DEVICE, gibibytes(details.root_size(&details.flavor))));
+    }
+    if let Some(device) = details.ephemeral_device.as_ref().filter(|_| details.flavor.ephemeral_gib > 0) {
+        disks.push(local_disk(device, details.flavor.ephemeral_gib));
+    }
+
+    for mapping in &details.volumes {
+        let Some(id) = &mapping.volume else { continue };
+        let volumes = compute.clients.volumes()?;
+        let volume = volumes.get(call.acting(), id).await?;
+        let protection = volumes.protection(call.acting(), id).await?;
+        disks.push(DiskView {
+            device: &mapping.device,
+            volume_id: Some(id),
+            size_gib: volume.as_ref().map_or(0, |volume| volume.size),
+            name: volume.and_then(|volume| volume.name),
+            protection,
+            delete_on_termination: mapping.delete_on_termination,
+        });
+    }
+    disks.sort_by_key(|disk| disk.device);
+    Ok(disks)
+}
+
+/// The start of the newest backup that holds every volume and can still be restored.
+async fn last_backup_at(compute: &Compute, call: &Call, server: &Server) -> Result<Option<String>> {
+    for image in restore_points::images(compute, call, server).await? {
+        let properties = image.properties();
+        let parts = Part::all(&properties).unwrap_or_default();
+        let has_all =
+            server.details.volumes.iter().all(|it| parts.iter().any(|part| part.device() == it.device));
+        if is_backup(&properties)
+            && has_all
+            && restore_points::status(compute, call, &image).await? == Status::Available
+        {
+            return Ok(Some(image.created_at));
+        }
+    }
+    Ok(None)
+}
+
+pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<ServerId>) -> Result<Response> {
+    let server = call.server(&compute, &id).await?;
+    call.check_own_query(&[])?;
+    let disks = disks(&compute, &call, &server).await?;
+    let last_backup_at = last_backup_at(&compute, &call, &server).await?;
+    let view = ProtectionView {
+        survives: disks.iter().map(|disk| disk.protection.survives).min().unwrap_or_default(),
+        in_store: !disks.is_empty() && disks.iter().all(|disk| disk.protection.in_store),
+        highly_available: server.details.is_highly_available(),
+        backup_schedule: server.details.metadata.get(SCHEDULE).filter(|schedule| *schedule != "none"),
+        last_backup_at,
+        disks,
+    };
+    wrap("protection", view)
+}
