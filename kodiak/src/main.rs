@@ -21,6 +21,7 @@ const EXAMPLES: &str = "Examples:
   kodiak down --data /srv/kodiak     stop it
   kodiak launch debian web           create a virtual machine
   kodiak ssh web                     log in to it
+  kodiak server list                 list the virtual machines
   kodiak ring show object.ring       inspect a ring";
 
 /// Object storage (Swift, S3) with identity (Keystone), image (Glance), volume (Cinder), network (Neutron) and
@@ -65,6 +66,12 @@ enum Command {
     Launch(commands::launch::Launch),
     /// Log in to a server, from this node or another computer.
     Ssh(commands::ssh::Ssh),
+    /// List, start, stop, resize, snapshot, roll back, import and delete servers.
+    #[command(subcommand)]
+    Server(commands::server::ServerCommand),
+    /// Move a volume into the object store.
+    #[command(subcommand)]
+    Volume(commands::volume::VolumeCommand),
     /// Connect standard input and output to a TCP port of a floating IP, for ssh's `ProxyCommand`.
     Connect(commands::connect::Connect),
     /// Make floating IPs addresses of this machine's LAN.
@@ -129,7 +136,8 @@ fn main() -> std::process::ExitCode {
             commands::cluster::mark_rejected_join();
             commands::host::mark_rejected_join();
         }
-        if bootstrap::is_in_image() && std::env::args_os().nth(1).is_some_and(|word| word == "server") {
+        let is_server = std::env::args_os().nth(1).is_some_and(|word| word == "server");
+        if is_server && error.use_stderr() && bootstrap::is_in_image() {
             output::complain(format_args!(
                 "`server` is MinIO's command. Remove the command: this image starts without one.\n"
             ));
@@ -151,6 +159,8 @@ fn main() -> std::process::ExitCode {
         Command::Doctor(doctor) => commands::doctor::run(doctor),
         Command::Launch(launch) => commands::launch::run(launch),
         Command::Ssh(ssh) => commands::ssh::run(ssh),
+        Command::Server(server) => commands::server::run(server),
+        Command::Volume(volume) => commands::volume::run(volume),
         Command::Connect(connect) => commands::connect::run(connect),
         Command::Lan(lan) => commands::lan::run(lan),
         Command::Run(run) => commands::run::run(run),

@@ -1,13 +1,40 @@
-//! Asks for a secret on the terminal.
+//! Asks for a secret or a confirmation on the terminal.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
 
+use anyhow::ensure;
+use clap::Args;
+use kodiak_node::output::complain;
 use rustix::process::{Signal, getpid, kill_process};
 
 /// Linux's limit on a line of terminal input.
 const MAX_LINE: usize = 4096;
+
+#[derive(Args, Debug)]
+pub struct Confirmation {
+    /// Do not ask for confirmation. Required without a terminal.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Confirmation {
+    /// Shows what will be lost, and fails unless the user agrees.
+    pub fn ask(&self, warning: &str) -> anyhow::Result<()> {
+        if self.yes {
+            return Ok(());
+        }
+        complain(format_args!("{warning}"));
+        ensure!(io::stdin().is_terminal(), "nothing was changed: add --yes to confirm");
+
+        write!(io::stderr(), "Continue? [y/N] ")?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
+        Ok(())
+    }
+}
 
 /// Reads one line without echo. Ctrl-C restores the terminal before it ends the process.
 pub fn secret(prompt: &str) -> io::Result<String> {

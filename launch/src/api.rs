@@ -1,7 +1,7 @@
 //! Requests to the OpenStack APIs.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 
 /// The pause between two looks at work in progress.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a wait outlasts a service that does not respond.
+const MAX_OUTAGE: Duration = Duration::from_secs(60);
 /// The largest page that every service allows.
 const PAGE_SIZE: usize = 1000;
 const MAX_PAGES: usize = 20;
@@ -41,6 +43,10 @@ impl Error {
     pub(crate) fn invalid(message: impl Into<String>) -> Error {
         Error::new(StatusCode::BAD_REQUEST, message)
     }
+
+    pub(crate) fn conflict(message: impl Into<String>) -> Error {
+        Error::new(StatusCode::CONFLICT, message)
+    }
 }
 
 /// Turns one error status into `None`.
@@ -51,17 +57,41 @@ pub(crate) fn unless<T>(status: StatusCode, result: Result<T>) -> Result<Option<
     }
 }
 
-/// A service's type in Keystone's catalog: `compute`, `image` or `network`.
+/// Repeats `read` until `is_done`. The service's own deadline for the work bounds the wait.
+pub(crate) async fn poll<T, F>(read: impl Fn() -> F, is_done: impl Fn(&T) -> bool) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut responded = Instant::now();
+    let mut pause = POLL_INTERVAL / 8;
+    loop {
+        match read().await {
+            Ok(value) if is_done(&value) => return Ok(value),
+            Ok(_) => responded = Instant::now(),
+            Err(error) if !error.status.is_server_error() => return Err(error),
+            Err(_) if responded.elapsed() < MAX_OUTAGE => {}
+            Err(error) => {
+                let message = format!("The request was accepted, but its result is unknown: {error}");
+                return Err(Error { message, ..error });
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = POLL_INTERVAL.min(pause * 2);
+    }
+}
+
+/// A service's type in Keystone's catalog: `block-storage`, `compute`, `image` or `network`.
 pub type Service = &'static str;
 
 pub(crate) const COMPUTE: Service = "compute";
 pub(crate) const IMAGE: Service = "image";
 pub(crate) const NETWORK: Service = "network";
+pub(crate) const VOLUME: Service = "block-storage";
 
 /// One request, before it has an endpoint and a token.
 #[non_exhaustive]
 pub struct Request {
-    /// The receiver. Compute expects microversion 2.96.
+    /// The receiver. Compute expects microversion 2.96, and the volume service 3.71.
     pub service: Service,
     /// The HTTP method.
     pub method: Method,
@@ -158,7 +188,7 @@ impl Cloud {
         }
         for _ in 0..MAX_PAGES {
             let mut request = Request::get(service, &[collection]);
-            request.path += if service == COMPUTE { "/detail" } else { "" };
+            request.path += if [COMPUTE, VOLUME].contains(&service) { "/detail" } else { "" };
             request.query.extend(filters.iter().map(|(name, value)| (*name, (*value).to_owned())));
             request.query.push(("limit", PAGE_SIZE.to_string()));
             request.query.extend(marker.map(|marker| ("marker", marker)));
@@ -214,6 +244,17 @@ fn unexpected(error: serde_json::Error) -> Error {
 
 /// The one resource with this id or name. `identify` returns both.
 pub(crate) fn choose<T>(kind: &str, wanted: &str, all: Vec<T>, identify: fn(&T) -> [&str; 2]) -> Result<T> {
+    choose_of("This project", kind, wanted, all, identify)
+}
+
+/// Like [`choose`], among the resources of `owner`.
+pub(crate) fn choose_of<T>(
+    owner: &str,
+    kind: &str,
+    wanted: &str,
+    all: Vec<T>,
+    identify: fn(&T) -> [&str; 2],
+) -> Result<T> {
     const MAX_LISTED: usize = 20;
     let field = usize::from(all.iter().all(|it| identify(it)[0] != wanted));
     let (mut found, others): (Vec<T>, Vec<T>) = all.into_iter().partition(|it| identify(it)[field] == wanted);
@@ -222,8 +263,8 @@ pub(crate) fn choose<T>(kind: &str, wanted: &str, all: Vec<T>, identify: fn(&T) 
     };
     let message = match found.len() {
         1 => return Ok(found.remove(0)),
-        0 if others.is_empty() => format!("This project has no {kind} {wanted:?}."),
-        0 => format!("This project has no {kind} {wanted:?}. Choose one of: {}.", listed(&others, 1)),
+        0 if others.is_empty() => format!("{owner} has no {kind} {wanted:?}."),
+        0 => format!("{owner} has no {kind} {wanted:?}. Choose one of: {}.", listed(&others, 1)),
         _ => format!("Several {kind}s are named {wanted:?}. Use an id: {}.", listed(&found, 0)),
     };
     Err(Error::invalid(message))

@@ -8,17 +8,29 @@
 //! 3. [`Cloud::create_servers`] creates the servers.
 //! 4. [`Cloud::allow_ssh`] opens port 22 of a server and gives it a floating IP.
 //! 5. [`Cloud::login`] finds the user and address for ssh.
+//!
+//! [`Cloud::act`] and [`Cloud::protection`] serve `kodiak server`, for the rest of a server's life.
 
+mod actions;
 mod api;
+mod host_keys;
 mod images;
 mod keys;
 mod networks;
+pub mod ova;
+mod protection;
+mod root_disk;
 mod servers;
 mod ssh;
+mod volumes;
 
+pub use actions::Action;
 pub use api::{Cloud, Error, Named, POLL_INTERVAL, Request, Result, Service, Transport};
 pub use images::{Download, Entry, Image, Source};
 pub use keys::Key;
 pub use networks::NetworkChoice;
+pub use protection::{Protection, RestorePoint, ServerDisk, Survives};
+pub use root_disk::RootDisk;
 pub use servers::{Flavor, Launch, Prepared, Server};
 pub use ssh::Login;
+pub use volumes::Volume;

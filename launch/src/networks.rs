@@ -29,12 +29,15 @@ pub enum NetworkChoice {
 #[derive(Deserialize)]
 pub(crate) struct Network {
     #[serde(flatten)]
-    named: Named,
+    pub named: Named,
     project_id: String,
     subnets: Vec<String>,
     pub shared: bool,
     #[serde(default, rename = "router:external")]
     pub is_external: bool,
+    /// By default only administrators see it.
+    #[serde(rename = "provider:network_type")]
+    pub kind: Option<String>,
 }
 
 #[derive(Deserialize)]

@@ -8,8 +8,9 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{COMPUTE, Cloud, Error, Request, Result, choose};
-use crate::{Key, NetworkChoice, Source};
+use crate::api::{COMPUTE, Cloud, Error, IMAGE, Named, Request, Result, choose};
+use crate::root_disk::{MAPPINGS, RootPlan};
+use crate::{Key, NetworkChoice, RootDisk, Source, Volume};
 
 /// The metadata item that keeps the image's login user, for when the image is deleted.
 pub(crate) const LOGIN_USER: &str = "login_user";
@@ -51,7 +52,7 @@ pub struct Launch {
     pub name: String,
     /// What it starts from.
     pub source: Source,
-    /// A name or id. Default: the smallest flavor that fits.
+    /// A name or id. Default: that of a backup's server, or the smallest flavor that fits.
     pub flavor: Option<String>,
     /// Default: no key.
     pub key: Option<Key>,
@@ -67,6 +68,12 @@ pub struct Launch {
     pub user_data: Vec<u8>,
     /// Whether its disks are in the object store, and it restarts elsewhere when its host fails. Default: false.
     pub highly_available: bool,
+    /// Default: [`RootDisk::Default`].
+    pub root_disk: RootDisk,
+    /// Whether it boots with UEFI, whatever its image or volume says. Default: false.
+    pub uefi: bool,
+    /// Whether `source` is a volume.
+    pub(crate) boots_volume: bool,
 }
 
 impl Launch {
@@ -83,15 +90,32 @@ impl Launch {
             count: 1,
             user_data: Vec::new(),
             highly_available: false,
+            root_disk: RootDisk::Default,
+            uefi: false,
+            boots_volume: false,
         }
     }
+
+    /// One server that boots from an existing volume. Deleting the server keeps the volume.
+    pub fn from_volume(name: &str, volume: &Volume) -> Launch {
+        Launch { boots_volume: true, ..Launch::new(name, volume.into()) }
+    }
+}
+
+/// The settings in a backup that compute leaves to the client. Both are ids.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Recorded {
+    flavor: String,
+    networks: Vec<String>,
 }
 
 /// A launch that waits only for its image.
 pub struct Prepared {
-    /// The image's id.
+    /// The image's id. It is empty if the server boots from an existing volume.
     pub image: String,
     request: Value,
+    root: RootPlan,
 }
 
 /// A server in the compute service.
@@ -114,9 +138,46 @@ pub struct Server {
     fault: Value,
     #[serde(rename = "OS-EXT-STS:task_state")]
     task_state: Option<String>,
+    #[serde(default)]
+    flavor: Value,
+    #[serde(default)]
+    addresses: BTreeMap<String, Vec<Value>>,
+    #[serde(default, rename = "os-extended-volumes:volumes_attached")]
+    pub(crate) volumes: Vec<Named>,
 }
 
 impl Server {
+    /// The name that its flavor had when the server got it.
+    pub fn flavor_name(&self) -> &str {
+        self.flavor["original_name"].as_str().unwrap_or_default()
+    }
+
+    /// Compares the sizes too, because operators change a flavor by creating another with the same name.
+    pub fn has_flavor(&self, flavor: &Flavor) -> bool {
+        let sizes = [
+            ("vcpus", flavor.vcpus),
+            ("ram", flavor.ram),
+            ("disk", flavor.disk),
+            ("ephemeral", flavor.ephemeral_gib),
+        ];
+        self.flavor_name() == flavor.name && sizes.into_iter().all(|(key, size)| self.flavor[key] == size)
+    }
+
+    /// Its fixed and floating IPs.
+    pub fn addresses(&self) -> Vec<&str> {
+        self.addresses.values().flatten().filter_map(|address| address["addr"].as_str()).collect()
+    }
+
+    /// The change in progress, such as `powering-off`.
+    pub fn task(&self) -> Option<&str> {
+        self.task_state.as_deref()
+    }
+
+    /// Why its status is `ERROR`.
+    pub fn fault(&self) -> Option<&str> {
+        self.fault["message"].as_str()
+    }
+
     /// The name, or the id if `kodiak ssh` would take a part of the name for an option or a user.
     pub fn ssh_name(&self) -> &str {
         if self.name.starts_with('-') || self.name.contains('@') { &self.id } else { &self.name }
@@ -129,14 +190,14 @@ impl Server {
 
     /// Whether an action that starts its guest is in progress. The status changes only when that action ends.
     pub fn is_starting(&self) -> bool {
-        let task = self.task_state.as_deref();
-        matches!(task, Some("powering-on" | "unpausing" | "resuming" | "unshelving" | "spawning"))
+        matches!(self.task(), Some("powering-on" | "unpausing" | "resuming" | "unshelving" | "spawning"))
+            || matches!(self.task(), Some("rebuilding" | "rescuing" | "unrescuing"))
     }
 
     /// Whether it is still being created. The status `ERROR` is an error.
     pub fn is_building(&self) -> Result<bool> {
         if self.status == "ERROR" {
-            let reason = self.fault["message"].as_str().unwrap_or_default();
+            let reason = self.fault().unwrap_or_default();
             return Err(Error::new(
                 StatusCode::CONFLICT,
                 format!("The server {} failed. {reason}", self.name),
@@ -163,14 +224,41 @@ impl Cloud {
         Ok(flavors)
     }
 
-    async fn choose_flavor(&self, launch: &Launch) -> Result<Flavor> {
+    /// The project's one flavor with this name or id.
+    pub async fn find_flavor(&self, wanted: &str) -> Result<Flavor> {
+        choose("flavor", wanted, self.flavors().await?, |it| [&it.id, &it.name])
+    }
+
+    async fn recorded(&self, launch: &Launch) -> Result<Recorded> {
+        if launch.boots_volume || launch.source.entry.is_some() {
+            return Ok(Recorded::default());
+        }
+        let request = Request::get(IMAGE, &["images", &launch.source.id]);
+        let text: Option<String> = self.fetch(request, "kodiak_server").await?;
+        Ok(text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+    }
+
+    /// By default, a restored server gets those of its networks that still exist.
+    async fn choose_networks(&self, launch: &Launch, recorded: &Recorded) -> Result<Vec<String>> {
+        if matches!(launch.network, NetworkChoice::Default) && !recorded.networks.is_empty() {
+            let usable = self.networks().await?;
+            let mut networks = recorded.networks.clone();
+            networks.retain(|id| usable.iter().any(|network| network.id == *id));
+            if !networks.is_empty() {
+                return Ok(networks);
+            }
+        }
+        Ok(Vec::from_iter(self.choose_network(&launch.network).await?))
+    }
+
+    async fn choose_flavor(&self, launch: &Launch, recorded: &Recorded) -> Result<Flavor> {
         let (flavors, source) = (self.flavors().await?, &launch.source);
         let mut allowed = flavors.clone();
         allowed.retain(|flavor| !launch.highly_available || flavor.ephemeral_gib == 0);
         let smallest = source.flavor(&allowed).cloned();
         let chosen = match &launch.flavor {
             Some(name) => Some(choose("flavor", name, flavors, |it| [&it.id, &it.name])?),
-            None => smallest.clone(),
+            None => allowed.into_iter().find(|flavor| flavor.id == recorded.flavor).or(smallest.clone()),
         };
         // Compute judges an existing image, which may stand for volumes. An entry must fail before its download.
         chosen.filter(|flavor| source.entry.is_none() || source.fits(flavor)).ok_or_else(|| {
@@ -184,22 +272,27 @@ impl Cloud {
 
     /// Checks the launch, creates what it needs and starts the image's import. A later launch reuses all of that.
     pub async fn prepare(&self, launch: &Launch) -> Result<Prepared> {
+        let recorded = self.recorded(launch).await?;
+        let flavor = self.choose_flavor(launch, &recorded).await?;
         let mut request = json!({
             "name": launch.name,
-            "flavorRef": self.choose_flavor(launch).await?.id,
+            "flavorRef": flavor.id,
             "networks": "none",
             "min_count": launch.count,
             "max_count": launch.count,
             "return_reservation_id": true,
         });
+        let root = self.plan_root(launch, flavor).await?;
         if let Some(key) = &launch.key {
             request["key_name"] = self.key_pair(key).await?.into();
         }
-        if let Some(network) = self.choose_network(&launch.network).await? {
+        let networks = self.choose_networks(launch, &recorded).await?;
+        if let Some(network) = networks.first() {
             if launch.ssh {
-                self.route_out(&network).await?;
+                self.refuse_internal(network).await?;
+                self.route_out(network).await?;
             }
-            request["networks"] = json!([{ "uuid": network }]);
+            request["networks"] = networks.iter().map(|id| json!({ "uuid": id })).collect();
             request["security_groups"] =
                 launch.security_groups.iter().map(|it| json!({ "name": it })).collect();
         } else if launch.ssh {
@@ -216,19 +309,50 @@ impl Cloud {
         if launch.highly_available {
             request["metadata"]["HA_Enabled"] = "True".into();
         }
+        if launch.uefi {
+            request["kodiak:firmware"] = "uefi".into();
+        }
+        if launch.boots_volume {
+            request[MAPPINGS] = json!([{
+                "source_type": "volume",
+                "uuid": launch.source.id,
+                "destination_type": "volume",
+                "boot_index": 0,
+            }]);
+            return Ok(Prepared { image: String::new(), request, root });
+        }
         let image = match &launch.source.entry {
             Some(entry) => self.import_entry(entry).await?,
             None => launch.source.id.clone(),
         };
         request["imageRef"] = image.as_str().into();
-        Ok(Prepared { image, request })
+        Ok(Prepared { image, request, root })
     }
 
     /// Creates the servers, without waiting for them to start. The image must be ready.
     pub async fn create_servers(&self, prepared: &Prepared) -> Result<Vec<Server>> {
-        let request = Request::post(COMPUTE, &["servers"], json!({ "server": prepared.request }));
+        let mut server = prepared.request.clone();
+        if server.get(MAPPINGS).is_none() {
+            self.place_root(&prepared.root, &prepared.image, &mut server).await?;
+        }
+        let request = Request::post(COMPUTE, &["servers"], json!({ "server": server }));
         let reservation: String = self.fetch(request, "reservation_id").await?;
         self.list(COMPUTE, "servers", &[("reservation_id", &reservation)]).await
+    }
+
+    /// All of the project's servers.
+    pub async fn servers(&self) -> Result<Vec<Server>> {
+        self.list(COMPUTE, "servers", &[]).await
+    }
+
+    pub(crate) async fn root_volume_id(&self, server: &Server) -> Result<Option<String>> {
+        if server.volumes.is_empty() {
+            return Ok(None);
+        }
+        let request = Request::get(COMPUTE, &["servers", &server.id, "os-volume_attachments"]);
+        let attachments: Vec<Value> = self.fetch(request, "volumeAttachments").await?;
+        let root = attachments.iter().find(|attachment| attachment["device"] == "/dev/vda");
+        Ok(root.and_then(|root| root["volumeId"].as_str()).map(str::to_owned))
     }
 
     /// The server with this id.
@@ -248,8 +372,10 @@ impl Cloud {
     /// The project's one server with this name or id.
     pub async fn find_server(&self, wanted: &str) -> Result<Server> {
         let mut servers = self.servers_named(wanted).await?;
-        if servers.is_empty() {
-            servers = self.list(COMPUTE, "servers", &[]).await?;
+        // An id takes precedence over another server's name.
+        let may_be_id = wanted.len() >= 32 && wanted.chars().all(|it| it.is_ascii_hexdigit() || it == '-');
+        if servers.is_empty() || may_be_id {
+            servers = self.servers().await?;
         }
         choose("server", wanted, servers, |it| [&it.id, &it.name])
     }

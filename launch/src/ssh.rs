@@ -30,8 +30,36 @@ pub struct Login {
 impl Login {
     /// Whether the address exists only inside Kodiak, so that plain `ssh` cannot reach it.
     pub fn is_internal(&self) -> bool {
-        matches!(self.address, IpAddr::V4(address) if address.octets().starts_with(&[203, 0, 113]))
+        is_internal(self.address)
     }
+}
+
+fn is_internal(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(address) if address.octets().starts_with(&[203, 0, 113]))
+}
+
+/// The tunnel of `kodiak ssh` leads only to floating IPs, and a port on an external network cannot have one.
+fn unreachable_network(name: &str) -> Error {
+    Error::invalid(format!(
+        "ssh cannot reach a server on the network {name}, which exists only inside Kodiak. \
+         Choose a private network, or turn ssh off."
+    ))
+}
+
+/// The login user that an image's `os_admin_user` and `os_distro` imply.
+pub(crate) fn image_user<'a>(admin_user: Option<&'a str>, distro: Option<&'a str>) -> Option<&'a str> {
+    const NAMED_AFTER_DISTRO: [&str; 6] = ["alpine", "cirros", "debian", "fedora", "rocky", "ubuntu"];
+    admin_user.or(distro.filter(|distro| NAMED_AFTER_DISTRO.contains(distro)))
+}
+
+#[derive(Deserialize)]
+struct Subnet {
+    allocation_pools: Vec<Pool>,
+}
+
+#[derive(Deserialize)]
+struct Pool {
+    start: IpAddr,
 }
 
 #[derive(Deserialize)]
@@ -110,14 +138,24 @@ impl Cloud {
             Some(id) => unless(StatusCode::NOT_FOUND, self.image(id).await)?,
             None => None,
         };
+        // A rebuild updates a root volume's properties, but not the server's metadata.
+        let volume = match self.root_volume_id(server).await? {
+            Some(id) => self.find_volume_by_id(&id).await.unwrap_or_default(),
+            None => None,
+        };
+        let of_volume = volume.as_ref().and_then(|volume| volume.login_user());
         let kept = server.metadata.get(LOGIN_USER).map(String::as_str);
-        let user = image.as_ref().and_then(|image| image.login_user()).or(kept);
+        let user = of_volume.or(image.as_ref().and_then(|image| image.login_user())).or(kept);
         Ok(user.filter(|user| is_user_name(user)).unwrap_or("root").to_owned())
     }
 
     /// Adds the security group, router and floating IP that a server lacks. It waits for a new server's port.
     pub async fn allow_ssh(&self, server: &str) -> Result<()> {
         let mut port = self.first_port(server).await?;
+        let network = self.network(&port.network_id).await?;
+        if network.is_external && !self.is_direct(&port).await? {
+            return Err(unreachable_network(&network.named.name));
+        }
         if !self.is_open(&port, Rule::settles_ssh).await? {
             port.security_groups.push(self.ssh_group().await?);
             port.security_groups.sort();
@@ -160,7 +198,25 @@ impl Cloud {
     /// Whether clients may have a route to the port's own address.
     async fn is_direct(&self, port: &Port) -> Result<bool> {
         let network = self.network(&port.network_id).await?;
-        Ok(network.is_external || network.shared || !self.has_routers().await?)
+        if network.is_external {
+            return Ok(!port.fixed_ips.first().is_some_and(|fixed| is_internal(fixed.ip_address)));
+        }
+        let is_overlay = matches!(network.kind.as_deref(), Some("geneve" | "vxlan"));
+        Ok((network.shared && !is_overlay) || !self.has_routers().await?)
+    }
+
+    /// Refuses the built-in external network. Even with a LAN, its servers get internal addresses.
+    pub async fn refuse_internal(&self, id: &str) -> Result<()> {
+        let network = self.network(id).await?;
+        if !network.is_external {
+            return Ok(());
+        }
+        let subnets: Vec<Subnet> =
+            self.list(NETWORK, "subnets", &[("network_id", id), ("ip_version", "4")]).await?;
+        if subnets.iter().flat_map(|subnet| &subnet.allocation_pools).any(|pool| is_internal(pool.start)) {
+            return Err(unreachable_network(&network.named.name));
+        }
+        Ok(())
     }
 
     async fn is_open(&self, port: &Port, counts: fn(&Rule) -> bool) -> Result<bool> {

@@ -83,16 +83,27 @@ def test_an_object_store_needs_no_other_tool_for_a_bucket(new_node):
 
 
 def test_the_printed_commands_ignore_the_names_of_other_projects(new_node, root):
-    node = new_node().up("--devices", 1)
+    node = new_node().up("--devices", 1).configure("compute.hypervisor", driver="test").restart()
     token = node.admin_token()
     neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": token})
     [private] = neutron("GET", "/networks?name=private").json()["networks"]
     other = node.keystone(token).create("/projects", project={"name": "other"})["id"]
     neutron.create("/networks", network={"name": "private", "project_id": other})
-    neutron.create("/security-groups", security_group={"name": "web", "project_id": other})
-    starts = ("export OS_", "project=", "group=", "network=", "openstack security")
-    assert paste(node.cli("up").stdout, starts, "echo $network", root).splitlines()[-1] == private["id"]
-    groups = neutron("GET", "/security-groups?name=default").json()["security_groups"]
+    neutron.create("/security-groups", security_group={"name": "kodiak-ssh", "project_id": other})
+    # An image of this name takes the place of the catalogue's, so nothing is downloaded.
+    glance = node.glance(token)
+    image = glance("POST", "/images", json={"name": "debian", "disk_format": "raw", "container_format": "bare"}).json()
+    glance("PUT", f"/images/{image['id']}/file", data=bytes(512), headers={"Content-Type": "application/octet-stream"})
+    (root / ".ssh").mkdir()
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / ".ssh/id_ed25519"], check=True)
+
+    program = Path(os.environ["KODIAK"]).resolve()
+    starts = ("export OS_", f"{program} launch", f"{program} server list")
+    name, status, *_, server = paste(node.cli("up").stdout, starts, "", root).splitlines()[-1].split()
+
+    assert (name, status) == ("web", "ACTIVE")
+    assert [it["network_id"] for it in neutron("GET", f"/ports?device_id={server}").json()["ports"]] == [private["id"]]
+    groups = neutron("GET", "/security-groups?name=kodiak-ssh").json()["security_groups"]
     has_ssh = {it["project_id"]: 22 in [rule["port_range_min"] for rule in it["security_group_rules"]] for it in groups}
     assert has_ssh == {private["project_id"]: True, other: False}
 

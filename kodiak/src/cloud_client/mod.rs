@@ -1,4 +1,4 @@
-//! The client of the public APIs, for `kodiak launch` and `kodiak ssh`. It needs nothing from the node.
+//! The client of the public APIs, for `kodiak launch`, `ssh`, `server` and `volume`. It needs nothing from the node.
 
 mod profile;
 mod session;

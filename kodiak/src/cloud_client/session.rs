@@ -99,6 +99,11 @@ async fn authenticate(client: &Client, profile: &Profile, auth: &Value) -> Resul
 
 impl Session {
     pub async fn open(options: &CloudOptions) -> Result<Arc<Session>> {
+        Session::open_for("compute", options).await
+    }
+
+    /// Logs in, and fails if the cloud lacks `service`.
+    pub async fn open_for(service: Service, options: &CloudOptions) -> Result<Arc<Session>> {
         let profile = options.profile()?;
         // The client's own error would not name the file.
         profile.cacert.as_deref().map(super::read_file).transpose()?;
@@ -126,7 +131,7 @@ impl Session {
         let project = token.project.context("the credentials name no project: add --project")?;
         let session =
             Session { client, profile, auth, token: Mutex::new(secret), project, catalog: token.catalog };
-        session.endpoint("compute")?;
+        session.endpoint(service)?;
         Ok(Arc::new(session))
     }
 
@@ -166,8 +171,8 @@ impl Session {
     async fn attempt(&self, request: &Request) -> Result<Vec<u8>, Error> {
         let url = self.endpoint(request.service)? + &request.path;
         let mut builder = self.client.request(request.method.clone(), url).query(&request.query);
-        builder =
-            builder.header("x-auth-token", self.token()).header("openstack-api-version", "compute 2.96");
+        let version = if request.service == "block-storage" { "volume 3.71" } else { "compute 2.96" };
+        builder = builder.header("x-auth-token", self.token()).header("openstack-api-version", version);
         if let Some(condition) = &request.if_match {
             builder = builder.header("if-match", condition);
         }

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
-use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, Server};
+use clap::{Args, ValueEnum};
+use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, RootDisk, Server};
 use kodiak_node::config::endpoints::shell_word;
 use kodiak_node::operator;
 use kodiak_node::output::{complain, say};
 use kodiak_node::progress::Progress;
+use reqwest::StatusCode;
 use serde_json::json;
 
 use crate::cloud_client::{CloudOptions, Session, read_file, read_text};
@@ -19,7 +20,14 @@ const DEFAULT_KEYS: [&str; 5] = ["id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519
 const EXAMPLES: &str = "Examples:
   kodiak launch debian web
   kodiak launch ubuntu db --flavor m1.medium --user-data cloud-init.yaml
+  kodiak launch --boot-volume old-disk mail --uefi
 The built-in catalogue has debian, ubuntu, fedora, rocky and alpine. An image is downloaded on its first use.";
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Place {
+    Store,
+    Local,
+}
 
 /// See `kodiak launch --help`.
 #[derive(Args, Debug)]
@@ -54,6 +62,18 @@ pub struct Launch {
     /// Make the server highly available: keep its disk in the object store, and restart it elsewhere if its host fails.
     #[arg(long)]
     ha: bool,
+    /// Where the root disk goes. Default: the object store if new volumes go there, or else a local file.
+    #[arg(long, value_name = "PLACE")]
+    root_disk: Option<Place>,
+    /// Make the root disk a volume of this type.
+    #[arg(long, value_name = "TYPE", conflicts_with = "root_disk")]
+    volume_type: Option<String>,
+    /// IMAGE names an existing volume to boot from. Deleting the server keeps that volume.
+    #[arg(long, conflicts_with_all = ["root_disk", "volume_type", "count"])]
+    boot_volume: bool,
+    /// Boot with UEFI. Default: the image's hw_firmware_type, or else BIOS.
+    #[arg(long)]
+    uefi: bool,
     /// A cloud-init file or a shell script.
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
@@ -81,24 +101,43 @@ impl Launch {
             cloud.servers_named(&first).await?.is_empty(),
             "a server named {first:?} exists: choose another name"
         );
-        let mut launch = kodiak_launch::Launch::new(&self.name, cloud.find_source(&self.image).await?);
+        let mut launch = match self.boot_volume {
+            true => kodiak_launch::Launch::from_volume(&self.name, &cloud.find_volume(&self.image).await?),
+            false => kodiak_launch::Launch::new(&self.name, cloud.find_source(&self.image).await?),
+        };
         (launch.key, launch.user_data) = (key, user_data.unwrap_or_default());
         (launch.flavor, launch.security_groups) = (self.flavor.clone(), self.security_group.clone());
-        (launch.ssh, launch.count) = (self.wants_ssh(), self.count);
+        launch.ssh = self.wants_ssh() && self.is_reachable(&cloud).await?;
+        launch.count = self.count;
         launch.highly_available = self.ha;
+        launch.uefi = self.uefi;
+        launch.root_disk = match self.root_disk {
+            Some(Place::Store) => RootDisk::Store,
+            Some(Place::Local) => RootDisk::Local,
+            None => self.volume_type.clone().map_or(RootDisk::Default, RootDisk::VolumeType),
+        };
         launch.network = match &self.network {
             Some(name) => NetworkChoice::Named(name.clone()),
             None if self.no_network => NetworkChoice::None,
             None => NetworkChoice::Default,
         };
         let prepared = cloud.prepare(&launch).await?;
-        wait_for_image(&cloud, &prepared.image, &launch.source.name).await?;
+        let mut accepts_key = launch.key.is_some();
+        if !self.boot_volume {
+            wait_for_image(&cloud, &prepared.image, &launch.source.name).await?;
+            if cloud.is_installer(&prepared.image).await? {
+                complain(format_args!(
+                    "This is an ISO image. Install it on the server's console, in the dashboard."
+                ));
+                accepts_key = false;
+            }
+        }
         let mut servers = cloud.create_servers(&prepared).await?;
         servers.sort_by_key(|server| (server.name.len(), server.name.clone()));
         complain(format_args!("Starting {} from {}", self.name, launch.source.name));
         let mut started = Vec::new();
         for server in &servers {
-            started.push(self.finish(&cloud, server).await?);
+            started.push(self.finish(&cloud, server, launch.ssh, accepts_key).await?);
         }
         if self.json {
             say!("{:#}", json!(started));
@@ -106,19 +145,26 @@ impl Launch {
         Ok(())
     }
 
-    async fn finish(&self, cloud: &Cloud, server: &Server) -> Result<serde_json::Value> {
+    async fn finish(
+        &self,
+        cloud: &Cloud,
+        server: &Server,
+        allows_ssh: bool,
+        accepts_key: bool,
+    ) -> Result<serde_json::Value> {
         let name = &server.name;
         // The floating IP comes first, so that interrupting the wait leaves a complete server.
-        let allowed = if self.wants_ssh() { cloud.allow_ssh(&server.id).await } else { Ok(()) };
+        let allowed = if allows_ssh { cloud.allow_ssh(&server.id).await } else { Ok(()) };
         while cloud.server(&server.id).await?.is_building()? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         allowed.with_context(|| {
             format!("{name} is running, but not reachable; `kodiak ssh --allow` tries again")
         })?;
-        let login = cloud.login(server).await?;
+        let login = cloud.login(&cloud.server(&server.id).await?).await?;
         match &login {
             _ if self.json => {}
+            Some(login) if !accepts_key => say!("{name} is running at {}.", login.address),
             Some(login) => {
                 say!("{name} is running at {}. To log in:\n  {}", login.address, self.ssh_command(server))
             }
@@ -126,6 +172,23 @@ impl Launch {
         }
         let (user, address) = login.map(|login| (login.user, login.address)).unzip();
         Ok(json!({ "id": server.id, "name": name, "user": user, "address": address }))
+    }
+
+    /// Warns if ssh cannot reach the chosen network.
+    async fn is_reachable(&self, cloud: &Cloud) -> Result<bool> {
+        let Some(wanted) = &self.network else { return Ok(true) };
+        let networks = cloud.networks().await?;
+        let Some(network) = networks.iter().find(|it| it.id == *wanted || it.name == *wanted) else {
+            return Ok(true);
+        };
+        match cloud.refuse_internal(&network.id).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.status == StatusCode::BAD_REQUEST => {
+                complain(format_args!("Warning: {error}"));
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn wants_ssh(&self) -> bool {

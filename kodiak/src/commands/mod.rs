@@ -31,6 +31,8 @@ pub mod recovery;
 pub mod replication;
 pub mod ring;
 pub mod run;
+pub mod server;
 pub mod ssh;
 pub mod status;
 pub mod up;
+pub mod volume;

@@ -69,25 +69,21 @@ pub fn why_not_kvm() -> &'static str {
 }
 
 fn hint(url: &str, endpoints: &Endpoints) -> String {
-    let sudo = endpoints.other_owner().map(|owner| format!("sudo -u {owner} ")).unwrap_or_default();
-    let program = sudo + &std::env::current_exe().map_or("kodiak".into(), shell_word);
-    let data =
-        endpoints.data.as_ref().map(|folder| format!(" --data {}", shell_word(folder))).unwrap_or_default();
-    let proxy = shell_word(format!("{program} connect{data} %h %p"));
+    let owner = endpoints.other_owner();
+    let sudo = owner.as_ref().map(|owner| format!("sudo -u {owner} ")).unwrap_or_default();
+    let program = std::env::current_exe().map_or("kodiak".into(), shell_word);
+    // Another user logs in with the OS_* variables. With `sudo`, the server would get the wrong ssh key.
+    let folder = endpoints.data.as_ref().filter(|_| owner.is_none() && endpoints.identity.is_some());
+    let data = folder.map(|folder| format!(" --data {}", shell_word(folder))).unwrap_or_default();
     let missing = match kodiak_host::prerequisites().iter().all(|check| check.ok) {
         true => String::new(),
-        false => format!("\n  Servers cannot start on this machine yet. To see why: {program} doctor"),
+        false => format!("\n  Servers cannot start on this machine yet. To see why: {sudo}{program} doctor"),
     };
     format!(
         "Servers  {url}{missing}
-  openstack keypair create --public-key ~/.ssh/id_ed25519.pub me
-  project=$(openstack token issue -f value -c project_id)
-  group=$(openstack security group list --project $project -f value -c ID -c Name | awk '/^[^ ]+ default$/ {{print $1}}')
-  network=$(openstack network list --project $project --name private -f value -c ID)
-  openstack security group rule create --protocol tcp --dst-port 22 $group
-  openstack server create --image disk --flavor m1.tiny --network $network --key-name me --wait web
-  openstack server add floating ip web FLOATING_IP
-  ssh -o ProxyCommand={proxy} USER@FLOATING_IP
+  {program} launch{data} debian web
+  {program} ssh{data} web
+  {program} server list{data}
   To reach servers from other computers, see: kodiak lan enable --help"
     )
 }

@@ -23,7 +23,8 @@ const EXAMPLES: &str = "Examples:
   kodiak ssh root@web uptime
   kodiak ssh -L 8000:localhost:80 web
   scp -o ProxyCommand='kodiak ssh --stdio %n' notes.txt debian@web:
-The connection passes through the network API, so this computer needs no route to the server.";
+The connection passes through the network API, so this computer needs no route to the server.
+scp and rsync remember a host key by the name. After a rebuild, run `ssh-keygen -R web` for them.";
 
 /// See `kodiak ssh --help`.
 #[derive(Args, Debug)]
@@ -97,6 +98,7 @@ impl Ssh {
             user.clone_into(&mut login.user);
         }
         Ok(Route {
+            host_key_alias: cloud.host_key_alias(&server).await?,
             server: server.id,
             login,
             network_url: session.endpoint("network")?,
@@ -111,8 +113,7 @@ impl Ssh {
         let proxy = format!("{} ssh --stdio {}", shell_word(program), shell_word(&route.server));
         let defaults = vec![
             format!("ProxyCommand={}", proxy.replace('%', "%%")),
-            // Addresses and names pass to other servers. The id does not.
-            format!("HostKeyAlias=kodiak-{}", route.server),
+            format!("HostKeyAlias={}", route.host_key_alias),
             "StrictHostKeyChecking=accept-new".into(),
             // Reverse proxies close an idle connection, often after 30 seconds.
             "ServerAliveInterval=20".into(),

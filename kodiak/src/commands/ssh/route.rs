@@ -27,6 +27,7 @@ const NOT_YET: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 pub struct Route {
     /// The server's id.
     pub server: String,
+    pub host_key_alias: String,
     pub login: Login,
     pub network_url: String,
     pub token: String,

@@ -1,0 +1,54 @@
+"""`kodiak server` and `kodiak ssh` with a real guest."""
+
+import json
+
+import pytest
+from framework import kodiak, wait_until
+
+# Dropbear creates a missing host key at the next connection.
+FORGET_HOST_KEY = "rm /etc/dropbear/*; sync"
+
+
+def launch(cloud, name, *options):
+    usual = ["--data", cloud.data, "--flavor", cloud.flavor, "--key", cloud.key.with_suffix(".pub")]
+    return kodiak("launch", *usual, *options, cloud.image, name)
+
+
+def ssh(cloud, server, command, *options, check=True):
+    usual = ["--data", cloud.data, "-i", cloud.key, f"-oUserKnownHostsFile={cloud.folder}/known", "-oBatchMode=yes"]
+    return kodiak("ssh", *usual, *options, server, command, check=check)
+
+
+@pytest.mark.parametrize("place", ["local", "store"])
+def test_ssh_accepts_another_host_key_only_after_the_disk_was_replaced(cloud, place):
+    [server] = json.loads(launch(cloud, place, "--root-disk", place, "--json").stdout)
+    ssh(cloud, place, "echo first >/note; sync")
+    wait_until("the log shows the boot", lambda: "is ready after" in cloud.kodiak("server", "log", place))
+    assert len(cloud.kodiak("server", "log", place, "-n", "2").splitlines()) == 2
+    cloud.kodiak("server", "snapshot", place, "first")
+
+    rebuild = {"rebuild": {"imageRef": cloud.image}}
+    cloud.admin.compute.post(f"/servers/{server['id']}/action", json=rebuild, microversion="2.96").raise_for_status()
+    ssh(cloud, place, "test ! -e /note")
+
+    cloud.kodiak("server", "rollback", place, "first", "--yes")
+    assert ssh(cloud, place, "cat /note").stdout == "first\n"
+
+    for command in "stop", "move-to-store", "start":
+        cloud.kodiak("server", command, place)
+    assert ssh(cloud, place, "cat /note", "-oStrictHostKeyChecking=yes").stdout == "first\n"
+
+    ssh(cloud, place, FORGET_HOST_KEY)
+    cloud.kodiak("server", "reboot", place)
+    assert "Host key verification failed" in ssh(cloud, place, "true", check=False).stderr
+    cloud.kodiak("server", "delete", place, "--snapshots", "--yes")
+
+
+def test_no_login_is_promised_on_the_public_network(cloud):
+    group = cloud.admin.network.create_security_group(name="everything").id
+    cloud.admin.network.create_security_group_rule(security_group_id=group, direction="ingress")
+    launched = launch(cloud, "exposed", "--network", "public", "--security-group", group)
+    assert launched.stdout == "exposed is running.\n"
+    assert "exists only inside Kodiak" in launched.stderr
+    assert "exists only inside Kodiak" in ssh(cloud, "exposed", "true", "--allow", check=False).stderr
+    cloud.kodiak("server", "delete", "exposed", "--yes")
