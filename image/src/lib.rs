@@ -18,6 +18,7 @@ mod inspect;
 mod manager;
 mod model;
 mod nbd;
+mod packing;
 mod settings;
 mod store;
 

@@ -90,9 +90,7 @@ impl Image {
     }
 
     pub(crate) fn login_user(&self) -> Option<&str> {
-        const NAMED_AFTER_DISTRO: [&str; 6] = ["alpine", "cirros", "debian", "fedora", "rocky", "ubuntu"];
-        let distro = self.os_distro.as_deref().filter(|distro| NAMED_AFTER_DISTRO.contains(distro));
-        self.os_admin_user.as_deref().or(distro)
+        crate::ssh::image_user(self.os_admin_user.as_deref(), self.os_distro.as_deref())
     }
 
     fn identify(&self) -> [&str; 2] {

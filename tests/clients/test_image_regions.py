@@ -1,6 +1,7 @@
 """An image goes from one cloud to another that has the same users, by `glance-download`."""
 
 import hashlib
+import lzma
 import os
 import time
 import uuid
@@ -69,3 +70,19 @@ def test_an_image_comes_from_another_region(openstack, cloud, region, tmp_path):
     assert copy.checksum == hashlib.md5(file.read_bytes()).hexdigest()
     assert copy.hw_disk_bus == "virtio" and "billing" not in copy.properties
     cloud.image.delete_image(copy)
+
+
+def test_a_compressed_image_of_another_region_is_unpacked(cloud, region):
+    cloud.session.invalidate()  # The catalog of the first token lacks the region.
+    images = cloud.session.get_endpoint(service_type="image", region_name=region) + "/v2/images"
+    source = cloud.session.post(images, json={"disk_format": "raw", "container_format": "ovf"}).json()["id"]
+    headers = {"Content-Type": "application/octet-stream", "X-Kodiak-Unpack": "false"}
+    cloud.session.put(f"{images}/{source}/file", data=lzma.compress(b"disk"), headers=headers)
+
+    image = cloud.image.create_image("unpacked", disk_format="raw", container_format="bare")
+    cloud.image.import_image(image, method="glance-download", remote_region=region, remote_image_id=source,
+                             remote_service_interface="public")
+
+    assert ended(cloud, image).status == "success"
+    assert cloud.image.get(f"/images/{image.id}/file").content == b"disk"
+    assert cloud.image.get_image(image.id).container_format == "bare"

@@ -243,6 +243,8 @@ impl Glance {
         }
         let request =
             self.request(Method::PUT, id, "/file").header("content-type", "application/octet-stream");
+        // A guest may have written an archive straight to the volume.
+        let request = request.header("x-kodiak-unpack", "false");
         request.upload(Body::wrap_stream(bytes), LONGEST).await.map_err(translated)
     }
 

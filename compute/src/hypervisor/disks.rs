@@ -12,6 +12,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::error::{fault, from_io, remove, run};
 use super::records::create_folder;
+use crate::model::devices::ROOT_DEVICE;
 use crate::model::guest::{BaseImage, BlankDisk, Guest, RootDisk};
 
 /// Offsets in a qcow2 header.
@@ -170,7 +171,7 @@ pub fn prepare_empty(files: &Files, guest: &Guest) -> Result<()> {
 /// Creates the disks that are missing, grows those that are too small, and removes those of other generations.
 pub fn prepare(files: &Files, guest: &Guest) -> Result<()> {
     // A new root disk gets new UEFI variables. The old ones may lack the keys for Secure Boot.
-    if guest.root.is_some() && !exists(&files.root(guest))? {
+    if guest.root.as_ref().is_some_and(|root| !root.keeps_nvram) && !exists(&files.root(guest))? {
         remove(&files.nvram())?;
     }
     prepare_overlays(files, guest)?;
@@ -194,6 +195,10 @@ pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
     let folder = files.disks();
     for disk in &guest.blank_disks {
         prepare_blank(files, &files.blank(guest, disk), disk)?;
+    }
+    // The root disk has been moved into a volume.
+    if guest.root.is_none() && guest.volumes.iter().any(|disk| disk.device == ROOT_DEVICE) {
+        remove(&files.root(guest))?;
     }
     for entry in fs::read_dir(&folder).map_err(from_io("list", &folder))? {
         let entry = entry.map_err(from_io("list", &folder))?;

@@ -73,7 +73,7 @@ impl<'a> Definition<'a> {
         // A guest without a balloon was started with hardware version 0, perhaps by a host that had no other.
         let is_version_0 = placement.layout.as_ref().is_some_and(|layout| layout.balloon_address().is_none());
         let features = if is_version_0 { Features::default() } else { guest.features()? };
-        let mut disks = vec![0, disk_index(guest, "vda")?];
+        let mut disks = Vec::from_iter(0..disk_index(guest, "vda")? + hardware.fixed_disks);
         for blank in &guest.blank_disks {
             disks.push(disk_index(guest, &blank.device)?);
         }
@@ -291,9 +291,9 @@ impl<'a> Definition<'a> {
     }
 
     pub fn volume(&self, volume: &VolumeDisk) -> Result<Element> {
-        // SATA and IDE disks cannot be hot-plugged, so only a root volume uses those buses.
+        // SATA and IDE disks cannot be hot-plugged, so by default only a root volume uses those buses.
         let bus = match self.hardware.disk_bus {
-            "sata" | "ide" if volume.device != "vda" => "virtio",
+            "sata" | "ide" if device_index(&volume.device)? >= self.hardware.fixed_disks => "virtio",
             bus => bus,
         };
         volume_disk(volume, self.position(self.index(&volume.device)?, bus).collect(), volume.read_only)

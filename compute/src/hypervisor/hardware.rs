@@ -9,6 +9,8 @@ pub struct Hardware<'a> {
     pub machine: &'a str,
     pub uefi: bool,
     pub disk_bus: &'a str,
+    /// How many disks use a `disk_bus` that has no hot-plug. Later volumes use virtio.
+    pub fixed_disks: u32,
     pub nic_model: &'a str,
     pub video_model: &'a str,
     /// What the watchdog does when it fires, if the guest has one.
@@ -44,10 +46,18 @@ impl<'a> Hardware<'a> {
                 "pc, q35, pc-i440fx-VERSION, pc-q35-VERSION",
             ));
         }
+        let disk_bus = choose("hw_disk_bus", &["virtio", "scsi", "sata", "ide"])?;
+        // IDE keeps one of its four slots for a rescue disk.
+        let most: u32 = if disk_bus == "ide" { 3 } else { 26 };
+        let count = properties.get("hw_fixed_disks").map_or("1", String::as_str);
+        let fixed_disks = count.parse::<u32>().ok().filter(|count| (1..=most).contains(count));
+        let fixed_disks =
+            fixed_disks.ok_or_else(|| unsupported("hw_fixed_disks", count, &format!("1 to {most}")))?;
         Ok(Hardware {
             machine,
             uefi: choose("hw_firmware_type", &["bios", "uefi"])? == "uefi",
-            disk_bus: choose("hw_disk_bus", &["virtio", "scsi", "sata", "ide"])?,
+            disk_bus,
+            fixed_disks,
             // Newer emulated NICs leave checksums to the host, and the userspace datapath does not complete them.
             nic_model: choose("hw_vif_model", &["virtio", "e1000", "rtl8139"])?,
             video_model: choose("hw_video_model", &["vga", "cirrus", "virtio", "bochs", "none"])?,

@@ -1,6 +1,7 @@
 //! Images (Glance).
 
 pub mod import;
+pub mod ova;
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::projects::PROJECTS;
+use super::servers::delete_backup as delete;
 use super::{transfer, volumes};
 use crate::api::Service::Glance;
 use crate::api::{Id, Named, or_default};
@@ -51,11 +53,11 @@ pub static IMAGES: Kind = Kind {
         action!(resume, t("Upload data")),
         action!(edit, t("Edit")),
         action!(share, t("Share")),
+        action!(delete, t("Delete")),
     ],
     nested: &[action!(delete_member, t("Remove")), action!(import_entry, t("Import"))],
     lead: Some(handler!(import::import_state)),
     list_blocks: Some(handler!(import::catalogue)),
-    delete: Some("openstack image delete {id}"),
     related: Some(handler!(members)),
     ..Kind::BASE
 };
@@ -92,6 +94,13 @@ impl From<Image> for View {
     fn from(image: Image) -> View {
         let visibility = VISIBILITIES.iter().find(|(value, _)| *value == image.visibility);
         let has_failed = image.others.get("os_glance_failed_import").is_some_and(|stores| stores != "");
+        let kind = match image.others.get("image_type").and_then(Value::as_str) {
+            Some("snapshot") => t("Server snapshot"),
+            Some(kind) if kind.ends_with("backup") => t("Server backup"),
+            _ => t("Image"),
+        };
+        // The data of a server with a root volume is in volume snapshots or backups.
+        let has_data = image.size != Some(0) || !image.others.contains_key("block_device_mapping");
         // `named` has taken these two already, but a flattened map sees them again.
         let own = image
             .others
@@ -100,14 +109,15 @@ impl From<Image> for View {
             .filter(|(key, _)| !key.starts_with("os_glance"));
         View::new(image.named)
             .status(if has_failed && image.status == "queued" { "error" } else { &image.status })
+            .column(t("Type"), kind)
             .column(
                 t("Visibility"),
                 visibility.map_or(image.visibility.clone(), |(_, label)| (*label).into()),
             )
-            .column(t("Format"), image.disk_format)
-            .column(t("Size"), image.size.map(bytes))
+            .column(t("Format"), image.disk_format.filter(|_| has_data))
+            .column(t("Size"), image.size.filter(|_| has_data).map(bytes))
             .column(t("Created"), Cell::time(image.created_at))
-            .fact(t("Virtual size"), image.virtual_size.map(bytes))
+            .fact(t("Virtual size"), image.virtual_size.filter(|_| has_data).map(bytes))
             .fact(t("Minimum disk"), (image.min_disk > 0).then(|| gibibytes(image.min_disk)))
             .fact(t("Minimum memory"), (image.min_ram > 0).then(|| mebibytes(image.min_ram)))
             .fact(t("Protected from deletion"), image.protected)

@@ -15,7 +15,7 @@ use kodiak_service::{Context, Error, Result, Routes};
 
 use super::{DONE, permitted, viewer};
 use crate::Images;
-use crate::manager::drain;
+use crate::manager::{Drain, Payload};
 use crate::model::{Image, STORE, Status};
 
 const BYTES: &str = "application/octet-stream";
@@ -23,14 +23,18 @@ const BYTES: &str = "application/octet-stream";
 const SIZE: &str = "x-openstack-image-size";
 /// How many bytes have come of an upload that was cut off, as the IETF's draft on resumable uploads calls it.
 const OFFSET: &str = "upload-offset";
+/// With the value `false`, the data is a disk even if it starts like a compressed file or an archive.
+const UNPACK: &str = "x-kodiak-unpack";
+/// If present, a refusal is sent at once, while the client is still sending.
+const EARLY_REFUSAL: &str = "x-kodiak-early-refusal";
 
 pub fn routes() -> Routes<Images> {
     const FILE: &str = "/v2/images/{image}/file";
-    Routes::new().get(FILE, "download_image", download).put(FILE, "upload_image", upload).put(
-        "/v2/images/{image}/stage",
-        "modify_image",
-        stage,
-    )
+    Routes::new()
+        .get(FILE, "download_image", download)
+        .get("/v2/images/{image}/raw", "download_image", download_raw)
+        .put(FILE, "upload_image", upload)
+        .put("/v2/images/{image}/stage", "modify_image", stage)
 }
 
 async fn upload(
@@ -91,7 +95,7 @@ async fn take(
     let length = body.size_hint();
     let cut_off = |_| Error::invalid("The image data ended before it was complete.");
     // Whoever drains it may come after its end.
-    let mut body = body.into_data_stream().map(move |piece| piece.map_err(cut_off)).fuse();
+    let body = body.into_data_stream().map(move |piece| piece.map_err(cut_off)).fuse().boxed();
     let begun = async {
         permitted(images, context, id).await?;
         if head.headers.get(CONTENT_TYPE).is_none_or(|kind| kind != BYTES) {
@@ -106,12 +110,16 @@ async fn take(
         let image = images.begin(id, (stage, store), sizes).await?;
         Ok((image, said))
     };
+    let is_verbatim = head.headers.get(UNPACK).is_some_and(|value| value == "false");
+    let payload = if is_verbatim { Payload::Verbatim } else { Payload::File };
+    let is_early = head.headers.contains_key(EARLY_REFUSAL);
+    let drain = if is_early { Drain::InBackground } else { Drain::BeforeResponse };
     match begun.await {
-        Ok(begun) => images.upload(begun, body).await,
+        Ok(begun) => images.upload_as(payload, drain, begun, body).await,
         Err(refusal) => {
             // Who has asked whether to send it has not begun.
             if !head.headers.contains_key(EXPECT) {
-                drain(&mut body).await;
+                drain.discard(body).await;
             }
             Err(refusal)
         }
@@ -187,6 +195,19 @@ async fn download(
         headers.insert("content-md5", checksum.parse().map_err(Error::internal)?);
     }
     Ok(response)
+}
+
+/// The disk as a guest sees it. Glance has no such route.
+async fn download_raw(
+    State(images): State<Images>,
+    Path(id): Path<String>,
+    context: Context,
+) -> Result<Response> {
+    let image = downloadable(&images, &context, &id).await?;
+    let (size, mut pieces) = images.raw_disk(&image).await?;
+    let first = pieces.try_next().await?;
+    let headers = [(CONTENT_TYPE, BYTES.to_owned()), (CONTENT_LENGTH, size.to_string())];
+    Ok((headers, Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))).into_response())
 }
 
 /// `bytes=0-9`, `bytes=10-` or `bytes=-5`; none if it makes no sense or lies beyond the end.

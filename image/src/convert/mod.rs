@@ -97,6 +97,28 @@ impl Disk {
         disk.map_err(broken)
     }
 
+    /// Refuses a file that ends before one of its clusters starts. It reads only the tables.
+    pub async fn check_complete(&self, image: &dyn Device) -> Result<()> {
+        let is_missing = |entry: &[u8]| match (self.says)(entry) {
+            Cluster::Zero => false,
+            Cluster::At(at) | Cluster::Partial { at, .. } | Cluster::Packed { at, .. } => at >= image.size(),
+        };
+        let mut clusters = self.size.div_ceil(self.cluster.max(1));
+        for table in self.tables.iter().copied() {
+            let entries = clusters.min(self.entries);
+            clusters -= entries;
+            let length = if table == 0 { 0 } else { entries * self.width as u64 };
+            for start in (0..length).step_by(TABLE_PART as usize) {
+                let part = read(image, table.saturating_add(start), TABLE_PART.min(length - start)).await?;
+                if part.chunks_exact(self.width).any(is_missing) {
+                    return Err(Error::Unsupported("The disk file is truncated. Copy it again.".into()));
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Its bytes, in their order.
     pub fn read(self, image: impl Device) -> mpsc::Receiver<Result<Bytes>> {
         let (pieces, coming) = mpsc::channel(AHEAD);

@@ -27,7 +27,8 @@ pub fn check(head: &[u8], tail: &[u8]) -> Result<u64, Refusal> {
     let length = usize::try_from(length).unwrap_or(usize::MAX).saturating_mul(SECTOR);
     let text = part(head, SECTOR, length).map_err(|_| "the descriptor is too long".to_owned())?;
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
-    descriptor(std::str::from_utf8(text).map_err(|_| "the descriptor is not valid UTF-8")?)?;
+    // On Windows, VMware writes file names in the local code page.
+    descriptor(&String::from_utf8_lossy(text))?;
     if little(head, 56, 8)? == AT_END {
         footer(head, tail)?;
     }

@@ -15,14 +15,16 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Write;
 use kodiak_service::quota::Usage;
 use kodiak_service::{Error, Result};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::images::load;
 use super::quotas::{QUOTAS, UPLOADING, charge, fits};
-use super::{Images, transition};
+use super::{Images, Payload, transition};
+use crate::convert::Disk;
 use crate::digests::{Algorithm, Digests};
-use crate::inspect::{Uncached, check_head, inspect};
+use crate::inspect::{Format, Uncached, check_head, inspect};
 use crate::model::{Content, Image, STORE, Status};
 use crate::store;
 
@@ -34,6 +36,8 @@ const DRAIN: Duration = Duration::from_secs(30);
 const LEASE: Duration = Duration::from_secs(180);
 /// How long somebody can go on with an upload that was cut off.
 const RESUMABLE: Duration = Duration::from_secs(24 * 3600);
+/// How long allocation tables are searched for signs of a truncated file. The rest stay unchecked.
+const TABLE_CHECK: Duration = Duration::from_secs(20);
 /// What is packed in something else is not looked at.
 pub const BARE: &str = "bare";
 
@@ -57,14 +61,30 @@ impl From<Broken> for Error {
 }
 
 /// The next piece of a body, which has to come in time.
-async fn next(body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin)) -> Result<Option<Bytes>> {
+pub(super) async fn next(
+    body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin),
+) -> Result<Option<Bytes>> {
     let next = timeout(PATIENCE, body.next()).await;
     next.map_err(|_| Error::invalid("Timed out waiting for image data."))?.transpose()
 }
 
-/// Reads on for a while what has been refused: clients that send everything first get the answer then.
-pub async fn drain(body: &mut (impl Stream<Item = Result<Bytes>> + Unpin)) {
-    let _ = timeout(DRAIN, async { while let Some(Ok(_)) = body.next().await {} }).await;
+/// When the rest of a refused upload is read.
+#[derive(Clone, Copy)]
+pub(crate) enum Drain {
+    BeforeResponse,
+    /// For a client that reads while it sends. Closing its connection with the response could lose the response.
+    InBackground,
+}
+
+impl Drain {
+    /// Reads on for a while what has been refused: clients that send everything first get the answer then.
+    pub(crate) async fn discard(self, mut body: BoxStream<'static, Result<Bytes>>) {
+        let reading = timeout(DRAIN, async move { while let Some(Ok(_)) = body.next().await {} });
+        match self {
+            Drain::BeforeResponse => reading.await.unwrap_or_default(),
+            Drain::InBackground => drop(tokio::spawn(reading)),
+        }
+    }
 }
 
 impl Images {
@@ -116,13 +136,23 @@ impl Images {
     /// storage when this returns. If it fails the image is `queued` again, and if they were cut off somebody can go on.
     pub async fn upload(
         &self,
+        begun: (Image, Option<u64>),
+        body: impl Stream<Item = Result<Bytes>> + Send + Unpin + 'static,
+    ) -> Result<()> {
+        self.upload_as(Payload::File, Drain::BeforeResponse, begun, body).await
+    }
+
+    pub(crate) async fn upload_as(
+        &self,
+        payload: Payload,
+        drain: Drain,
         (image, said): (Image, Option<u64>),
         mut body: impl Stream<Item = Result<Bytes>> + Send + Unpin + 'static,
     ) -> Result<()> {
         let images = self.clone();
         // Whoever asked may go away: what was begun is ended all the same.
         let work = tokio::spawn(async move {
-            let Err(Broken { error, came }) = images.fill(&image, said, &mut body).await else {
+            let Err(Broken { error, came }) = images.fill(&image, payload, said, &mut body).await else {
                 return Ok(());
             };
             let came = match came {
@@ -131,7 +161,7 @@ impl Images {
                 _ => None,
             };
             images.give_up(&image, came).await?;
-            drain(&mut body).await;
+            drain.discard(body.boxed()).await;
             Err(error)
         });
         work.await.map_err(Error::internal)?
@@ -140,12 +170,21 @@ impl Images {
     async fn fill(
         &self,
         image: &Image,
+        payload: Payload,
         said: Option<u64>,
         body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin),
     ) -> Result<(), Broken> {
-        let mut whole = self.partial(image).await?.chain(body);
-        let content = self.receive(image, true, &mut whole).await?;
-        let came = content.written.size;
+        let mut whole = self.partial(image).await?.chain(body).boxed();
+        let (came, content) = match payload {
+            Payload::File => {
+                let (content, original) = self.receive_file(image, true, whole).await?;
+                (original.size, content)
+            }
+            Payload::Verbatim => {
+                let content = self.receive(image, true, &mut whole).await?;
+                (content.written.size, content)
+            }
+        };
         if let Some(said) = said.filter(|said| *said != came) {
             let message = format!("Size mismatch: expected {said} bytes, got {came} bytes");
             return Err(Error::invalid(message).into());
@@ -167,10 +206,28 @@ impl Images {
         busy: bool,
         body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin),
     ) -> Result<Content, Broken> {
+        let _place = self.upload_place().await?;
+        self.store_data(image, busy, body).await
+    }
+
+    pub(super) async fn upload_place(&self) -> Result<SemaphorePermit<'_>> {
         let place = timeout(PATIENCE, self.uploads.acquire()).await;
-        let _place = place.map_err(|_| Error::Unavailable("Too many uploads. Try again later.".into()))?;
-        let algorithm = image.os_hash_algo.as_deref().and_then(Algorithm::called);
-        let mut digests = Digests::new(algorithm.unwrap_or(self.settings.hash));
+        let place = place.map_err(|_| Error::Unavailable("Too many uploads. Try again later.".into()))?;
+        place.map_err(Error::internal)
+    }
+
+    pub(super) fn algorithm(&self, image: &Image) -> Algorithm {
+        image.os_hash_algo.as_deref().and_then(Algorithm::called).unwrap_or(self.settings.hash)
+    }
+
+    /// Like [`Images::receive`], for a caller that holds an [`Images::upload_place`].
+    pub(super) async fn store_data(
+        &self,
+        image: &Image,
+        busy: bool,
+        body: &mut (impl Stream<Item = Result<Bytes>> + Send + Unpin),
+    ) -> Result<Content, Broken> {
+        let mut digests = Digests::new(self.algorithm(image));
         let mut writer = self.write_to(&image.store).await?;
         let claimed = image.disk_format.as_deref().unwrap_or_default();
         let is_bare = image.container_format.as_deref() == Some(BARE);
@@ -206,7 +263,14 @@ impl Images {
         let written = writer.finish().await?;
         let virtual_size = if is_bare { Some(self.inspect(&written, claimed).await?) } else { None };
         let (checksum, hash, algorithm) = digests.finish().await?;
-        Ok(Content { written, virtual_size, checksum, algorithm: algorithm.word().to_owned(), hash })
+        Ok(Content {
+            written,
+            virtual_size,
+            checksum,
+            algorithm: algorithm.word().to_owned(),
+            hash,
+            unpacked_format: None,
+        })
     }
 
     /// Refuses so many bytes for an image of a project that had `before`: nobody has to send the rest then.
@@ -244,6 +308,13 @@ impl Images {
         if size > most {
             let message = format!("The virtual size of {size} bytes exceeds the limit of {most} bytes.");
             return Err(Error::Unsupported(message));
+        }
+        if let Some(format @ (Format::Vdi | Format::Vhd | Format::Vhdx | Format::Vmdk)) =
+            Format::called(claimed)
+        {
+            let file = self.chunks.peek(written).random().await?;
+            let disk = Disk::open(&file, format).await?;
+            timeout(TABLE_CHECK, disk.check_complete(&file)).await.unwrap_or(Ok(()))?;
         }
         Ok(size)
     }

@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use kodiak_service::{Error, Result};
 
 use super::Images;
 use super::images::load;
+use super::unpack::Original;
 use crate::checksum::{Checksum, Digest};
 use crate::model::{Content, Image, Status};
 use crate::store;
@@ -20,19 +21,20 @@ const MAX_CHECKSUM_FILE: usize = 1 << 20;
 
 impl Images {
     /// Downloads an image's data. Deleting the image stops the download.
-    pub(super) async fn download_from(&self, image: &Image, url: &str) -> Result<Content> {
+    pub(super) async fn download_from(&self, image: &Image, url: &str) -> Result<(Content, Original)> {
         let (total, body) = self.web.fetch_sized(url).await?;
         let received = AtomicU64::new(0);
-        let mut body = body.inspect_ok(|piece| {
+        let body = body.inspect_ok(|piece| {
             received.fetch_add(piece.len() as u64, Ordering::Relaxed);
         });
+        let body = body.boxed();
         tokio::select! {
-            content = self.receive(image, false, &mut body) => Ok(content?),
+            file = self.receive_file(image, false, body) => Ok(file?),
             Err(error) = self.report_progress(&image.id, &received, total) => Err(error),
         }
     }
 
-    /// The image gets the checksum's algorithm, so `os_hash_value` is the published digest.
+    /// The image gets the checksum's algorithm, so `os_hash_value` is the published digest, unless it is unpacked.
     pub(super) async fn download_verified(
         &self,
         image: Image,
@@ -44,11 +46,11 @@ impl Images {
             Checksum::File(file) => Digest::find(&self.checksum_file(file).await?, url)?,
         };
         let image = Image { os_hash_algo: Some(algorithm.word().to_owned()), ..image };
-        let content = self.download_from(&image, url).await?;
-        if content.hash != hex {
+        let (content, original) = self.download_from(&image, url).await?;
+        if original.hash != hex {
             return Err(Error::invalid(format!(
                 "The download does not match its checksum. Check the URL and import it again. Its {} is {}.",
-                content.algorithm, content.hash
+                content.algorithm, original.hash
             )));
         }
         Ok(content)

@@ -116,7 +116,8 @@ impl Job for Import {
             }
             (Step::Fetch, Method::Direct | Method::Copy) | (Step::Convert, Method::Copy) => {}
             (Step::Fetch, Method::Web(address)) => {
-                self.content = Some(images.download_from(&image, address).await?);
+                let (content, _) = images.download_from(&image, address).await?;
+                self.content = Some(content);
             }
             (Step::Fetch, Method::Verified(address, checksum)) => {
                 self.content = Some(images.download_verified(image, address, checksum).await?);

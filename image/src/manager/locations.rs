@@ -10,10 +10,13 @@ use kodiak_service::chunks::Reader;
 use kodiak_service::nbd::Device;
 use kodiak_service::{Error, Result};
 
-use super::Images;
 use super::near::Near;
+use super::{BARE, Images};
+use crate::convert::{Disk, FORMATS};
 use crate::drivers::web::Pieces;
+use crate::inspect::{Format, inspect};
 use crate::model::{Content, Image, Location, Status, few};
+use crate::packing::{SIGNATURE, refuse_packed};
 
 /// The bytes of an image.
 pub enum Data {
@@ -106,6 +109,27 @@ impl Images {
         }
     }
 
+    /// The size and the content of the disk that an inspected image holds.
+    pub(crate) async fn raw_disk(&self, image: &Image) -> Result<(u64, Pieces)> {
+        let format = image.disk_format.as_deref().and_then(Format::called);
+        let format = format.filter(|format| FORMATS.contains(format));
+        let is_inspected = image.has_data() && image.container_format.as_deref() == Some(BARE);
+        let (Some(format), Some(manifest), true) = (format, &image.manifest, is_inspected) else {
+            let message = "Only a stored, bare qcow2, VMDK, VHDX, VHD or VDI image can be converted to raw.";
+            return Err(Error::invalid(message));
+        };
+        let stored = self.chunks.read(manifest).await?.random().await?;
+        if inspect(&stored, format.word()).await? > self.settings.max_size {
+            return Err(Error::invalid(
+                "The image's virtual size exceeds image.max_size. Use a root volume.",
+            ));
+        }
+        let disk = Disk::open(&stored, format).await?;
+        let size = disk.size;
+        let mut pieces = disk.read(stored);
+        Ok((size, stream::poll_fn(move |context| pieces.poll_recv(context)).boxed()))
+    }
+
     /// Those bytes where the image itself has them.
     pub(super) async fn original(&self, image: &Image) -> Result<Data> {
         if let Some(manifest) = &image.manifest {
@@ -127,9 +151,13 @@ impl Images {
                 location.validation_data.check()?;
             }
             self.web.check(&location.url).await?;
-            (location.size, _) = self.web.read(&location.url, 0..1).await?;
+            let (size, head) = self.web.read(&location.url, 0..SIGNATURE as u64).await?;
+            location.size = size;
             if location.size > self.settings.max_size {
                 return Err(self.too_large());
+            }
+            if image.status == Status::Queued && image.is_disk() {
+                refuse_packed(&head.try_collect::<Vec<Bytes>>().await?.concat())?;
             }
         }
         Ok(())
@@ -140,7 +168,7 @@ impl Images {
         let data = self.data(image).await?.ok_or_else(|| Error::not_found("image data", &image.id))?;
         let mut pieces = data.read(0..data.size()).await?;
         let content = self.receive(image, false, &mut pieces).await?;
-        image.believes(&content)?;
+        image.believes(&content.checksum, &content.hash)?;
         Ok(content)
     }
 }

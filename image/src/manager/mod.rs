@@ -13,6 +13,7 @@ mod near;
 mod protection;
 mod quotas;
 mod regions;
+mod unpack;
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -28,12 +29,14 @@ use kodiak_service::{Error, Result, values};
 use tokio::sync::{Semaphore, watch};
 
 pub use cache::Entries;
-pub use data::{BARE, drain};
+pub use data::BARE;
+pub(crate) use data::Drain;
 pub use images::Change;
 pub use import::{Asked, METHODS, Method, Stores};
 pub use metadefs::Definitions;
 pub use protection::{Deed, Rights};
 pub use regions::Remote;
+pub(crate) use unpack::Payload;
 
 use crate::catalogue::Catalogue;
 use crate::drivers::regions::Regions;

@@ -59,9 +59,9 @@ impl Images {
         let source = self.regions.find(token, &address).await?;
         let source = source.check(|name| self.protection.permits(&behalf.roles, Deed::Create, name))?;
         source.describe(&mut image);
-        let mut body = self.regions.fetch(token, &address).await?;
-        let content = self.receive(&image, false, &mut body).await?;
-        image.believes(&content)?;
+        let body = self.regions.fetch(token, &address).await?;
+        let (content, original) = self.receive_file(&image, false, body).await?;
+        image.believes(&original.checksum, &original.hash)?;
         Ok((content, source))
     }
 }

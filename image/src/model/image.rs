@@ -111,6 +111,9 @@ pub struct Content {
     pub algorithm: String,
     /// That one's hex digits.
     pub hash: String,
+    /// The `disk_format` that was found inside a compressed file.
+    #[serde(default)]
+    pub unpacked_format: Option<String>,
 }
 
 fn number(size: u64) -> i64 {
@@ -206,8 +209,8 @@ impl Image {
     }
 
     /// Refuses bytes that add up to something else than was said of them.
-    pub fn believes(&self, content: &Content) -> Result<()> {
-        for (said, is) in [(&self.checksum, &content.checksum), (&self.os_hash_value, &content.hash)] {
+    pub fn believes(&self, checksum: &str, hash: &str) -> Result<()> {
+        for (said, is) in [(&self.checksum, checksum), (&self.os_hash_value, hash)] {
             if said.as_ref().is_some_and(|said| !said.eq_ignore_ascii_case(is)) {
                 return Err(Error::invalid(format!("Checksum mismatch: the image data hashes to {is}.")));
             }
@@ -215,8 +218,18 @@ impl Image {
         Ok(())
     }
 
+    /// Whether its data is meant to be one disk. Kernels, ramdisks and declared archives are not.
+    pub(crate) fn is_disk(&self) -> bool {
+        let formats = [self.disk_format.as_deref(), self.container_format.as_deref()];
+        !formats.iter().any(|format| matches!(format, Some("aki" | "ari" | "compressed" | "docker" | "ova")))
+    }
+
     /// Takes bytes as its own.
     pub fn fill(&mut self, content: &Content) {
+        if let Some(format) = &content.unpacked_format {
+            self.disk_format = Some(format.clone());
+            self.container_format = Some("bare".into());
+        }
         self.manifest = Some(content.written.id.clone());
         self.size = Some(number(content.written.size));
         self.virtual_size = content.virtual_size.map(number);

@@ -91,7 +91,7 @@ impl Volumes {
         }
         let before = volume.status;
         let free = matches!(before, VolumeStatus::Available | VolumeStatus::Error)
-            || (reserved && before == VolumeStatus::Reserved);
+            || (reserved && matches!(before, VolumeStatus::Reserved | VolumeStatus::ErrorRestoring));
         let Some(topic) = volume.topic().filter(|_| free && !volume.exported) else {
             let text =
                 format!("Invalid volume: Volume {} cannot be re-imaged while it is {before}.", volume.id);
@@ -122,6 +122,15 @@ impl Volumes {
 
 /// What a task needs to know of an image whose bytes become a volume's.
 pub(super) fn picture(image: &Image) -> Result<Picture> {
+    let advice = match image.about.get("container_format").and_then(|format| format.as_str()) {
+        Some("ova") => Some("Import the OVA file with `kodiak server import`"),
+        Some("compressed" | "docker") => Some("Upload the disk with the container_format bare"),
+        _ => None,
+    };
+    if let Some(advice) = advice {
+        let text = format!("Invalid image: Image {} is an archive, not a disk. {advice}.", image.id);
+        return Err(Error::invalid(text));
+    }
     let encrypted = image.key.is_some();
     if converted(&image.format)?.is_some() && encrypted {
         return Err(Error::invalid("Invalid image: An encrypted image must use 'raw' disk_format."));

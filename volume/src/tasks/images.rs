@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use kodiak_service::body::Attributes;
-use kodiak_service::db::{Write, execute};
+use kodiak_service::db::{Select, Write, execute};
 use kodiak_service::nbd::Device;
 use kodiak_service::queue::{Event, Queue, Task};
 use kodiak_service::{Error, Result, values};
@@ -20,7 +20,7 @@ use super::write_out::write_out;
 use super::{AnnounceReimage, Backend, Step, bytes, settle, tell, whole};
 use crate::clients::Glance;
 use crate::drivers::{Disk, FileDevice, Scratch};
-use crate::model::{Reason, Volume, VolumeStatus};
+use crate::model::{Attachment, Reason, Volume, VolumeStatus};
 
 /// An image whose bytes become a volume's.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -86,13 +86,8 @@ pub async fn fill(
     let Some(format) = converted(&image.format)? else {
         return download(backend, &disk, (bytes(size), key), &image.id).await;
     };
-    // A file, whatever keeps the volume: some formats are read from their end, and devices may be longer than was asked for.
-    let original = backend.exports.scratch();
-    let stream = backend.images()?.read(&image.id).await?;
-    File::create_new(&*original).and_then(|file| file.set_len(image.bytes)).map_err(Error::internal)?;
-    write_out(stream, (&FileDevice::open(&original).await?, true)).await?;
-    let length = check(&original, (format, bytes(size))).await?;
     let Some(mark) = parent else {
+        let (original, _) = fetch(backend, image, format, size).await?;
         return convert(backend, (&*original, format), &disk, (bytes(size), key)).await;
     };
     // Other projects get the result, so it is made on a disk that no client can attach. A node reuses one such disk.
@@ -101,6 +96,8 @@ pub async fn fill(
     if backend.driver.derive(&disk, &mark, bytes(size)).await? {
         return Ok(());
     }
+    // Only now, so that waiting volumes hold no copies of the image.
+    let (original, length) = fetch(backend, image, format, size).await?;
     let private = Disk::Snapshot(format!("convert-{}", backend.host));
     let shared = async {
         convert(backend, (&*original, format), &private, (bytes(size), None)).await?;
@@ -111,6 +108,17 @@ pub async fn fill(
         backend.driver.copy(&private, &disk, bytes(size)).await
     };
     shared.await.and(backend.driver.delete(&private).await)
+}
+
+/// Downloads and checks an image. Returns the file and its virtual size.
+async fn fetch(backend: &Backend, image: &Picture, format: &str, size: i64) -> Result<(Scratch, u64)> {
+    // A file, whatever keeps the volume: some formats are read from their end, and devices may be longer than was asked for.
+    let original = backend.exports.scratch();
+    let stream = backend.images()?.read(&image.id).await?;
+    File::create_new(&*original).and_then(|file| file.set_len(image.bytes)).map_err(Error::internal)?;
+    write_out(stream, (&FileDevice::open(&original).await?, true)).await?;
+    let length = check(&original, (format, bytes(size))).await?;
+    Ok((original, length))
 }
 
 async fn convert(
@@ -295,6 +303,11 @@ pub struct ReimageVolume {
     pub request: String,
 }
 
+async fn is_held(db: &mut Write, volume: &str) -> Result<bool> {
+    let attachments = Select::<Attachment>::new().equal("volume_id", volume).equal("by_compute", true);
+    Ok(attachments.first(db).await?.is_some())
+}
+
 impl Task for ReimageVolume {
     const NAME: &'static str = "volume.reimage";
     const STEPS: &'static [Step] = &[Step::Work];
@@ -320,7 +333,12 @@ impl Task for ReimageVolume {
             Event::Done => true,
             Event::Failed(_) => false,
         };
-        let status = if done { self.before } else { VolumeStatus::Error };
+        let status = match self.before {
+            _ if !done => VolumeStatus::Error,
+            // The compute service repeats a rollback that has failed.
+            before if before.is_error() && is_held(db, &self.volume).await? => VolumeStatus::Reserved,
+            before => before,
+        };
         settle(db, &self.volume, (VolumeStatus::Downloading, status)).await?;
         if !done {
             return tell::<Volume>(db, Reason::Reimage, (&self.volume, &self.request, event.lacked_room()))
