@@ -2,7 +2,7 @@
 
 import { selectAll, selection, startJob } from "./batch.js";
 import { command } from "./command.js";
-import { Failure, find, on, request, showError, toast } from "./dom.js";
+import { Failure, find, localizeTimes, on, request, showError, toast } from "./dom.js";
 import { refresh, visit } from "./navigate.js";
 import { rewind } from "./rewind.js";
 import { uploadTo } from "./upload.js";
@@ -91,7 +91,8 @@ function update(form, changed) {
   const sets = changed instanceof HTMLSelectElement && changed.selectedOptions[0]?.dataset.sets;
   for (const [name, value] of Object.entries(JSON.parse(sets || "{}"))) Object.assign(form.elements.namedItem(name) ?? {}, { value });
   for (const field of form.querySelectorAll("[data-if]")) {
-    const isHidden = (fields(form).get(field.getAttribute("data-if") ?? "") ?? "") !== field.getAttribute("data-equals");
+    const conditions = Object.entries(JSON.parse(field.getAttribute("data-if") ?? "{}"));
+    const isHidden = conditions.some(([name, wanted]) => (fields(form).get(name) ?? "") !== wanted);
     field.toggleAttribute("hidden", isHidden);
     for (const control of field.querySelectorAll("[name]")) control.toggleAttribute("disabled", isHidden);
   }
@@ -125,6 +126,7 @@ async function open(button) {
   const form = /** @type {HTMLFormElement} */ (find("form", dialog()));
   form.setAttribute("action", url);
   selections.set(form, selected);
+  localizeTimes(form);
   update(form, null);
   dialog().showModal();
   // Without fields, the first control would be the command's copy button.

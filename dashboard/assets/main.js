@@ -4,6 +4,7 @@ import { startSelection } from "./batch.js";
 import { startDialogs } from "./dialog.js";
 import { copy, find, on, randomId, request, scoped, toast } from "./dom.js";
 import { startNavigation } from "./navigate.js";
+import { startOvaPreview } from "./ova.js";
 import { isWorking } from "./progress.js";
 import { startSearch } from "./search.js";
 import { startUploads } from "./upload.js";
@@ -58,6 +59,7 @@ function startSession() {
   startNavigation();
   startDialogs();
   startUploads();
+  startOvaPreview();
   startSelection();
   startSearch();
   keepAlive();

@@ -35,6 +35,7 @@ const ASSETS: &[Asset] = assets![
     "upload.js",
     "progress.js",
     "rewind.js",
+    "ova.js",
     "batch.js",
     "search.js"
 ];

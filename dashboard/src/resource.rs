@@ -85,6 +85,8 @@ pub struct Kind {
     pub create: &'static [Action],
     /// The menu of one resource.
     pub actions: &'static [Action],
+    /// The slugs of the actions that the detail page shows as buttons, not in its menu.
+    pub prominent: &'static [&'static str],
     /// Forms that sections of the detail page open.
     pub nested: &'static [Action],
     /// The command that deletes one resource, if the plain DELETE request is offered.
@@ -103,7 +105,7 @@ pub struct Kind {
 pub struct View {
     pub id: Id,
     pub name: String,
-    status: Option<Badge>,
+    pub status: Option<Badge>,
     columns: Vec<(Text, Cell)>,
     facts: Vec<(Text, Cell)>,
     properties: Vec<(String, String)>,
@@ -191,6 +193,7 @@ impl Kind {
         view: |value| api::parse(value).map(View::new),
         create: &[],
         actions: &[],
+        prominent: &[],
         nested: &[],
         microversion: None,
         delete: None,
@@ -269,7 +272,8 @@ impl Kind {
         self.create.iter().chain(self.actions).chain(self.nested).find(|action| action.slug == slug)
     }
 
-    fn menu(&self, cx: &Context, view: &View, then: &str) -> Vec<Button> {
+    /// The slugs of the actions that apply to one resource.
+    fn offered(&self, cx: &Context, view: &View) -> Vec<&'static str> {
         let slugs = self.actions.iter().map(|action| action.slug).chain(self.delete.map(|_| "delete"));
         let foreign =
             view.owner.as_ref().filter(|(owner, _)| !cx.may_change(Some(owner))).map_or(&[][..], |it| it.1);
@@ -278,10 +282,11 @@ impl Kind {
                 && !foreign.contains(slug)
                 && crate::pages::is_available(cx, self, slug)
         };
-        slugs
-            .filter(is_offered)
-            .map(|slug| self.button(slug, &[("id", &view.id.0), ("then", then)]))
-            .collect()
+        slugs.filter(is_offered).collect()
+    }
+
+    pub fn menu(&self, cx: &Context, view: &View) -> Vec<Button> {
+        self.offered(cx, view).into_iter().map(|slug| self.button(slug, &[("id", &view.id.0)])).collect()
     }
 
     /// One page of the list that `call` returns.
@@ -309,7 +314,7 @@ impl Kind {
         let mut table = Table::new(self.title, std::iter::once(self.name_column).chain(labels))
             .empty(self.icon, self.empty);
         for view in views {
-            let menu = self.menu(cx, &view, "");
+            let menu = self.menu(cx, &view);
             let name = Cell::Link(Link::new(view.name.clone(), self.href(&view.id)));
             let cells = std::iter::once(name).chain(view.columns.into_iter().map(|(_, cell)| cell));
             table.rows.push(Row::new(view.name, cells).menu(menu));
@@ -420,7 +425,10 @@ pub fn detail_frame(cx: &Context, kind: &Kind, view: &View) -> Page {
     let mut page = Page::new(view.name.clone());
     page.crumbs = vec![kind.crumb()];
     page.status.clone_from(&view.status);
-    page.menu = kind.menu(cx, view, "list");
+    for slug in kind.offered(cx, view) {
+        let place = if kind.prominent.contains(&slug) { &mut page.shortcuts } else { &mut page.menu };
+        place.push(kind.button(slug, &[("id", &view.id.0), ("then", "list")]));
+    }
     if !kind.tabs.is_empty() {
         let href = kind.href(&view.id);
         let tabs =

@@ -160,6 +160,7 @@ fn project_routes() -> Router<Arc<App>> {
         )
         .route("/images/{id}/data", put(images::upload_data))
         .route("/servers/{id}/console", page(handler!(servers::console)))
+        .route("/servers/import/ova", post(images::ova::preview).put(images::ova::upload))
         .route("/launches/{id}", get(launch::pending::page))
         .route("/topology", page(handler!(topology::page)))
         .route("/s3-keys", page(handler!(access::keys_page)))

@@ -78,11 +78,12 @@ class Dashboard:
         self.main.get_by_role("button", name=name).first.click()
 
     def choose(self, action, row=None):
-        """Picks an action from the menu of a row, or of the page. It waits for the menu to offer the action."""
+        """Picks an action of a row or of the page, from its buttons or its menu. It waits until it is offered."""
         scope = self.row(row).first if row else self.page.locator(".heading")
-        item = scope.locator(".menu").get_by_text(action, exact=True)
+        item = scope.locator(".item, [data-form]").and_(scope.get_by_text(action, exact=True))
         item.wait_for(state="attached")
-        scope.locator("[data-menu]").click()
+        if not item.is_visible():
+            scope.locator("[data-menu]").click()
         item.click()
 
     def fill(self, fields):
@@ -163,8 +164,9 @@ class Dashboard:
             serious = [it for it in found if it["impact"] in ("serious", "critical")]
             assert not serious, [(scheme, it["id"], it["nodes"][0]["html"], it["nodes"][0]["any"]) for it in serious]
             if SCREENSHOTS:
-                self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}.png")
+                whole = not self.dialog.is_visible()
+                self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}.png", full_page=whole)
                 size = self.page.viewport_size
                 self.page.set_viewport_size({"width": 390, "height": 800})
-                self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}-narrow.png")
+                self.page.screenshot(path=f"{SCREENSHOTS}/{name}-{scheme}-narrow.png", full_page=whole)
                 self.page.set_viewport_size(size)

@@ -105,7 +105,7 @@ def test_a_volume_is_extended_snapshotted_backed_up_and_restored(ui, user):
     ui.choose("Schedule backups")
     ui.submit({"Daily backups to keep": 3, "Weekly backups to keep": "", "Monthly backups to keep": 2})
     assert "backup_schedule=daily=3,monthly=2 " in ui.commands[-1]
-    assert user.find("block-storage", "volumes", name)["metadata"]["backup_schedule"] == "daily=3,monthly=2"
+    assert user.find("block-storage", "volumes", name)["metadata"]["kodiak:backup_schedule"] == "daily=3,monthly=2"
     expect(ui.main).not_to_contain_text("__DEFAULT__")
     ui.check("volume")
     for kind, row in (("backups", "monday"), ("volumes", "restored"), ("snapshots", "before")):

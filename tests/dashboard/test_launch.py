@@ -175,20 +175,18 @@ def test_the_flavor_follows_the_image_and_the_command_is_equivalent(ui, user, sh
 
 
 def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_browser, shell, kodiak):
-    own = start_cloud(TEST_DRIVER | {"volume.backend.store": {"driver": "object"}})
+    own = start_cloud(TEST_DRIVER)
     user = own.member()
     user.image("small")
     ui = open_browser(own).log_in(user)
     ui.section("Servers")
     ui.press("Launch server")
-    ui.refused({"Name": "typed", "Public key": PUBLIC_KEY, "Highly available": True}, "no volume type is limited")
-    kind = {"name": "replicated", "extra_specs": {"volume_backend_name": "store"}}
-    own.admin.post("block-storage", "/types", volume_type=kind)
+    ui.fill({"Name": "typed", "Public key": PUBLIC_KEY, "Highly available": True})
     shell(ui.command().replace("kodiak", KODIAK, 1), **variables(user))
     ui.submit({"Name": "clicked"})
     for name in "typed", "clicked":
         user.wait("compute", "servers", name, status="ACTIVE", metadata={"HA_Enabled": "True"})
-    assert [it["volume_type"] for it in user.all("block-storage", "volumes")] == ["replicated"] * 2
+    assert [it["volume_type"] for it in user.all("block-storage", "volumes")] == ["object-store"] * 2
     smallest = {"name": "scratch", "ram": 64, "vcpus": 1, "disk": 1, "OS-FLV-EXT-DATA:ephemeral": 1}
     own.admin.post("compute", "/flavors", flavor=smallest)
     kodiak("launch", "--ha", "small", "default", **variables(user))

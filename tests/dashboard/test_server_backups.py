@@ -66,11 +66,17 @@ def test_a_backup_is_scheduled_restored_and_deleted(ui, user):
     assert "backup_schedule=monthly=2 " in ui.commands[-1] and results(user, server) == ["success"]
     expect(ui.row("web")).to_contain_text("Available")
     ui.check("server-backups")
-    ui.press("Restore")
+    [backup] = backups(user)
+    ui.choose("Restore to new server", "web")
     ui.submit({"Name": "restored"}, check="server-restore")
     restored = user.wait("compute", "servers", "restored", status="ACTIVE")
-    assert restored["image"]["id"] == backups(user)[0]["id"]
+    assert restored["image"]["id"] == backup["id"]
     assert len(restored["os-extended-volumes:volumes_attached"]) == 1
+    # It has inherited the schedule.
+    assert results(user, restored["id"]) == ["success"]
+    ui.section("Images")
+    ui.choose("Delete", "restored")
+    ui.submit()
     ui.page.set_viewport_size({"width": 390, "height": 860})
     ui.goto(f"/servers/{server}?tab=backups")
     ui.check("server-backups-narrow")
@@ -125,15 +131,16 @@ def test_a_backup_that_is_marked_as_expired_goes_only_when_the_schedule_allows(u
 
 def test_a_failed_backup_is_shown_leaves_nothing_and_keeps_the_last_one(cloud, ui, user):
     server = boot(user, volumes=[BLANK, BLANK])
-    cloud.admin.call("PUT", "block-storage", f"/os-quota-sets/{user.project_id}", json={"quota_set": {"backups": 3}})
-    good, _ = (back_up_months_later(user, server, "monthly=1") for _ in range(2))
+    good = back_up_months_later(user, server, "monthly=1")
+    cloud.admin.call("PUT", "block-storage", f"/os-quota-sets/{user.project_id}", json={"quota_set": {"backups": 1}})
+    back_up_months_later(user, server, "monthly=1")
     assert results(user, server) == ["error", "success"] and ids(backups(user)) == {good["id"]}
     assert ids(user.all("block-storage", "backups")) == set(parts(good))
     assert user.all("block-storage", "snapshots") == []
     ui.goto(f"/servers/{server}")
     expect(ui.main).to_contain_text("The last backup failed")
     user.call("DELETE", "block-storage", f"/backups/{parts(good)[0]}")
-    ui.tab("Backups")
+    ui.tab("Snapshots and backups")
     expect(ui.main).to_contain_text("The last backup failed")
     expect(ui.row("web")).to_contain_text("Incomplete")
     ui.check("server-backup-failed")

@@ -1,11 +1,14 @@
 """Servers, key pairs and networks. The servers have no guests."""
 
+import re
+
 import pytest
 from cloud import MARKUP, until
 from playwright.sync_api import expect
 
 PUBLIC_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl test"
 NAME = f"web {MARKUP}"
+ROOTS = {"local": "Host's disk", "store": "Object store"}
 
 
 def create_network(ui, name, cidr):
@@ -15,13 +18,18 @@ def create_network(ui, name, cidr):
 
 
 @pytest.fixture
-def server(ui, user):
+def root():
+    return ROOTS["local"]
+
+
+@pytest.fixture
+def server(ui, user, root):
     """A server that was launched without a floating IP. The browser shows its page."""
     user.image("debian")
     create_network(ui, "backend", "10.7.0.0/24")
     ui.section("Servers")
     ui.press("Launch server")
-    ui.submit({"Name": NAME, "Reachable by SSH": False})
+    ui.submit({"Name": NAME, "Reachable by SSH": False, "Root disk": re.compile(f"^{root}")})
     ui.at(NAME)
     expect(ui.page.locator(".heading")).to_contain_text("Active")
     return user.wait("compute", "servers", NAME, status="ACTIVE")
@@ -52,7 +60,10 @@ def test_a_server_is_launched_from_an_image_with_a_key(ui, user):
     assert user.get("compute", "/os-keypairs")["keypairs"] == []
 
 
-def test_each_action_changes_the_server(ui, user, server):
+@pytest.mark.parametrize("root", ROOTS.values(), ids=ROOTS.keys())
+def test_each_action_changes_the_server(ui, user, server, root):
+    expect(ui.row("vda")).to_contain_text(root)
+    expect(ui.page.locator(".heading").get_by_role("button")).to_have_text(["Stop", "Reboot", "Actions"])
     assert server["addresses"]["backend"][0]["addr"].startswith("10.7.0.")
     steps = [
         ("Stop", {}, {"status": "SHUTOFF"}),

@@ -3,23 +3,14 @@
 use serde::Deserialize;
 use serde_json::json;
 
-use super::volumes::VOLUMES;
+use super::volumes::{VOLUMES, Volume};
 use crate::api::Service::Cinder;
-use crate::api::{Call, Id, Named};
+use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::Result;
-use crate::i18n::{Text, t};
+use crate::i18n::t;
 use crate::resource::{Kind, View, action, view};
 use crate::ui::{Cell, Field, Form, gibibytes};
-
-/// The metadata key of a volume's or server's schedule.
-pub const SCHEDULE: &str = "backup_schedule";
-pub const PERIODS: [(&str, Text); 4] = [
-    ("hourly", t("Hourly backups to keep")),
-    ("daily", t("Daily backups to keep")),
-    ("weekly", t("Weekly backups to keep")),
-    ("monthly", t("Monthly backups to keep")),
-];
 
 pub static SNAPSHOTS: Kind = Kind {
     slug: "snapshots",
@@ -95,8 +86,16 @@ async fn create_volume(cx: Context) -> Result<Form> {
 
 async fn revert(cx: Context) -> Result<Form> {
     let snapshot: VolumeCopy = SNAPSHOTS.get(&cx).await?;
-    let action = Cinder.post(format!("/volumes/{}/action", snapshot.volume_id.unwrap_or_default()));
-    Ok(Form::about(t("Revert volume"), snapshot.named.label())
+    let volume = Volume::get(&cx, &snapshot.volume_id.unwrap_or_default()).await?;
+    let form = Form::about(t("Revert volume"), snapshot.named.label());
+    if volume.status == "in-use" {
+        return Ok(form.note(t(
+            "The volume is attached. Detach it first, or roll back its server on the server's page.",
+        )));
+    }
+
+    let action = Cinder.post(format!("/volumes/{}/action", volume.named.id));
+    Ok(form
         .warning(t("Everything written to the volume since this snapshot is lost."))
         .command("openstack --os-volume-api-version 3.40 volume revert {id}")
         .call(action.json(json!({ "revert": { "snapshot_id": cx.id() } }))))
@@ -122,25 +121,4 @@ async fn overwrite(cx: Context) -> Result<Form> {
         .command("openstack volume backup restore {id} {volume_id} --force")
         .then("/volumes")
         .send(Cinder.post(format!("/backups/{}/restore", cx.id())), "restore"))
-}
-
-/// How many backups of a period a schedule keeps.
-pub fn kept<'a>(schedule: &'a str, period: &str) -> Option<&'a str> {
-    schedule.split(',').find_map(|rule| rule.trim().strip_prefix(period)?.strip_prefix(['=', ':']))
-}
-
-/// Edits a schedule. `call` merges metadata into the volume or server.
-pub fn schedule_form(subject: &str, key: &'static str, current: &str, call: Call) -> Form {
-    let field = |(period, label)| {
-        Field::number(period, label, 1).optional().value(kept(current, period).unwrap_or(""))
-    };
-    let form = Form::edit(t("Schedule backups"), subject)
-        .note(t("Older scheduled backups are deleted. Leave every field empty to stop making new ones."))
-        .fields(PERIODS.map(field));
-    form.request(move |input| {
-        let rule = |(period, _): &(&str, Text)| Some(format!("{period}={}", input.number(period)?));
-        let rules: Vec<String> = PERIODS.iter().filter_map(rule).collect();
-        let schedule = if rules.is_empty() { "none".to_owned() } else { rules.join(",") };
-        call.json(json!({ "metadata": { key: schedule } }))
-    })
 }

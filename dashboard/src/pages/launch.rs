@@ -1,14 +1,17 @@
 //! The form that launches a server. `kodiak_launch` has the steps, which `kodiak launch` shares.
 
-mod command;
+pub mod command;
 mod connect;
 pub mod pending;
+mod restore;
 mod transport;
 
+use std::sync::Arc;
+
 use connect::allow_ssh;
-pub use connect::connect_card;
+pub use connect::{connect_card, server_command};
 use futures_util::TryFutureExt;
-use kodiak_launch::{Flavor, Image, Key, Launch, NetworkChoice, Source};
+use kodiak_launch::{Flavor, Image, Key, Launch, NetworkChoice, RootDisk, Source, Volume};
 use pending::dismiss;
 pub use transport::cloud;
 
@@ -33,11 +36,24 @@ pub static LAUNCHES: Kind = Kind {
     ..Kind::BASE
 };
 
+/// Whether root disks can be in the object store.
+enum Store {
+    Absent,
+    Optional,
+    Default,
+    /// The volume service has failed or refused. A local root disk does not need it.
+    Unavailable,
+}
+
 /// What the form offers.
 struct Options {
+    /// Whether the preselected image is a backup that lacks the settings of its server.
+    is_plain_backup: bool,
     /// The ids of other projects' images that are not public.
     foreign: Vec<String>,
     sources: Vec<Source>,
+    volumes: Vec<Volume>,
+    store: Store,
     flavors: Vec<Flavor>,
     networks: Vec<kodiak_launch::Named>,
     keys: Vec<Listed>,
@@ -46,36 +62,65 @@ struct Options {
 
 /// `image` is the id of an image, or the name of a catalogue entry, to preselect.
 pub async fn form(cx: &Context, image: &Id) -> Result<Form> {
-    let options = Options::load(cx).await?;
-    let mut form = Form::new(t("Launch server")).done(t("Launching {}"));
-    if options.sources.is_empty() {
-        form = form.note(t("There is no image to start from. Upload one on the Images page first."));
+    if !image.0.is_empty()
+        && let Some(form) = restore::form(cx, image).await?
+    {
+        return Ok(form);
     }
-    form =
-        form.field(Field::name().trimmed()).fields(options.image_fields(image)?).fields(options.key_fields());
+    let options = Options::load(cx, image).await?;
+    let chosen = options.sources.iter().find(|source| image.0.is_empty() || source.id == image.0).cloned();
+    if chosen.is_none() && !image.0.is_empty() {
+        return Err(Error::not_found());
+    }
+    Ok(launch_form(cx, options, chosen.as_ref()))
+}
+
+/// The same form, with a bootable volume preselected.
+pub async fn volume_form(cx: &Context, volume: &Id) -> Result<Form> {
+    let options = Options::load(cx, &Id::default()).await?;
+    let chosen = Source::from(options.volume(&volume.0).ok_or_else(Error::not_found)?);
+    Ok(launch_form(cx, options, Some(&chosen)))
+}
+
+fn launch_form(cx: &Context, options: Options, chosen: Option<&Source>) -> Form {
+    let mut form = Form::new(t("Launch server")).done(t("Launching {}"));
+    if chosen.is_none() {
+        form = form.note(t("There is no image to start from. Upload one on the Images page first."));
+    } else if options.is_plain_backup {
+        form = form.note(t(
+            "This backup restores only the disks. Set high availability and the backup schedule again.",
+        ));
+    }
+    form = form.field(Field::name().trimmed()).fields(options.source_fields(chosen));
+    form = form.fields(options.key_fields());
     if cx.has(Neutron) {
         form = form.fields(options.network_fields());
     }
     if cx.has(Cinder) {
         form = form.field(Field::check("ha", t("Highly available"), false).hint(t(
-            "Keeps the disk in the object store. If its host fails, the server restarts on another.",
+            "Keeps the disk in the object store. The server restarts if it crashes or its host fails.",
         )));
     }
-    form = form.fields([
-        Field::number("count", t("Number of servers"), 1).value(1).advanced(),
+    form = form.fields(options.root_disk_field()).fields([
+        Field::check("uefi", t("Boot with UEFI"), false)
+            .hint(t("Otherwise the server uses BIOS, unless its image asks for UEFI."))
+            .advanced(),
+        Field::number("count", t("Number of servers"), 1).value(1).advanced().shown_if("from_volume", ""),
         Field::lines("user_data", t("User data"))
             .optional()
             .advanced()
             .hint(t("A cloud-init file or a shell script.")),
     ]);
-    let (sources, start) = (options.sources.clone(), command::kodiak(cx, "launch"));
-    Ok(form
-        .computed_command(move |input| command::launch(start, &options, input))
-        .run(async move |cx, input| pending::start(cx, read(&input, sources)?).await))
+
+    let start = command::kodiak(cx, "launch");
+    let options = Arc::new(options);
+    let for_command = options.clone();
+    form.computed_command(move |input| command::launch(start, &for_command, input))
+        .run(async move |cx, input| pending::start(cx, read(&input, &options)?).await)
 }
 
 impl Options {
-    async fn load(cx: &Context) -> Result<Options> {
+    async fn load(cx: &Context, wanted: &Id) -> Result<Options> {
         let cloud = cloud(cx, cx.project());
         let (mut images, catalogue, flavors, networks, keys, groups) = tokio::try_join!(
             IMAGES.all::<Image>(cx, &[("status", "active")]),
@@ -85,21 +130,32 @@ impl Options {
             KEYPAIRS.all::<Listed>(cx, &[]),
             SECURITY_GROUPS.all::<Named>(cx, &[]),
         )?;
-        // Backups and other projects' images come last, so that they are not the default.
-        let last: Vec<Image> =
-            images.extract_if(.., |image| image.is_backup() || !cloud.trusts(image)).collect();
+        let found = tokio::try_join!(cloud.bootable_volumes(), cloud.store_type(), cloud.stores_root_disks());
+        let (volumes, store) = match found {
+            Ok((volumes, _, true)) => (volumes, Store::Default),
+            Ok((volumes, Some(_), false)) => (volumes, Store::Optional),
+            Ok((volumes, None, false)) => (volumes, Store::Absent),
+            Err(_) => (Vec::new(), Store::Unavailable),
+        };
+
+        // This form's defaults would replace the settings in a backup, so backups have a form of their own.
+        images.retain(|image| !image.is_backup() || image.id == wanted.0);
+        let is_plain_backup = images.iter().any(Image::is_backup);
+        // Other projects' images come last, so that they are not the default.
+        let last: Vec<Image> = images.extract_if(.., |image| !cloud.trusts(image)).collect();
         let mut sources: Vec<Source> = images.into_iter().map(Source::from).collect();
         sources.extend(catalogue.into_iter().map(Source::from));
-        let foreign = last.iter().filter(|it| !cloud.trusts(it)).map(|it| it.id.clone()).collect();
+        let foreign = last.iter().map(|it| it.id.clone()).collect();
         sources.extend(last.into_iter().map(Source::from));
-        Ok(Options { foreign, sources, flavors, networks, keys, groups })
+        Ok(Options { is_plain_backup, foreign, sources, volumes, store, flavors, networks, keys, groups })
     }
 
-    fn image_fields(&self, wanted: &Id) -> Result<[Field; 2]> {
-        let chosen = self.sources.iter().find(|source| wanted.0.is_empty() || source.id == wanted.0);
-        if chosen.is_none() && !wanted.0.is_empty() {
-            return Err(Error::not_found());
-        }
+    fn volume(&self, id: &str) -> Option<&Volume> {
+        self.volumes.iter().find(|volume| volume.id == id)
+    }
+
+    /// The image or volume to boot, and the flavor that follows it.
+    fn source_fields(&self, chosen: Option<&Source>) -> Vec<Field> {
         let fitting = |source: &Source| {
             source.flavor(&self.flavors).or(self.flavors.first()).map(|it| it.id.clone()).unwrap_or_default()
         };
@@ -113,10 +169,44 @@ impl Options {
         });
         let flavors =
             self.flavors.iter().map(|it| flavors::choice(&it.id, &it.name, [it.vcpus, it.ram, it.disk]));
-        Ok([
-            Field::select("imageRef", t("Image"), images).value(chosen.map_or("", |source| &source.id)),
+        let volumes = self
+            .volumes
+            .iter()
+            .map(|it| Choice::new(&it.id, it.label()).sets("flavorRef", fitting(&Source::from(it))));
+
+        let id = chosen.map_or("", |source| &source.id);
+        let mut fields = Vec::new();
+        if !self.volumes.is_empty() {
+            fields.extend([
+                Field::check("from_volume", t("Boot an existing volume"), self.volume(id).is_some()),
+                Field::select("volume", t("Volume"), volumes)
+                    .value(id)
+                    .hint(t("Deleting the server keeps this volume."))
+                    .shown_if("from_volume", "true"),
+            ]);
+        }
+        fields.extend([
+            Field::select("imageRef", t("Image"), images).value(id).shown_if("from_volume", ""),
             Field::select("flavorRef", t("Flavor"), flavors).value(chosen.map(fitting).unwrap_or_default()),
-        ])
+        ]);
+        fields
+    }
+
+    fn root_disk_field(&self) -> Option<Field> {
+        let local = Choice::new("local", t("Host's disk"));
+        let automatic = match self.store {
+            Store::Absent => return None,
+            Store::Optional => t("Automatic (host's disk if the image allows it)"),
+            Store::Default => t("Automatic (object store if the image allows it)"),
+            Store::Unavailable => {
+                let hint = t("The volume service is unavailable, so the disk cannot be in the object store.");
+                return Some(Field::select("root_disk", t("Root disk"), [local]).hint(hint));
+            }
+        };
+        let choices = [Choice::new("auto", automatic), Choice::new("store", t("Object store")), local];
+        let field = Field::select("root_disk", t("Root disk"), choices)
+            .hint(t("A host's disk has no redundancy. An ISO image always installs there."));
+        Some(field.shown_if("from_volume", "").shown_if("ha", ""))
     }
 
     fn key_fields(&self) -> [Field; 2] {
@@ -165,9 +255,21 @@ fn key(input: &Input) -> Option<Key> {
     }
 }
 
-fn read(input: &Input, sources: Vec<Source>) -> Result<Launch> {
-    let source = sources.iter().find(|source| source.id == input.text("imageRef")).cloned();
-    let mut launch = Launch::new(input.text("name"), source.ok_or_else(Error::not_found)?);
+fn read(input: &Input, options: &Options) -> Result<Launch> {
+    let sources = &options.sources;
+    let mut launch = match options.volume(input.text("volume")) {
+        Some(volume) => Launch::from_volume(input.text("name"), volume),
+        None => {
+            let source = sources.iter().find(|source| source.id == input.text("imageRef")).cloned();
+            Launch::new(input.text("name"), source.ok_or_else(Error::not_found)?)
+        }
+    };
+    launch.root_disk = match input.text("root_disk") {
+        "store" => RootDisk::Store,
+        "local" => RootDisk::Local,
+        _ => RootDisk::Default,
+    };
+    launch.uefi = input.is_checked("uefi");
     launch.flavor = Some(input.text("flavorRef").to_owned());
     launch.key = key(input);
     launch.network = match input.text("network") {

@@ -28,9 +28,11 @@ mod object_restore;
 pub mod objects;
 pub mod overview;
 pub mod projects;
+mod protection;
 mod quotas;
 pub mod rewind;
 pub mod routers;
+mod schedules;
 pub mod search;
 pub mod security_groups;
 mod server_actions;
@@ -75,8 +77,10 @@ pub static KINDS: &[&Kind] = &[
 /// Whether the services that an action needs, besides its resource's own, are running.
 pub fn is_available(cx: &Context, kind: &Kind, action: &str) -> bool {
     match (kind.slug, action) {
-        ("images", "launch") | ("volumes", "attach" | "detach") => cx.has(Service::Nova),
-        ("images", "create_volume") | ("servers", "attach_volume") => cx.has(Service::Cinder),
+        ("images", "launch") | ("volumes", "attach" | "detach" | "launch") => cx.has(Service::Nova),
+        ("images", "create_volume") | ("servers", "attach_volume" | "availability") => {
+            cx.has(Service::Cinder)
+        }
         ("servers", "add_floating_ip") => cx.has(Service::Neutron),
         _ => true,
     }

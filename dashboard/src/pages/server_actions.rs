@@ -12,7 +12,7 @@ use crate::api::{Call, Named};
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::{Text, t};
-use crate::ui::{Field, Form};
+use crate::ui::{Choice, Field, Form};
 
 pub fn action_call(cx: &Context) -> Call {
     Nova.post(format!("/servers/{}/action", cx.id()))
@@ -96,12 +96,20 @@ pub async fn rename(cx: Context) -> Result<Form> {
 }
 
 pub async fn snapshot(cx: Context) -> Result<Form> {
-    let server: Named = SERVERS.get(&cx).await?;
-    Ok(Form::about(t("Take snapshot"), server.label())
-        .note(t("The snapshot is an image that new servers can start from."))
-        .field(Field::name().value(format!("{}-snapshot", server.name)))
+    let server: Server = SERVERS.get(&cx).await?;
+    let note = match server.image() {
+        Some(_) => t(
+            "The snapshot holds only the root disk. You can roll back to it, or launch new servers from it.",
+        ),
+        None => t(
+            "The snapshot holds every attached volume. You can roll back to it, or launch new servers from it.",
+        ),
+    };
+    Ok(Form::about(t("Take snapshot"), server.named.label())
+        .note(note)
+        .field(Field::name().value(format!("{}-snapshot", server.named.name)))
         .command("openstack server image create --name {name} {id}")
-        .then("/images")
+        .then(SERVERS.href(&cx.id()) + "?tab=backups")
         .send(action_call(&cx), "createImage"))
 }
 
@@ -117,12 +125,18 @@ pub async fn resize(cx: Context) -> Result<Form> {
 }
 
 pub async fn rebuild(cx: Context) -> Result<Form> {
-    let (server, images) =
+    let (server, mut images) =
         tokio::try_join!(SERVERS.get::<Server>(&cx), IMAGES.choices(&cx, &[("status", "active")]))?;
+    let own = server.own_image(&cx).await?.unwrap_or_default();
+    // If the server's own image is gone, the user must choose one.
+    images.insert(0, Choice::new("", "–"));
     Ok(Form::about(t("Rebuild"), server.named.label())
-        .warning(t("The image replaces all data on the server's disk."))
-        .field(Field::select("imageRef", t("Image"), images).value(server.image().unwrap_or_default().0))
-        .command("openstack server rebuild --image {imageRef} {id}")
+        .warning(t("The image replaces all data on the server's root disk."))
+        .field(Field::select("imageRef", t("Image"), images).value(own.0))
+        .command(match server.image() {
+            Some(_) => "openstack server rebuild --image {imageRef} {id}",
+            None => "openstack server rebuild --reimage-boot-volume --image {imageRef} {id}",
+        })
         .send(action_call(&cx), "rebuild"))
 }
 

@@ -1,7 +1,9 @@
 //! Servers (Nova): the list, the detail page and its tabs.
 
 mod backups;
+mod disks;
 mod events;
+mod restore_points;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -11,21 +13,28 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::backups::{delete_backup, schedule};
+pub use self::backups::delete_backup;
+use self::backups::{back_up, schedule};
+use self::disks::{availability, delete, move_to_store};
 pub use self::events::recent_events;
+use self::restore_points::roll_back;
 use super::images::IMAGES;
+use super::images::ova::import_ova;
 use super::keypairs::KEYPAIRS;
+use super::schedules::{SCHEDULE, Schedule};
 use super::server_actions::*;
-use super::volumes::VOLUMES;
-use crate::api::Service::{Cinder, Nova};
+use super::volumes::{ROOT_IMAGES, Volume};
+use crate::api::Service::Nova;
 use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::i18n::t;
+use crate::i18n::{Text, t};
 use crate::resource::{Kind, Tab, View, action, detail_frame, handler, view};
-use crate::ui::{Badge, Cell, Code, Form, Html, Link, Notice, Page, Tone, gibibytes, mebibytes};
+use crate::ui::{Badge, Cell, Code, Facts, Form, Html, Link, Notice, Page, Table, Tone, mebibytes};
 
 const LOG_LINES: u32 = 500;
+/// The metadata key that turns high availability on.
+const HIGHLY_AVAILABLE: &str = "HA_Enabled";
 
 pub static SERVERS: Kind = Kind {
     slug: "servers",
@@ -39,7 +48,7 @@ pub static SERVERS: Kind = Kind {
     many: "servers",
     search: Some("name"),
     view: view::<Server>,
-    create: &[action!(launch, t("Launch server"))],
+    create: &[action!(launch, t("Launch server")), action!(import_ova, t("Import OVA"))],
     actions: &[
         action!(confirm_resize, t("Confirm resize")),
         action!(revert_resize, t("Revert resize")),
@@ -54,20 +63,36 @@ pub static SERVERS: Kind = Kind {
         action!(add_floating_ip, t("Add floating IP")),
         action!(attach_volume, t("Attach volume")),
         action!(snapshot, t("Take snapshot")),
+        action!(back_up, t("Back up")),
         action!(schedule, t("Schedule backups")),
+        action!(availability, t("High availability")),
         action!(resize, t("Resize")),
         action!(rebuild, t("Rebuild")),
         action!(rename, t("Rename")),
         action!(lock, t("Lock")),
         action!(unlock, t("Unlock")),
+        action!(delete, t("Delete")),
     ],
-    nested: &[action!(delete_backup, t("Delete"))],
-    delete: Some("openstack server delete {id}"),
+    prominent: &[
+        "confirm_resize",
+        "revert_resize",
+        "start",
+        "stop",
+        "reboot",
+        "unpause",
+        "resume",
+        "unshelve",
+    ],
+    nested: &[
+        action!(roll_back, t("Roll back")),
+        action!(move_to_store, t("Move to object store")),
+        action!(delete_backup, t("Delete")),
+    ],
     list_blocks: Some(handler!(super::launch::pending::unfinished)),
-    lead: Some(handler!(super::launch::connect_card)),
+    lead: Some(handler!(lead)),
     related: Some(handler!(related)),
     tabs: &[
-        Tab { slug: "backups", label: t("Backups"), content: handler!(backups::tab) },
+        Tab { slug: "backups", label: t("Snapshots and backups"), content: handler!(restore_points::tab) },
         Tab { slug: "log", label: t("Log"), content: handler!(log) },
         Tab { slug: "history", label: t("History"), content: handler!(events::history) },
     ],
@@ -79,7 +104,6 @@ pub struct Server {
     #[serde(flatten)]
     pub named: Named,
     pub status: String,
-    tenant_id: String,
     #[serde(rename = "OS-EXT-STS:task_state")]
     task: Option<String>,
     pub flavor: Flavor,
@@ -110,7 +134,6 @@ pub struct Flavor {
     pub original_name: String,
     vcpus: u64,
     ram: u64,
-    disk: u64,
 }
 
 #[derive(Deserialize)]
@@ -134,12 +157,31 @@ impl Server {
     pub fn image(&self) -> Option<Id> {
         self.image["id"].as_str().map(|id| Id(id.to_owned()))
     }
+
+    /// The image that its root disk was created from, whether that disk is local or a volume.
+    pub async fn own_image(&self, cx: &Context) -> Result<Option<Id>> {
+        Ok(match disks::root_volume(cx).await? {
+            Some(volume) => Volume::get(cx, &volume).await?.image(),
+            None => self.image(),
+        })
+    }
+
+    fn schedule(&self) -> Schedule {
+        Schedule::of(&SERVERS, &self.metadata)
+    }
+
+    /// Whether it is in one of these states and accepts an action.
+    fn is_idle_in(&self, states: &[&str]) -> bool {
+        self.task.is_none() && !self.locked && states.contains(&self.status.as_str())
+    }
 }
 
 impl From<Server> for View {
     fn from(server: Server) -> View {
-        let is = |states: &[&str]| {
-            server.task.is_none() && !server.locked && states.contains(&server.status.as_str())
+        let is = |states: &[&str]| server.is_idle_in(states);
+        let image = match server.image() {
+            Some(id) => Cell::Reference(&IMAGES, id),
+            None => Cell::reference(&ROOT_IMAGES, server.volumes.first().map(|volume| volume.id.clone())),
         };
         let is_transitional = Badge::of(&server.status).tone == Tone::Busy;
         let shown = server
@@ -157,12 +199,11 @@ impl From<Server> for View {
             .column(t("Private IP"), addresses(false))
             .column(t("Floating IP"), addresses(true))
             .column(t("Flavor"), server.flavor.original_name.clone())
-            .column(t("Image"), Cell::reference(&IMAGES, server.image()))
+            .column(t("Image"), image)
             .column(t("Created"), Cell::time(server.created.clone()))
             .fact(t("Error"), server.fault.as_ref().map(|fault| fault.message.clone()))
             .fact(t("vCPUs"), server.flavor.vcpus.to_string())
             .fact(t("Memory"), mebibytes(server.flavor.ram))
-            .fact(t("Disk"), gibibytes(server.flavor.disk))
             .fact(t("Key pair"), Cell::reference(&KEYPAIRS, server.key_name.clone()))
             .fact(t("Security groups"), groups.join(", "))
             .fact(t("Zone"), server.zone.clone())
@@ -178,11 +219,13 @@ impl From<Server> for View {
             .only_if(is(&["SHELVED", "SHELVED_OFFLOADED"]), &["unshelve"])
             .only_if(
                 is(&["ACTIVE", "SHUTOFF"]),
-                &["shelve", "snapshot", "resize", "rebuild", "attach_volume", "add_floating_ip"],
+                &["shelve", "snapshot", "back_up", "resize", "rebuild", "attach_volume", "add_floating_ip"],
             )
-            .only_if(!server.locked, &["lock", "schedule", "delete"])
+            .only_if(!server.locked, &["lock", "schedule", "availability", "delete"])
             .only_if(server.locked, &["unlock"])
-            .metadata(server.metadata)
+            .metadata(
+                server.metadata.into_iter().filter(|(key, _)| key != SCHEDULE && key != HIGHLY_AVAILABLE),
+            )
     }
 }
 
@@ -190,23 +233,30 @@ async fn launch(cx: Context) -> Result<Form> {
     super::launch::form(&cx, &Id::default()).await
 }
 
-async fn related(cx: Context) -> Result<Vec<Html>> {
+async fn lead(cx: Context) -> Result<Vec<Html>> {
     let server: Server = SERVERS.get(&cx).await?;
-    let (failure, usage, volumes) =
-        tokio::join!(backups::failure(&cx, &server), usage::charts(&cx, &server), volumes(&cx, &server));
-    Ok([failure?, usage, volumes?].into_iter().flatten().collect())
+    let (failure, protection, connect) = tokio::join!(
+        backups::failure(&cx, &server),
+        disks::protection_card(&cx, &server),
+        super::launch::connect_card(&cx, server.image())
+    );
+    Ok(failure?.into_iter().chain(protection).chain(connect).collect())
 }
 
-async fn volumes(cx: &Context, server: &Server) -> Result<Option<Html>> {
-    if !cx.has(Cinder) {
-        return Ok(None);
-    }
-    let views = futures_util::future::join_all(
-        server.volumes.iter().map(|volume| VOLUMES.view_of(cx, &volume.id)).collect::<Vec<_>>(),
+async fn related(cx: Context) -> Result<Vec<Html>> {
+    let server: Server = SERVERS.get(&cx).await?;
+    let (disks, points, usage) = tokio::join!(
+        disks::table(&cx, &server),
+        restore_points::recent(&cx, &server),
+        usage::charts(&cx, &server)
     );
-    let table = VOLUMES.table_of(cx, views.await.into_iter().collect::<Result<_>>()?).await;
-    let table = table.empty("", t("No volumes are attached."));
-    Ok(Some(Html::of(&table.section([SERVERS.button("attach_volume", &[("id", cx.param("id"))])]))))
+    let tables = [section(t("Disks"), disks), section(t("Snapshots and backups"), points)];
+    Ok(tables.into_iter().chain(usage).collect())
+}
+
+/// An outage of the image or volume service must not take the server's page down.
+fn section(title: Text, table: Result<Table>) -> Html {
+    table.map_or_else(|error| Html::of(&Facts::failed(title, &error)), |table| Html::of(&table))
 }
 
 async fn log(cx: Context) -> Result<Vec<Html>> {

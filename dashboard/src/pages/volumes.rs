@@ -2,19 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use kodiak_launch::Survives;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::backups::{BACKUPS, SCHEDULE, SNAPSHOTS, schedule_form};
+use super::backups::{BACKUPS, SNAPSHOTS};
 use super::images::{IMAGES, Image};
+use super::protection::last_backup;
+use super::schedules::{self, LEGACY_SCHEDULE, SCHEDULE, Schedule};
 use super::servers::SERVERS;
 use crate::api::Service::{Cinder, Nova};
 use crate::api::{Call, Id, Named, or_default};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Result, optional};
 use crate::i18n::t;
 use crate::resource::{Kind, Tab, View, action, handler, view};
-use crate::ui::{Cell, Choice, Field, Form, Html, gibibytes};
+use crate::ui::{Cell, Choice, Facts, Field, Form, Html, gibibytes, quote};
+
+const ROOT_DEVICE: &str = "vda";
 
 pub static VOLUMES: Kind = Kind {
     slug: "volumes",
@@ -32,12 +37,15 @@ pub static VOLUMES: Kind = Kind {
     actions: &[
         action!(attach, t("Attach")),
         action!(detach, t("Detach")),
+        action!(launch, t("Launch server")),
         action!(extend, t("Extend")),
         action!(snapshot, t("Take snapshot")),
         action!(back_up, t("Back up")),
         action!(schedule, t("Schedule backups")),
         action!(edit, t("Edit")),
     ],
+    nested: &[action!(move_to_store, t("Move to object store"))],
+    lead: Some(handler!(protection_card)),
     delete: Some("openstack volume delete {id}"),
     tabs: &[
         Tab { slug: "snapshots", label: t("Snapshots"), content: handler!(snapshots) },
@@ -46,19 +54,34 @@ pub static VOLUMES: Kind = Kind {
     ..Kind::BASE
 };
 
+/// A reference to a root volume that displays as the name of its image.
+pub static ROOT_IMAGES: Kind = Kind {
+    service: Cinder,
+    path: "/volumes",
+    one: "volume",
+    view: |value| {
+        let volume: Volume = crate::api::parse(value)?;
+        let name = volume.volume_image_metadata.get("image_name").filter(|_| volume.is_root());
+        Ok(View::new(Named { id: Id::default(), name: name.cloned().unwrap_or_default() }))
+    },
+    ..Kind::BASE
+};
+
 #[derive(Deserialize)]
-struct Volume {
+pub struct Volume {
     #[serde(flatten)]
-    named: Named,
+    pub named: Named,
     #[serde(default, deserialize_with = "or_default")]
     description: String,
-    status: String,
+    pub status: String,
     size: u64,
     volume_type: Option<String>,
     bootable: String,
     encrypted: bool,
     attachments: Vec<Attachment>,
     metadata: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "or_default")]
+    volume_image_metadata: BTreeMap<String, String>,
     created_at: String,
 }
 
@@ -68,13 +91,44 @@ struct Attachment {
     device: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct Protection {
+    in_store: bool,
+    survives: Survives,
+    last_backup_at: Option<String>,
+}
+
+impl Volume {
+    pub async fn get(cx: &Context, id: &Id) -> Result<Volume> {
+        cx.fetch(Cinder.get(VOLUMES.item_path(cx, id)), "volume").await
+    }
+
+    pub fn image(&self) -> Option<Id> {
+        self.volume_image_metadata.get("image_id").cloned().map(Id)
+    }
+
+    fn is_root(&self) -> bool {
+        self.attachments
+            .iter()
+            .filter_map(|it| it.device.as_ref())
+            .any(|device| device.ends_with(ROOT_DEVICE))
+    }
+
+    fn is_idle(&self) -> bool {
+        matches!(self.status.as_str(), "available" | "in-use")
+    }
+}
+
 impl From<Volume> for View {
     fn from(mut volume: Volume) -> View {
+        let is_idle = volume.is_idle();
+        let is_only_root = volume.is_root() && volume.attachments.len() == 1;
+        volume.metadata.retain(|key, _| key != SCHEDULE && key != LEGACY_SCHEDULE);
         let attachment = volume.attachments.into_iter().next();
         let (server, device) = attachment.map_or((None, None), |it| (it.server_id, it.device));
         View::new(volume.named)
             .status(&volume.status)
-            .only_if(server.is_some(), &["detach"])
+            .only_if(server.is_some() && !is_only_root, &["detach"])
             .column(t("Size"), gibibytes(volume.size))
             .column(t("Attached to"), Cell::reference(&SERVERS, server))
             .column(t("Created"), Cell::time(volume.created_at))
@@ -83,19 +137,51 @@ impl From<Volume> for View {
             .fact(t("Type"), volume.volume_type.as_deref().map(type_label))
             .fact(t("Bootable"), volume.bootable == "true")
             .fact(t("Encrypted"), volume.encrypted)
-            .fact(t("Backup schedule"), Cell::lines(volume.metadata.remove(SCHEDULE)))
             .metadata(volume.metadata)
             .only_if(volume.status == "available", &["attach"])
-            .only_if(
-                matches!(volume.status.as_str(), "available" | "in-use"),
-                &["extend", "snapshot", "back_up"],
-            )
+            .only_if(volume.status == "available" && volume.bootable == "true", &["launch"])
+            .only_if(is_idle, &["extend", "snapshot", "back_up"])
             .only_if(volume.status != "in-use", &["delete"])
     }
 }
 
 fn type_label(name: &str) -> String {
     if name == "__DEFAULT__" { t("Default").into() } else { name.to_owned() }
+}
+
+async fn protection_card(cx: Context) -> Result<Vec<Html>> {
+    let volume: Volume = VOLUMES.get(&cx).await?;
+    let call = Cinder.get(format!("/volumes/{}/protection", cx.id()));
+    let mut facts: Vec<(_, Cell)> = Vec::new();
+    let mut actions = Vec::new();
+    // Cinder and older versions lack the route.
+    if let Some(protection) = optional(cx.fetch::<Protection>(call, "protection").await)? {
+        let place = if protection.in_store { t("Object store") } else { t("Volume backend") };
+        facts.push((t("Durability"), protection.survives.into()));
+        facts.push((t("Stored in"), place.into()));
+        facts.push((t("Last backup"), last_backup(protection.last_backup_at)));
+        actions.extend((volume.is_idle() && !protection.in_store).then_some("move_to_store"));
+    }
+    facts.push((t("Backup schedule"), Schedule::of(&VOLUMES, &volume.metadata).into()));
+    actions.push("schedule");
+
+    let buttons = actions.into_iter().map(|action| VOLUMES.button(action, &[("id", cx.param("id"))]));
+    Ok(vec![Html::of(&Facts::new(t("Protection"), facts).section(buttons))])
+}
+
+async fn move_to_store(cx: Context) -> Result<Form> {
+    let volume: Named = VOLUMES.get(&cx).await?;
+    let name = crate::names::unique(&cx).await.filter(|name| !name.starts_with('-'));
+    let target = quote(name.as_ref().unwrap_or(&volume.id.0));
+    let command = format!("{} {target}", super::launch::command::kodiak(&cx, "volume move-to-store"));
+    Ok(Form::about(t("Move to object store"), volume.label())
+        .note(t("The volume cannot be used until the copy has finished. If it is attached, stop its server first."))
+        .computed_command(move |_| command)
+        .call(Cinder.post(format!("/volumes/{}/move-to-store", volume.id)).json(json!({}))))
+}
+
+async fn launch(cx: Context) -> Result<Form> {
+    super::launch::volume_form(&cx, &cx.id()).await
 }
 
 async fn create(cx: Context) -> Result<Form> {
@@ -195,11 +281,7 @@ async fn back_up(cx: Context) -> Result<Form> {
 }
 
 async fn schedule(cx: Context) -> Result<Form> {
-    let volume: Volume = VOLUMES.get(&cx).await?;
-    let current = volume.metadata.get(SCHEDULE).map_or("daily=7,weekly=4", String::as_str);
-    let call = Cinder.post(format!("/volumes/{}/metadata", volume.named.id));
-    Ok(schedule_form(volume.named.label(), SCHEDULE, current, call)
-        .command("openstack volume set --property backup_schedule={hourly,daily,weekly,monthly|none} {id}"))
+    schedules::form(&cx, &VOLUMES).await
 }
 
 async fn copies(cx: &Context, kind: &Kind, action: &str) -> Result<Vec<Html>> {

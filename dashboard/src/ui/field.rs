@@ -1,5 +1,7 @@
 //! Form fields, and the validation of what the user entered.
 
+use std::collections::BTreeMap;
+
 use askama::Template;
 use askama::filters::HtmlSafe;
 use serde_json::{Map, Value};
@@ -76,8 +78,8 @@ pub struct Field {
     hint: Option<Text>,
     is_required: bool,
     is_trimmed: bool,
-    /// Another field, and the value that it must have for this one to apply.
-    condition: Option<(&'static str, String)>,
+    /// Other fields, and the values that they must have for this one to apply.
+    conditions: BTreeMap<&'static str, String>,
     pub(super) is_advanced: bool,
 }
 
@@ -95,7 +97,7 @@ impl Field {
             is_required,
             is_advanced: false,
             is_trimmed: false,
-            condition: None,
+            conditions: BTreeMap::new(),
         }
     }
 
@@ -172,8 +174,13 @@ impl Field {
     }
 
     /// Shows and reads the field only while another one has this value.
-    pub fn shown_if(self, other: &'static str, value: impl Into<String>) -> Field {
-        Field { condition: Some((other, value.into())), ..self }
+    pub fn shown_if(mut self, other: &'static str, value: impl Into<String>) -> Field {
+        self.conditions.insert(other, value.into());
+        self
+    }
+
+    fn conditions_json(&self) -> String {
+        serde_json::to_string(&self.conditions).unwrap_or_default()
     }
 
     /// The choice's name, or "" if that could be ambiguous. An administrator's client sees every project's security groups.
@@ -193,9 +200,10 @@ impl Field {
     /// The typed value. An empty field is omitted, unless the user has cleared a text.
     fn read(&self, values: &[(String, String)]) -> Result<Option<Value>> {
         let sent = || values.iter().filter(|(name, _)| name == self.name).map(|(_, value)| value.as_str());
-        if let Some((other, wanted)) = &self.condition
-            && values.iter().find(|(name, _)| name == other).map_or("", |(_, value)| value) != wanted
-        {
+        let value_of = |other: &str| {
+            values.iter().find(|(name, _)| name == other).map_or("", |(_, value)| value.as_str())
+        };
+        if self.conditions.iter().any(|(other, wanted)| value_of(other) != wanted) {
             return Ok(None);
         }
         let text = match (sent().next().unwrap_or_default(), &self.control) {

@@ -20,6 +20,8 @@ pub struct Page {
     pub download: Option<String>,
     /// The first button is the primary one, unless the page accepts uploads.
     pub buttons: Vec<Button>,
+    /// Plain buttons in front of the menu.
+    pub shortcuts: Vec<Button>,
     pub menu: Vec<Button>,
     pub tabs: Vec<Link>,
     /// The placeholder of the search box, if the page has one.

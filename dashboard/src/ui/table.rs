@@ -17,6 +17,7 @@ pub struct Table {
     pub title: Text,
     /// Whether the title is shown. A page's only table has the page's title.
     has_heading: bool,
+    is_wrapping: bool,
     columns: Vec<Text>,
     pub rows: Vec<Row>,
     buttons: Vec<Button>,
@@ -49,6 +50,7 @@ impl Table {
         Table {
             title,
             has_heading: false,
+            is_wrapping: false,
             columns: columns.into_iter().collect(),
             rows: Vec::new(),
             buttons: Vec::new(),
@@ -69,6 +71,11 @@ impl Table {
     /// Makes it one of several sections of a page, with a heading and buttons of its own.
     pub fn section(self, buttons: impl IntoIterator<Item = Button>) -> Table {
         Table { has_heading: true, icon: "", buttons: buttons.into_iter().collect(), ..self }
+    }
+
+    /// On a phone, wraps each row instead of scrolling. The cells must make sense without their headings.
+    pub fn wrapping(self) -> Table {
+        Table { is_wrapping: true, ..self }
     }
 
     pub fn rows(self, rows: impl IntoIterator<Item = Row>) -> Table {

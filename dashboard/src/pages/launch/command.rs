@@ -44,13 +44,24 @@ pub(super) fn launch(mut command: String, options: &Options, input: &Input) -> S
     if input.is_checked("ha") {
         command += " --ha";
     }
+    if matches!(input.text("root_disk"), "store" | "local") {
+        command += &option("root-disk", input.text("root_disk"));
+    }
+    if input.is_checked("uefi") {
+        command += " --uefi";
+    }
     if input.number("count").is_some_and(|count| count > 1) {
         command += &option("count", &input.digits("count"));
     }
     if !input.text("user_data").is_empty() {
         command += &file_option("user-data", input.text("user_data"));
     }
-    let image = name_of(input.text("imageRef"), &options.sources, |it| [&it.id, &it.name]);
+    let image = if input.is_checked("from_volume") {
+        command += " --boot-volume";
+        name_of(input.text("volume"), &options.volumes, |it| [it.id.as_str(), it.label()])
+    } else {
+        name_of(input.text("imageRef"), &options.sources, |it| [&it.id, &it.name])
+    };
     let name = Some(input.text("name")).filter(|name| !name.is_empty()).unwrap_or("NAME");
     let end_of_options = if image.starts_with('-') || name.starts_with('-') { " --" } else { "" };
     format!("{command}{end_of_options} {} {}", quote(image), quote(name))

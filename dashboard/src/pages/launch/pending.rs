@@ -179,7 +179,10 @@ impl Task {
 
     async fn steps(&mut self, launch: &Launch) -> kodiak_launch::Result<()> {
         let prepared = self.cloud.prepare(launch).await?;
-        self.wait_for_image(&prepared).await?;
+        // A server that boots an existing volume has no image.
+        if !prepared.image.is_empty() {
+            self.wait_for_image(&prepared).await?;
+        }
         self.cx.app.launches.update(&self.id, |it| it.stage = Stage::Creating)?;
         let servers = self.cloud.create_servers(&prepared).await?;
         self.show(Stage::Created(servers.iter().map(|server| Id(server.id.clone())).collect()))?;

@@ -1,7 +1,7 @@
 //! A server's backup schedule and its backups. Each backup is an image that names a backup of each volume.
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{SERVERS, Server, events};
 use crate::api::Service::{Cinder, Nova};
@@ -9,26 +9,22 @@ use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Result, optional, without_exception};
 use crate::i18n::t;
-use crate::pages::backups::{BACKUPS, PERIODS, kept, schedule_form};
+use crate::pages::backups::BACKUPS;
 use crate::pages::images::IMAGES;
-use crate::ui::{
-    Badge, Cell, Done, Facts, Form, Html, Link, Notice, PAGE_SIZE, Pager, Row, Table, Tone, bytes, gibibytes,
-    quote,
-};
+use crate::pages::schedules;
+use crate::pages::server_actions::action_call;
+use crate::ui::{Done, Field, Form, Html, Notice, Tone, quote};
 
-/// The `image_type` of a backup, and the metadata key under which its volume backups have the image's id.
-const SCHEDULE: &str = "kodiak:backup_schedule";
+/// The metadata key under which a backup's volume backups have the id of its image.
 const SERVER_BACKUP: &str = "server_backup";
+/// Nova deletes the backups of a type that exceed its rotation. Manual ones stay until the user deletes them.
+const MANUAL_ROTATION: u32 = 9999;
 
 #[derive(Deserialize)]
 struct Backup {
     #[serde(flatten)]
     named: Named,
-    created_at: String,
-    size: Option<u64>,
     protected: bool,
-    #[serde(default)]
-    backup_state: String,
     #[serde(default)]
     block_device_mapping: String,
 }
@@ -36,7 +32,6 @@ struct Backup {
 #[derive(Deserialize)]
 struct Part {
     uuid: Id,
-    volume_size: u64,
 }
 
 impl Backup {
@@ -47,7 +42,7 @@ impl Backup {
     /// The volume backups that still exist and belong to it.
     async fn volume_backups(&self, cx: &Context) -> Result<Vec<Id>> {
         let mut ids = Vec::new();
-        for Part { uuid, .. } in self.parts() {
+        for Part { uuid } in self.parts() {
             let found =
                 optional(cx.fetch::<Value>(Cinder.get(BACKUPS.item_path(cx, &uuid)), "backup").await)?;
             if found.is_some_and(|backup| backup["metadata"][SERVER_BACKUP] == self.named.id.0) {
@@ -56,40 +51,15 @@ impl Backup {
         }
         Ok(ids)
     }
-
-    async fn row(self, cx: &Context) -> Result<Row> {
-        let (parts, id) = (self.parts(), [("id", self.named.id.0.as_str())]);
-        let is_whole = self.volume_backups(cx).await?.len() == parts.len();
-        let status = match self.backup_state.as_str() {
-            "creating" => Badge::of("backing-up"),
-            "complete" if is_whole => Badge::of("available"),
-            _ => Badge::new(t("Incomplete"), Tone::Bad),
-        };
-        let (can_restore, can_delete) =
-            (status.tone == Tone::Good, status.tone != Tone::Busy && !self.protected);
-        let cells = [
-            Cell::Link(Link::new(self.named.label(), IMAGES.href(&self.named.id))),
-            Cell::Badge(status),
-            self.size.filter(|size| *size > 0).map(bytes).into(),
-            parts.iter().map(|part| gibibytes(part.volume_size)).collect::<Vec<_>>().join(", ").into(),
-            Cell::time(self.created_at.clone()),
-        ];
-        let menu = Vec::from_iter(can_delete.then(|| SERVERS.button("delete_backup", &id)));
-        let row = Row::new(self.named.label(), cells).menu(menu);
-        let mut restore = IMAGES.button("launch", &id);
-        restore.label = t("Restore");
-        Ok(if can_restore { row.button(restore) } else { row })
-    }
 }
 
-fn schedule_of(server: &Server) -> Option<&str> {
-    let keeps_any = |schedule: &&str| PERIODS.iter().any(|(period, _)| kept(schedule, period).is_some());
-    server.metadata.get(SCHEDULE).map(String::as_str).filter(keeps_any)
+pub fn tab_href(cx: &Context) -> String {
+    SERVERS.href(&cx.id()) + "?tab=backups"
 }
 
 /// Says why a server's schedule is not producing backups, if it is not.
 pub async fn failure(cx: &Context, server: &Server) -> Result<Option<Html>> {
-    if schedule_of(server).is_none() {
+    if !server.schedule().is_set() {
         return Ok(None);
     }
     if matches!(server.status.as_str(), "ERROR" | "RESCUE" | "VERIFY_RESIZE" | "SHELVED_OFFLOADED") {
@@ -105,59 +75,37 @@ pub async fn failure(cx: &Context, server: &Server) -> Result<Option<Html>> {
     Ok(text.map(|text| Html::of(&Notice { tone: Tone::Bad, text })))
 }
 
-async fn table(cx: &Context, server: &Server) -> Result<Table> {
-    let call = IMAGES
-        .service
-        .get(IMAGES.path)
-        .query("instance_uuid", cx.param("id"))
-        .query("image_type", SERVER_BACKUP);
-    let call = call.query("owner", server.tenant_id.clone()).query("sort", "created_at:desc");
-    let call = call.query("limit", (PAGE_SIZE + 1).to_string()).query("marker", Pager::marker(cx));
-    let mut backups: Vec<Backup> = cx.fetch(call, "images").await?;
-    let columns = [t("Name"), t("Status"), t("Root disk"), t("Volumes"), t("Created")];
-    let mut table = Table::new(t("Backups"), columns)
-        .empty("backup", t("No backups yet. A backup holds the root disk and every attached volume."));
-    table.pager = Pager::cut(cx, &mut backups, |backup| backup.named.id.0.clone());
-    let rows: Vec<_> = backups.into_iter().map(|backup| backup.row(cx)).collect();
-    Ok(table.rows(futures_util::future::try_join_all(rows).await?))
-}
-
-pub async fn tab(cx: Context) -> Result<Vec<Html>> {
-    let server: Server = SERVERS.get(&cx).await?;
-    let table = table(&cx, &server).await?;
-    let mut blocks = Vec::from_iter(failure(&cx, &server).await?);
-    let rules: Vec<_> = match schedule_of(&server) {
-        Some(schedule) => PERIODS
-            .iter()
-            .filter_map(|(period, label)| Some((*label, Cell::from(kept(schedule, period)?.to_owned()))))
-            .collect(),
-        None => vec![(t("Status"), Cell::Badge(Badge::of("disabled")))],
-    };
-    let edit = (!server.locked).then(|| SERVERS.button("schedule", &[("id", cx.param("id"))]));
-    blocks.extend([Html::of(&Facts::new(t("Schedule"), rules).section(edit)), Html::of(&table)]);
-    if !table.rows.is_empty() {
-        let text = t(
-            "Restore launches a new server with copies of all the disks. This server is not changed. After it is deleted, its backups remain under Images.",
-        );
-        blocks.push(Html::of(&Notice { tone: Tone::Neutral, text: text.into() }));
-    }
-    Ok(blocks)
-}
-
 pub async fn schedule(cx: Context) -> Result<Form> {
-    let server: Server = SERVERS.get(&cx).await?;
-    let call = Nova.post(format!("/servers/{}/metadata", server.named.id));
-    Ok(schedule_form(server.named.label(), SCHEDULE, schedule_of(&server).unwrap_or("daily=7"), call)
-        .command(
-            "openstack server set --property kodiak:backup_schedule={hourly,daily,weekly,monthly|none} {id}",
-        )
-        .then(SERVERS.href(&server.named.id) + "?tab=backups"))
+    Ok(schedules::form(&cx, &SERVERS).await?.then(tab_href(&cx)))
 }
 
-/// The parameter `id` is that of the image.
+pub async fn back_up(cx: Context) -> Result<Form> {
+    let server: Server = SERVERS.get(&cx).await?;
+    let note = match server.image() {
+        Some(_) => {
+            t("This backup holds only the root disk. A scheduled backup also holds the attached volumes.")
+        }
+        None => t("The backup holds the root disk and every attached volume."),
+    };
+    let backup = json!({ "createBackup": { "backup_type": "manual", "rotation": MANUAL_ROTATION } });
+    Ok(Form::about(t("Back up"), server.named.label())
+        .note(note)
+        .field(Field::name().value(format!("{}-backup", server.named.name)))
+        .bind("rotation", &MANUAL_ROTATION.to_string())
+        .command("openstack server backup create --name {name} --type manual --rotate {rotation} {id}")
+        .then(tab_href(&cx))
+        .send(action_call(&cx).json(backup), "createBackup"))
+}
+
+/// Deletes the image with the parameter `id`, and the volume backups that belong to it.
 pub async fn delete_backup(cx: Context) -> Result<Form> {
     let backup: Backup = IMAGES.get(&cx).await?;
     let parts = backup.volume_backups(&cx).await?;
+    if parts.is_empty() {
+        let call = IMAGES.service.delete(IMAGES.item_path(&cx, &cx.id()));
+        return Ok(Form::delete(backup.named.label()).command("openstack image delete {id}").call(call));
+    }
+
     let mut commands = vec![format!("openstack image delete {}", quote(&backup.named.id.0))];
     commands.extend(parts.iter().map(|id| format!("openstack volume backup delete {}", quote(&id.0))));
     let form = Form::delete(backup.named.label()).computed_command(move |_| commands.join("\n"));

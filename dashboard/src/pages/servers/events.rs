@@ -26,6 +26,8 @@ const PAST_ACTIONS: &[(&str, Text)] = &[
     ("suspend", t("Suspend")),
     ("resume", t("Resume")),
     ("rebuild", t("Rebuild")),
+    ("rollback", t("Roll back")),
+    ("move_to_store", t("Move to object store")),
     ("resize", t("Resize")),
     ("confirmResize", t("Confirm resize")),
     ("revertResize", t("Revert resize")),
