@@ -1,9 +1,9 @@
-"""`kodiak server` and `kodiak ssh` with a real guest."""
+"""`kodiak server` and `kodiak ssh` with real networks and guests."""
 
 import json
 
 import pytest
-from framework import kodiak, wait_until
+from framework import Api, kodiak, run, wait_until
 
 # Dropbear creates a missing host key at the next connection.
 FORGET_HOST_KEY = "rm /etc/dropbear/*; sync"
@@ -44,11 +44,20 @@ def test_ssh_accepts_another_host_key_only_after_the_disk_was_replaced(cloud, pl
     cloud.kodiak("server", "delete", place, "--snapshots", "--yes")
 
 
-def test_no_login_is_promised_on_the_public_network(cloud):
-    group = cloud.admin.network.create_security_group(name="everything").id
-    cloud.admin.network.create_security_group_rule(security_group_id=group, direction="ingress")
-    launched = launch(cloud, "exposed", "--network", "public", "--security-group", group)
-    assert launched.stdout == "exposed is running.\n"
+def test_no_login_is_promised_on_the_public_network(machine, new_node, root):
+    node = new_node().up("--devices", 1).configure("compute.hypervisor", driver="test").restart()
+    token = node.admin_token()
+    glance = node.glance(token)
+    image = glance("POST", "/images", json={"disk_format": "raw", "container_format": "bare"}).json()["id"]
+    glance("PUT", f"/images/{image}/file", data=bytes(512), headers={"Content-Type": "application/octet-stream"})
+    neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": token})
+    group = neutron.create("/security-groups", security_group={"name": "everything"})["id"]
+    neutron.create("/security-group-rules", security_group_rule={"security_group_id": group, "direction": "ingress"})
+    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / "key")
+
+    options = ["--network", "public", "--security-group", group, "--key", root / "key.pub"]
+    launched = node.cli("launch", image, "web", *options)
+
+    assert launched.stdout == "web is running.\n"
     assert "exists only inside Kodiak" in launched.stderr
-    assert "exists only inside Kodiak" in ssh(cloud, "exposed", "true", "--allow", check=False).stderr
-    cloud.kodiak("server", "delete", "exposed", "--yes")
+    assert "exists only inside Kodiak" in node.cli("ssh", "--allow", "--wait", "0s", "web", check=False).stderr

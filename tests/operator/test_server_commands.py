@@ -114,6 +114,7 @@ def test_each_command_returns_when_its_change_is_complete(member, place):
 
     shown = member.json(f"server show {web}")
     assert [it["id"] for it in shown["snapshots"]] == [snapshot]
+    assert shown["host_key_alias"].startswith(f"kodiak-{web}-")
     assert [(it["size_gib"], it["in_store"]) for it in shown["protection"]["disks"]] == [(2, place == "store")]
     events = [it["action"] for it in member.nova("GET", f"/servers/{web}/os-events").json()["events"]]
     events = [it for it in events if it != "extend_volume"]
