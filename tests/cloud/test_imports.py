@@ -46,7 +46,8 @@ def test_an_ova_boots_with_its_disks_in_order(cloud, tmp_path, firmware, devices
     wait_for_console(compute, server, f"lease of {address['addr']} obtained")
     assert f"<memory unit='KiB'>{320 << 10}<" in cloud.virsh("dumpxml", server)
 
-    later = cloud.admin.create_volume(1)
+    imported = cloud.admin.block_storage.get_volume(next(compute.volume_attachments(server)).volume_id)
+    later = cloud.admin.create_volume(1, volume_type=imported.volume_type)
     cloud.admin.attach_volume(compute.get_server(server), later)
     assert "<target dev='vdd' bus='virtio'/>" in cloud.virsh("dumpxml", server)
     compute.delete_server(server)
