@@ -118,6 +118,9 @@ fn the_reference_has_the_real_types_defaults_and_enum_values() {
             // The schema takes an omitted list for an empty one, but this is an `Option`.
             key.default = Some(Value::Null);
         }
+        if path == "volume_defaults.placement" {
+            key.default = Some(json!(crate::config::settings::VolumeDefaults::default().placement));
+        }
         if path == "host.backend" {
             key.default = Some(json!(kodiak_host::Settings::default().backend));
         }
