@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::cloud::{ADMIN, ALICE, Cloud, Reply, sqlite};
+use super::cloud::{ALICE, Cloud, Reply, sqlite};
 use crate::agent::{self, RunCommand};
 use crate::conductor::{self, Conduct};
 use crate::consoleauth::Authorize;
