@@ -132,7 +132,13 @@ def test_a_backup_that_is_marked_as_expired_goes_only_when_the_schedule_allows(u
 def test_a_failed_backup_is_shown_leaves_nothing_and_keeps_the_last_one(cloud, ui, user):
     server = boot(user, volumes=[BLANK, BLANK])
     good = back_up_months_later(user, server, "monthly=1")
-    cloud.admin.call("PUT", "block-storage", f"/os-quota-sets/{user.project_id}", json={"quota_set": {"backups": 1}})
+    # The next backup fails at its third volume.
+    third = user.post("block-storage", "/volumes", volume={"size": 1, "name": "third"})["volume"]["id"]
+    user.wait("block-storage", "volumes", "third", status="available")
+    user.post("compute", f"/servers/{server}/os-volume_attachments", volumeAttachment={"volumeId": third})
+    events = f"/servers/{server}/os-events?action=attach_volume"
+    until(lambda: user.get("compute", events)["events"][0]["result"] == "success", "the attachment")
+    cloud.admin.call("PUT", "block-storage", f"/os-quota-sets/{user.project_id}", json={"quota_set": {"backups": 2}})
     back_up_months_later(user, server, "monthly=1")
     assert results(user, server) == ["error", "success"] and ids(backups(user)) == {good["id"]}
     assert ids(user.all("block-storage", "backups")) == set(parts(good))
