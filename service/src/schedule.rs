@@ -43,6 +43,17 @@ impl Made {
 }
 
 impl Period {
+    /// The most periods of a finer kind that lie within one. `None` if they can straddle its end.
+    fn holds(self, finer: Period) -> Option<usize> {
+        let hours = |period| match period {
+            Period::Hour => 1,
+            Period::Day => 24,
+            Period::Week => 7 * 24,
+            Period::Month => 31 * 24,
+        };
+        (self != Period::Month || finer != Period::Week).then(|| hours(self) / hours(finer))
+    }
+
     /// Which one a point in time is in.
     fn of(self, time: Timestamp) -> i64 {
         let seconds = time.0.div_euclid(1_000_000);
@@ -87,6 +98,18 @@ impl FromStr for Schedule {
 }
 
 impl Schedule {
+    /// An upper bound of the backups that it keeps. One backup can serve several periods.
+    pub fn most_kept(&self) -> usize {
+        let mut total = 0;
+        for (index, (period, count)) in self.0.iter().enumerate() {
+            let covered_by =
+                |(finer, kept): &(Period, usize)| period.holds(*finer).map_or(1, |each| kept.div_ceil(each));
+            let covered = self.0[..index].iter().map(covered_by).max().unwrap_or(0);
+            total += count.saturating_sub(covered);
+        }
+        total
+    }
+
     /// Whether there is to be another one now: its period has none yet.
     pub fn is_due(&self, made: &[Made], now: Timestamp) -> bool {
         let Some((finest, _)) = self.0.first() else { return false };
@@ -184,6 +207,30 @@ mod tests {
         let second = made(begun.after(AGAIN), Some(true));
         let both = [failed, second];
         assert_eq!((schedule.spare(&both), is_due(&both, 180)), (vec!["2026-01-01T03"], false));
+    }
+
+    #[test]
+    fn a_schedule_never_keeps_more_than_it_announces() {
+        for (text, expected) in [
+            ("daily=7", 7),
+            ("daily=7,weekly=4", 10),
+            ("daily=30,weekly=4", 30),
+            ("daily=3,daily=5", 5),
+            ("daily=7,weekly=4,monthly=12", 21),
+        ] {
+            let schedule: Schedule = text.parse().unwrap();
+            assert_eq!(schedule.most_kept(), expected, "{text}");
+
+            let mut all = Vec::new();
+            let mut most = 0;
+            for day in 0..800 {
+                all.push(made(Timestamp(0).after(DAY * day), Some(true)));
+                let spare: Vec<String> = schedule.spare(&all).into_iter().map(ToOwned::to_owned).collect();
+                all.retain(|backup| !spare.contains(&backup.id));
+                most = most.max(all.len());
+            }
+            assert_eq!(most, expected, "{text}");
+        }
     }
 
     #[test]

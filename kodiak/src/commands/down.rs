@@ -83,6 +83,12 @@ pub fn run(arguments: Down) -> Result<()> {
         // Exports outlive a server that crashed, or that could not shut its guests down.
         let stopped = operator::runtime()?.block_on(kodiak_volume::stop_idle_exports(&exports));
         stopped.with_context(|| format!("cannot stop the volume exports in {}", exports.display()))?;
+        for volume in kodiak_volume::exports_in_use(&exports)? {
+            complain(format_args!(
+                "Warning: the export of volume {volume} keeps running, because a client is connected. \
+                 Disconnect the client, and run `kodiak down` again."
+            ));
+        }
     }
     match was_running || host_runs {
         true => say!("Kodiak is down."),

@@ -97,6 +97,8 @@ async fn manage(
         metadata: new.metadata.unwrap_or_default().into(),
     };
     call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
+    // The size is unknown until the backend has the volume.
+    volumes.check_new_schedule(call.project()?, &wanted.metadata, 1).await?;
     let volume = volumes.adopt(&call.who()?, wanted).await?;
     Ok((
         StatusCode::ACCEPTED,

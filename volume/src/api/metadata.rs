@@ -21,6 +21,10 @@ trait Labelled: Owned {
     fn metadata(&mut self) -> &mut Attributes;
     fn touch(&mut self);
 
+    fn as_volume(&self) -> Option<&Volume> {
+        None
+    }
+
     /// Some names have a meaning.
     fn check(&self, _call: &Call, _old: &Attributes) -> Result<()> {
         Ok(())
@@ -34,6 +38,10 @@ impl Labelled for Volume {
 
     fn touch(&mut self) {
         self.updated_at = Some(Timestamp::now());
+    }
+
+    fn as_volume(&self) -> Option<&Volume> {
+        Some(self)
     }
 
     fn check(&self, call: &Call, old: &Attributes) -> Result<()> {
@@ -114,9 +122,15 @@ async fn one<T: Labelled>(
 async fn change<T: Labelled>(
     (volumes, call, headers): (&Volumes, &Call, &HeaderMap),
     id: &str,
-    change: impl FnOnce(&mut Attributes) -> Result<()>,
+    change: impl Fn(&mut Attributes) -> Result<()>,
 ) -> Result<Result<Attributes, StatusCode>> {
     let thing: T = call.find(volumes, id).await?;
+    if let Some(volume) = thing.as_volume() {
+        let mut proposed = volume.metadata.clone();
+        change(&mut proposed)?;
+        call.permit_volume_metadata(&volume.project_id, &volume.metadata, &proposed)?;
+        volumes.check_schedule_change(volume, &proposed).await?;
+    }
     let seen = headers.get(IF_MATCH).filter(|_| call.knows(15)).and_then(|tag| tag.to_str().ok());
     let mut other = false;
     let mut thing = volumes
@@ -147,8 +161,9 @@ async fn add<T: Labelled>(
     (call, headers): (Call, HeaderMap),
     Body(All { metadata: new }): Body<All>,
 ) -> Result<Response> {
+    let new = Attributes::from(new);
     let add = |metadata: &mut Attributes| {
-        metadata.extend(Attributes::from(new));
+        metadata.extend(new.clone());
         Ok(())
     };
     Ok(changed(change::<T>((&volumes, &call, &headers), &id, add).await?))
@@ -160,8 +175,9 @@ async fn replace<T: Labelled>(
     (call, headers): (Call, HeaderMap),
     Body(All { metadata: new }): Body<All>,
 ) -> Result<Response> {
+    let new = Attributes::from(new);
     let replace = |metadata: &mut Attributes| {
-        *metadata = new.into();
+        metadata.clone_from(&new);
         Ok(())
     };
     Ok(changed(change::<T>((&volumes, &call, &headers), &id, replace).await?))

@@ -285,6 +285,20 @@ impl Exports {
         self.hold_stopped(volume).await.map(drop)
     }
 
+    /// Like [`Exports::stop`], but fails if `qemu-nbd` does not exit by itself. A guest on another host may still run,
+    /// and expects its unflushed writes after reconnecting.
+    pub async fn stop_without_killing(&self, volume: &str) -> Result<()> {
+        if let Some(pid) = self.process(volume).map_err(Error::internal)? {
+            go_on(pid);
+            let _ = kill_process(pid, Signal::TERM);
+            if !becomes_true(END, || matches!(self.process(volume), Ok(None))).await {
+                let message = format!("The export of volume {volume} has not exited yet. Try again shortly.");
+                return Err(Error::Unavailable(message));
+            }
+        }
+        self.stop(volume).await
+    }
+
     /// Like [`Exports::stop`], and the export cannot start again until the result is dropped.
     pub async fn hold_stopped(&self, volume: &str) -> Result<OwnedMutexGuard<()>> {
         let turn = self.turn(volume).await;
@@ -403,16 +417,22 @@ pub async fn stop_idle_exports(folder: &Path) -> Result<()> {
         if !becomes_true(DISCONNECT, || !exports.is_used(volume)).await {
             return Ok(());
         }
-        // Never SIGKILL: a guest on another host may still run, and expects its unflushed writes after reconnecting.
-        let _ = kill_process(pid, Signal::TERM);
-        if !becomes_true(END, || matches!(exports.process(volume), Ok(None))).await {
-            let message = format!("The export of volume {volume} has not exited yet. Try again shortly.");
-            return Err(Error::Unavailable(message));
-        }
-        exports.stop(volume).await
+        exports.stop_without_killing(volume).await
     };
     let volumes = exports.running().map_err(Error::internal)?;
     join_all(volumes.iter().map(stop)).await.into_iter().collect()
+}
+
+/// The IDs of the volumes whose `qemu-nbd` still serves from `folder`, as one with a client does after
+/// [`stop_idle_exports`].
+pub fn exports_in_use(folder: &Path) -> io::Result<BTreeSet<String>> {
+    let exports = match folder.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        folder => Exports::new(folder?, None),
+    };
+    let mut volumes = exports.running()?;
+    volumes.retain(|volume| !matches!(exports.process(volume), Ok(None)));
+    Ok(volumes)
 }
 
 async fn becomes_true(limit: Duration, condition: impl Fn() -> bool) -> bool {
@@ -480,89 +500,4 @@ pub fn remove(path: &Path) -> Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use kodiak_service::chunks::{ChunkSettings, Chunks};
-    use kodiak_service::nbd::Client;
-    use kodiak_service::testing::{MemoryObjects, on_each_database, skip, skip_without_qemu, until};
-    use tokio::net::UnixStream;
-
-    use super::super::{Disk, Driver, ObjectDriver};
-    use super::*;
-    use crate::store::MIGRATIONS;
-
-    async fn connect(exports: &Exports, driver: &ObjectDriver, volume: &str) -> Client {
-        let socket = exports.serve(volume, driver.open(&Disk::Volume(volume.into()))).await.unwrap();
-        Client::open(UnixStream::connect(socket).await.unwrap().into_split(), volume).await.unwrap()
-    }
-
-    #[tokio::test]
-    async fn a_client_in_another_network_namespace_counts_as_a_user() {
-        let unshare = || {
-            let mut command = Command::new("unshare");
-            command.args(["--user", "--map-root-user", "--net"]).kill_on_drop(true);
-            command
-        };
-        if !unshare().arg("true").status().await.is_ok_and(|status| status.success()) {
-            return skip("user namespaces are unavailable");
-        }
-        if skip_without_qemu() {
-            return;
-        }
-        let folder = tempfile::tempdir().unwrap();
-        let (exports, disk) = (Exports::open(folder.path(), None).unwrap(), folder.path().join("disk"));
-        fs::write(&disk, [0; 4096]).unwrap();
-        let socket = exports.start("v", &Opened::file(&disk)).await.unwrap();
-        assert!(!exports.is_used("v"));
-        let url = format!("nbd+unix:///v?socket={}", socket.display());
-        let client = unshare().args(["qemu-io", "-f", "raw", "-c", "sleep 600000", &url]).spawn().unwrap();
-        until(async || exports.is_used("v"), |used| *used).await;
-        stop_idle_exports(folder.path()).await.unwrap();
-        assert!(exports.is_running("v"));
-        drop(client);
-        until(async || exports.is_used("v"), |used| !used).await;
-        kill_process(exports.process("v").unwrap().unwrap(), Signal::STOP).unwrap();
-        stop_idle_exports(folder.path()).await.unwrap();
-        assert!(!exports.is_running("v"));
-    }
-
-    #[tokio::test]
-    async fn what_a_client_was_told_outlives_whatever_it_outlives_itself() {
-        on_each_database(async |db| {
-            db.migrate("volume", MIGRATIONS).await.unwrap();
-            let (folder, objects) = (tempfile::tempdir().unwrap(), Arc::new(MemoryObjects::default()));
-            let chunks = Chunks::open(ChunkSettings::default(), db.clone(), objects.clone()).await.unwrap();
-            let iscsi = IscsiSettings { portal: "192.0.2.1:3260".into(), control: None };
-            for (volume, iscsi) in [("a", None), ("b", Some(iscsi))] {
-                let begin = || {
-                    let exports = Exports::open(folder.path(), iscsi.clone()).unwrap();
-                    let given = (db.clone(), chunks.clone());
-                    let driver = ObjectDriver::new("o", 1 << 30, exports.folder(), given);
-                    (exports, driver)
-                };
-                let (exports, driver) = begin();
-                driver.create(&Disk::Volume(volume.into()), 1 << 20).await.unwrap();
-                let (client, before) = (connect(&exports, &driver, volume).await, objects.names().len());
-                client.write(5000, Bytes::from(volume)).await.unwrap();
-                assert!(iscsi.is_none() || objects.names().len() > before, "it is on this machine only");
-                // As if it was killed: nobody flushes anything.
-                drop((client, exports, driver));
-
-                let (exports, driver) = begin();
-                // Also for those who come before it is served again.
-                let (from, to) = (Disk::Volume(volume.into()), Disk::Snapshot(volume.into()));
-                driver.copy(&from, &to, 1 << 20).await.unwrap();
-                let copied = driver.open(&to).await.unwrap().read(5000..5001).await.unwrap();
-                assert_eq!(copied.concat(), volume.as_bytes());
-                let client = connect(&exports, &driver, volume).await;
-                assert_eq!(client.read(5000..5001).await.unwrap().concat(), volume.as_bytes());
-                client.write(6000, Bytes::from(volume)).await.unwrap();
-                exports.stop(volume).await.unwrap();
-                assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-                let stored = driver.open(&Disk::Volume(volume.into())).await.unwrap();
-                assert_eq!(stored.read(6000..6001).await.unwrap().concat(), volume.as_bytes());
-            }
-        })
-        .await;
-    }
-}
+mod tests;

@@ -11,8 +11,9 @@ use uuid::Builder;
 
 use super::{NewBackup, Volumes, Who};
 use crate::model::{
-    Backup, BackupStatus, CONTAINER, CONTAINER_OF_TYPE, Made, Message, Reason, SCHEDULE, SCHEDULE_OF_TYPE,
-    SCHEDULED, Schedule, Volume, VolumeStatus, VolumeType, has_schedule, is_scheduled,
+    Backup, BackupStatus, COMMON_SCHEDULE, CONTAINER, CONTAINER_OF_TYPE, Made, Message, Reason, SCHEDULE,
+    SCHEDULE_OF_TYPE, SCHEDULED, Schedule, Volume, VolumeStatus, VolumeType, has_schedule, is_scheduled,
+    schedule_of,
 };
 
 /// Precedes the reason in the message about a stopped schedule.
@@ -31,6 +32,7 @@ impl Who {
     pub(super) fn limit_schedule(&self, volume: &mut Volume) {
         if !self.may_schedule && has_schedule(&volume.metadata) {
             volume.metadata.remove(SCHEDULE);
+            volume.metadata.remove(COMMON_SCHEDULE);
         }
     }
 }
@@ -41,7 +43,8 @@ impl Volumes {
     pub(super) async fn back_up_by_schedule(&self, now: Timestamp) -> Result<()> {
         let having = |name: &str| values![format!("%\"{name}\"%")];
         let mut db = self.db.read().await?;
-        let own = Select::<Volume>::new().and("metadata LIKE ?", having(SCHEDULE)).all(&mut db).await?;
+        let either_key = values![format!("%{SCHEDULE}\"%")];
+        let own = Select::<Volume>::new().and("metadata LIKE ?", either_key).all(&mut db).await?;
         let types = Select::<VolumeType>::new()
             .and("extra_specs LIKE ?", having(SCHEDULE_OF_TYPE))
             .all(&mut db)
@@ -53,13 +56,14 @@ impl Volumes {
                 schedule: kind.spec(SCHEDULE_OF_TYPE).unwrap_or("none").to_owned(),
                 container: kind.spec(CONTAINER_OF_TYPE).map(ToOwned::to_owned),
             };
-            let others = volumes.into_iter().filter(|volume| !volume.metadata.contains_key(SCHEDULE));
+            let others = volumes.into_iter().filter(|volume| schedule_of(&volume.metadata).is_none());
             wanted.extend(others.map(|volume| (volume, wish.clone())));
         }
         drop(db);
         wanted.extend(own.into_iter().filter_map(|volume| {
             let said = |name| volume.metadata.get(name)?.as_str().map(ToOwned::to_owned);
-            let wish = Wish { schedule: said(SCHEDULE)?, container: said(CONTAINER) };
+            let wish =
+                Wish { schedule: schedule_of(&volume.metadata)?.to_owned(), container: said(CONTAINER) };
             Some((volume, wish))
         }));
         // A volume that was never placed has no data.
@@ -121,6 +125,11 @@ impl Volumes {
         }
         if !schedule.is_due(&made, now) {
             return if wish.schedule == "none" { Ok(()) } else { check_last(&backups) };
+        }
+        // Failed attempts have no data, but would use up the quota. The newest one stays as the report.
+        let has_failed = |backup: &&Backup| backup.status == BackupStatus::Error && backup.manifest.is_none();
+        for failed in backups.iter().filter(has_failed).rev().skip(1) {
+            self.delete_backup(failed, false).await?;
         }
         let name = volume.name.as_deref().filter(|name| !name.is_empty()).unwrap_or(&volume.id);
         let who = Who {

@@ -3,7 +3,7 @@
 use kodiak_service::body::Attributes;
 use serde::{Deserialize, Serialize};
 
-use super::{Backup, CONTAINER, SCHEDULE, Snapshot, Volume};
+use super::{Backup, COMMON_SCHEDULE, CONTAINER, SCHEDULE, Snapshot, Volume};
 
 /// Prefix of the name that a restore gives a new volume if no other name is known.
 pub const RESTORED_PREFIX: &str = "restore_backup_";
@@ -87,7 +87,7 @@ impl Original {
         self.apply_name(volume);
         self.apply_boot_attributes(volume);
         // The volume keeps its schedule: an older one could stop its backups, or expire those that it has.
-        let is_policy = |key: &str| key == SCHEDULE || key == CONTAINER;
+        let is_policy = |key: &str| [SCHEDULE, COMMON_SCHEDULE, CONTAINER].contains(&key);
         let mut metadata = self.metadata.clone();
         metadata.retain(|key, _| !is_policy(key));
         if !metadata.is_empty() {

@@ -14,17 +14,27 @@ pub const CONTAINER: &str = "backup_container";
 pub const CONTAINER_OF_TYPE: &str = "backup:container";
 /// The name in the metadata of a backup that was made by one. Without it a backup is kept until somebody deletes it.
 pub const SCHEDULED: &str = "scheduled";
+/// The key that servers use too. Releases up to 0.3.0 ignored it on volumes, so [`SCHEDULE`] takes precedence.
+pub const COMMON_SCHEDULE: &str = "kodiak:backup_schedule";
+/// The metadata key that makes a backup a part of a server's backup, with which it expires.
+pub const SERVER_BACKUP: &str = "server_backup";
 
 /// Refuses metadata, or extra specs, with a schedule that says nothing.
 pub fn check_schedule(things: &Attributes) -> Result<()> {
-    let mut schedules =
-        [SCHEDULE, SCHEDULE_OF_TYPE].into_iter().filter_map(|name| things.get(name)?.as_str());
+    let mut schedules = [SCHEDULE, COMMON_SCHEDULE, SCHEDULE_OF_TYPE]
+        .into_iter()
+        .filter_map(|name| things.get(name)?.as_str());
     schedules.try_for_each(|schedule| schedule.parse::<Schedule>().map(drop))
+}
+
+/// The schedule in a volume's metadata.
+pub fn schedule_of(metadata: &Attributes) -> Option<&str> {
+    metadata.get(SCHEDULE).or(metadata.get(COMMON_SCHEDULE))?.as_str()
 }
 
 /// Whether a volume's metadata has a schedule that creates and deletes backups.
 pub fn has_schedule(metadata: &Attributes) -> bool {
-    metadata.get(SCHEDULE).is_some_and(|schedule| schedule != "none")
+    schedule_of(metadata).is_some_and(|schedule| schedule != "none")
 }
 
 /// Whether a backup's metadata puts it under its volume's schedule.

@@ -22,6 +22,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 5, sql: include_str!("../../migrations/0005.sql") },
     Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
     Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
+    Migration { version: 8, sql: include_str!("../../migrations/0008.sql") },
 ];
 
 /// So many ids at most are asked for in one query.

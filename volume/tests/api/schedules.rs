@@ -3,10 +3,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::Method;
+use kodiak_service::db::execute;
 use kodiak_service::testing::{on_each_database, until};
 use serde_json::{Value, json};
 
-use crate::cloud::{ADMIN, ALICE, Cloud};
+use crate::cloud::{ADMIN, ALICE, Cloud, on_each_cloud};
 
 async fn backups(cloud: &Cloud) -> Vec<Value> {
     cloud.get("/v3/backups/detail", ALICE).await.body["backups"].as_array().unwrap().clone()
@@ -61,6 +62,109 @@ async fn a_volume_is_backed_up_once_in_its_period() {
             assert!(name.as_str().unwrap().starts_with("own 20"), "{name}");
             cloud.end().await;
         }
+    })
+    .await;
+}
+
+const KEY: &str = "kodiak:backup_schedule";
+
+async fn set(cloud: &Cloud, volume: &str, metadata: Value) -> u16 {
+    let path = format!("/v3/volumes/{volume}/metadata");
+    cloud.post(&path, ALICE, json!({ "metadata": metadata })).await.status.as_u16()
+}
+
+async fn set_quota(cloud: &Cloud, quotas: Value) {
+    let set = cloud.ask(Method::PUT, "/v3/os-quota-sets/a11ce", ADMIN, json!({ "quota_set": quotas })).await;
+    assert_eq!(set.status, 200);
+}
+
+#[tokio::test]
+async fn schedules_and_manual_backups_must_fit_the_quota_together() {
+    on_each_cloud(async |cloud| {
+        let first = cloud.volume(ALICE).await;
+        let second = cloud.volume(ALICE).await;
+        cloud.make(ALICE, "backups", json!({ "volume_id": first })).await;
+        assert_eq!(set(cloud, &first, json!({ KEY: "daily=10" })).await, 400);
+        assert_eq!(set(cloud, &first, json!({ KEY: "daily=7" })).await, 200);
+
+        for key in [KEY, "backup_schedule"] {
+            let metadata = json!({ key: "daily=3" });
+            let new = json!({ "volume": { "size": 1, "metadata": metadata } });
+            let changed = json!({ "volume": { "metadata": metadata } });
+            for refused in [
+                cloud.post("/v3/volumes", ALICE, new).await,
+                cloud.ask(Method::PUT, &format!("/v3/volumes/{second}"), ALICE, changed).await,
+            ] {
+                assert!(refused.body.to_string().contains("would need 11"), "{refused:?}");
+            }
+            assert_eq!(set(cloud, &second, metadata).await, 400);
+        }
+        assert_eq!(set(cloud, &second, json!({ "backup_schedule": "daily=2" })).await, 200);
+        assert_eq!(set(cloud, &second, json!({ KEY: "daily=1" })).await, 400, "it would be ignored");
+        let manual = cloud.post("/v3/backups", ALICE, json!({ "backup": { "volume_id": first } })).await;
+        assert!(manual.body.to_string().contains("schedules need the rest"), "{manual:?}");
+
+        set_quota(cloud, json!({ "backups": -1, "backup_gigabytes": 5 })).await;
+        assert_eq!(set(cloud, &first, json!({ KEY: "daily=8" })).await, 400);
+        assert_eq!(set(cloud, &first, json!({ KEY: "daily=6" })).await, 200);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_schedule_that_fills_the_quota_keeps_working() {
+    on_each_database(async |db| {
+        keep_clear_of_midnight().await;
+        let mut cloud = Cloud::new(db.clone()).await;
+        set_quota(&cloud, json!({ "backups": 1, "backup_gigabytes": 1 })).await;
+        let volume = cloud.make(ALICE, "volumes", json!({ "size": 1, "metadata": { KEY: "daily=1" } })).await;
+
+        let mut seen = Vec::new();
+        for _ in 0..3 {
+            let folder = cloud.folder.clone();
+            cloud.end().await;
+            let mut write = db.write().await.unwrap();
+            let a_day_passes = "UPDATE volume_backups SET created_at = created_at - 86400000000";
+            execute(&mut write, a_day_passes, Vec::new()).await.unwrap();
+            write.commit().await.unwrap();
+
+            cloud = Cloud::over(db.clone(), folder, None).await;
+            let is_new = |backup: &Value| backup["status"] == "available" && !seen.contains(&backup["id"]);
+            let all = until(|| backups(&cloud), |all| all.iter().any(is_new)).await;
+            assert!(all.len() <= 2, "{all:?}");
+            seen.extend(all.iter().map(|backup| backup["id"].clone()));
+        }
+
+        for metadata in [json!({}), json!({ "scheduled": "true" })] {
+            let third = json!({ "backup": { "volume_id": volume, "metadata": metadata } });
+            assert_eq!(cloud.post("/v3/backups", ALICE, third).await.status, 413);
+        }
+        cloud.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_upgrade_does_not_apply_an_ignored_key_to_existing_backups() {
+    on_each_database(async |db| {
+        let cloud = Cloud::new(db.clone()).await;
+        let with_backups = cloud.volume(ALICE).await;
+        let without = cloud.volume(ALICE).await;
+        let scheduled = json!({ "volume_id": with_backups, "metadata": { "scheduled": "true" } });
+        cloud.make(ALICE, "backups", scheduled).await;
+
+        let mut write = db.write().await.unwrap();
+        let set_by_release = r#"UPDATE volumes SET metadata = '{"kodiak:backup_schedule":"daily=1"}'"#;
+        for statement in [set_by_release, include_str!("../../migrations/0008.sql")] {
+            execute(&mut write, statement, Vec::new()).await.unwrap();
+        }
+        write.commit().await.unwrap();
+
+        for (volume, key) in [(with_backups, "ignored:backup_schedule"), (without, KEY)] {
+            let shown = cloud.get(&format!("/v3/volumes/{volume}/metadata"), ALICE).await;
+            assert_eq!(shown.body["metadata"], json!({ key: "daily=1" }));
+        }
+        cloud.end().await;
     })
     .await;
 }

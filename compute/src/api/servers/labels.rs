@@ -11,6 +11,7 @@ use kodiak_service::fields::Pairs;
 use kodiak_service::peer::segment;
 use kodiak_service::{Error, Result, Routes};
 use serde::Deserialize;
+use serde_json::json;
 
 use super::availability;
 use crate::Compute;
@@ -23,6 +24,7 @@ use crate::model::Metadata;
 use crate::model::backup::{SCHEDULE, check_schedule};
 use crate::model::guest::ServerId;
 use crate::model::recovery::HA_ENABLED;
+use crate::model::server::Server;
 use crate::store::quotas::QUOTAS;
 
 pub fn routes() -> Routes<Compute> {
@@ -79,6 +81,27 @@ pub fn permit_schedule(call: &Call, project: &str, old: &Metadata, new: &Metadat
     check_schedule(old, new)
 }
 
+/// Refuses a new schedule if the backups of `count` such servers cannot fit the project's quota.
+pub async fn check_schedule_quota(
+    compute: &Compute,
+    server: &Server,
+    old: &Metadata,
+    new: &Metadata,
+    count: usize,
+) -> Result<()> {
+    let mappings = &server.details.volumes;
+    let is_new = |schedule: &&String| *schedule != "none" && old.get(SCHEDULE) != Some(*schedule);
+    let Some(schedule) = new.get(SCHEDULE).filter(is_new).filter(|_| !mappings.is_empty()) else {
+        return Ok(());
+    };
+
+    let ids: Vec<_> = mappings.iter().filter_map(|mapping| mapping.volume.as_ref()).collect();
+    let planned = mappings.iter().filter(|mapping| mapping.volume.is_none());
+    let sizes: Vec<i64> = planned.filter_map(|mapping| Some(mapping.new.as_ref()?.size)).collect();
+    let request = json!({ "schedule": schedule, "volumes": ids, "new_volumes": sizes.repeat(count) });
+    compute.clients.volumes()?.check_schedule(server, request).await
+}
+
 async fn store_metadata(
     compute: &Compute,
     call: &Call,
@@ -88,6 +111,11 @@ async fn store_metadata(
 ) -> Result<Metadata> {
     if items.contains_key(HA_ENABLED) {
         availability::check_change(compute, &call.server(compute, id).await?, &items).await?;
+    }
+    if items.contains_key(SCHEDULE) {
+        let server = call.server(compute, id).await?;
+        permit_schedule(call, &server.project_id, &server.details.metadata, &items)?;
+        check_schedule_quota(compute, &server, &server.details.metadata, &items, 1).await?;
     }
     let mut edit = call.edit(compute, id).await?;
     let (old, sets_schedule) = (edit.server.details.metadata.clone(), items.contains_key(SCHEDULE));

@@ -1,0 +1,255 @@
+//! Compares what a project's backup schedules will keep with its backup quotas.
+//!
+//! The checks ask the compute service for its schedules, so they run outside the transaction of the change. If two
+//! concurrent changes fit only singly, or a quota is lowered later, the schedule stops and reports that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::{Method, StatusCode};
+use kodiak_service::body::Attributes;
+use kodiak_service::db::{Connection, Select, Write};
+use kodiak_service::quota::{Excess, Usage, cinder};
+use kodiak_service::{Error, Result};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{QUOTAS, Volumes};
+use crate::model::{
+    Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Volume, VolumeType,
+    has_schedule, is_scheduled, schedule_of,
+};
+
+const COUNT: &str = "backups";
+const SIZE: &str = "backup_gigabytes";
+
+/// The schedule that a server is about to get.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServerSchedule {
+    schedule: String,
+    /// The IDs of its volumes.
+    #[serde(default)]
+    volumes: Vec<String>,
+    /// The sizes of the volumes that it will create, in GiB.
+    #[serde(default)]
+    new_volumes: Vec<u32>,
+}
+
+/// The backups that one schedule creates of the volume with this ID.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Series {
+    OfVolume(String),
+    OfServer(String),
+}
+
+impl Series {
+    fn of(backup: &Backup) -> Option<Series> {
+        let series = if is_scheduled(&backup.metadata) { Series::OfVolume } else { Series::OfServer };
+        is_automatic(&backup.metadata).then(|| series(backup.volume_id.clone()))
+    }
+}
+
+fn is_automatic(backup: &Attributes) -> bool {
+    is_scheduled(backup) || backup.contains_key(SERVER_BACKUP)
+}
+
+fn most_kept(schedule: &str) -> Result<i64> {
+    i64::try_from(schedule.parse::<Schedule>()?.most_kept()).map_err(Error::internal)
+}
+
+/// How much of a quota one backup of this size takes.
+fn cost(quota: &Usage, size: i64) -> i64 {
+    if quota.name == COUNT { 1 } else { size }
+}
+
+/// The backups that a project will have once its schedules are full.
+#[derive(Clone)]
+struct Forecast {
+    /// The backup quotas that have a limit.
+    quotas: Vec<Usage>,
+    sizes: BTreeMap<String, i64>,
+    backups: Vec<Backup>,
+    kept: BTreeMap<Series, i64>,
+    /// The count and the size of backups that are in neither of the above.
+    added: Vec<(i64, i64)>,
+}
+
+impl Forecast {
+    /// Lacks the schedules of servers.
+    async fn read(db: &mut Connection, project: &str) -> Result<Forecast> {
+        let mut quotas = QUOTAS.limited_usage(db, project).await?;
+        quotas.retain(|quota| [COUNT, SIZE].contains(&&*quota.name));
+        let mut forecast = Forecast {
+            quotas,
+            sizes: BTreeMap::new(),
+            backups: Vec::new(),
+            kept: BTreeMap::new(),
+            added: Vec::new(),
+        };
+        if forecast.quotas.is_empty() {
+            return Ok(forecast);
+        }
+
+        forecast.backups = Select::<Backup>::new().equal("project_id", project).all(db).await?;
+        let types = Select::<VolumeType>::new().all(db).await?;
+        for volume in Select::<Volume>::new().equal("project_id", project).all(db).await? {
+            let of_type =
+                || types.iter().find(|kind| kind.id == volume.volume_type_id)?.spec(SCHEDULE_OF_TYPE);
+            if let Some(Ok(kept)) = schedule_of(&volume.metadata).or_else(of_type).map(most_kept) {
+                forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
+            }
+            forecast.sizes.insert(volume.id, volume.size);
+        }
+        Ok(forecast)
+    }
+
+    fn needs(&self, quota: &Usage) -> i64 {
+        let expires = |backup: &Backup| Series::of(backup).is_some_and(|it| self.kept.get(&it) > Some(&0));
+        let lasting = self.backups.iter().filter(|backup| !expires(backup)).map(|backup| (1, backup.size));
+        let scheduled = self.kept.iter().filter_map(|(series, kept)| {
+            let (Series::OfVolume(volume) | Series::OfServer(volume)) = series;
+            Some((*kept, *self.sizes.get(volume)?))
+        });
+
+        let all = lasting.chain(scheduled).chain(self.added.iter().copied());
+        all.map(|(count, size)| count.saturating_mul(cost(quota, size))).fold(0, i64::saturating_add)
+    }
+
+    /// Refuses a change that would exceed a quota. Schedules that already do can still be shortened.
+    fn check(&self, change: impl FnOnce(&mut Forecast)) -> Result<()> {
+        let mut changed = self.clone();
+        change(&mut changed);
+        let is_exceeded = |quota: &&Usage| changed.needs(quota) > quota.limit.max(self.needs(quota));
+        let Some(quota) = self.quotas.iter().find(is_exceeded) else { return Ok(()) };
+        Err(Error::invalid(format!(
+            "The backup schedule does not fit the project's quota of {} {}. With its other schedules and backups, the \
+             project would need {}. Keep fewer backups, or ask an administrator to raise the quota.",
+            quota.limit,
+            quota.name,
+            changed.needs(quota)
+        )))
+    }
+}
+
+/// Checks the quota for a new backup with this metadata.
+///
+/// A scheduled backup expires only after the next has succeeded. For such a backup, the newest one of each series does
+/// not count, and neither does a failed attempt.
+pub(super) async fn admit(db: &mut Write, project: &str, metadata: &Attributes, size: i64) -> Result<()> {
+    let checked = QUOTAS.check(db, project, &[(COUNT, 1), (SIZE, size)]).await;
+    if checked.is_ok() || !is_automatic(metadata) {
+        return checked;
+    }
+
+    let Forecast { quotas, sizes, backups: mut exempt, .. } = Forecast::read(db, project).await?;
+    let mut seen = BTreeSet::new();
+    exempt.sort_by_key(|backup| std::cmp::Reverse(backup.created_at));
+    // The backups of a deleted volume are never replaced.
+    exempt.retain(|backup| sizes.contains_key(&backup.volume_id));
+    exempt.retain(|backup| {
+        Series::of(backup).is_some_and(|series| seen.insert((series, backup.status == BackupStatus::Error)))
+    });
+
+    for usage in quotas {
+        let allowance: i64 = exempt.iter().map(|backup| cost(&usage, backup.size)).sum();
+        let asked = cost(&usage, size);
+        if usage.used + asked - allowance > usage.limit {
+            return Err(cinder(&[Excess { usage, asked }]));
+        }
+    }
+    Ok(())
+}
+
+impl Volumes {
+    async fn forecast(&self, project: &str) -> Result<Forecast> {
+        let mut forecast = Forecast::read(&mut *self.db.read().await?, project).await?;
+        // Backups must stay possible while the compute service is down.
+        if !forecast.quotas.is_empty()
+            && let Err(error) = self.add_server_schedules(project, &mut forecast).await
+        {
+            tracing::warn!(%error, project, "the check of the backup quota leaves out the schedules of servers");
+        }
+        Ok(forecast)
+    }
+
+    async fn add_server_schedules(&self, project: &str, forecast: &mut Forecast) -> Result<()> {
+        let Some(compute) = self.compute.get() else { return Ok(()) };
+        let mut marker: Option<String> = None;
+        loop {
+            let mut request = compute.request(Method::GET, "/v2.1/servers/detail");
+            request = request.query("all_tenants", "true").query("project_id", project);
+            if let Some(marker) = marker.take() {
+                request = request.query("marker", marker);
+            }
+            let page: Value = request.receive().await?;
+
+            for server in page["servers"].as_array().into_iter().flatten() {
+                marker = server["id"].as_str().map(Into::into);
+                let Some(Ok(kept)) = server["metadata"][COMMON_SCHEDULE].as_str().map(most_kept) else {
+                    continue;
+                };
+                let attached =
+                    server["os-extended-volumes:volumes_attached"].as_array().into_iter().flatten();
+                let ids = attached.filter_map(|volume| volume["id"].as_str());
+                forecast.kept.extend(ids.map(|id| (Series::OfServer(id.into()), kept)));
+            }
+            if marker.is_none() || page["servers_links"][0].is_null() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Checks the schedule in the metadata of a volume that is about to be created.
+    pub(crate) async fn check_new_schedule(
+        &self,
+        project: &str,
+        metadata: &Attributes,
+        size: i64,
+    ) -> Result<()> {
+        let Some(schedule) = schedule_of(metadata) else { return Ok(()) };
+        let kept = most_kept(schedule)?;
+        self.forecast(project).await?.check(|forecast| forecast.added.push((kept, size)))
+    }
+
+    /// Checks the schedule in a volume's new metadata.
+    pub(crate) async fn check_schedule_change(&self, volume: &Volume, new: &Attributes) -> Result<()> {
+        let is_new = has_schedule(new) && schedule_of(new) != schedule_of(&volume.metadata);
+        let Some(schedule) = schedule_of(new).filter(|_| is_new) else { return Ok(()) };
+        let kept = most_kept(schedule)?;
+        self.forecast(&volume.project_id).await?.check(|forecast| {
+            forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
+        })
+    }
+
+    pub(crate) async fn check_server_schedule(&self, project: &str, server: ServerSchedule) -> Result<()> {
+        let kept = most_kept(&server.schedule)?;
+        self.forecast(project).await?.check(|forecast| {
+            forecast.kept.extend(server.volumes.into_iter().map(|id| (Series::OfServer(id), kept)));
+            forecast.added.extend(server.new_volumes.into_iter().map(|size| (kept, i64::from(size))));
+        })
+    }
+
+    /// Refuses a user's backup that would exceed the quota, whatever its metadata, or take what schedules will need.
+    pub(crate) async fn check_spare_quota(&self, project: &str, size: i64) -> Result<()> {
+        if project.is_empty() {
+            return Ok(());
+        }
+        let forecast = self.forecast(project).await?;
+        for quota in &forecast.quotas {
+            let asked = cost(quota, size);
+            if quota.used + asked > quota.limit {
+                return Err(cinder(&[Excess { usage: quota.clone(), asked }]));
+            }
+            // Schedules that can never fit reserve nothing.
+            if (0..asked).contains(&(quota.limit - forecast.needs(quota))) {
+                let message = format!(
+                    "The project's backup schedules need the rest of its quota of {} {}. Delete a backup, shorten a \
+                     schedule, or ask an administrator to raise the quota.",
+                    quota.limit, quota.name
+                );
+                return Err(Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message });
+            }
+        }
+        Ok(())
+    }
+}
