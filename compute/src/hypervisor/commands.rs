@@ -204,6 +204,9 @@ impl Operation<'_> {
         if matches!(self.state().await?, DomainState::Paused | DomainState::Stalled) {
             self.act(Action::Resume).await?;
         }
+        if state.is_on() || state == DomainState::Saved {
+            self.hypervisor.late_clocks.add(&self.guest.id);
+        }
         if state == DomainState::Saved {
             // The saved memory comes with the devices that the guest had then.
             self.sync_devices().await?;

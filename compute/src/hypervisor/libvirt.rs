@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
@@ -293,12 +294,21 @@ impl Connection {
 
     #[expect(unsafe_code, reason = "the virt crate lacks these calls")]
     pub async fn call_agent(&self, id: &ServerId, call: AgentCall) -> Result<()> {
-        let function = if call == AgentCall::Freeze { sys::virDomainFSFreeze } else { sys::virDomainFSThaw };
         self.on_domain(id, move |domain| {
             // SAFETY: the domain outlives the call.
             checked(unsafe {
                 sys::virDomainAgentSetResponseTimeout(domain.as_ptr(), call.timeout_seconds(), 0)
             })?;
+            let function = match call {
+                AgentCall::Freeze => sys::virDomainFSFreeze,
+                AgentCall::Thaw => sys::virDomainFSThaw,
+                AgentCall::SetTime => {
+                    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                    return domain
+                        .set_time(now.as_secs().cast_signed(), now.subsec_nanos().cast_signed(), 0)
+                        .map(drop);
+                }
+            };
             // SAFETY: the domain outlives the call, and a null list of mount points means all of them.
             checked(unsafe { function(domain.as_ptr(), ptr::null_mut(), 0, 0) })
         })

@@ -43,6 +43,7 @@ impl Hypervisor {
             never = inner.keep_resuming() => match never {},
             never = inner.keep_sandboxes_current() => match never {},
             never = inner.keep_sampling() => match never {},
+            never = inner.keep_setting_clocks() => match never {},
             never = inner.keep_thawing() => match never {},
             never = inner.keep_repairing() => match never {},
         }

@@ -2,6 +2,7 @@
 #![cfg_attr(not(feature = "libvirt"), allow(dead_code))]
 
 mod access;
+mod clocks;
 mod commands;
 mod config_drive;
 mod console;
@@ -49,6 +50,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::access::Access;
+use self::clocks::LateClocks;
 use self::commands::Operation;
 use self::epochs::Epochs;
 use self::error::{from_host, from_io};
@@ -160,6 +162,7 @@ struct Inner {
     epochs: Epochs,
     transfers: Transfers,
     stalls: Stalls,
+    late_clocks: LateClocks,
     libvirt: Libvirt,
     records: Records,
     networking: Networking,
@@ -200,6 +203,7 @@ impl Hypervisor {
             epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
             transfers: Transfers::default(),
             stalls: Stalls::default(),
+            late_clocks: LateClocks::default(),
             test_instance: uuid::Uuid::new_v4().to_string(),
             version: AtomicI64::new(0),
             closing: AtomicBool::new(false),

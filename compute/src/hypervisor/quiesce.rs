@@ -26,6 +26,7 @@ const THAW_INTERVAL: Duration = Duration::from_secs(2);
 pub enum AgentCall {
     Freeze,
     Thaw,
+    SetTime,
 }
 
 impl AgentCall {
@@ -60,7 +61,7 @@ impl Inner {
     }
 
     /// Returns whether the call succeeded. A slow agent must not take a slot of the shared connection.
-    async fn call_agent(&self, id: &ServerId, call: AgentCall) -> bool {
+    pub(super) async fn call_agent(&self, id: &ServerId, call: AgentCall) -> bool {
         let called = async { self.libvirt.connect_separately().await?.call_agent(id, call).await };
         let log = |error: &Error| {
             let error: String = error.to_string().chars().take(200).collect();

@@ -87,6 +87,7 @@ impl Inner {
         let _resuming = self.stalls.resuming.lock().await;
         if !self.is_held(id) {
             libvirt.act(id, Action::Resume).await?;
+            self.late_clocks.add(id);
             tracing::debug!(server = %id, "resumed a guest after an I/O error");
         }
         Ok(())

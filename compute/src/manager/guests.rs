@@ -20,6 +20,7 @@ use crate::agent::{Agent, Guests};
 use crate::model::action::Action;
 use crate::model::guest::{Command, Guest, PowerState, ServerId};
 use crate::model::plan;
+use crate::model::recovery::Recovery;
 use crate::model::server::Server;
 use crate::model::state::{Verb, VmState};
 use crate::store;
@@ -149,7 +150,15 @@ impl Compute {
         let server = &mut edit.server;
         server.power_state = power;
         server.details.out_of_space_since = guests.out_of_space.contains(&read.id).then(Timestamp::now);
-        let Some(verb) = repair(server.vm_state, power) else { return edit.save().await.map(drop) };
+        let Some(mut verb) = repair(server.vm_state, power) else { return edit.save().await.map(drop) };
+        if power == PowerState::Crashed && server.details.is_highly_available() {
+            let Some(recovery) = Recovery::next(server) else {
+                Recovery::postpone_restart(server);
+                return edit.save().await.map(drop);
+            };
+            server.details.recovery = Some(recovery);
+            verb = Verb::Recover;
+        }
         let action = verb.name();
         tracing::info!(server = %read.id, power = power.word(), action, "guest differs from its server");
         let steps = if verb == Verb::Stop { plan::stop(server) } else { plan::recover(server) };

@@ -12,6 +12,7 @@ use tokio::sync::{Mutex, watch};
 use super::{Compute, workflow};
 use crate::agent::order::POWER_INTERVAL;
 use crate::agent::{Agent, Guests};
+use crate::conductor::leftovers;
 use crate::model::action::{Action, Failure, Ticket};
 use crate::model::host::{Report, Role, Service};
 use crate::{remote, store};
@@ -24,7 +25,9 @@ const PIN_GRACE: Duration = Duration::from_secs(600);
 impl Compute {
     /// The conductor's periodic work.
     pub(super) async fn reconcile(self, stop: watch::Receiver<bool>) {
+        let conductor = self.conductor();
         tokio::join!(
+            every("compute leftovers", leftovers::INTERVAL, stop.clone(), || conductor.delete_leftovers()),
             every("compute lost jobs", INTERVAL, stop.clone(), || self.fail_lost_jobs()),
             every("compute moves", INTERVAL, stop.clone(), || self.finish_moves()),
             every("compute backups", BACKUP_INTERVAL, stop.clone(), || self.start_due_backups()),

@@ -185,7 +185,7 @@ impl Compute {
         };
         edit.server.details.recovery = Some(next);
         edit.begin(actor, verb, steps).await?;
-        tracing::warn!(server = %id, host, "recovering a server after its host failed");
+        tracing::warn!(server = %id, host, "recovering a server after its host or guest failed");
         Ok(true)
     }
 }

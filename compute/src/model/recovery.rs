@@ -7,8 +7,9 @@ use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
+use super::action::Failure;
 use super::flavor::Flavor;
-use super::server::{Details, Server};
+use super::server::{Details, Fault, Server};
 use super::state::{TaskState, VmState};
 
 /// The metadata key, as in Masakari.
@@ -40,7 +41,7 @@ pub fn refusal(reason: &str) -> Error {
 /// Refuses a server that would leave data behind on its host. Swap is created again.
 pub fn check_no_local_data(details: &Details, flavor: &Flavor) -> Result<()> {
     if details.root.is_some() {
-        Err(refusal("its root disk is local. Launch a highly available server from a snapshot of it"))
+        Err(refusal("its root disk is local. Stop the server and run `kodiak server move-to-store`"))
     } else if flavor.ephemeral_gib > 0 {
         Err(refusal(&format!("flavor {} has an ephemeral disk. Choose another flavor", flavor.name)))
     } else if details.features().tpm.is_some() {
@@ -74,6 +75,18 @@ impl Recovery {
     pub fn failed(server: &Server) -> Option<&Recovery> {
         let latest = server.details.recovery.as_ref();
         latest.filter(|it| server.vm_state == VmState::Error && it.action == server.details.actions)
+    }
+
+    /// Shows a crashed server as failed until the pause has passed. The controller then restarts it.
+    pub fn postpone_restart(server: &mut Server) {
+        let message = "The guest's process has crashed again. Kodiak restarts it within ten minutes.".into();
+        server.vm_state = VmState::Error;
+        let details = &mut server.details.0;
+        details.fault = Some(Fault { failure: Failure { code: 503, message }, at: Timestamp::now() });
+        if let Some(latest) = &mut details.recovery {
+            latest.action = details.actions;
+            latest.stays_stopped = false;
+        }
     }
 
     /// For an action that leaves the guest's state alone, such as a lock.
@@ -117,6 +130,8 @@ impl Recovery {
 
 fn stays_stopped(server: &Server) -> bool {
     match server.vm_state {
+        // The disks of an unfinished rollback may be from different times.
+        _ if server.details.volumes.iter().any(super::devices::VolumeMapping::is_held) => true,
         VmState::Active => false,
         VmState::Error => Recovery::failed(server).is_some_and(|it| it.stays_stopped),
         VmState::Resized => server.state().resized_while_stopped,

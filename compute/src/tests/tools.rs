@@ -325,3 +325,18 @@ async fn a_config_drive_has_what_dhcp_and_the_metadata_service_would_say() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_nic_without_a_fixed_address_leaves_those_of_later_nics_alone() {
+    on_cloud(async |cloud| {
+        let net = network(cloud, json!({}), json!({ "cidr": "10.9.0.0/29" })).await;
+        let mut nics = vec![json!({ "uuid": net })];
+        nics.extend((2..=5).map(|host| json!({ "uuid": net, "fixed_ip": format!("10.9.0.{host}") })));
+
+        let id = cloud.boot(json!({ "networks": nics })).await;
+
+        let first = cloud.settled(&id).await.details.nics[0].port.clone().unwrap();
+        assert_eq!(first.addresses[0].ip.to_string(), "10.9.0.6");
+    })
+    .await;
+}

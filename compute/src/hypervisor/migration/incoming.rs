@@ -180,6 +180,7 @@ impl Inner {
         }
         if state == DomainState::Paused && matches!(self.records.get(id).power, LastPower::Running(_)) {
             libvirt.act(id, Action::Resume).await?;
+            self.late_clocks.add(id);
         }
         Ok(())
     }

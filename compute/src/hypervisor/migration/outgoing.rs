@@ -261,7 +261,10 @@ impl Inner {
         }
         match (libvirt.state(id).await?, record.power) {
             (DomainState::Migrated, _) => return self.record_departure(id).await,
-            (DomainState::Paused, LastPower::Running(_)) => libvirt.act(id, Action::Resume).await?,
+            (DomainState::Paused, LastPower::Running(_)) => {
+                libvirt.act(id, Action::Resume).await?;
+                self.late_clocks.add(id);
+            }
             _ => {}
         }
         self.records.set_transit(id, None).await
