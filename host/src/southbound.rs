@@ -69,6 +69,11 @@ impl Host {
                            set host.tunnel_address on the control node that runs OVN";
             return Err(Error::Settings(problem.into()));
         }
+        if self.has_ovn_failover() && host == self.chassis() {
+            return Err(Error::Settings(format!(
+                "{host} now runs the built-in OVN, and needs no tunnel to it"
+            )));
+        }
         if !self.may_be_joined(host) {
             return Err(Error::Settings(format!(
                 "a joined host cannot be named {host:?}; choose another name"

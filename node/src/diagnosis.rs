@@ -86,7 +86,7 @@ async fn check_lan(host: &Host, lan: &Lan) -> Check {
         match host.is_lan_connected(lan).await {
             Ok(Some(false)) => tokio::time::sleep(Duration::from_millis(500)).await,
             found => {
-                let fix = "bring the interface up, or name another in `kodiak lan enable`";
+                let fix = "check the interface and its network, or name another in `kodiak lan enable`";
                 return check("LAN", found.err().map(|error| error.to_string()), fix);
             }
         }

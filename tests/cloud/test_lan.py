@@ -79,6 +79,14 @@ def lan(request, cloud, guests):
         yield interface, on_neighbour
 
 
+@pytest.mark.parametrize("lan", ["eth"], indirect=True)
+def test_a_wireless_interface_is_refused(cloud, lan):
+    wireless = 'mount -t tmpfs net /sys/class/net; mkdir -p /sys/class/net/eth/phy80211; exec "$@"'
+    enable = [KODIAK, "lan", "enable", "eth", RANGE, *OPTIONS["eth"], "--data", cloud.data]
+    done = subprocess.run(["unshare", "--mount", "sh", "-ec", wireless, "sh", *enable], text=True, capture_output=True)
+    assert done.returncode != 0 and "is wireless" in done.stderr
+
+
 def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     (first, second), (interface, on_neighbour) = guests, lan
     network, public = first.tenant.api.network, first.tenant.public
@@ -118,6 +126,9 @@ def test_floating_ips_are_lan_addresses(cloud, guests, lan):
     cloud.up()
     until(lambda: ssh("echo back") == "back", "ssh from the LAN after a restart")
     assert "It is connected." in cloud.kodiak("lan", "show")
+    on_neighbour("sysctl", "net.ipv4.conf.eth0.arp_ignore=8")
+    assert f"the gateway {NEIGHBOUR} does not respond" in refusal(cloud, "show")
+    on_neighbour("sysctl", "net.ipv4.conf.eth0.arp_ignore=0")
 
     # Neighbours cache the MAC address.
     cached = on_neighbour("ip", "neighbour", "show", address).split()[4]

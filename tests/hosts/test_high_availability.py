@@ -150,8 +150,8 @@ def without_writes(cloud):
         yield
         assert session.poll() is None
         last.block_database()
-    # The length of the fault: more than one election round of the standbys (3 s), and less than their grace (12 s).
-    time.sleep(4)
+    # The length of the fault: more than the standbys' grace for a dead node (12 s).
+    time.sleep(20)
     last.unblock_database()
 
 

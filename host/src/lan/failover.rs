@@ -2,19 +2,15 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
 
 use ipnet::Ipv4AddrRange;
 use rustix::net::{AddressFamily, SendFlags, SocketType};
 use tokio::net::TcpStream;
 
-use super::DEVICE;
+use super::arp;
 use crate::error::{Context, Error, Result};
 use crate::socket::{self, Network};
 use crate::{Host, process};
-
-/// The EtherType of ARP, and the header of a request for IPv4 on Ethernet.
-const ARP_REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
 
 impl Host {
     /// Announces the first address, which silences a former active node. The floating IPs follow in the first three
@@ -26,11 +22,10 @@ impl Host {
         let kind = (AddressFamily::PACKET, SocketType::RAW);
         let socket = socket::open(&self.namespace()?, Network::Host, kind, process::command("true")).await?;
         let send = move || {
-            bind(&socket)?;
+            arp::bind(&socket)?;
             rustix::io::ioctl_fionbio(&socket, false)?;
-            let mac = [&[0x0a, 0x6b], &lan.id[..]].concat();
-            for address in Ipv4AddrRange::new(lan.first, last).map(|address| address.octets()) {
-                let frame = [&[0xff; 6], &mac[..], &ARP_REQUEST, &mac, &address, &[0; 6], &address].concat();
+            for address in Ipv4AddrRange::new(lan.first, last) {
+                let frame = arp::request(&lan, address, address);
                 rustix::net::send(&socket, &frame, SendFlags::empty())?;
             }
             io::Result::Ok(())
@@ -50,21 +45,4 @@ impl Host {
         }
         TcpStream::connect(address).await.context(format!("connect to {address}"))
     }
-}
-
-#[expect(unsafe_code, reason = "rustix has no link-layer addresses")]
-fn bind(socket: &OwnedFd) -> io::Result<()> {
-    let address = libc::sockaddr_ll {
-        sll_family: AddressFamily::PACKET.as_raw(),
-        sll_ifindex: rustix::net::netdevice::name_to_index(socket, DEVICE)?.cast_signed(),
-        sll_protocol: 0,
-        sll_hatype: 0,
-        sll_pkttype: 0,
-        sll_halen: 0,
-        sll_addr: [0; 8],
-    };
-    let length = size_of_val(&address).try_into().map_err(io::Error::other)?;
-    // SAFETY: the pointer and the length describe `address`, which outlives the call.
-    let status = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -1,6 +1,7 @@
 //! The machine's side of the LAN. Attaching the device is the only step that needs a privilege.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
@@ -41,6 +42,10 @@ pub(super) async fn find(interface: &str) -> Result<Value> {
     let problem = match &device {
         None => "does not exist; `ip link` lists the interfaces".into(),
         Some(device) if device["link_type"] != "ether" => "is not an Ethernet interface".into(),
+        Some(_) if is_wireless(&Path::new("/sys/class/net").join(interface)) => {
+            "is wireless, and an access point drops frames from a second MAC address; use a wired interface"
+                .into()
+        }
         Some(device) => {
             match device["master"].as_str().filter(|_| device["linkinfo"]["info_slave_kind"] != "vrf") {
                 Some(master) => format!("is a port of {master}; name that instead"),
@@ -51,13 +56,18 @@ pub(super) async fn find(interface: &str) -> Result<Value> {
     Err(Error::Settings(format!("{interface} {problem}")))
 }
 
+/// Reads an interface's folder in sysfs. Wi-Fi has the link type of Ethernet.
+fn is_wireless(interface: &Path) -> bool {
+    ["phy80211", "wireless"].iter().any(|name| interface.join(name).exists())
+}
+
 fn bridge_port(lan: &Lan) -> String {
     format!("kodiak{:08x}", u32::from_be_bytes(lan.id))
 }
 
 impl Host {
     /// Whether the helper has connected the namespace, or `None` while there is none. Fails if the interface is
-    /// missing or down.
+    /// missing or down, or if the gateway does not respond through it.
     pub async fn is_lan_connected(&self, lan: &Lan) -> Result<Option<bool>> {
         let (device, is_attached) = (find(&lan.interface).await?, self.is_on_lan());
         if is_attached != Some(true) {
@@ -68,7 +78,11 @@ impl Host {
         }
         let ports = list(&["link", "show", "master", &lan.interface]).await?;
         let has_port = ports.iter().any(|port| port["ifname"] == bridge_port(lan));
-        Ok(Some(has_port || device["linkinfo"]["info_kind"] != "bridge"))
+        let is_connected = has_port || device["linkinfo"]["info_kind"] != "bridge";
+        if is_connected {
+            self.probe_gateway(lan).await?;
+        }
+        Ok(Some(is_connected))
     }
 
     /// Whether the namespace has its device on the LAN. `None` while there is no namespace.

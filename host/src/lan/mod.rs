@@ -4,6 +4,7 @@
 //! range of addresses on it, and routes that range to the provider bridge. Guests never share a link with the LAN, so
 //! they cannot forge its addresses, and the namespace's firewall applies to them.
 
+mod arp;
 mod failover;
 mod link;
 

@@ -126,13 +126,24 @@ fn allow_all(group: &SecurityGroup, direction: Direction) -> [SecurityRule; 2] {
 pub struct NewRule {
     security_group_id: SecurityGroupId,
     direction: Direction,
-    ethertype: Option<Ethertype>,
+    ethertype: Option<String>,
     /// A name or a number.
     protocol: Option<Value>,
     port_range_min: Option<Whole>,
     port_range_max: Option<Whole>,
-    remote_ip_prefix: Option<AddressOrCidr>,
+    remote_ip_prefix: Option<String>,
     remote_group_id: Option<SecurityGroupId>,
+}
+
+fn parse_ethertype(text: &str) -> Result<Ethertype> {
+    let found = [Ethertype::V4, Ethertype::V6].into_iter().find(|it| it.word().eq_ignore_ascii_case(text));
+    found.ok_or_else(|| invalid(format!("ethertype {text:?} is neither IPv4 nor IPv6")))
+}
+
+/// An empty prefix means any address, as in Neutron.
+fn parse_remote_prefix(text: Option<String>) -> Result<Option<AddressOrCidr>> {
+    let parsed = text.filter(|text| !text.is_empty()).map(|text| text.parse::<AddressOrCidr>()).transpose();
+    parsed.map_err(|problem| invalid(format!("remote_ip_prefix: {problem}")))
 }
 
 #[async_trait]
@@ -154,11 +165,11 @@ impl Managed for SecurityRule {
             meta: Meta { project_id: group.project().to_owned(), ..meta },
             security_group_id: request.security_group_id,
             direction: request.direction,
-            ethertype: request.ethertype.unwrap_or(Ethertype::V4),
+            ethertype: request.ethertype.as_deref().map_or(Ok(Ethertype::V4), parse_ethertype)?,
             protocol: parse_protocol(request.protocol)?,
             port_range_min: request.port_range_min.map(|port| port.0),
             port_range_max: request.port_range_max.map(|port| port.0),
-            remote_ip_prefix: request.remote_ip_prefix,
+            remote_ip_prefix: parse_remote_prefix(request.remote_ip_prefix)?,
             remote_group_id: request.remote_group_id,
         };
         check_remote(&rule)?;

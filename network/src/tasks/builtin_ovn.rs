@@ -19,6 +19,11 @@ const FAILOVER_DURATION: Duration = Duration::from_secs(20);
 const FAILOVER_RENEWAL: Duration = Duration::from_secs(3);
 /// A standby lets an expired lease lie for this many rounds, so that the active node keeps it after a database outage.
 const GRACE_ROUNDS: u32 = 4;
+/// The same while the active node still runs. It keeps routing without the database, and a failover breaks connections.
+const GRACE_ROUNDS_WHILE_ALIVE: u32 = 40;
+
+/// Tells whether a node is known to run, without asking the database.
+type IsAlive = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Networks {
     /// Fails if both `node` and another running node are configured to run the built-in OVN.
@@ -27,6 +32,16 @@ impl Networks {
     pub async fn claim_builtin_ovn(
         &self,
         node: String,
+        stop: watch::Receiver<bool>,
+    ) -> Result<BoxFuture<'static, ()>> {
+        self.claim_builtin_ovn_among(node, |_| false, stop).await
+    }
+
+    /// Like [`Networks::claim_builtin_ovn`]. A standby waits longer for an active node for which `is_alive` holds.
+    pub async fn claim_builtin_ovn_among(
+        &self,
+        node: String,
+        is_alive: impl Fn(&str) -> bool + Send + Sync + 'static,
         stop: watch::Receiver<bool>,
     ) -> Result<BoxFuture<'static, ()>> {
         if !self.host.needs_builtin_ovn() {
@@ -41,7 +56,7 @@ impl Networks {
             {
                 self.lead(&node).await?;
             }
-            return Ok(Box::pin(self.clone().take_part_in_failover(node, stop)));
+            return Ok(Box::pin(self.clone().take_part_in_failover(node, Box::new(is_alive), stop)));
         }
         self.renew_builtin_ovn(&node).await?;
         let service = self.clone();
@@ -51,22 +66,23 @@ impl Networks {
         }))
     }
 
-    async fn take_part_in_failover(self, node: String, stop: watch::Receiver<bool>) {
+    async fn take_part_in_failover(self, node: String, is_alive: IsAlive, stop: watch::Receiver<bool>) {
         let expired_rounds = Mutex::new(0);
-        let elect = || async { self.elect(&node, &mut *expired_rounds.lock().await).await };
+        let elect = || async { self.elect(&node, &is_alive, &mut *expired_rounds.lock().await).await };
         heartbeat::every("elect the built-in OVN", FAILOVER_RENEWAL, stop, elect).await;
     }
 
-    async fn elect(&self, node: &str, expired_rounds: &mut u32) -> Result<()> {
+    async fn elect(&self, node: &str, is_alive: &IsAlive, expired_rounds: &mut u32) -> Result<()> {
         let rounds = std::mem::take(expired_rounds);
         let mut db = self.db.read().await?;
-        if backend::holder(&mut db, LEASE).await?.is_some_and(|holder| holder != node) {
+        if let Some(holder) = backend::holder(&mut db, LEASE).await?.filter(|holder| holder != node) {
             self.host.demote_ovn();
             if backend::is_leased(&mut db, LEASE, node).await? {
                 return Ok(());
             }
             drop(db);
-            if rounds < GRACE_ROUNDS {
+            let grace = if is_alive(&holder) { GRACE_ROUNDS_WHILE_ALIVE } else { GRACE_ROUNDS };
+            if rounds < grace {
                 // A round counts only if the active node could have renewed: a database may serve only reads.
                 let mut db = self.db.write().await?;
                 backend::lease(&mut db, &format!("{LEASE} standby {node}"), node, Duration::ZERO).await?;

@@ -330,3 +330,22 @@ async fn a_rule_shows_and_matches_an_address_as_a_prefix() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_rule_accepts_any_case_of_ethertype_and_an_empty_prefix() {
+    on_each_cloud(async |cloud| {
+        let group = cloud.post(ALICE, "security-groups", json!({})).await.ok();
+        let create = async |ethertype: &str, prefix: &str| {
+            let rule = json!({"security_group_id": id(&group), "direction": "ingress", "ethertype": ethertype,
+                "remote_ip_prefix": prefix});
+            cloud.post(ALICE, "security-group-rules", rule).await
+        };
+        for (given, shown) in [("ipv4", "IPv4"), ("IPV6", "IPv6")] {
+            let rule = create(given, "").await.ok();
+            assert!(rule["ethertype"] == shown && rule["remote_ip_prefix"].is_null(), "{rule}");
+        }
+        assert_eq!(create("ipv5", "").await.status, 400);
+        assert_eq!(create("IPv4", " ").await.status, 400);
+    })
+    .await;
+}

@@ -31,7 +31,10 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let networks = kodiak_network::open(own, Dependencies { db, queue, host: wiring.host.clone() }).await?;
     let cluster = &wiring.settings.cluster;
     if cluster.folder.is_some() {
-        wiring.tasks.spawn(networks.claim_builtin_ovn(cluster.node.clone(), wiring.stopped.clone()).await?);
+        let membership = wiring.sources.membership.clone();
+        let is_alive = move |node: &str| membership.as_ref().is_some_and(|members| members.hears(node));
+        let claim = networks.claim_builtin_ovn_among(cluster.node.clone(), is_alive, wiring.stopped.clone());
+        wiring.tasks.spawn(claim.await?);
     }
     if let Some(project) = &wiring.admin_project {
         networks.bootstrap(project).await.context("cannot create the default networks")?;
