@@ -83,6 +83,10 @@ class Server:
                 os.sched_setaffinity(int(thread), {core})
         self.write("/sys/devices/system/cpu/cpu1/online", "1")
 
+    def disable_second_cpu(self):
+        """The kernel patches its own code when the last guest or cgroup ends. See `BOOT`."""
+        self.write("/sys/devices/system/cpu/cpu1/online", "0")
+
     def copy(self, file: Path):
         check("scp", *self.options, file, f"admin@{ADDRESS}:")
 

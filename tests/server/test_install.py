@@ -259,6 +259,7 @@ def test_kvm_accepts_several_queues_and_hyper_v_features(server, cloud, boot):
 
 
 def test_removal_ends_every_process_and_keeps_the_data(server, guest):
+    server.disable_second_cpu()
     server.run("sudo apt-get purge kodiak")
     # pgrep exits with 1 if nothing matches. Any other failure, also of ssh, fails the test.
     assert server.run("pgrep --list-name --uid kodiak || test $? = 1") == ""
