@@ -146,11 +146,11 @@ async fn create(
         metadata: new.metadata.unwrap_or_default().into(),
     };
     call.permit_backup_metadata(&volume.project_id, &Attributes::new(), &wanted.metadata)?;
-    if !call.is_service() {
-        let size = snapshot.as_ref().map_or(volume.size, |snapshot| snapshot.size);
-        volumes.check_spare_quota(&call.whoever().project, size).await?;
-    }
-    let backup = volumes.back_up(&call.whoever(), (&volume, snapshot.as_ref()), wanted).await?;
+    let who = call.whoever();
+    let size = snapshot.as_ref().map_or(volume.size, |snapshot| snapshot.size);
+    let spare_quota =
+        if call.is_service() { Ok(()) } else { volumes.check_spare_quota(&who.project, size).await };
+    let backup = volumes.begin_backup(&who, (&volume, snapshot.as_ref()), wanted, spare_quota).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({ "backup": brief(&call, &backup) }))))
 }
 

@@ -98,8 +98,19 @@ impl Volumes {
     pub async fn back_up(
         &self,
         who: &Who,
+        source: (&Volume, Option<&Snapshot>),
+        new: NewBackup,
+    ) -> Result<Backup> {
+        self.begin_backup(who, source, new, Ok(())).await
+    }
+
+    /// `spare_quota` is the result of [`Volumes::check_spare_quota`]. An invalid request is reported before it.
+    pub(crate) async fn begin_backup(
+        &self,
+        who: &Who,
         (seen, snapshot): (&Volume, Option<&Snapshot>),
         new: NewBackup,
+        spare_quota: Result<()>,
     ) -> Result<Backup> {
         let mut db = self.db.write().await?;
         let volume = again(&mut db, seen).await?;
@@ -113,6 +124,7 @@ impl Volumes {
         let size = snapshot.map_or(volume.size, |snapshot| snapshot.size);
         let has_project = !who.project.is_empty();
         if has_project {
+            spare_quota?;
             super::schedule_quota::admit(&mut db, &who.project, &new.metadata, size).await?;
         }
         let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
