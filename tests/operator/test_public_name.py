@@ -98,11 +98,13 @@ def test_printed_commands_work_without_access_to_the_data_folder(new_node, root)
     sudo = {"SUDO_UID": str(os.geteuid() + 1), "SUDO_COMMAND": f"{os.environ['KODIAK']} up"}
     lines = [line.strip() for line in node.cli("up", **sudo).stdout.splitlines() if line.startswith("  ")]
     assert all("sudo -u " in line for line in lines if "my data" in line)
-    [ssh] = [shlex.split(line) for line in lines if line.startswith("ssh ")]
-    assert shlex.split(ssh[2])[-5:] == ["connect", "--data", str(node.folder), "%h", "%p"]
+    # These use the exported credentials. With sudo, they would take the other user's ssh key.
+    launch, ssh, listing = (line for line in lines if line.endswith((" web", " server list")))
+    assert shlex.split(launch)[1:] == ["launch", "debian", "web"]
+    assert shlex.split(ssh)[1:] == ["ssh", "web"]
 
     script = ['sudo() { shift 2; "$@"; }', *[line for line in lines if line.startswith(("sudo -u ", "export "))]]
-    script.append("openstack user list -f value -c Name")
+    script += ["openstack user list -f value -c Name", f"{listing} --json"]
     environment = {"HOME": str(root), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     command = ["sh", "-ec", "\n".join(script)]
-    assert subprocess.check_output(command, env=environment, text=True, timeout=TIMEOUT) == "admin\n"
+    assert subprocess.check_output(command, env=environment, text=True, timeout=TIMEOUT) == "admin\n[]\n"
