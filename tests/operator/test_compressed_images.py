@@ -191,7 +191,7 @@ def test_each_format_is_served_as_a_raw_disk(glance, disk_format, options):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("disk_format, options", FORMATS)
+@pytest.mark.parametrize("disk_format, options", [*FORMATS, ("qcow2", "qcow2")])
 def test_half_a_disk_file_is_refused(glance, disk_format, options):
     file = convert(random.Random(1).randbytes(6 << 20), options)
     assert put(glance, f"{create(glance, disk_format)}/file", file[: len(file) // 2]).status_code == 415

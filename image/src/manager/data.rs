@@ -309,11 +309,17 @@ impl Images {
             let message = format!("The virtual size of {size} bytes exceeds the limit of {most} bytes.");
             return Err(Error::Unsupported(message));
         }
-        if let Some(format @ (Format::Vdi | Format::Vhd | Format::Vhdx | Format::Vmdk)) =
+        if let Some(format @ (Format::Qcow2 | Format::Vdi | Format::Vhd | Format::Vhdx | Format::Vmdk)) =
             Format::called(claimed)
         {
             let file = self.chunks.peek(written).random().await?;
-            let disk = Disk::open(&file, format).await?;
+            let disk = match Disk::open(&file, format).await {
+                // QEMU reads a qcow2 file itself, also one that cannot be converted.
+                Err(error) if matches!(format, Format::Qcow2) && error.status().is_client_error() => {
+                    return Ok(size);
+                }
+                opened => opened?,
+            };
             timeout(TABLE_CHECK, disk.check_complete(&file)).await.unwrap_or(Ok(()))?;
         }
         Ok(size)
