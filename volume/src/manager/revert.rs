@@ -17,7 +17,7 @@ use crate::tasks::RevertVolume;
 
 const PREPARE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Who asks to overwrite a volume.
+/// The kind of caller that overwrites a volume.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Requester {
     User,
