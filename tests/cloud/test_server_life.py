@@ -61,3 +61,24 @@ def test_no_login_is_promised_on_the_public_network(machine, new_node, root):
     assert launched.stdout == "web is running.\n"
     assert "exists only inside Kodiak" in launched.stderr
     assert "exists only inside Kodiak" in node.cli("ssh", "--allow", "--wait", "0s", "web", check=False).stderr
+
+
+def test_a_rollback_keeps_the_ephemeral_disk_and_a_rebuild_erases_it(cloud):
+    flavor = cloud.admin.compute.create_flavor(name="scratch", ram=128, vcpus=1, disk=1, ephemeral=1)
+    tenant = cloud.tenant("scratch")
+    guest = tenant.boot("scratch", flavor_id=flavor.id).ready()
+
+    def act(action):
+        response = tenant.api.compute.post(f"/servers/{guest.id}/action", json=action, microversion="2.96")
+        response.raise_for_status()
+        tenant.wait(guest.id)
+        return response.json()
+
+    snapshot = act({"createImage": {"name": "before"}})["image_id"]
+    guest.ssh("touch /later; printf kept >/dev/vdb; sync")
+
+    assert act({"kodiak:rollback": {"image_id": snapshot}})["devices"] == ["vda"]
+    assert guest.ready().ssh("test ! -e /later && head -c 4 /dev/vdb") == "kept"
+
+    act({"rebuild": {"imageRef": cloud.image}})
+    assert guest.ready().ssh("head -c 4 /dev/vdb") == "\0" * 4

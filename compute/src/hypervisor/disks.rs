@@ -194,6 +194,9 @@ fn prepare_overlays(files: &Files, guest: &Guest) -> Result<()> {
 pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
     let folder = files.disks();
     for disk in &guest.blank_disks {
+        if !disk.swap && guest.root.as_ref().is_some_and(|root| root.keeps_ephemeral) {
+            adopt_ephemeral(files, guest, disk)?;
+        }
         prepare_blank(files, &files.blank(guest, disk), disk)?;
     }
     // The root disk has been moved into a volume.
@@ -204,6 +207,22 @@ pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
         let entry = entry.map_err(from_io("list", &folder))?;
         if !entry.file_name().to_string_lossy().starts_with(&format!("{}.", generation(guest))) {
             remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Renames the newest earlier generation of an ephemeral disk to the current one.
+fn adopt_ephemeral(files: &Files, guest: &Guest, disk: &BlankDisk) -> Result<()> {
+    let current = files.blank(guest, disk);
+    if exists(&current)? {
+        return Ok(());
+    }
+    for earlier in (0..generation(guest)).rev() {
+        let old = files.disk(earlier, &format!("{}.raw", disk.device));
+        if exists(&old)? {
+            // If a power loss undoes this, the next start repeats it.
+            return fs::rename(&old, &current).map_err(from_io("rename", &old));
         }
     }
     Ok(())

@@ -88,6 +88,7 @@ impl Change {
                 details.root = Some(image);
                 details.generation += 1;
                 details.keeps_nvram = false;
+                details.keeps_ephemeral = false;
             }
             Change::ImageProperties(properties) => {
                 server.config_drive |= needs_config_drive(&properties);
@@ -144,6 +145,7 @@ fn use_root_volume(server: &mut Server, root: VolumeMapping) {
 /// The guest keeps its hardware version, unless a rebuild has changed the hardware since the snapshot.
 fn restore_properties(server: &mut Server, properties: Metadata) {
     let details = &mut server.details.0;
+    details.keeps_ephemeral = true;
     let before = hardware::requested(&details.image_properties, &details.flavor);
     if before == hardware::requested(&properties, &details.flavor) {
         details.keeps_nvram = true;

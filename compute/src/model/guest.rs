@@ -106,6 +106,9 @@ pub struct RootDisk {
     /// This generation comes from a rollback, so its system needs the UEFI variables of the one before.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_nvram: bool,
+    /// This generation comes from a rollback, which replaces only the root disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_ephemeral: bool,
 }
 
 /// An empty local disk: a flavor's ephemeral or swap disk.

@@ -96,6 +96,9 @@ pub struct Details {
     /// See [`RootDisk::keeps_nvram`].
     #[serde(default)]
     pub keeps_nvram: bool,
+    /// See [`RootDisk::keeps_ephemeral`].
+    #[serde(default)]
+    pub keeps_ephemeral: bool,
     /// The firmware that the user chose at launch. A rebuild keeps it, unless the new image names one.
     #[serde(default)]
     pub firmware: Option<String>,
@@ -195,6 +198,7 @@ impl Details {
             root: None,
             generation: 0,
             keeps_nvram: false,
+            keeps_ephemeral: false,
             firmware: None,
             rescue: None,
             rescue_properties: None,
@@ -435,6 +439,7 @@ impl Server {
                 size,
                 generation,
                 keeps_nvram: details.keeps_nvram,
+                keeps_ephemeral: details.keeps_ephemeral,
             }),
             blank_disks: details.blank_disks(),
             volumes: details.volumes.iter().filter_map(VolumeMapping::disk).collect(),

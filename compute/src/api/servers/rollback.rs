@@ -53,9 +53,6 @@ pub async fn roll_back(request: &Request) -> Result<Response> {
             devices.push(&mapping.device);
         }
     }
-    if rollback.local_root.is_some() {
-        devices.extend(server.details.ephemeral_device.as_deref());
-    }
     devices.sort_unstable();
 
     let mut edit = request.edit().await?;

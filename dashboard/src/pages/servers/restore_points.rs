@@ -136,7 +136,7 @@ pub async fn roll_back(cx: Context) -> Result<Form> {
     let command = format!("{command} {}", quote(&point.named.id.0));
     let call = action_call(&cx);
     Ok(Form::about(t("Roll back"), server.label())
-        .warning(t("Everything written to these disks since then is lost, and a local root's ephemeral disk is erased. Volumes that were attached or detached since then do not change. A running server restarts. It keeps its addresses, settings and later snapshots."))
+        .warning(t("Everything written to these disks since then is lost. Volumes that were attached or detached since then do not change. A running server restarts. It keeps its addresses, settings and later snapshots."))
         .fields((point.devices.len() > 1).then_some(root_only))
         .content(&Facts::new(point.kind_label(), facts).section([]))
         .computed_command(move |input| command + if input.is_checked("root_only") { " --root-only" } else { "" })
