@@ -94,7 +94,7 @@ pub struct Membership {
     stored: Mutex<Stored>,
     maps: watch::Sender<Arc<ClusterMap>>,
     authority: Authority,
-    settings: String,
+    settings: Mutex<String>,
     peers: Arc<dyn Peers>,
     report: Box<dyn Report>,
     /// Refusals that have been logged, by who refuses or is refused.
@@ -123,7 +123,7 @@ impl Membership {
             stored: Mutex::new(stored),
             maps,
             authority,
-            settings,
+            settings: Mutex::new(settings),
             peers,
             report,
             said: Said::default(),
@@ -163,6 +163,11 @@ impl Membership {
     /// return at once. Only the first one given is kept.
     pub fn on_query(&self, respond: impl Fn(&str, &str) -> Option<String> + Send + Sync + 'static) {
         self.on_query_async(move |caller, text| std::future::ready(respond(caller, text)));
+    }
+
+    /// Replaces the settings that joining nodes receive.
+    pub fn set_settings(&self, settings: String) {
+        *self.settings.lock() = settings;
     }
 
     /// The ID of this process.
@@ -268,11 +273,11 @@ impl Membership {
                 }
             }
             Request::Jobs => Ok(Response::Jobs(self.report.jobs())),
-            Request::Settings if self.settings.starts_with("# storage only\n") => {
+            Request::Settings if self.settings.lock().starts_with("# storage only\n") => {
                 Err(Refusal::Failed("a storage-only node has no settings to compare".into()))
             }
             Request::Settings => {
-                Ok(Response::Settings(*blake3::hash(compared(&self.settings).as_bytes()).as_bytes()))
+                Ok(Response::Settings(*blake3::hash(compared(&self.settings.lock()).as_bytes()).as_bytes()))
             }
             Request::Hello(hello) => self.greet(caller, hello).await,
             Request::Change(change) => Ok(Response::Done(self.change(&change).await?.epoch)),
@@ -357,7 +362,7 @@ impl Membership {
             authority: self.authority.pem().to_owned(),
             authority_key: self.authority.key_pem(),
             map: MapBytes::of(&map).map_err(map_failed)?,
-            settings: self.settings.clone(),
+            settings: self.settings.lock().clone(),
         })
     }
 

@@ -10,14 +10,14 @@ from stores import assert_stored, fill
 SECRET = "9c41e07b5d2a86f3" * 2
 
 
-def start(node, network=0, count=3, secret=SECRET):
+def start(node, network=0, count=3, secret=SECRET, options=()):
     def address(number):
         return f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}.{network * 10 + number}"
 
     peers = [f"--peer=n{number}={address(number)}" for number in range(1, count + 1)]
     own = ["--data", node.folder, "--node", node.name, "--address", address(int(node.name[1:]))]
     node.log.unlink(missing_ok=True)
-    node.spawn("cluster", "start", *own, *peers, "--listen", FREE_PORT, "--metrics", FREE_PORT,
+    node.spawn("cluster", "start", *own, *peers, *options, "--listen", FREE_PORT, "--metrics", FREE_PORT,
                KODIAK_CLUSTER_SECRET=secret, KODIAK_BUCKETS="first")
     return node
 
@@ -46,6 +46,7 @@ def test_a_cluster_forms_once_and_returns_at_new_addresses(new_node):
     third.kill()
     start(third, count=4)
     wait_for_log(first, "another list of peers")
+    wait_until("commands give the reason", lambda: "another list of peers" in first.cli("status", check=False).stderr)
     assert not any(node.config.exists() for node in nodes)
     third.kill()
     wait_until_ready(first, second, start(third))
@@ -61,9 +62,11 @@ def test_a_cluster_forms_once_and_returns_at_new_addresses(new_node):
     wait_until("n2 is live", lambda: second.cli("health", "--live", check=False).returncode == 0)
     assert not is_ready(second)
     wait_until_ready(second, start(third, network=1))
-    wait_for_log(first, "kodiak node remove n1 --force")
+    wait_for_log(first, "kodiak node replace n1 n1")
     assert not first.config.exists()
     assert_stored(third, objects)
+    refusal = second.cli("node", "replace", "n3", "n3", "--force", check=False).stderr
+    assert "while it runs" in refusal
 
 
 @pytest.mark.long
@@ -73,7 +76,7 @@ def test_a_lost_volume_is_replaced_and_the_cluster_grows(new_node):
     objects = fill(first)
     first.kill()
     shutil.rmtree(first.folder)
-    wait_for_log(start(first), "kodiak node remove n1 --force")
+    wait_for_log(start(first), "kodiak node replace n1 n1")
     second.cli("node", "remove", "n1", "--force")
     wait_until_ready(first)
 
@@ -87,6 +90,39 @@ def test_a_lost_volume_is_replaced_and_the_cluster_grows(new_node):
     assert len(set(map(cluster_of, [*nodes, fourth]))) == 1
     third.kill()
     assert_stored(first, objects)
+
+
+@pytest.mark.long
+def test_an_erasure_coded_node_is_replaced_under_its_own_name(new_node, root):
+    def start_with_disks(node):
+        disks = [node.folder / "d1", root / f"disk-{node.name}"]
+        return start(node, options=["--erasure=4+2", f"--zone={node.name[1]}", "--device", *disks])
+
+    first, second, third = nodes = [start_with_disks(new_node(name)) for name in ("n1", "n2", "n3")]
+    wait_until_ready(*nodes)
+    assert "any 1 node" in first.cli("status", check=False).stdout
+    assert "zone 3" in first.cli("cluster", "status", check=False).stdout
+    objects = fill(first)
+    second.cli("cluster", "watch")
+
+    first.kill()
+    shutil.rmtree(first.folder)
+    wait_for_log(start_with_disks(first), "kodiak recovery restore")
+    first.kill()
+    shutil.rmtree(root / "disk-n1")
+    wait_for_log(start_with_disks(first), "kodiak node replace n1 n1")
+    second.cli("node", "replace", "n1", "n1")
+    wait_until_ready(first)
+
+    second.cli("cluster", "watch")
+    third.kill()
+    assert_stored(first, objects)
+
+
+def test_a_members_directory_at_another_address_explains_itself(new_node):
+    node = new_node().init()
+    node.configure("cluster", listen="192.0.2.1:9003")
+    assert "belongs to a cluster member" in node.cli("up", check=False).stderr
 
 
 def test_an_existing_store_is_never_taken_for_an_empty_node(new_node):

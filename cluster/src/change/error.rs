@@ -147,7 +147,7 @@ pub enum ChangeError {
         name: String,
     },
     /// Both must be different.
-    #[error("a node cannot replace itself: specify two different nodes")]
+    #[error("a node cannot replace itself while it runs: specify two different nodes")]
     Itself,
     /// A ring does not let it.
     #[error("cannot change the {ring} ring: {error}")]

@@ -6,7 +6,9 @@ use super::protection::keep_fragments;
 use super::rings::{held, keep_replicas, keep_whole, settle_rings};
 use super::{Admission, Change, ChangeError, Moment};
 use crate::map::check_name;
-use crate::{ClusterMap, MAX_MEMBERS, Member, MemberDevice, MemberState, Removed, Token, TokenHash};
+use crate::{
+    ClusterMap, KeyDigest, MAX_MEMBERS, Member, MemberDevice, MemberState, Removed, Token, TokenHash,
+};
 
 /// Removed members that are remembered.
 const REMEMBERED: usize = 256;
@@ -20,12 +22,22 @@ const DRAIN_ONLY: &str = "/drain";
 const RECHECK: &str = "/recheck";
 /// Ends the name in the removal of a node that cancels its own join.
 const WITHDRAW: &str = "/withdraw";
+/// Ends the name of a lost member whose place is kept for a new node of the same name.
+const VACATE: &str = "/vacate";
+/// The key of such a member, which no certificate matches.
+const NO_KEY: KeyDigest = KeyDigest([0; 32]);
 
 // The released variants cannot gain fields, so these changes are expressed through names.
 impl Change {
     /// Like [`Change::Replace`], for a successor that has not started. See [`Member::unchecked_predecessor`].
     pub fn replace_after_check(old: &str, new: &str) -> Change {
         Change::Replace { old: format!("{old}{RECHECK}"), new: new.to_owned() }
+    }
+
+    /// Revokes a lost member's certificate, and lets an empty node of the same name take over its partitions. The rings
+    /// do not change, so this works even if the other members could not hold all fragments of an erasure code.
+    pub fn vacate(name: &str) -> Change {
+        Change::Replace { old: format!("{name}{VACATE}"), new: name.to_owned() }
     }
 
     /// Cancels the join of a node that has not started. Unlike a removed node, it can use its token again.
@@ -35,6 +47,11 @@ impl Change {
 }
 
 impl Member {
+    /// Whether a new node may join under this member's name. See [`Change::vacate`].
+    pub fn is_vacant(&self) -> bool {
+        self.key == NO_KEY
+    }
+
     /// The node that this one's first start drains, unless a [`Change::Replace`] first permits giving it up.
     pub fn unchecked_predecessor(&self) -> Option<&str> {
         let MemberState::Joining { replaces } = &self.state else { return None };
@@ -71,6 +88,29 @@ pub(super) fn admit(
         None if token.expires <= now => return Err(ChangeError::TokenExpired),
         None => {}
     }
+    match map.members.iter_mut().find(|member| member.name == new.name && member.is_vacant()) {
+        // The rings keep its replicas apart from those of the other zones.
+        Some(Member { name, region, zone, .. }) if (*region, *zone) != (new.region, new.zone) => {
+            let problem =
+                format!("the name {name} is reserved for region {region}, zone {zone}: join from that zone");
+            return Err(ChangeError::Name(problem));
+        }
+        // It votes only on later maps, on which the lost node cannot have voted. Its empty disks are backfilled.
+        Some(member) => {
+            member.key = new.key;
+            member.clock = map.next_clock;
+            member.address = new.address;
+        }
+        None => insert(map, new)?,
+    }
+    map.next_clock += 1;
+    for token in map.tokens.iter_mut().filter(|token| token.hash == new.token) {
+        token.used_by = Some(new.key);
+    }
+    Ok(true)
+}
+
+fn insert(map: &mut ClusterMap, new: &Admission) -> Result<(), ChangeError> {
     check_name(&new.name).map_err(ChangeError::Name)?;
     if map.members.len() >= MAX_MEMBERS {
         return Err(ChangeError::TooMany { what: "members".into(), max: MAX_MEMBERS });
@@ -88,11 +128,7 @@ pub(super) fn admit(
         state: MemberState::Joining { replaces: None },
     };
     map.members.insert(place, member);
-    map.next_clock += 1;
-    for token in map.tokens.iter_mut().filter(|token| token.hash == new.token) {
-        token.used_by = Some(new.key);
-    }
-    Ok(true)
+    Ok(())
 }
 
 /// Whether the map changes.
@@ -243,6 +279,9 @@ pub(super) fn replace(
     new: &str,
     moment: Moment<'_>,
 ) -> Result<(), ChangeError> {
+    if let Some(name) = old.strip_suffix(VACATE) {
+        return vacate(map, name, moment);
+    }
     let (old, if_down) = old.strip_suffix(RECHECK).map_or((old, ""), |old| (old, RECHECK));
     if old == new {
         return Err(ChangeError::Itself);
@@ -256,6 +295,15 @@ pub(super) fn replace(
     give_way(map, old, moment)?;
     keep_fragments(map)?;
     settle_rings(map, moment).map(drop)
+}
+
+fn vacate(map: &mut ClusterMap, name: &str, moment: Moment<'_>) -> Result<(), ChangeError> {
+    if moment.standings.has_answered(name) {
+        return Err(ChangeError::Itself);
+    }
+    let key = std::mem::replace(&mut find_mut(map, name)?.key, NO_KEY);
+    revoke(map, name, key);
+    Ok(())
 }
 
 pub(super) fn remove_device(
@@ -286,13 +334,17 @@ pub(super) fn device_mut<'m>(
 
 /// Takes a member out of the list.
 fn forget(map: &mut ClusterMap, name: &str) -> Result<(), ChangeError> {
-    let member = find_mut(map, name)?.clone();
+    let key = find_mut(map, name)?.key;
     map.members.retain(|other| other.name != name);
     if map.active().next().is_none() {
         return Err(ChangeError::LastMember { name: name.to_owned() });
     }
-    map.removed.push(Removed { name: member.name, key: member.key, epoch: map.epoch.next() });
+    revoke(map, name, key);
+    Ok(())
+}
+
+fn revoke(map: &mut ClusterMap, name: &str, key: KeyDigest) {
+    map.removed.push(Removed { name: name.to_owned(), key, epoch: map.epoch.next() });
     let surplus = map.removed.len().saturating_sub(REMEMBERED);
     map.removed.drain(..surplus);
-    Ok(())
 }

@@ -90,6 +90,24 @@ fn a_replacement_takes_the_share_of_the_one_that_goes_when_it_is_up() {
 }
 
 #[test]
+fn an_empty_node_takes_a_lost_members_name_only_after_consent() {
+    let token = TokenHash([9; 32]);
+    let key = KeyDigest([9; 32]);
+    let address = testing::address(9);
+    let admit = |zone| Change::Admit(Admission { token, key, name: "n2".into(), region: 1, zone, address });
+    let before = make(&testing::map(3, 0, 2, 4), &Change::AddToken { hash: token, expires: NOW + 60 });
+    assert_eq!(apply(&before, &admit(2), NOW), Err(ChangeError::NameTaken { name: "n2".into() }));
+
+    let vacant = make(&before, &Change::vacate("n2"));
+    assert!(matches!(apply(&vacant, &admit(3), NOW), Err(ChangeError::Name(_))));
+    let after = make(&vacant, &admit(2));
+
+    assert_eq!((after.members[1].key, after.members[1].clock), (key, before.next_clock));
+    assert_eq!(after.removed[0].key, before.members[1].key);
+    assert_eq!(after.policies, before.policies);
+}
+
+#[test]
 fn a_device_is_weighed_removed_and_swapped_for_a_new_disk() {
     let map = testing::map(3, 0, 2, 6);
     let heavy = Change::SetWeight { node: "n1".into(), device: "d1".into(), weight: 50_000 };

@@ -25,7 +25,8 @@ const REMOVE: &str = "Examples:
 const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
 n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
 If n2 has failed, and other nodes have its data, it is removed. Otherwise it is drained:
-run `kodiak node remove n2` afterwards.";
+run `kodiak node remove n2` afterwards.
+If n2 has lost all its disks, `kodiak node replace n2 n2` lets an empty node join under the same name.";
 
 /// See `kodiak node --help`.
 #[derive(Subcommand, Debug)]
@@ -100,6 +101,7 @@ pub fn run(command: NodeCommand) -> Result<()> {
         NodeCommand::Replace(Replace { old, new, force, data }) => {
             let folder = data.clone().unwrap_or_else(data::default_folder);
             let change = match force {
+                true if old == new => Change::vacate(&old),
                 true => Change::Replace { old, new: new.clone() },
                 false => checked_replacement(&folder, &old, &new)?,
             };
@@ -120,6 +122,9 @@ pub fn run(command: NodeCommand) -> Result<()> {
         warn_of_shared_replicas(map);
     }
     match leaving.and_then(|old| map.member(&old)) {
+        Some(old) if old.is_vacant() && old.name == name => {
+            say!("An empty node can now join as {name}, with the same number of devices.");
+        }
         Some(Member { name: old, state: MemberState::Draining, .. }) => {
             say!(
                 "Keep {old} running until `kodiak node remove {old}` succeeds, which confirms that its data \
@@ -142,7 +147,8 @@ fn unlisted_loss(folder: &Path, change: &Change) -> Result<Option<UnlistedLoss>>
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     Ok(match change {
         Change::Remove { name, force: true } => UnlistedLoss::predict_for_removal(folder, &settings, name),
-        Change::Replace { old, .. } => {
+        Change::Replace { old, new } => {
+            let old = if *change == Change::vacate(new) { new } else { old };
             UnlistedLoss::predict_for_nodes(folder, &settings, std::slice::from_ref(old))
         }
         _ => None,
@@ -159,6 +165,9 @@ fn checked_replacement(folder: &Path, old: &str, new: &str) -> Result<Change> {
     });
     if is_dropped {
         Departure::of_node(old).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)?;
+    }
+    if old == new {
+        return Ok(Change::vacate(old));
     }
     let map = operator.map();
     let has_devices = map.member(old).is_some_and(|member| !member.devices.is_empty());

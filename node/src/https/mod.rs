@@ -3,7 +3,7 @@
 mod authority;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use authority::Authority;
 
 /// How often the certificate's expiry is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often a certificate that is a symbolic link is checked for a new target.
+const LINK_INTERVAL: Duration = Duration::from_secs(5);
 /// From this many days before the certificate expires, each check logs a warning.
 const WARNING_DAYS: i64 = 7;
 
@@ -75,6 +77,11 @@ pub fn start(settings: &Settings) -> Result<Transport> {
     authority.as_ref().map(Authority::renew).transpose().context("cannot issue the TLS certificate")?;
     let tls = settings.tls.as_ref().map(TlsSettings::load).transpose()?.map(Arc::new);
     let transport = Transport { tls: tls.clone(), proxies: settings.forwarding.proxies()? };
+    if let Some((tls, section)) =
+        tls.clone().zip(settings.tls.as_ref()).filter(|(_, it)| it.certificate.is_symlink())
+    {
+        runtime.spawn(follow_link(tls, section.certificate.clone()));
+    }
     let thread = std::thread::Builder::new().name("certificates".into());
     thread
         .spawn(move || runtime.block_on(maintain(hangups, tls, authority)))
@@ -88,12 +95,7 @@ async fn maintain(mut hangups: Signal, tls: Option<Arc<Tls>>, authority: Option<
             report_expiry(tls);
         }
         let is_hangup = tokio::time::timeout(CHECK_INTERVAL, hangups.recv()).await.is_ok();
-        let Some(tls) = &tls else {
-            if is_hangup {
-                tracing::info!("ignoring SIGHUP: there is no TLS certificate to reload");
-            }
-            continue;
-        };
+        let Some(tls) = &tls else { continue };
         let renewed = authority.as_ref().map_or(Ok(false), Authority::renew).unwrap_or_else(|error| {
             tracing::error!("cannot renew the TLS certificate: {error:#}");
             false
@@ -103,6 +105,31 @@ async fn maintain(mut hangups: Signal, tls: Option<Arc<Tls>>, authority: Option<
                 Ok(()) => tracing::info!("reloaded the TLS certificate"),
                 Err(error) => tracing::error!("keeping the previous TLS certificate: {error}"),
             }
+        }
+    }
+}
+
+/// Kubernetes updates a mounted Secret by changing a link, and sends no signal.
+async fn follow_link(tls: Arc<Tls>, link: PathBuf) {
+    let mut loaded = link.canonicalize().ok();
+    let mut refused = None;
+    loop {
+        tokio::time::sleep(LINK_INTERVAL).await;
+        let target = link.canonicalize().ok();
+        if target == loaded {
+            continue;
+        }
+        match tls.reload() {
+            Ok(()) => {
+                tracing::info!("reloaded the TLS certificate");
+                report_expiry(&tls);
+                loaded = target;
+            }
+            Err(error) if target != refused => {
+                tracing::error!("keeping the previous TLS certificate: {error}");
+                refused = target;
+            }
+            Err(_) => {}
         }
     }
 }

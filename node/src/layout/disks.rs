@@ -77,7 +77,9 @@ pub fn capacity(slots: &[Slot], name: &str, reserve: Option<u64>) -> u64 {
 /// Prints a warning if a path outside the data directory is missing, or looks like an empty mount point.
 pub fn warn_if_unmounted(path: &Path, folder: &Path) {
     let file_system = |path: &Path| path.metadata().ok().map(|it| it.dev());
-    let problem = match file_system(path) {
+    // A container does not own a volume's root, so its device is a new folder in the volume.
+    let volume = path.parent().filter(|_| crate::bootstrap::is_in_image()).and_then(file_system);
+    let problem = match file_system(path).or(volume) {
         _ if data::resolve(path).starts_with(data::resolve(folder)) => return,
         None => "does not exist",
         own if own == file_system(Path::new("/")) => "is on the root file system",

@@ -8,14 +8,15 @@ pub mod may_stop;
 pub mod rejoin;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use kodiak_cluster::{Membership, TlsPeers};
+use kodiak_cluster::{Member, MemberState, Membership, TlsPeers};
 use kodiak_proxy::store::Store;
 use parking_lot::Mutex;
 
+use crate::bootstrap::is_in_image;
 use crate::config::settings::{ClusterSettings, Settings};
 use may_stop::StopCheck;
 
@@ -76,6 +77,16 @@ impl Lifecycle {
             None => Duration::ZERO,
         }
     }
+}
+
+/// Whether this is a container whose node is being drained. Its peers refuse it as soon as it is removed, and only
+/// its readiness can take it out of a Kubernetes Service before then.
+pub fn is_leaving(membership: &Membership) -> bool {
+    static IS_IN_IMAGE: LazyLock<bool> = LazyLock::new(is_in_image);
+    let is_drained = |member: &Member| {
+        member.state == MemberState::Draining && member.devices.iter().all(|device| device.weight == 0)
+    };
+    *IS_IN_IMAGE && membership.map().member(membership.name()).is_none_or(is_drained)
 }
 
 /// Whether more than half of the storage nodes do not respond to this one. Their own calls to it prove nothing.

@@ -145,7 +145,7 @@ impl Machine {
         stored.on_save(move || mirror.save());
         let map = stored.register().map().clone();
         let known = map.member(&cluster.node).map(|member| member.address);
-        let listener = bind(listen, known).await?;
+        let listener = remote::bind(listen, known).await?;
         let address = listener.local_addr()?;
         let client = credentials.client()?;
         let peers = TlsPeers::with_addresses(map.cluster, client.clone(), cluster.peers.clone());
@@ -206,17 +206,6 @@ pub fn weights(slots: &[Slot]) -> Result<Vec<u64>> {
         ((bytes / sharing * 1000) >> 30).max(1)
     };
     Ok(looked.iter().map(share).collect())
-}
-
-/// Port 0 means a free one the first time, and the same one later: the others know it.
-async fn bind(listen: SocketAddr, known: Option<SocketAddr>) -> Result<TcpListener> {
-    if let Some(known) =
-        known.filter(|known| listen.port() == 0 && known.port() != 0 && known.ip() == listen.ip())
-        && let Ok(listener) = TcpListener::bind(known).await
-    {
-        return Ok(listener);
-    }
-    TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (cluster.listen)"))
 }
 
 /// The space and state of the local devices.

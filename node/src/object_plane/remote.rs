@@ -1,9 +1,11 @@
 //! The storage nodes of a cluster: this machine's own, and the others over the network.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
 use kodiak_cluster::{Caller, Member, Membership, call};
 use kodiak_proxy::store::{Nodes, ReadAffinity};
@@ -13,6 +15,7 @@ use kodiak_storage_node::{Body, Extension};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
+use tokio::net::TcpListener;
 
 /// What the transport asks of the membership, and what the membership is asked over the transport.
 pub struct View(pub Arc<Membership>);
@@ -114,6 +117,24 @@ impl Remotes {
             nodes.insert(member.name.clone(), node.placed_by(epoch));
         }
         nodes
+    }
+}
+
+/// Port 0 means a free one the first time, and the same one later: the others know it.
+pub async fn bind(listen: SocketAddr, known: Option<SocketAddr>) -> Result<TcpListener> {
+    if let Some(known) =
+        known.filter(|known| listen.port() == 0 && known.port() != 0 && known.ip() == listen.ip())
+        && let Ok(listener) = TcpListener::bind(known).await
+    {
+        return Ok(listener);
+    }
+    match TcpListener::bind(listen).await {
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => bail!(
+            "cannot listen on {listen} (cluster.listen): the data directory belongs to a cluster member that had this \
+             address. Correct the setting, or use `kodiak cluster start` if that created the node (in the Helm chart, \
+             set `nodes`). A single node needs an empty data directory"
+        ),
+        bound => bound.with_context(|| format!("cannot listen on {listen} (cluster.listen)")),
     }
 }
 

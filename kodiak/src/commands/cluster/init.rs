@@ -30,8 +30,8 @@ pub const EXAMPLES: &str = "Examples:
   KODIAK_DATABASE='postgres://kodiak:PASSWORD@db.example.net/kodiak?sslmode=verify-full' kodiak cluster init …
 Next, run `kodiak up --data /srv/kodiak`, then `kodiak cluster token --data /srv/kodiak` for each new node.";
 
-const WITHOUT_DATABASE: &str = "This cluster serves only Swift and S3. Identity, images, volumes and the dashboard \
-                                need PostgreSQL: see --database.";
+const WITHOUT_DATABASE: &str = "This cluster serves only Swift and S3. Identity, images and volumes need \
+                                PostgreSQL: see --database. For the dashboard, run `kodiak enable dashboard`.";
 
 /// See [`super::ClusterCommand::Init`].
 #[derive(Args, Debug)]
@@ -71,12 +71,17 @@ pub fn run(arguments: Init) -> Result<()> {
 }
 
 /// Creates a cluster that serves only objects.
-pub(super) fn create_store(machine: MachineArguments, node: String, replicas: u16) -> Result<()> {
+pub(super) fn create_store(
+    machine: MachineArguments,
+    node: String,
+    replicas: u16,
+    erasure: Option<ErasureCode>,
+) -> Result<()> {
     create(Init {
         machine,
         node,
         replicas,
-        erasure: None,
+        erasure,
         part_power: data::PART_POWER,
         min_part_hours: 0,
         database: None,

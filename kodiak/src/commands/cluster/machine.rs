@@ -48,21 +48,23 @@ pub struct MachineArguments {
 }
 
 impl MachineArguments {
-    /// A node with one device, in its data folder.
-    pub fn with_one_device(
+    /// A node with these devices, or else with one in its data folder.
+    pub fn with_devices(
         data: PathBuf,
         listen: SocketAddr,
         cluster_listen: SocketAddr,
+        device: Vec<PathBuf>,
+        zone: u32,
     ) -> MachineArguments {
         MachineArguments {
             data: Some(data),
             listen: listen.to_string(),
             metrics: None,
             cluster_listen: cluster_listen.to_string(),
-            zone: 1,
+            zone,
             region: 1,
             devices: Some(1),
-            device: Vec::new(),
+            device,
             index: None,
         }
     }

@@ -109,11 +109,11 @@ impl Discovery {
         }
         ensure!(kodiak_node::config::running::endpoints(&self.folder).is_some(), "it is starting");
         let mut operator = Operator::open(&self.folder)?;
-        if let Some(member) = operator.map().member(&from) {
+        if let Some(member) = operator.map().member(&from).filter(|member| !member.is_vacant()) {
             ensure!(
                 !member.has_started(),
                 "{from} is a member of the cluster, but its data directory is empty. Mount its volume. If that is \
-                 lost, run `kodiak node remove {from} --force` on another node, and {from} joins again"
+                 lost, run `kodiak node replace {from} {from}` on another node, and {from} joins again"
             );
             // Its last attempt to join was interrupted.
             operator.change(Change::Remove { name: from, force: false })?;

@@ -5,6 +5,7 @@
 
 mod channel;
 mod discovery;
+mod zone;
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
@@ -17,14 +18,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use kodiak_auth::Secret;
-use kodiak_cluster::disk::IDENTITY;
+use kodiak_cluster::disk::{IDENTITY, Slot};
 use kodiak_cluster::map::check_name;
+use kodiak_cluster::{ChangeError, Refusal};
 use kodiak_node::bootstrap::formation::{MARKER, REPLICAS};
-use kodiak_node::bootstrap::{Bootstrap, variables};
+use kodiak_node::bootstrap::{Bootstrap, is_in_image, variables};
 use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::config::{data, public_name};
+use kodiak_node::operator::Operator;
 use kodiak_node::output::complain;
 use kodiak_node::{first_start, operator};
+use kodiak_storage_api::ErasureCode;
 use tokio::signal::unix::{SignalKind, signal};
 use toml_edit::{Item, value};
 
@@ -35,7 +39,8 @@ pub const EXAMPLES: &str = "Example:
   KODIAK_CLUSTER_SECRET_FILE=/run/secrets/cluster kodiak cluster start --node n1 --address 10.0.0.1 \\
       --listen 0.0.0.0:9000 --peer n1=n1.example.net --peer n2=n2.example.net --peer n3=n3.example.net
 Give every node the same peers, ports and KODIAK_CLUSTER_SECRET, of at least 32 characters. The secret admits new nodes.
-The cluster serves Swift and S3 with three replicas. The keys and buckets of `kodiak up --help` apply too.";
+The cluster serves Swift and S3, with three replicas unless --erasure is given.
+The keys and buckets of `kodiak up --help` apply too.";
 
 const SECRET: &str = "KODIAK_CLUSTER_SECRET";
 const RETRY: Duration = Duration::from_secs(1);
@@ -43,7 +48,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// See [`super::ClusterCommand::Start`].
 #[derive(Args, Debug)]
 pub struct Start {
-    /// Data directory. It holds the node's one device. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
     /// This node's name among the peers.
@@ -70,6 +75,15 @@ pub struct Start {
     /// Port at which new nodes ask to join, on every node.
     #[arg(long, default_value_t = 9004, value_parser = clap::value_parser!(u16).range(1..))]
     discovery_port: u16,
+    /// Empty directory to use as a device. Repeatable. First start only. Default: one device in the data directory.
+    #[arg(long, value_name = "PATH", num_args = 1..)]
+    device: Vec<PathBuf>,
+    /// Erasure code of a new cluster as DATA+PARITY fragments, such as 4+2. The cluster serves once it has a device for
+    /// each fragment.
+    #[arg(long, value_name = "CODE")]
+    erasure: Option<ErasureCode>,
+    #[command(flatten)]
+    zone: zone::ZoneArguments,
 }
 
 fn peer(text: &str) -> Result<(String, String)> {
@@ -118,17 +132,66 @@ pub fn run(arguments: Start) -> Result<()> {
         is_empty: false.into(),
     });
     discovery.clone().serve()?;
-    while !folder.join(data::CONFIG).exists() {
-        discard_attempt(&folder)?;
-        discovery.is_empty.store(true, Ordering::SeqCst);
-        let Some(step) = operator::runtime()?.block_on(arguments.wait_for_step(&discovery))? else {
-            return Ok(());
-        };
-        discovery.is_empty.store(false, Ordering::SeqCst);
-        arguments.take(step, &folder)?;
+    if !arguments.become_member(&folder, &discovery)? {
+        return Ok(());
     }
+
     arguments.save_addresses(&folder)?;
-    crate::commands::up::serve_folder(folder, &bootstrap)
+    let served = crate::commands::up::serve_folder(folder.clone(), &bootstrap);
+    if is_in_image() && served.as_ref().is_err_and(|error| was_removed(error, &folder)) {
+        // A container that exits would be restarted again and again.
+        complain(format_args!(
+            "{node} was removed from the cluster. Stop this container, and delete its volumes."
+        ));
+        return operator::runtime()?.block_on(stop_signal());
+    }
+    served
+}
+
+fn was_removed(error: &anyhow::Error, folder: &Path) -> bool {
+    matches!(error.downcast_ref::<Refusal>(), Some(Refusal::WasRemoved { .. }))
+        || Operator::open(folder).is_ok_and(|operator| operator.map().member(&operator.node).is_none())
+}
+
+async fn stop_signal() -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+/// Returns `None` if the process is told to stop first.
+fn unless_stopped<T>(work: impl Future<Output = T>) -> Result<Option<T>> {
+    operator::runtime()?.block_on(async {
+        tokio::select! {
+            result = work => Ok(Some(result)),
+            // The first process of a container ignores signals that it does not handle.
+            stopped = stop_signal(), if std::process::id() == 1 => stopped.map(|()| None),
+        }
+    })
+}
+
+/// Leaves the reason for the other commands, which cannot work without a configuration.
+fn note_waiting(folder: &Path, reason: &str) {
+    // The log has it too.
+    let _ = std::fs::write(folder.join(data::WAITING), reason);
+}
+
+/// Keeps a container running, so that the operator can restore the data directory from inside it.
+async fn wait_for_restore(folder: &Path, device: &Path) {
+    let reason = format!(
+        "{} holds data, but {} is empty. Mount its volume, or run `kodiak recovery restore`. To rebuild the node \
+         from its peers instead, replace all its disks with empty ones",
+        device.display(),
+        folder.display()
+    );
+    complain(format_args!("Waiting: {reason}."));
+    note_waiting(folder, &reason);
+    while !folder.join(data::CONFIG).exists() {
+        tokio::time::sleep(RETRY).await;
+    }
 }
 
 fn lock(folder: &Path) -> Result<data::Lock> {
@@ -137,14 +200,17 @@ fn lock(folder: &Path) -> Result<data::Lock> {
 }
 
 /// Removes what an interrupted attempt has left, and refuses a folder that has ever served.
-fn discard_attempt(folder: &Path) -> Result<()> {
-    let (_lock, device) = (lock(folder)?, folder.join("d1"));
-    let mut entries = std::fs::read_dir(&device).into_iter().flatten().flatten();
+fn discard_attempt(folder: &Path, devices: &[PathBuf]) -> Result<()> {
+    let _lock = lock(folder)?;
+    let devices: Vec<PathBuf> = devices.iter().cloned().chain([folder.join("d1")]).collect();
+    let mut entries = devices.iter().flat_map(std::fs::read_dir).flatten().flatten();
     if folder.join(MARKER).exists()
         && !folder.join(data::CONFIG).exists()
-        && entries.all(|it| it.file_name() == IDENTITY)
+        && entries.all(|it| it.file_name() == IDENTITY || it.file_name() == "lost+found")
     {
-        let files = [device.join(IDENTITY), folder.join(data::PLACEMENT_KEY)].map(std::fs::remove_file);
+        let files =
+            devices.iter().map(|device| device.join(IDENTITY)).chain([folder.join(data::PLACEMENT_KEY)]);
+        let files: Vec<_> = files.map(std::fs::remove_file).collect();
         for removed in files.into_iter().chain([std::fs::remove_dir_all(folder.join(FOLDER))]) {
             if removed.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound) {
                 return removed
@@ -163,19 +229,27 @@ fn discard_attempt(folder: &Path) -> Result<()> {
 }
 
 impl Start {
-    /// Returns `None` if the process is told to stop.
-    async fn wait_for_step(&self, discovery: &Discovery) -> Result<Option<Step>> {
-        // The first process of a container ignores signals that it does not handle.
-        if std::process::id() != 1 {
-            return Ok(Some(self.poll_peers(discovery).await));
+    /// Returns `false` if the process is told to stop first.
+    fn become_member(&self, folder: &Path, discovery: &Discovery) -> Result<bool> {
+        let has_data = |path: &&PathBuf| Slot { device: String::new(), path: path.to_path_buf() }.has_data();
+        if !folder.join(data::CONFIG).exists()
+            && let Some(device) = self.device.iter().find(has_data)
+            && unless_stopped(wait_for_restore(folder, device))?.is_none()
+        {
+            return Ok(false);
         }
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Ok(tokio::select! {
-            step = self.poll_peers(discovery) => Some(step),
-            _ = terminate.recv() => None,
-            _ = interrupt.recv() => None,
-        })
+
+        while !folder.join(data::CONFIG).exists() {
+            discard_attempt(folder, &self.device)?;
+            let zone = self.zone.resolve()?;
+            discovery.is_empty.store(true, Ordering::SeqCst);
+            let Some(step) = unless_stopped(self.poll_peers(discovery))? else { return Ok(false) };
+            discovery.is_empty.store(false, Ordering::SeqCst);
+            self.take(step, folder, zone)?;
+        }
+        // Nothing reads it once the configuration exists.
+        let _ = std::fs::remove_file(folder.join(data::WAITING));
+        Ok(true)
     }
 
     async fn poll_peers(&self, discovery: &Discovery) -> Step {
@@ -198,20 +272,31 @@ impl Start {
             for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                 complain(format_args!("Waiting for peer {problem}."));
             }
+            if problems != reported {
+                note_waiting(&discovery.folder, &format!("peer {}", problems.join("; peer ")));
+            }
             reported = problems;
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    fn take(&self, step: Step, folder: &Path) -> Result<()> {
+    fn take(&self, step: Step, folder: &Path, zone: u32) -> Result<()> {
         data::write_secret(&folder.join(MARKER), b"")?;
-        let machine = MachineArguments::with_one_device(
+        let machine = MachineArguments::with_devices(
             folder.into(),
             self.listen,
             (self.address, self.cluster_port).into(),
+            self.device.clone(),
+            zone,
         );
-        let Step::Join(token) = step else { return init::create_store(machine, self.node.clone(), REPLICAS) };
+        let Step::Join(token) = step else {
+            return init::create_store(machine, self.node.clone(), REPLICAS, self.erasure);
+        };
         if let Err(error) = join::with_token(machine, self.node.clone(), token) {
+            // This refusal would repeat, and each attempt uses up a join token.
+            if matches!(error.downcast_ref::<Refusal>(), Some(Refusal::Change(ChangeError::Name(_)))) {
+                return Err(error);
+            }
             complain(format_args!("Cannot join yet: {error:#}."));
             std::thread::sleep(RETRY);
         }
