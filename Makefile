@@ -181,7 +181,14 @@ server-test: server ## Install the package on an emulated Debian server with sys
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
 	@tests/container/run tests/container
 
-applications: dev ## Run restic, pgBackRest, OpenTofu, Delta Lake, PyIceberg, AWS's JavaScript SDK and a browser upload
+container-compile: ## Build the image from the Dockerfile's compile stage with podman, and test it (needs root)
+	@tests/container/compile
+
+kubernetes: $(if $(KODIAK),,image) ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
+	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 0fd5afce)} && \
+		KODIAK_RELEASED=$$released tests/kubernetes/run tests/kubernetes $(ARGS)
+
+applications: dev ## Run restic, pgBackRest, a container registry, Terraform's AWS provider, Delta Lake and other applications
 	@tests/applications/run tests/applications
 
 remote-stores: dev-long ## Test imports, replication and checkpoints with Ceph RGW, Garage and SeaweedFS (ARGS="-k 'not large'")
@@ -248,7 +255,8 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
-	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
 	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \

@@ -44,6 +44,19 @@ tests:
           - exp_labels: { instance: n1, peer: n2, severity: warning }
             exp_annotations: { summary: "The clock of node n2 is ahead of n1. Check NTP on both." }
 
+  - name: a file that cannot be applied, but not one that waits for a rollout
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_apply_pending{instance="n1"}', values: 1x20 }
+      - { series: 'kodiak_apply_pending{instance="n2"}', values: 1x5 0x15 }
+    alert_rule_test:
+      - { alertname: KodiakApplyPending, eval_time: 4m }
+      - alertname: KodiakApplyPending
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { instance: n1, severity: warning }
+            exp_annotations: { summary: "n1 cannot apply its declared buckets and users. See its log." }
+
   - name: errors of the server, but not of clients
     interval: 1m
     input_series:

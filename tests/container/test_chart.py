@@ -14,6 +14,13 @@ from nodes import wait_until
 
 pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="needs helm or micromamba")
 ADDRESSES = itertools.count(2)
+EVERYTHING = (
+    "nodes=3,erasure=4+2,persistence.disks=2,zones={a,b,c},clusterDashboard=true,tls.existingSecret=tls,secrets={app},"
+    "ingress.host=s3.test,ingress.dashboardHost=ui.test,ingress.tlsSecret=tls,ingress.className=any,settingsSecret=more,"
+    "store.buckets.three.versioning=true,settings.log.level=debug,files.ca=text,serviceAnnotations.a=b,podLabels.a=b,"
+    "podAnnotations.a=b,priorityClassName=high,extraEnv[0].name=EXTRA,extraEnvFrom[0].secretRef.name=more,"
+    "extraVolumes[0].name=extra,extraVolumeMounts[0].name=extra,extraVolumeMounts[0].mountPath=/extra"
+)
 
 
 def helm(*values):
@@ -26,6 +33,11 @@ def render(*values):
     done = helm(*values)
     assert done.returncode == 0, done.stderr
     return list(yaml.safe_load_all(done.stdout))
+
+
+def only(kind, *values):
+    [manifest] = [it for it in render(*values) if it["kind"] == kind]
+    return manifest["spec"]
 
 
 def ip(*commands):
@@ -41,7 +53,7 @@ def bridge():
 
 
 class StatefulSet:
-    """Does the part of the kubelet. A shared hosts file stands in for the headless Service."""
+    """Does the part of the kubelet. A shared hosts file stands in for the pods' Services."""
 
     def __init__(self, podman, folder, nodes):
         manifests = render(f"nodes={nodes}")
@@ -51,6 +63,7 @@ class StatefulSet:
         [self.container] = self.spec["template"]["spec"]["containers"]
         self.pods = [f"{manifest['metadata']['name']}-{number}" for number in range(self.spec["replicas"])]
         (folder / "secret").mkdir()
+        (folder / "settings").mkdir()
         for name, value in {"accessKey": "admin", "secretKey": SECRET, "clusterSecret": SECRET[::-1] * 2}.items():
             (folder / "secret" / name).write_text(value)
 
@@ -59,12 +72,13 @@ class StatefulSet:
         space, self.addresses[pod] = f"pod{number}", f"10.99.0.{number}"
         ip(f"netns add {space}", f"link add {space} up master pods type veth peer eth0 netns {space}")
         ip(*(f"-n {space} {it}" for it in (f"a add 10.99.0.{number}/24 dev eth0", "l set eth0 up", "l set lo up")))
-        domain = f"{self.spec['serviceName']}.apps.svc.cluster.local"
-        (self.folder / "hosts").write_text("".join(f"{at} {name}.{domain}\n" for name, at in self.addresses.items()))
+        peers = self.maps.get(self.spec["serviceName"], {}).get("peers", f"{pod}={pod}")
+        hosts = dict(peer.split("=") for peer in peers.split(","))
+        (self.folder / "hosts").write_text("".join(f"{at} {hosts[name]}\n" for name, at in self.addresses.items()))
 
         variables = {it["name"]: it.get("value") or self.look_up(pod, it["valueFrom"]) for it in self.container["env"]}
         arguments = [re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], it) for it in self.container["args"]]
-        sources = {"data": pod, "secret": self.folder / "secret", "tmp": f"{pod}-tmp"}
+        sources = {"data": pod, "tmp": f"{pod}-tmp"} | {name: self.folder / name for name in ("secret", "settings")}
         options = [f"--volume={sources[it['name']]}:{it['mountPath']}" for it in self.container["volumeMounts"]]
         options += [f"--env={name}={value}" for name, value in variables.items()]
         options += [f"--volume={self.folder}/hosts:/etc/hosts:ro", "--dns=127.0.0.1"]
@@ -93,7 +107,10 @@ class StatefulSet:
         return client(self.addresses[pod]).get_object(Bucket="two", Key="k")["Body"].read()
 
 
-@pytest.mark.parametrize("values", ["nodes=1", "nodes=5,persistence.storageClass=fast,onePodPerMachine=false"])
+@pytest.mark.parametrize(
+    "values",
+    ["nodes=1", "nodes=5,persistence.storageClass=fast,onePodPerMachine=false", pytest.param(EVERYTHING, id="all")],
+)
 def test_the_manifests_match_the_schemas_of_kubernetes(values):
     manifests = render(values)
     assert len(manifests) >= 3
@@ -104,6 +121,90 @@ def test_the_manifests_match_the_schemas_of_kubernetes(values):
 @pytest.mark.parametrize("value", ["nodes=2", "existingSecret=", "image.repository=", "replicas=3", "buckets={A}"])
 def test_bad_values_are_refused(value):
     assert value.split("=")[0] in helm(value).stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        ("erasure=1+1", "/erasure"),
+        ("nodes=3,erasure=4+2", "needs 6 disks"),
+        ("nodes=3,erasure=5+1,persistence.disks=2", "a pod's restart"),
+        ("nodes=6,erasure=5+1,zones={a,b,c}", "in 3 zones"),
+        ("zones={a,b,c}", "/zones"),
+        ("nodes=3,zones={a,b}", "/zones"),
+        ("nodes=3,maintenance=true", "/maintenance"),
+        ("clusterDashboard=true", "/clusterDashboard"),
+        ("nodes=3,ingress.dashboardHost=ui", "/clusterDashboard"),
+        ("dashboard=false,ingress.dashboardHost=ui", "/dashboard"),
+        ("ingress.host=ui,ingress.dashboardHost=ui", "must differ"),
+        ("ingress.tlsSecret=tls", "/ingress/tlsSecret"),
+        ("monitoring.alerts=true", "/monitoring/serviceMonitor"),
+        ("settings.proxy.listen=:80", "/settings/proxy/listen"),
+        ("settings.proxy.issuer.pods.jwks=file", "jwks"),
+        ("settings.log.level=verbose", "/settings/log/level"),
+        ("settings.admin_key.overlap=1d", "/settings/admin_key"),
+        ("store.bukets.a=b", "bukets"),
+    ],
+)
+def test_values_that_cannot_work_together_are_refused(values, reason):
+    assert reason in helm(values).stderr
+
+
+@pytest.mark.parametrize(
+    ("value", "restarts"),
+    [
+        ("settings.log.level=debug", False),
+        ("settings.proxy.remote.far.region=eu", False),
+        ("settings.proxy.s3.region=eu", True),
+        ("store.buckets.b.versioning=true", True),
+    ],
+)
+def test_only_what_cannot_reload_restarts_the_pods(value, restarts):
+    store = "store.buckets.a.versioning=true"
+    assert (only("StatefulSet", store) != only("StatefulSet", store, value)) == restarts
+
+
+def test_extra_values_add_to_the_charts_own():
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    pod = only(
+        "StatefulSet",
+        EVERYTHING,
+        f"affinity.podAntiAffinity.{required}[0].topologyKey=rack",
+        f"affinity.nodeAffinity.{required}.nodeSelectorTerms[0].matchExpressions[0].key=ssd",
+        "openShift=true",
+    )["template"]["spec"]
+
+    assert [it["topologyKey"] for it in pod["affinity"]["podAntiAffinity"][required]] == [
+        "rack",
+        "kubernetes.io/hostname",
+    ]
+    [term] = pod["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+    assert [it["key"] for it in term["matchExpressions"]] == ["ssd", "topology.kubernetes.io/zone"]
+    assert set(pod["securityContext"]) == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+    [container] = pod["containers"]
+    assert [it[-1]["name"] for it in (pod["volumes"], container["volumeMounts"], container["env"])] == [
+        "extra",
+        "extra",
+        "EXTRA",
+    ]
+
+
+def test_each_pod_is_scraped_once_under_the_job_of_the_alert_rules():
+    values = "nodes=3,monitoring.serviceMonitor=true,monitoring.alerts=true"
+    [endpoint] = only("ServiceMonitor", values)["endpoints"]
+    services = [it["spec"] for it in render(values) if it["kind"] == "Service"]
+    [scraped] = [it for it in services for port in it["ports"] if port["name"] == endpoint["port"]]
+    assert scraped["publishNotReadyAddresses"]
+
+    rules = {it["alert"]: it["expr"] for group in only("PrometheusRule", values)["groups"] for it in group["rules"]}
+    assert list(rules) == re.findall(r"alert: (\w+)", (ROOT / "packaging/prometheus/alerts.yml").read_text())
+    [job] = re.findall('job=~"(.*?)"', rules["KodiakNodeDown"])
+    assert re.fullmatch(job, endpoint["relabelings"][0]["replacement"])
+
+
+def test_a_public_service_has_no_port_without_authentication():
+    [service] = [it["spec"] for it in render("nodes=3,serviceType=LoadBalancer") if "type" in it.get("spec", {})]
+    assert [it["port"] for it in service["ports"]] == [9000]
 
 
 def test_adding_a_node_restarts_no_pod():

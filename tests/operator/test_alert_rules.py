@@ -14,6 +14,7 @@ RULE_TESTS = RULES.with_name("alerts_test.yml")
 DASHBOARD = CHECKOUT / "packaging/grafana/kodiak.json"
 #: A node exports these only after a fault or a background job. The value is the file that records them.
 LATE_METRICS = {
+    "kodiak_apply_pending": "node/src/bootstrap/apply.rs",
     "kodiak_checkpoint_failing": "node/src/checkpoint/scheduler.rs",
     "kodiak_checkpoint_interval_seconds": "node/src/checkpoint/scheduler.rs",
     "kodiak_checkpoint_time_seconds": "node/src/checkpoint/scheduler.rs",

@@ -2,7 +2,22 @@
 {{- $name := include "kodiak.name" . }}
 {{- $peers := list }}
 {{- range until (int .Values.nodes) }}
-{{- $peers = append $peers (printf "%s-%d=%s-%d.%s-peers.%s.svc.%s" $name . $name . $name $.Release.Namespace $.Values.clusterDomain) }}
+{{- $peers = append $peers (printf "%s-%d=%s-peer-%d.%s" $name . $name . (include "kodiak.domain" $)) }}
+# A fixed address for one pod. DNS would cache the pod's own address, or its absence, for 30 s.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-peer-{{ . }}
+  labels: {{- include "kodiak.labels" $ | nindent 4 }}
+spec:
+  # Pods must find each other before any of them can be ready.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }}
+  ports:
+    - { name: cluster, port: 9003 }
+    - { name: discovery, port: 9004 }
+---
 {{- end }}
 # Outside the pod template, so that adding a node restarts no pod during the backfill.
 apiVersion: v1

@@ -3,13 +3,21 @@ kind: Service
 metadata:
   name: {{ include "kodiak.name" . }}
   labels: {{- include "kodiak.labels" . | nindent 4 }}
+  annotations: {{ toJson (.Values.serviceAnnotations | default dict) }}
 spec:
   type: {{ .Values.serviceType }}
   selector: {{- include "kodiak.selector" . | nindent 4 }}
   ports:
     - { name: s3, port: 9000 }
-    {{- if and .Values.dashboard (eq (int .Values.nodes) 1) }}
+    {{- if include "kodiak.hasDashboard" . }}
     - { name: dashboard, port: 9001 }
+    {{- end }}
+    {{- if eq .Values.serviceType "ClusterIP" }}
+    # The node's log and endpoints.json give these ports too. They are never published outside Kubernetes.
+    - { name: any-metrics, port: 9002 }
+    {{- if and .Values.dashboard (eq (int .Values.nodes) 1) }}
+    - { name: identity, port: 5000 }
+    {{- end }}
     {{- end }}
 ---
 apiVersion: v1
@@ -19,7 +27,7 @@ metadata:
   labels: {{- include "kodiak.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # Pods must find each other before any of them can be ready.
+  # Prometheus must also find the pods that are not ready.
   publishNotReadyAddresses: true
   selector: {{- include "kodiak.selector" . | nindent 4 }}
   ports:

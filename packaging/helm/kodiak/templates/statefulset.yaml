@@ -1,8 +1,12 @@
 {{- $name := include "kodiak.name" . }}
 {{- $nodes := int .Values.nodes }}
-{{- $domain := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain }}
-{{- if eq $nodes 2 }}
-{{- fail "nodes must be 1, or at least 3: two nodes have no quorum once one fails" }}
+{{- $disks := int (.Values.persistence.disks | default 1) }}
+{{- $otherDisks := untilStep 2 (add1 $disks | int) 1 }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $pause := ternary 10 0 (gt $nodes 1) }}
+{{- if and $pause $installed (not (dig "spec" "template" "metadata" "annotations" "kodiak/checksum" "" $installed)) }}
+{{- /* Pods of 0.3.0 reach a restarted peer only once DNS has forgotten its old address. */}}
+{{- $pause = 45 }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -14,39 +18,33 @@ spec:
   serviceName: {{ $name }}-peers
   # No pod of a cluster becomes ready alone.
   podManagementPolicy: Parallel
-  minReadySeconds: {{ ternary 10 0 (gt $nodes 1) }}
+  minReadySeconds: {{ .Values.minReadySeconds | default $pause }}
   selector:
     matchLabels: {{- include "kodiak.labels" . | nindent 6 }}
   template:
     metadata:
       labels: {{- include "kodiak.labels" . | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+        kodiak/one-per-machine: {{ quote .Values.onePodPerMachine }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations:
+        kodiak/checksum: {{ include "kodiak.checksum" . | quote }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      # After SIGTERM a member serves for 5 s while it leaves the Service, and then finishes its requests.
-      terminationGracePeriodSeconds: 60
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      {{- if .Values.onePodPerMachine }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "kodiak.selector" . | nindent 18 }}
+      {{- if .Values.zones }}
+      serviceAccountName: {{ $name }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      automountServiceAccountToken: {{ not (empty .Values.zones) }}
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 }}
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      {{- include "kodiak.scheduling" . | nindent 6 }}
+      securityContext: {{ include "kodiak.podSecurityContext" . }}
       containers:
         - name: kodiak
           image: "{{ required "set image.repository to where you have pushed the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- if .Values.maintenance }}
+          command: [sh, -c, "trap exit TERM; sleep 2147483647 & wait"]
+          {{- end }}
           args:
             {{- if eq $nodes 1 }}
             - up
@@ -60,17 +58,44 @@ spec:
             - --metrics=0.0.0.0:9002
             - --peer=$(PEERS)
             {{- end }}
+            {{- with .Values.erasure }}
+            - --erasure={{ . }}
+            {{- end }}
+            {{- if $otherDisks }}
+            - --device=/data/d1
+            {{- end }}
+            {{- range $otherDisks }}
+            - --device=/disks/d{{ . }}/device
+            {{- end }}
+            {{- with .Values.zones }}
+            - --kubernetes-node=$(NODE_NAME)
+            - --kubernetes-zones={{ join "," . }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           env:
             - { name: KODIAK_ACCESS_KEY_FILE, value: /secret/accessKey }
             - { name: KODIAK_SECRET_KEY_FILE, value: /secret/secretKey }
             - { name: KODIAK_BUCKETS, value: {{ join "," .Values.buckets | quote }} }
-            - { name: KODIAK_NAME, value: {{ .Values.publicName | default (printf "%s.%s" $name $domain) | quote }} }
+            - { name: KODIAK_NAME, value: {{ .Values.publicName | default (include "kodiak.host" .) | quote }} }
             {{- if gt $nodes 1 }}
             - { name: KODIAK_CLUSTER_SECRET_FILE, value: /secret/clusterSecret }
             - { name: PEERS, valueFrom: { configMapKeyRef: { name: {{ $name }}-peers, key: peers } } }
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             {{- end }}
+            {{- if .Values.zones }}
+            - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- end }}
+            {{- include "kodiak.settingsEnv" . | nindent 12 }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- if gt $nodes 1 }}
+          # Time to leave the Service. After SIGTERM the node serves for 5 s more, and tells clients to reconnect.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "5"] }
+          {{- end }}
           ports:
             - { name: s3, containerPort: 9000 }
             - { name: metrics, containerPort: 9002 }
@@ -90,27 +115,58 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 10
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          securityContext: {{ include "kodiak.securityContext" . }}
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
             - { name: secret, mountPath: /secret, readOnly: true }
+            - { name: settings, mountPath: /etc/kodiak/conf.d, readOnly: true }
+            {{- if .Values.store }}
+            - { name: store, mountPath: /etc/kodiak/apply, readOnly: true }
+            {{- end }}
+            {{- if (.Values.tls).existingSecret }}
+            - { name: tls, mountPath: /etc/kodiak/tls, readOnly: true }
+            {{- end }}
+            {{- range $otherDisks }}
+            - { name: d{{ . }}, mountPath: /disks/d{{ . }} }
+            {{- end }}
+            {{- range $index, $secret := .Values.secrets }}
+            - { name: secret-{{ $index }}, mountPath: /secrets/{{ $secret }}, readOnly: true }
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - { name: tmp, emptyDir: {} }
         - name: secret
           secret:
             secretName: {{ required "set existingSecret to a Secret with accessKey, secretKey and clusterSecret" .Values.existingSecret | quote }}
+        - name: settings
+          projected:
+            sources:
+              - configMap: { name: {{ $name }}-settings }
+              {{- with .Values.settingsSecret }}
+              - secret: { name: {{ quote . }} }
+              {{- end }}
+        {{- if .Values.store }}
+        - { name: store, configMap: { name: {{ $name }}-store } }
+        {{- end }}
+        {{- with (.Values.tls).existingSecret }}
+        - { name: tls, secret: { secretName: {{ quote . }} } }
+        {{- end }}
+        {{- range $index, $secret := .Values.secrets }}
+        # Optional, so that one application's missing Secret cannot stop the store.
+        - { name: secret-{{ $index }}, secret: { secretName: {{ quote $secret }}, optional: true } }
+        {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
+    {{- range prepend $otherDisks 1 }}
     - metadata:
-        name: data
+        name: {{ eq . 1 | ternary "data" (print "d" .) }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
+        {{- with $.Values.persistence.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ quote .Values.persistence.size }}
+            storage: {{ quote $.Values.persistence.size }}
+    {{- end }}

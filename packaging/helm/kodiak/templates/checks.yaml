@@ -1,0 +1,75 @@
+{{- /* What values.schema.json cannot check: arithmetic, and changes to an installation. This file has no output. */}}
+{{- $name := include "kodiak.name" . }}
+{{- $nodes := int .Values.nodes }}
+{{- $disks := int (.Values.persistence.disks | default 1) }}
+{{- $zones := .Values.zones | default list }}
+
+{{- with .Values.erasure }}
+  {{- $parity := splitList "+" . | last | int }}
+  {{- $fragments := splitList "+" . | first | int | add $parity }}
+  {{- if gt $fragments 32 }}
+    {{- fail (printf "erasure %s has too many fragments: use at most 32" .) }}
+  {{- end }}
+  {{- if gt $fragments (mul $nodes $disks) }}
+    {{- fail (printf "erasure %s needs %d disks: raise nodes or persistence.disks" . $fragments) }}
+  {{- end }}
+  {{- if and (gt $nodes 1) (gt $fragments (mul $nodes $parity)) }}
+    {{- fail (printf "erasure %s on %d nodes would not survive a pod's restart: add nodes or parity" . $nodes) }}
+  {{- end }}
+  {{- if and $zones (gt $fragments (mul (len $zones) $parity)) }}
+    {{- fail (printf "erasure %s in %d zones would not survive the loss of one: add zones or parity" . (len $zones)) }}
+  {{- end }}
+{{- end }}
+{{- if and (.Values.ingress).host (eq (.Values.ingress).host ((.Values.ingress).dashboardHost | default "")) }}
+  {{- fail "ingress.dashboardHost must differ from ingress.host" }}
+{{- end }}
+
+{{- /* Kubernetes refuses some of these too, but only after Helm has changed the other objects. */}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $existing := or $installed (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- $component := dig "metadata" "labels" "app.kubernetes.io/component" "" $existing }}
+{{- if and (eq $component "cluster") (eq $nodes 1) }}
+  {{- fail (printf "the volumes of %s belong to a cluster: set nodes to its size, or use another release name" $name) }}
+{{- end }}
+{{- if and (eq $component "node") (gt $nodes 1) }}
+  {{- fail (printf "the volumes of %s belong to a single node: set nodes to 1, or use another release name" $name) }}
+{{- end }}
+
+{{- if $existing }}
+  {{- $surplus := printf "d%d-%s-0" (add1 $disks) $name }}
+  {{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace $surplus }}
+    {{- fail (printf "persistence.disks %d leaves out the claim %s: use the earlier value" $disks $surplus) }}
+  {{- end }}
+{{- end }}
+
+{{- if $installed }}
+  {{- $claims := $installed.spec.volumeClaimTemplates }}
+  {{- if ne (len $claims) $disks }}
+    {{- fail (printf "persistence.disks must stay %d. For more space, add nodes or grow the volumes" (len $claims)) }}
+  {{- end }}
+  {{- $class := (first $claims).spec.storageClassName | default "" }}
+  {{- if ne $class (.Values.persistence.storageClass | default "") }}
+    {{- fail (printf "persistence.storageClass must stay %q" $class) }}
+  {{- end }}
+  {{- $size := (first $claims).spec.resources.requests.storage }}
+  {{- if ne (include "kodiak.bytes" $size) (include "kodiak.bytes" .Values.persistence.size) }}
+    {{- $steps := printf "resize the claims, run `kubectl delete statefulset %s --cascade=orphan`" $name }}
+    {{- fail (printf "persistence.size is %s. To raise it, %s, and repeat this upgrade" $size $steps) }}
+  {{- end }}
+{{- end }}
+
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-settings") }}
+{{- if or $installed $record }}
+  {{- $running := dig "spec" "replicas" 0 $installed | default (dig "metadata" "annotations" "kodiak/nodes" 0 $record) }}
+  {{- if lt (add1 $nodes) (int64 $running) }}
+    {{- fail (printf "nodes is %v. Drain and remove the last pod, and then lower nodes by one" $running) }}
+  {{- end }}
+  {{- $erasure := dig "metadata" "annotations" "kodiak/erasure" "" $record }}
+  {{- if ne $erasure (.Values.erasure | default "") }}
+    {{- fail (printf "erasure must stay %q. For new buckets, run `kodiak cluster policy add` in a pod" $erasure) }}
+  {{- end }}
+  {{- $before := dig "metadata" "annotations" "kodiak/zones" "" $record }}
+  {{- if not (hasPrefix (print $before ",") (print (join "," $zones) ",")) }}
+    {{- fail (printf "zones is [%s]. Pods keep their zones, so an upgrade can only append to a list that has some" $before) }}
+  {{- end }}
+{{- end }}
