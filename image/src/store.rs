@@ -2,7 +2,7 @@
 
 use kodiak_service::Result;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, DbError, Migration, Record, Select, Value, execute};
+use kodiak_service::db::{Connection, DbError, Migration, Record, Select, Value, execute, row};
 use kodiak_service::values;
 
 use crate::model::{Consent, Image, Visibility};
@@ -16,6 +16,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 5, sql: include_str!("../migrations/0005.sql") },
     Migration { version: 6, sql: include_str!("../migrations/0006.sql") },
     Migration { version: 7, sql: include_str!("../migrations/0007.sql") },
+    Migration { version: 8, sql: include_str!("../migrations/0008.sql") },
 ];
 
 /// Whose view of images it is.
@@ -154,4 +155,15 @@ pub async fn renew(db: &mut Connection, begun: &Image, until: Timestamp) -> Resu
 pub async fn hit(db: &mut Connection, entry: &str, now: Timestamp) -> Result<(), DbError> {
     let sql = "UPDATE image_cache SET hits = hits + 1, last_accessed = $1 WHERE id = $2";
     execute(db, sql, values![now, entry]).await.map(drop)
+}
+
+/// Whether the image's owner is charged for a raw copy.
+pub async fn has_raw_copy(db: &mut Connection, image: &str) -> Result<bool, DbError> {
+    Ok(row(db, "SELECT id FROM images WHERE id = $1 AND raw_size > 0", values![image]).await?.is_some())
+}
+
+/// Records the bytes of the image's raw copy.
+pub async fn set_raw_size(db: &mut Connection, image: &str, size: u64) -> Result<(), DbError> {
+    let size = i64::try_from(size).unwrap_or(i64::MAX);
+    execute(db, "UPDATE images SET raw_size = $1 WHERE id = $2", values![size, image]).await.map(drop)
 }

@@ -12,7 +12,7 @@ import threading
 import zlib
 
 import pytest
-from framework import Sandbox, wait_until, wait_until_available
+from framework import Sandbox, run, wait_until, wait_until_available
 from framework.ova import FORMATS, convert, pack
 
 DISK = (bytes(510) + b"\x55\xaa" + random.Random(1).randbytes(4096)).ljust(128 << 10, b"\0")
@@ -195,6 +195,37 @@ def test_each_format_is_served_as_a_raw_disk(glance, disk_format, options):
 def test_half_a_disk_file_is_refused(glance, disk_format, options):
     file = convert(random.Random(1).randbytes(6 << 20), options)
     assert put(glance, f"{create(glance, disk_format)}/file", file[: len(file) // 2]).status_code == 415
+
+
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_a_qcow2_that_ends_before_or_inside_a_table_is_refused(glance, encrypted):
+    file = bytearray(convert(bytes(1 << 20) + DISK, "qcow2"))
+    crypt_method = 35
+    file[crypt_method] = encrypted
+    l1_table = int.from_bytes(file[40:48])
+    l2_table = int.from_bytes(file[l1_table + 1 : l1_table + 8])
+    image = create(glance, "qcow2")
+
+    for end in 512, l1_table, l1_table + 4, l2_table, l2_table + 8:
+        refused = put(glance, f"{image}/file", bytes(file[:end]))
+        assert refused.status_code == 415 and "truncated" in refused.text, end
+    assert put(glance, f"{image}/file", bytes(file)).ok
+
+
+@pytest.mark.parametrize("disk_format", ["qcow2", "vdi", "vhd", "vhdx", "vmdk"])
+def test_an_empty_disk_that_ends_with_its_table_is_complete(glance, tmp_path, disk_format):
+    run("qemu-img", "create", "-f", "vpc" if disk_format == "vhd" else disk_format, tmp_path / "disk", "5G")
+    assert put(glance, f"{create(glance, disk_format)}/file", (tmp_path / "disk").read_bytes()).ok
+
+
+def test_a_refused_vmdk_gets_advice(glance):
+    for declared, file, advice in [
+        ("raw", convert(DISK), "Upload it with --disk-format vmdk"),
+        ("vmdk", DISK, "-flat.vmdk file is a raw disk: upload it with --disk-format raw"),
+        ("vmdk", b'# Disk DescriptorFile\nRW 256 VMFS "disk-flat.vmdk"\n', "qemu-img convert"),
+    ]:
+        refused = put(glance, f"{create(glance, declared)}/file", file)
+        assert refused.status_code == 415 and advice in refused.text
 
 
 def test_a_vmdk_may_have_a_name_in_a_windows_code_page(glance):

@@ -206,6 +206,10 @@ async fn download_raw(
     let image = downloadable(&images, &context, &id).await?;
     let (size, mut pieces) = images.raw_disk(&image).await?;
     let first = pieces.try_next().await?;
+    // Compute stores what it downloads here. A user's download leaves no copy in the cloud.
+    if context.asker().roles.iter().any(|role| role.name == "service") {
+        images.charge_raw_copy(&image, size).await?;
+    }
     let headers = [(CONTENT_TYPE, BYTES.to_owned()), (CONTENT_LENGTH, size.to_string())];
     Ok((headers, Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))).into_response())
 }

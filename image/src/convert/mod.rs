@@ -97,8 +97,7 @@ impl Disk {
         disk.map_err(broken)
     }
 
-    /// Refuses a file that ends before one of its clusters starts. It reads only the tables.
-    pub async fn check_complete(&self, image: &dyn Device) -> Result<()> {
+    async fn check_tables(&self, image: &dyn Device) -> Result<()> {
         let is_missing = |entry: &[u8]| match (self.says)(entry) {
             Cluster::Zero => false,
             Cluster::At(at) | Cluster::Partial { at, .. } | Cluster::Packed { at, .. } => at >= image.size(),
@@ -109,9 +108,10 @@ impl Disk {
             clusters -= entries;
             let length = if table == 0 { 0 } else { entries * self.width as u64 };
             for start in (0..length).step_by(TABLE_PART as usize) {
-                let part = read(image, table.saturating_add(start), TABLE_PART.min(length - start)).await?;
+                let part =
+                    read_exact(image, table.saturating_add(start), TABLE_PART.min(length - start)).await?;
                 if part.chunks_exact(self.width).any(is_missing) {
-                    return Err(Error::Unsupported("The disk file is truncated. Copy it again.".into()));
+                    return Err(truncated());
                 }
                 tokio::task::yield_now().await;
             }
@@ -135,6 +135,28 @@ impl Disk {
             let _ = output.pieces.send(Err(error)).await;
         }
     }
+}
+
+/// Refuses a file that ends before one of its tables ends, or one of its clusters starts. It reads only the tables.
+pub async fn check_complete(image: &dyn Device, format: Format) -> Result<()> {
+    if format != Format::Qcow2 {
+        return Disk::open(image, format).await?.check_tables(image).await;
+    }
+
+    let head = read_exact(image, 0, image.size().clamp(qcow2::MIN_HEADER, SECTOR)).await?;
+    // Glance accepts a header without a valid layout.
+    let Ok(header) = qcow2::Header::parse_layout(&head) else { return Ok(()) };
+    let l1_table = read_exact(image, header.l1_offset, header.l1_entries * 8).await?;
+    header.disk(&l1_table).check_tables(image).await
+}
+
+async fn read_exact(image: &dyn Device, at: u64, length: u64) -> Result<Vec<u8>> {
+    let bytes = inspect::read(image, at, length).await?;
+    if bytes.len() as u64 == length { Ok(bytes) } else { Err(truncated()) }
+}
+
+fn truncated() -> Error {
+    Error::Unsupported("The disk file is truncated. Copy it again.".into())
 }
 
 /// A disk's bytes on their way to whoever stores them.

@@ -4,6 +4,8 @@ use kodiak_service::Result;
 
 use super::{Cluster, Disk, LARGEST_DIRECTORY, Packing, broken};
 
+/// Bytes of the shortest header, which is that of version 2.
+pub const MIN_HEADER: u64 = 72;
 /// Where offsets are in entries of tables.
 const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const PACKED: u64 = 1 << 62;
@@ -34,15 +36,21 @@ fn number(bytes: &[u8], at: usize, length: usize) -> u64 {
 impl Header {
     /// Refuses what cannot be converted.
     pub fn parse(bytes: &[u8]) -> Result<Header> {
+        let header = Header::parse_layout(bytes)?;
+        if number(bytes, 32, 4) != 0 {
+            return Err(broken("qcow2 encryption is not supported"));
+        }
+        Ok(header)
+    }
+
+    /// Also accepts an encrypted file, whose tables are not encrypted.
+    pub fn parse_layout(bytes: &[u8]) -> Result<Header> {
         let (version, bits) = (number(bytes, 4, 4), number(bytes, 20, 4));
         let features = if version > 2 { number(bytes, 72, 8) } else { 0 };
         let is_extended = features & EXTENDED != 0;
         let least = if is_extended { EXTENDED_BITS } else { 9 };
         if !bytes.starts_with(b"QFI\xfb") || !(least..=21).contains(&bits) {
             return Err(broken("the qcow2 header is missing or invalid"));
-        }
-        if number(bytes, 32, 4) != 0 {
-            return Err(broken("qcow2 encryption is not supported"));
         }
         let header = Header {
             size: number(bytes, 24, 8),

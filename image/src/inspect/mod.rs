@@ -23,6 +23,8 @@ pub const HEAD: usize = 64 << 10;
 const TAIL: u64 = 1536;
 /// Where ISO 9660 begins.
 const ISO: usize = 32 << 10;
+const VMDK_ADVICE: &str = "Check that the copy is complete. If your disk has several files or snapshots, merge them with \
+    `qemu-img convert -O qcow2 DISK.vmdk disk.qcow2`, and upload the result with --disk-format qcow2";
 
 words! {
     /// A format that is known by its bytes.
@@ -89,7 +91,22 @@ impl Format {
 pub fn check_head(head: &[u8], claimed: &str) -> Result<(), Refusal> {
     match Format::of(head) {
         found if found.may_be(claimed) => Ok(()),
-        found => Err(format!("Image disk_format {claimed} does not match stream data {}", found.word())),
+        found => Err(format!(
+            "Image disk_format {claimed} does not match stream data {}. {}",
+            found.word(),
+            mismatch_advice(found, claimed)
+        )),
+    }
+}
+
+fn mismatch_advice(found: Format, claimed: &str) -> String {
+    match found {
+        Format::Raw if claimed == "vmdk" => {
+            "An ESXi -flat.vmdk file is a raw disk: upload it with --disk-format raw.".into()
+        }
+        Format::Raw => "If the file is a raw disk, upload it with --disk-format raw.".into(),
+        Format::Qed => "Convert it with `qemu-img convert -O qcow2`.".into(),
+        _ => format!("Upload it with --disk-format {}.", found.word()),
     }
 }
 
@@ -143,7 +160,9 @@ fn check(format: Format, head: &[u8], tail: &[u8]) -> Result<Option<u64>, Refusa
         Format::Raw => Ok(None),
         Format::Ploop => ploop(head).map(Some),
         Format::Qcow2 => qcow2::check(head).map(Some),
-        Format::Vmdk => vmdk::check(head, tail).map(Some),
+        Format::Vmdk => {
+            vmdk::check(head, tail).map(Some).map_err(|refusal| format!("{refusal}. {VMDK_ADVICE}"))
+        }
         Format::Vhd => vhd::check(head, head),
         Format::Vdi => vdi(head).map(Some),
         Format::Iso => Ok(iso(head)),

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::images::load;
 use super::quotas::{QUOTAS, UPLOADING, charge, fits};
 use super::{Images, Payload, transition};
-use crate::convert::Disk;
+use crate::convert::check_complete;
 use crate::digests::{Algorithm, Digests};
 use crate::inspect::{Format, Uncached, check_head, inspect};
 use crate::model::{Content, Image, STORE, Status};
@@ -313,14 +313,7 @@ impl Images {
             Format::called(claimed)
         {
             let file = self.chunks.peek(written).random().await?;
-            let disk = match Disk::open(&file, format).await {
-                // QEMU reads a qcow2 file itself, also one that cannot be converted.
-                Err(error) if matches!(format, Format::Qcow2) && error.status().is_client_error() => {
-                    return Ok(size);
-                }
-                opened => opened?,
-            };
-            timeout(TABLE_CHECK, disk.check_complete(&file)).await.unwrap_or(Ok(()))?;
+            timeout(TABLE_CHECK, check_complete(&file, format)).await.unwrap_or(Ok(()))?;
         }
         Ok(size)
     }

@@ -6,13 +6,15 @@ use kodiak_service::quota::{Excess, Quotas, Resource, UNLIMITED, Usage};
 use kodiak_service::{Error, Result};
 
 use super::Images;
+use crate::model::Image;
 use crate::settings::QuotaSettings;
+use crate::store;
 
 /// Images.
 pub const COUNT: &str = "image_count_total";
 /// Images whose bytes are coming in.
 pub const UPLOADING: &str = "image_count_uploading";
-/// MiB of all images, in each store that has them, and of what came of uploads that were cut off.
+/// MiB of all images, in each store that has them, of their raw copies, and of what came of uploads that were cut off.
 pub const SIZE: &str = "image_size_total";
 /// MiB that wait to be imported.
 pub const STAGED: &str = "image_stage_total";
@@ -24,8 +26,8 @@ pub const QUOTAS: Quotas = Quotas {
         Resource {
             name: SIZE,
             limit: UNLIMITED,
-            used: "SELECT CAST(COALESCE(SUM(COALESCE(size, 0) * places + partial_size), 0) / 1048576 AS BIGINT) AS used
-                   FROM images WHERE owner = $1",
+            used: "SELECT CAST(COALESCE(SUM(COALESCE(size, 0) * places + partial_size + raw_size), 0) / 1048576 AS BIGINT)
+                   AS used FROM images WHERE owner = $1",
         },
         Resource {
             name: STAGED,
@@ -97,6 +99,32 @@ pub fn fits(before: &[Usage], charge: &[(&str, i64)]) -> Result<()> {
 }
 
 impl Images {
+    /// Charges the image's owner for its raw copy. All servers share one copy, so a second call charges nothing.
+    pub(crate) async fn charge_raw_copy(&self, image: &Image, size: u64) -> Result<()> {
+        let Some(owner) = image.owner.clone() else { return Ok(()) };
+        let charged = self.db.group((image.id.clone(), owner, size), |(id, owner, size), db| {
+            Box::pin(async move {
+                if !store::has_raw_copy(db, id).await? {
+                    QUOTAS.check(db, owner, &charge(*size, false)).await?;
+                    store::set_raw_size(db, id, *size).await?;
+                }
+                Ok(())
+            })
+        });
+        charged.await.map_err(|error| match error {
+            // The server may belong to another project, which must not learn the owner's usage.
+            Error::OverQuota { status, .. } => {
+                let message = format!(
+                    "A local root disk needs a raw copy of the image. Its {} MiB exceed the {SIZE} quota of the \
+                     image's project. Raise the quota, or use a root volume.",
+                    mebibytes(size)
+                );
+                Error::OverQuota { status, message }
+            }
+            other => other,
+        })
+    }
+
     /// What a project has, and may have.
     pub async fn usage(&self, project: &str) -> Result<Vec<Usage>> {
         let mut db = self.db.read().await?;
