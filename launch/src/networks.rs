@@ -37,7 +37,16 @@ pub(crate) struct Network {
     pub is_external: bool,
     /// By default only administrators see it.
     #[serde(rename = "provider:network_type")]
-    pub kind: Option<String>,
+    kind: Option<String>,
+    /// OpenStack's Neutron lacks this.
+    #[serde(default, rename = "kodiak:shared_overlay")]
+    shared_overlay: bool,
+}
+
+impl Network {
+    pub fn is_shared_overlay(&self) -> bool {
+        self.shared_overlay || (self.shared && matches!(self.kind.as_deref(), Some("geneve" | "vxlan")))
+    }
 }
 
 #[derive(Deserialize)]

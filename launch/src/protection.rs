@@ -35,6 +35,9 @@ pub struct Protection {
     pub last_backup_at: Option<String>,
     /// Its local disks and volumes.
     pub disks: Vec<ServerDisk>,
+    /// Settings that will not work as expected, such as a misspelt key or a schedule that exceeds the quota.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// A local disk or a volume of a server.

@@ -1,15 +1,19 @@
 //! Volumes that servers boot from, and their move into the object store.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Source;
-use crate::api::{Cloud, Error, Request, Result, VOLUME, choose, poll, unless};
-use crate::protection::Survives;
+use crate::api::{Cloud, Error, IMAGE, Request, Result, VOLUME, choose, poll, unless};
+use crate::protection::{RestorePoint, Survives};
 use crate::ssh::image_user;
+
+/// Compute takes two or three passes, 10 seconds apart, to delete a volume that its snapshots no longer keep.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A volume in the volume service.
 #[derive(Clone, Debug, Deserialize)]
@@ -83,6 +87,26 @@ impl Cloud {
     /// Waits until a volume has left `status`. Returns `None` if it no longer exists.
     pub(crate) async fn volume_after(&self, id: &str, status: &str) -> Result<Option<Volume>> {
         poll(|| self.find_volume_by_id(id), |found| found.as_ref().is_none_or(|it| it.status != status)).await
+    }
+
+    /// Whether the volume has snapshots, and all of them are parts of these snapshots of a server.
+    pub async fn is_kept_only_by(&self, volume: &Volume, points: &[RestorePoint]) -> Result<bool> {
+        let mut mappings: Vec<Value> = Vec::new();
+        for point in points {
+            let image: Value = self.fetch(Request::get(IMAGE, &["images", &point.id]), "").await?;
+            let text = image["block_device_mapping"].as_str().unwrap_or_default();
+            mappings.extend(serde_json::from_str::<Vec<Value>>(text).unwrap_or_default());
+        }
+
+        let snapshots: Vec<Value> = self.list(VOLUME, "snapshots", &[("volume_id", &volume.id)]).await?;
+        let is_part = |snapshot: &Value| mappings.iter().any(|it| it["snapshot_id"] == snapshot["id"]);
+        Ok(!snapshots.is_empty() && snapshots.iter().all(is_part))
+    }
+
+    /// Waits up to a minute for compute to delete a deleted server's volume. Returns whether it is gone.
+    pub async fn await_deletion(&self, volume: &Volume) -> Result<bool> {
+        let gone = poll(|| self.find_volume_by_id(&volume.id), |found: &Option<Volume>| found.is_none());
+        Ok(tokio::time::timeout(DELETION_TIMEOUT, gone).await.ok().transpose()?.is_some())
     }
 
     /// Moves a volume into the object store, unless it is there already, and waits for the copy.

@@ -103,9 +103,10 @@ PLANS = {
 
 
 @pytest.mark.parametrize("name", PLANS)
-def test_a_dry_run_needs_only_the_descriptor(run_import, name):
+def test_a_dry_run_shows_the_plan(run_import, name):
     ovf, expected = PLANS[name]
-    plan = json.loads(run_import(pack({"long" * 30 + ".ovf": ovf}, tarfile.GNU_FORMAT), "--dry-run").stdout)
+    disks = dict.fromkeys(["a.vmdk", "a", "b", "c", "d"], DISK)
+    plan = json.loads(run_import(pack({"long" * 30 + ".ovf": ovf, **disks}, tarfile.GNU_FORMAT), "--dry-run").stdout)
     assert {key: plan[key] for key in expected} == expected
 
 
@@ -118,7 +119,7 @@ def test_a_member_is_told_of_the_larger_flavor_and_the_lost_tpm(node, token, tmp
     keystone("PUT", f"/projects/{project}/users/{user}/roles/{role}")
     login = {"OS_USERNAME": "ann", "OS_PROJECT_NAME": "ann", "OS_PASSWORD": "a-long-password"}
     file = tmp_path / "vm.ova"
-    file.write_bytes(pack({"vm.ovf": descriptor(hardware=item(9, 1, ResourceSubType="vmware.vtpm"))}))
+    file.write_bytes(pack({"vm.ovf": descriptor(hardware=item(9, 1, ResourceSubType="vmware.vtpm")), "a.vmdk": DISK}))
 
     done = kodiak("server", "import", file, "--dry-run", OS_AUTH_URL=keystone.url, HOME=str(tmp_path), **login)
 
@@ -186,6 +187,16 @@ def test_a_bad_archive_is_refused_and_leaves_nothing(nova, images, run_import, t
     assert nova("GET", "/servers?name=wiki").json()["servers"] == []
 
 
+def test_a_dry_run_refuses_an_incomplete_or_damaged_archive(run_import):
+    for message, archive in [
+        ("truncated", with_disk(DISK)[:20_000]),
+        ("not in the archive", start()),
+        ("the manifest", pack({"vm.ovf": OVF, "a.vmdk": DISK, "vm.mf": manifest({"a.vmdk": b""})})),
+    ]:
+        done = run_import(archive, "--dry-run", check=False)
+        assert done.returncode == 1 and message in done.stderr, done.stderr
+
+
 @pytest.mark.parametrize("size, message", [(1 << 40, "does not match stream data"), (2 << 40, "size limit")])
 def test_a_refusal_ends_the_upload_of_a_large_disk(node, images, tmp_path, size, message):
     file = tmp_path / "vm.ova"
@@ -222,5 +233,6 @@ def test_a_damaged_descriptor_never_crashes_the_command(run_import):
     for _ in range(150):
         lines = with_sizes().splitlines()
         lines[generator.randrange(len(lines))] = generator.choice(lines).replace("2", "9" * generator.randrange(22))
-        statuses.add(run_import(start("\n".join(lines)), "--dry-run", check=False).returncode)
+        archive = pack({"vm.ovf": "\n".join(lines), "a.vmdk": DISK})
+        statuses.add(run_import(archive, "--dry-run", check=False).returncode)
     assert statuses == {0, 1}

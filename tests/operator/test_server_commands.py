@@ -7,7 +7,7 @@ import struct
 import subprocess
 
 import pytest
-from framework import Api, Sandbox, wait_until
+from framework import Api, Sandbox, run, wait_until
 from framework.api import log_in, wait_until_available
 
 PASSWORD = "a-long-password"
@@ -17,8 +17,8 @@ ISO = bytes(32768) + struct.pack("<80sI44xH1918x", b"\x01CD001\x01", 17, 2048)
 numbers = itertools.count()
 
 
-def start(node, *options):
-    node.up("--services", "image,volume,compute", *options)
+def start(node, *options, services="image,volume,compute"):
+    node.up("--services", services, *options)
     node.configure("compute.hypervisor", driver="test")
     node.configure("compute", ram_allocation_ratio=100, cpu_allocation_ratio=100, disk_allocation_ratio=100)
     return node.restart()
@@ -162,6 +162,30 @@ def test_nothing_is_lost_without_a_confirmation(member):
 
 
 @pytest.mark.long
+def test_deleting_with_snapshots_names_the_root_volume_only_if_it_remains(member):
+    for name in "web", "db":
+        member.launch(f"disk {name} --root-disk store")
+        member.text(f"server snapshot {name} first")
+    kept = member.root("db")["volume_id"]
+    snapshot = member.cinder.create("/snapshots", snapshot={"volume_id": kept, "force": True})
+    wait_until_available(member.cinder, "snapshot", snapshot["id"])
+
+    assert "volume db-root (until its snapshots are gone)" in member.text("server delete db --snapshots --yes")
+    assert member.text("server delete web --snapshots --yes") == "Deleted web.\n"
+    assert [it["id"] for it in member.cinder("GET", "/volumes").json()["volumes"]] == [kept]
+
+
+def test_launching_a_file_names_the_command_that_takes_it(member, tmp_path):
+    for name, advice in [
+        ("old.vmdk", "openstack image create --file {} --disk-format vmdk old\n  kodiak launch old web"),
+        ("old.ova", "kodiak server import {} web"),
+    ]:
+        file = tmp_path / name
+        file.touch()
+        assert advice.format(file) in member.error(f"launch --no-network {file} web")
+
+
+@pytest.mark.long
 def test_a_shared_name_needs_an_id(member):
     first = member.launch("disk web")
     second = member.launch("disk other")
@@ -233,7 +257,8 @@ def test_disks_move_into_the_store(member):
         assert member.json("volume move-to-store data")["survives"] == "nothing"
     assert [it["in_store"] for it in member.json("server show web")["protection"]["disks"]] == [False, True]
     for _ in range(2):
-        assert member.text("server move-to-store web") == "web is in the object store. It survives no disk failure.\n"
+        moved = member.text("server move-to-store web")
+        assert moved == "web is in the object store. Durability: lost if a disk fails.\n"
 
     assert [it["in_store"] for it in member.json("server show web")["protection"]["disks"]] == [True, True]
     member.text("server start web")
@@ -275,3 +300,23 @@ def test_a_store_that_survives_a_disk_gets_the_root_disks_unless_the_user_choose
     assert member.root(member.launch("first e"))["in_store"]
     assert "needs 2 GiB" in member.error("launch --no-network large f --flavor m1.tiny")
     assert "cannot have a local root" in member.error("launch --no-network disk f --ha --root-disk local")
+
+
+@pytest.mark.long
+def test_a_shared_overlay_network_has_a_login_only_with_a_router(new_node, tmp_path):
+    node = start(new_node(), "--devices", 1, services="image,volume,network,compute")
+    member = Member(node)
+    neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": node.admin_token()})
+    network = neutron.create("/networks", network={"name": "lab", "shared": True})["id"]
+    subnet = neutron.create("/subnets", subnet={"network_id": network, "cidr": "10.9.0.0/24", "ip_version": 4})["id"]
+    run("ssh-keygen", "-t", "ed25519", "-N", "", "-f", tmp_path / "key")
+    launch = f"launch --key {tmp_path}/key.pub disk"
+
+    done = member.run(f"{launch} web")
+    assert (done.returncode, done.stdout) == (0, "web is running.\n")
+    assert "lab, which has no router" in done.stderr
+
+    [public] = neutron("GET", "/networks?router:external=true").json()["networks"]
+    router = neutron.create("/routers", router={"external_gateway_info": {"network_id": public["id"]}})["id"]
+    neutron("PUT", f"/routers/{router}/add_router_interface", json={"subnet_id": subnet})
+    assert "To log in" in member.text(f"{launch} db")

@@ -1,10 +1,10 @@
 //! `kodiak launch`: creates a server that is reachable by ssh.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
-use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, RootDisk, Server};
+use kodiak_launch::{Cloud, Key, NetworkChoice, POLL_INTERVAL, RootDisk, Server, Source};
 use kodiak_node::config::endpoints::shell_word;
 use kodiak_node::operator;
 use kodiak_node::output::{complain, say};
@@ -103,7 +103,7 @@ impl Launch {
         );
         let mut launch = match self.boot_volume {
             true => kodiak_launch::Launch::from_volume(&self.name, &cloud.find_volume(&self.image).await?),
-            false => kodiak_launch::Launch::new(&self.name, cloud.find_source(&self.image).await?),
+            false => kodiak_launch::Launch::new(&self.name, self.source(&cloud).await?),
         };
         (launch.key, launch.user_data) = (key, user_data.unwrap_or_default());
         (launch.flavor, launch.security_groups) = (self.flavor.clone(), self.security_group.clone());
@@ -145,6 +145,16 @@ impl Launch {
         Ok(())
     }
 
+    async fn source(&self, cloud: &Cloud) -> Result<Source> {
+        let file = Path::new(&self.image);
+        match cloud.find_source(&self.image).await {
+            Err(error) if error.status == StatusCode::BAD_REQUEST && file.is_file() => {
+                bail!("{error}\n{}", advice_for_file(file, &self.name))
+            }
+            found => Ok(found?),
+        }
+    }
+
     async fn finish(
         &self,
         cloud: &Cloud,
@@ -158,9 +168,14 @@ impl Launch {
         while cloud.server(&server.id).await?.is_building()? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        allowed.with_context(|| {
-            format!("{name} is running, but not reachable; `kodiak ssh --allow` tries again")
-        })?;
+        match allowed {
+            Err(error) if error.status == StatusCode::UNPROCESSABLE_ENTITY => {
+                complain(format_args!("Warning: {error}"))
+            }
+            other => other.with_context(|| {
+                format!("{name} is running, but not reachable; `kodiak ssh --allow` tries again")
+            })?,
+        }
         let login = cloud.login(&cloud.server(&server.id).await?).await?;
         match &login {
             _ if self.json => {}
@@ -222,6 +237,25 @@ impl Launch {
             options.into_iter().filter_map(|(flag, it)| Some(format!("{flag} {} ", it?))).collect();
         format!("kodiak ssh {options}{}", shell_word(server.ssh_name()))
     }
+}
+
+fn advice_for_file(file: &Path, server: &str) -> String {
+    let extension = file.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let image = shell_word(file.file_stem().unwrap_or_default());
+    let file = shell_word(file);
+    let server = shell_word(server);
+    let format = match extension.as_str() {
+        "ova" => {
+            return format!("To start a server from this file, run:\n  kodiak server import {file} {server}");
+        }
+        known @ ("iso" | "qcow2" | "vdi" | "vhd" | "vhdx" | "vmdk") => known,
+        _ => "raw",
+    };
+    format!(
+        "To start a server from this file, upload it first:\n  \
+         openstack image create --file {file} --disk-format {format} {image}\n  \
+         kodiak launch {image} {server}"
+    )
 }
 
 async fn wait_for_image(cloud: &Cloud, image: &str, name: &str) -> Result<()> {

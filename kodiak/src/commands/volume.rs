@@ -28,7 +28,7 @@ pub fn run(VolumeCommand::MoveToStore { volume, options }: VolumeCommand) -> Res
         let survives = cloud.move_volume_to_store(&volume).await?;
 
         let name = printable(volume.label());
-        let text = format!("{name} is in the object store. It survives {}.", survival(survives));
+        let text = format!("{name} is in the object store. Durability: {}.", survival(survives));
         options.print(&json!({ "id": volume.id, "name": volume.name, "survives": survives }), &text);
         Ok(())
     })

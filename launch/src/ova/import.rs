@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::archive::Entry;
 use super::descriptor::Machine;
-use super::{Data, Ova, Plan, invalid};
+use super::{Data, Ova, Plan};
 use crate::api::{COMPUTE, IMAGE, Request, poll, unless};
 use crate::{Cloud, Error, Named, Result, Server, Source};
 
@@ -68,18 +68,7 @@ impl Cloud {
         sender: &dyn Upload,
         images: &mut Images,
     ) -> Result<()> {
-        while let Some(entry) = ova.archive.next_file().await? {
-            let index = ova.machine.disks.iter().position(|disk| disk.file.as_ref() == Some(&entry.name));
-            let Some(index) = index else {
-                if entry.has_extension(".mf") {
-                    ova.manifest.read(&mut ova.archive).await?;
-                }
-                continue;
-            };
-            if images.contains_key(&entry.name) || entry.size == 0 {
-                return Err(invalid(format!("{:?} is empty or occurs twice", entry.name)));
-            }
-
+        while let Some((index, entry)) = ova.next_disk().await? {
             let head = ova.archive.read_at_least(SIGNATURE).await?;
             let mut image = if index == 0 { plan.properties(&ova.machine) } else { json!({}) };
             image["name"] = format!("{:.240}-disk{}", plan.name, index + 1).into();
@@ -100,10 +89,7 @@ impl Cloud {
             };
             tokio::try_join!(copy(ova, &entry, head.into(), pieces), upload)?;
         }
-        match ova.machine.disks.iter().flat_map(|disk| &disk.file).find(|file| !images.contains_key(*file)) {
-            Some(file) => Err(invalid(format!("the disk {file:?} is not in the archive"))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     async fn create_imported(&self, machine: &Machine, plan: &Plan, images: &Images) -> Result<String> {

@@ -25,7 +25,7 @@ pub use import::{Imported, Upload};
 pub use plan::{DISK_BUSES, NIC_MODELS, Options, Plan};
 
 use crate::{Error, Result};
-use archive::Archive;
+use archive::{Archive, Entry};
 use descriptor::Machine;
 use manifest::Manifest;
 
@@ -40,6 +40,8 @@ pub struct Ova {
     archive: Archive,
     machine: Machine,
     manifest: Manifest,
+    /// The disk files that the archive has had so far.
+    found: Vec<String>,
 }
 
 impl Ova {
@@ -57,7 +59,7 @@ impl Ova {
                 if machine.disks.iter().flat_map(|disk| &disk.file).any(|file| skipped.contains(file)) {
                     break;
                 }
-                return Ok(Ova { archive, machine, manifest });
+                return Ok(Ova { archive, machine, manifest, found: Vec::new() });
             }
             if entry.has_extension(".mf") {
                 manifest.read(&mut archive).await?;
@@ -65,6 +67,40 @@ impl Ova {
             skipped.push(entry.name);
         }
         Err(invalid("it does not start with an .ovf file of less than 4 MiB. Pack that before the disks"))
+    }
+
+    /// Reads the rest, and checks that it has every disk in full and matches its manifest.
+    pub async fn verify(mut self) -> Result<()> {
+        while let Some((_, entry)) = self.next_disk().await? {
+            let mut hashers = self.manifest.hashers();
+            while let Some(piece) = self.archive.read().await? {
+                hashers.iter_mut().for_each(|hasher| hasher.update(&piece));
+            }
+            self.manifest.record(&entry.name, hashers)?;
+        }
+        Ok(())
+    }
+
+    /// Skips to the next disk file, and returns it with the disk's index. At the end, a missing disk is an error.
+    async fn next_disk(&mut self) -> Result<Option<(usize, Entry)>> {
+        while let Some(entry) = self.archive.next_file().await? {
+            let index = self.machine.disks.iter().position(|disk| disk.file.as_ref() == Some(&entry.name));
+            let Some(index) = index else {
+                if entry.has_extension(".mf") {
+                    self.manifest.read(&mut self.archive).await?;
+                }
+                continue;
+            };
+            if self.found.contains(&entry.name) || entry.size == 0 {
+                return Err(invalid(format!("{:?} is empty or occurs twice", entry.name)));
+            }
+            self.found.push(entry.name.clone());
+            return Ok(Some((index, entry)));
+        }
+        match self.machine.disks.iter().flat_map(|disk| &disk.file).find(|file| !self.found.contains(*file)) {
+            Some(file) => Err(invalid(format!("the disk {file:?} is not in the archive"))),
+            None => Ok(None),
+        }
     }
 
     /// Discards the rest. A browser shows no response until it has sent its whole file.

@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use kodiak_launch::{Action, Cloud, Protection, Server, ServerDisk};
+use kodiak_launch::{Action, Cloud, Protection, Server, ServerDisk, Volume};
+use kodiak_node::output::complain;
 use kodiak_node::transfers::printable;
 use serde_json::json;
 
@@ -144,7 +145,11 @@ impl Selected<'_> {
     }
 
     pub async fn move_to_store(mut self) -> Result<()> {
-        let is_stored = |it: &Protection| !it.disks.is_empty() && it.disks.iter().all(|disk| disk.in_store);
+        // An ephemeral disk always stays on its host.
+        let is_stored = |it: &Protection| {
+            !it.disks.is_empty()
+                && it.disks.iter().all(|disk| disk.in_store || (disk.volume_id.is_none() && !disk.is_root()))
+        };
         let mut protection = self.cloud.protection(&self.server).await?;
         if !is_stored(&protection) {
             let status = &self.server.status;
@@ -163,7 +168,12 @@ impl Selected<'_> {
         );
 
         let survives = survival(protection.survives);
-        let text = format!("{} is in the object store. It survives {survives}.", self.name());
+        let rest = if protection.disks.iter().all(|disk| disk.in_store) {
+            ""
+        } else {
+            ", except for its ephemeral disk"
+        };
+        let text = format!("{} is in the object store{rest}. Durability: {survives}.", self.name());
         let mut json = summary(&self.server);
         json["protection"] = json!(protection);
         self.options.print(&json, &text);
@@ -184,7 +194,15 @@ impl Selected<'_> {
 
         // The server goes first, so that a refusal leaves its snapshots.
         let deleted = self.cloud.delete_server(&self.server).await;
-        let volumes = deleted.with_context(|| format!("cannot delete {}", self.name()))?;
+        let mut volumes = deleted.with_context(|| format!("cannot delete {}", self.name()))?;
+        let is_doomed =
+            |volume: &Volume| disks.iter().any(|disk| disk.volume_id.as_ref() == Some(&volume.id));
+        let mut released = Vec::new();
+        for volume in &volumes {
+            if is_doomed(volume) && self.cloud.is_kept_only_by(volume, &snapshots).await? {
+                released.push(volume.clone());
+            }
+        }
         for snapshot in &snapshots {
             let deleted = self.cloud.delete_snapshot(snapshot).await;
             deleted.with_context(|| {
@@ -192,10 +210,16 @@ impl Selected<'_> {
             })?;
         }
 
+        for volume in &released {
+            complain(format_args!("Deleting the volume {}", printable(volume.label())));
+            if self.cloud.await_deletion(volume).await? {
+                volumes.retain(|it| it.id != volume.id);
+            }
+        }
+
         let mut remaining = Vec::new();
         for volume in &volumes {
-            let is_doomed = disks.iter().any(|disk| disk.volume_id.as_ref() == Some(&volume.id));
-            let note = if is_doomed && volume.status == "available" {
+            let note = if is_doomed(volume) && volume.status == "available" {
                 "until its snapshots are gone"
             } else {
                 &volume.status

@@ -39,7 +39,7 @@ pub struct Import {
     file: PathBuf,
     /// The server's name. Default: the exported machine's.
     name: Option<String>,
-    /// Show the server and what is not carried over, and import nothing.
+    /// Show the server and what is not carried over, check that the archive is complete, and import nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -92,9 +92,12 @@ impl Import {
             complain(format_args!("{}", describe(&plan)));
         }
 
-        if !self.dry_run {
+        if self.dry_run {
+            reader.watch("Checking MiB", ova.verify()).await?;
+        } else {
             self.confirmation.ask("The disks will be uploaded, and the server started.")?;
-            let imported = reader.watch(cloud.import_ova(&mut ova, &plan, &*session)).await?;
+            let imported =
+                reader.watch("Uploading MiB", cloud.import_ova(&mut ova, &plan, &*session)).await?;
             complain(format_args!("Creating the volumes and starting {}", plan.name));
             tokio::select! {
                 finished = cloud.finish_import(&imported) => finished?,
@@ -106,7 +109,9 @@ impl Import {
         }
         if self.json {
             say!("{result:#}");
-        } else if !self.dry_run {
+        } else if self.dry_run {
+            say!("The archive is complete. Nothing was imported.");
+        } else {
             say!("{} is running. Open its console in the dashboard to check that it has booted.", plan.name);
         }
         Ok(())
@@ -179,8 +184,8 @@ impl Reader {
     }
 
     /// Shows the progress. Ctrl-C fails the stream, so that the import deletes its images. A second one stops at once.
-    async fn watch<T>(&self, import: impl Future<Output = Result<T, Error>>) -> Result<T> {
-        let progress = Progress::new("Uploading MiB", 0);
+    async fn watch<T>(&self, label: &str, import: impl Future<Output = Result<T, Error>>) -> Result<T> {
+        let progress = Progress::new(label, 0);
         let show = || progress.set(self.position.load(Ordering::Relaxed) >> 20, self.size >> 20);
         let mut import = Box::pin(import);
         let mut interrupted_twice = Box::pin(async {

@@ -82,13 +82,13 @@ pub fn is_snapshot(point: &RestorePoint) -> bool {
     point.kind == "snapshot"
 }
 
-/// Completes "It survives ...".
+/// The words are those of the dashboard.
 pub fn survival(survives: Survives) -> &'static str {
     match survives {
-        Survives::Nothing => "no disk failure",
-        Survives::Disk => "the loss of any one disk",
-        Survives::Node => "the loss of any one node",
-        _ => "what its backend does (unknown)",
+        Survives::Nothing => "lost if a disk fails",
+        Survives::Disk => "survives a disk failure",
+        Survives::Node => "survives a node failure",
+        _ => "unknown (depends on the backend)",
     }
 }
 
@@ -114,11 +114,12 @@ fn facts(server: &Server, protection: &Protection) -> String {
         ["Status".into(), status(server)],
         ["Flavor".into(), server.flavor_name().into()],
         ["Addresses".into(), server.addresses().join(", ")],
-        ["Survives".into(), survival(protection.survives).into()],
+        ["Durability".into(), survival(protection.survives).into()],
         ["Highly available".into(), if protection.highly_available { "yes" } else { "no" }.into()],
         ["Backup schedule".into(), protection.backup_schedule.as_deref().unwrap_or("none").into()],
         ["Last backup".into(), protection.last_backup_at.as_deref().map_or("never".into(), minute)],
     ];
+    rows.extend(protection.warnings.iter().map(|text| ["Warning".into(), text.clone()]));
     if let Some(fault) = server.fault() {
         rows.push(["Fault".into(), fault.into()]);
     }
@@ -126,7 +127,7 @@ fn facts(server: &Server, protection: &Protection) -> String {
 }
 
 fn disk_table(disks: &[ServerDisk]) -> String {
-    let mut rows = vec![["DISK", "SIZE", "VOLUME", "STORAGE", "SURVIVES"].map(String::from)];
+    let mut rows = vec![["DISK", "SIZE", "VOLUME", "STORAGE", "DURABILITY"].map(String::from)];
     for disk in disks {
         let storage = match &disk.volume_id {
             None => "local",
