@@ -12,6 +12,8 @@ from database_clouds import sqlite
 from nodes import wait_until
 from stores import advice, assert_stored, cluster, configure, fill, metric, summary
 from test_cluster_services import OCTETS, create, needs_qemu, qemu_io
+from test_server_commands import Member
+from test_server_commands import start as start_compute
 
 SECRET = {"KODIAK_PASSPHRASE": "correct horse"}
 
@@ -170,3 +172,24 @@ def test_the_newest_database_backup_has_every_chunk_of_an_overwritten_volume(new
     copies = re.findall(r"\S+Z$", new.cli("identity", "restore", "--copy", "none", check=False).stderr, re.M)
     qemu_io(new.up().cinder(new.admin_token()), volume, "read -P 3 0 1M")
     assert sum(datetime.fromisoformat(it) > start for it in copies) == 1, "an extra copy replaces the previous one"
+
+
+@pytest.mark.long
+def test_a_restore_names_the_servers_that_lost_their_root_disks(new_node, root):
+    node = start_compute(new_node(), "--devices", 1)
+    member = Member(node)
+    local = member.launch("disk local --root-disk local")
+    member.launch("disk stored --root-disk store")
+    member.launch("disk deleted --root-disk local")
+    member.text("server delete deleted --yes")
+    node.restart().cli("recovery", "create", root / "kit", **SECRET)
+    wait_until("the database has a backup", lambda: metric(node, "kodiak_state_copied_seconds"))
+    shutil.copytree(node.folder / "servers" / local, root / "saved")
+
+    new = new_node("new")
+    done = new.cli("recovery", "restore", root / "kit", *take_disks(node, root / "disks"), **SECRET)
+
+    assert re.findall(r"(?m)^  (.*)", done.stderr) == [f'{local} "local" (root disk)']
+    assert local in new.cli("identity", "restore").stderr
+    shutil.copytree(root / "saved", new.folder / "servers" / local)
+    assert "local disks" not in new.cli("identity", "restore").stderr

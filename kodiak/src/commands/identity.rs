@@ -11,6 +11,7 @@ use kodiak_node::control_plane::backup::{self, Backups};
 use kodiak_node::control_plane::{binding, identity};
 use kodiak_node::object_plane::open;
 use kodiak_node::output::say;
+use kodiak_node::recovery::lost_disks;
 use kodiak_node::{audit, operator};
 use kodiak_volume::BackendSettings;
 
@@ -97,7 +98,8 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
         "Restored backup {restored}. The previous database is in {}.replaced.",
         settings.database.file.display()
     );
-    mark_empty_backends(&settings)
+    mark_empty_backends(&settings)?;
+    lost_disks::report(&settings)
 }
 
 /// A restored database can list volumes whose files are gone. An empty folder would then be taken for an unmounted one.

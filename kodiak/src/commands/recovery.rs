@@ -12,7 +12,7 @@ use kodiak_node::control_plane::backup::{self, Backups};
 use kodiak_node::object_plane::open;
 use kodiak_node::output::{complain, say};
 use kodiak_node::recovery::kit::{self, Kit};
-use kodiak_node::recovery::restore;
+use kodiak_node::recovery::{lost_disks, restore};
 
 const MIN_PASSPHRASE: usize = 8;
 
@@ -154,6 +154,7 @@ fn restore(options: &Options, disks: &[PathBuf]) -> Result<()> {
     if uses_sqlite(&settings) && !settings.database.file.exists() {
         restore_database(&folder, &settings)?;
     }
+    lost_disks::report(&settings)?;
     say!(
         "Check the listen addresses in {}, then run: kodiak up --data {}",
         config.display(),

@@ -5,5 +5,6 @@
 
 mod cipher;
 pub mod kit;
+pub mod lost_disks;
 pub mod mirror;
 pub mod restore;
