@@ -149,3 +149,19 @@ def test_content_encoding_is_kept_as_sent(s3, bucket):
     for sent, kept in ("br, gzip", "br, gzip"), ("aws-chunked, gzip", "gzip"), ("aws-chunked", None):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentEncoding=sent)
         assert s3.head_object(Bucket=bucket, Key="k").get("ContentEncoding") == kept
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
+def test_s3_control_is_refused_so_that_terraform_falls_back(store, s3, method):
+    if "v20180820" not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]:
+        s3.create_bucket(Bucket="v20180820")
+    same_path = {"Bucket": "v20180820", "Key": "tags/arn:aws:s3:::files"}
+    s3.put_object(**same_path, Body=b"kept")
+
+    signer = Signer(store.endpoints["s3"])
+    path = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Afiles"
+    response = signer.send(method, path, signer.headers(method, path, UNSIGNED, {"x-amz-account-id": "123456789012"}))
+
+    assert response.status == 405
+    assert b"<ErrorResponse><Error><Code>MethodNotAllowed<" in response.body
+    assert s3.get_object(**same_path)["Body"].read() == b"kept"
