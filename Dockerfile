@@ -8,17 +8,20 @@ ARG KODIAK_COMMIT=""
 ARG TARGETPLATFORM
 WORKDIR /src
 COPY . .
+# Podman 4.3 empties the whole stage after a mount at the default cache directory, /root/.cache/kodiak.
+ENV KODIAK_CACHE=/cache CARGO_TARGET_DIR=/build
 # RocksDB and the dependencies are cached between builds. Cargo detects changes by file times, which say nothing about
 # another checkout's build, so Kodiak's own crates are always compiled. scripts/jobs fits the build to the memory.
-RUN --mount=type=cache,id=kodiak-rocksdb-${TARGETPLATFORM},target=/root/.cache/kodiak,sharing=locked \
+RUN --mount=type=cache,id=kodiak-rocksdb-${TARGETPLATFORM},target=/cache,sharing=locked \
     --mount=type=cache,id=kodiak-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=kodiak-target-${TARGETPLATFORM},target=/build,sharing=locked \
-    find . -type f -exec touch {} + && CARGO_TARGET_DIR=/build make standalone && cp -R /build/standalone /out
+    find . -type f -exec touch {} + && make standalone && cp -R /build/standalone /out
 
 FROM scratch AS prebuilt
 COPY . /out
 
-FROM ${BINARY} AS binary
+# Podman 4.3 ignores the default of an ARG when it decides which stages to build.
+FROM ${BINARY:-compiled} AS binary
 
 # The image gets only the binary, its libraries, CA certificates, and BusyBox for `exec` and `kubectl cp`.
 FROM ${BASE} AS files
