@@ -8,9 +8,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 
+def cgroup_parent() -> str | None:
+    """In version 1 of cgroups, a child group keeps a container within the caller's own memory limit."""
+    groups = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    return next((path for _, controller, path in groups if controller == "memory"), None)
+
+
 class Podman:
     def __init__(self, folder: Path, archive: Path) -> None:
-        state = [f"--{name}={folder / name}" for name in ("root", "runroot", "tmpdir")]
+        state = [f"--{name}={folder / name}" for name in ("root", "runroot", "tmpdir", "network-config-dir")]
         self.command = ["podman", *state, "--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=file"]
         # podman 4.3 misreads a compressed archive.
         (folder / "image.tar").write_bytes(gzip.decompress(archive.read_bytes()))
@@ -24,9 +30,7 @@ class Podman:
 
     def create(self, name: str, *options: str, arguments: tuple[str, ...] = (), network: str = "host") -> None:
         """The container has a read-only root and no capabilities. `host` is the caller's network namespace."""
-        # In version 1 of cgroups, a child group keeps the container within the caller's own memory limit.
-        groups = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-        parent = [f"--cgroup-parent={path}" for _, controller, path in groups if controller == "memory"]
+        parent = [f"--cgroup-parent={path}"] if (path := cgroup_parent()) else []
         limits = ["--read-only", "--cap-drop=all", "--security-opt=no-new-privileges", "--ulimit=host", *parent]
         own = [f"--name={name}", f"--network={network}", "--pull=never", "--log-driver=k8s-file", "--http-proxy=false"]
         self("create", *own, *limits, *options, self.image, *arguments)

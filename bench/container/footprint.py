@@ -17,14 +17,40 @@ from engine import Podman, loaded
 
 LOADS = [("4KiB", 64, 20_000), ("256KiB", 64, 2000), ("512KiB", 16, 1000), ("8MiB", 8, 64), ("8MiB", 64, 64),
          ("64MiB", 4, 8), ("1GiB", 1, 1)]
+DECLARED = 100
+ROUNDS = 5
 
 
-def start(podman: Podman, services: str) -> float:
-    """Returns the seconds from `podman start` until a new store with two buckets is ready."""
+def declare(folder: Path) -> list[str]:
+    """Declares versioned buckets, each with a user who has a key and a policy. Returns the container's options."""
+    lifecycle = {"Rules": [{"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 30}}]}
+    options = [f"--volume={folder}/store.json:/store.json:ro", "--env=KODIAK_APPLY=/store.json"]
+    buckets = {}
+    users = {}
+    for number in range(DECLARED):
+        name = f"team-{number}"
+        statement = {"Effect": "Allow", "Action": "s3:*", "Resource": f"arn:aws:s3:::{name}/*"}
+        buckets[name] = {"versioning": True, "lifecycle": lifecycle}
+        users[name] = {
+            "inline_policies": {"own-bucket": {"Version": "2012-10-17", "Statement": [statement]}},
+            "keys": [{"access_key": name, "secret_key": {"env": f"SECRET_{number}"}}],
+        }
+        options.append(f"--env=SECRET_{number}={secrets.token_hex()}")
+
+    (folder / "store.json").write_text(json.dumps({"buckets": buckets, "users": users}))
+    (folder / "store.json").chmod(0o644)
+    return options
+
+
+def first_start(podman: Podman, *options: str) -> float:
     podman.clear()
-    variables = {"SERVICES": services, "BUCKETS": "one,two", "ACCESS_KEY": "bench", "SECRET_KEY": secrets.token_hex()}
-    environment = [f"--env=KODIAK_{name}={value}" for name, value in variables.items()]
-    podman.create("node", "--memory=256m", "--memory-swap=256m", *environment)
+    keys = ["--env=KODIAK_ACCESS_KEY=bench", f"--env=KODIAK_SECRET_KEY={secrets.token_hex()}"]
+    podman.create("node", "--memory=256m", "--memory-swap=256m", *keys, *options)
+    return start(podman)
+
+
+def start(podman: Podman) -> float:
+    """Returns the seconds from `podman start` until the store is ready."""
     begun = time.monotonic()
     podman("start", "node")
     while time.monotonic() - begun < 60:
@@ -32,6 +58,23 @@ def start(podman: Podman, services: str) -> float:
             return time.monotonic() - begun
         time.sleep(0.005)
     raise RuntimeError(podman.log("node"))
+
+
+def time_declared_starts(podman: Podman, folder: Path) -> None:
+    options = declare(folder)
+    first = []
+    later = []
+    for _ in range(ROUNDS):
+        first.append(first_start(podman, *options))
+        names = set(re.findall(r"team-\d+", podman("exec", "node", "kodiak", "export").stdout))
+        if len(names) != DECLARED:
+            raise RuntimeError(f"only {len(names)} of {DECLARED} names exist: {podman.log('node')}")
+        podman("stop", "node")
+        later.append(start(podman))
+
+    for which, times in ("first", first), ("later", later):
+        seconds = statistics.median(times)
+        print(f"{which} start with {DECLARED} declared buckets and users: ready after {seconds:.2f} s", flush=True)
 
 
 def run_loads(podman: Podman, bench: Path, folder: Path) -> None:
@@ -57,8 +100,10 @@ def main() -> None:
     given = parser.parse_args()
     print(f"image: {given.image.stat().st_size / 1e6:.1f} MB compressed")
     with loaded(given.image) as podman, tempfile.TemporaryDirectory() as folder:
+        time_declared_starts(podman, Path(folder))
         for services in "dashboard", "none":
-            seconds = statistics.median(start(podman, services) for _ in range(5))
+            options = [f"--env=KODIAK_SERVICES={services}", "--env=KODIAK_BUCKETS=one,two"]
+            seconds = statistics.median(first_start(podman, *options) for _ in range(ROUNDS))
             print(f"first start with KODIAK_SERVICES={services}: ready after {seconds:.2f} s", flush=True)
         run_loads(podman, given.programs / "kodiak-bench", Path(folder))
 

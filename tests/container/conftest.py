@@ -27,7 +27,7 @@ def podman(engine):
     engine.clear()
 
 
-def client(host="127.0.0.1", access_key="admin"):
+def client(host="127.0.0.1", access_key="admin", secret=SECRET):
     config = Config(proxies={}, retries={"max_attempts": 0}, max_pool_connections=64)
-    keys = {"aws_access_key_id": access_key, "aws_secret_access_key": SECRET}
+    keys = {"aws_access_key_id": access_key, "aws_secret_access_key": secret}
     return boto3.client("s3", endpoint_url=f"http://{host}:9000", region_name="auto", config=config, **keys)

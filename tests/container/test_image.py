@@ -5,14 +5,14 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 
 from conftest import SECRET, client
-from nodes import Api, wait_until
+from framework import Api, run, wait_until
 
 KEYS = ["--env=KODIAK_ACCESS_KEY=admin", f"--env=KODIAK_SECRET_KEY={SECRET}", "--env=KODIAK_BUCKETS=one"]
 VOLUME = "--volume=data:/data"
 
 
-def start(podman, name, *options):
-    podman.create(name, VOLUME, *options)
+def start(podman, name, *options, volume=VOLUME):
+    podman.create(name, volume, *options)
     podman("start", name)
     wait_until("it is healthy", lambda: podman("healthcheck", "run", name, check=False).returncode == 0)
 
@@ -37,6 +37,26 @@ def test_data_outlives_a_killed_container_and_new_keys(podman):
     podman("stop", "second")
     assert podman("wait", "second").stdout == "0\n"
     assert not any(SECRET in podman.log(name) for name in ("first", "twin", "second"))
+
+
+def test_any_user_of_group_0_can_run_it_as_on_openshift(root, podman):
+    # Unlike a volume, which podman gives to the container's user, this keeps the image's owner and mode.
+    image = podman("image", "mount", podman.image).stdout.strip()
+    data = root / "data"
+    run("cp", "--archive", f"{image}/data", data)
+    podman("image", "unmount", podman.image)
+
+    start(podman, "node", *KEYS, "--user=1000660000:0", volume=f"--volume={data}:/data")
+    client().put_object(Bucket="one", Key="k", Body=b"kept")
+    podman("rm", "--force", "node")
+
+    # The kubelet does this to a volume at each start, for the pod's fsGroup.
+    run("chmod", "--recursive", "g+rwX", data)
+    start(podman, "node", *KEYS, "--user=1000660000:0", volume=f"--volume={data}:/data")
+    assert client().get_object(Bucket="one", Key="k")["Body"].read() == b"kept"
+    podman("exec", "node", "kodiak", "check")
+    assert "sudo" not in podman.log("node")
+    assert data.stat().st_uid == 10001
 
 
 def test_generated_secrets_stay_out_of_the_log(podman):
