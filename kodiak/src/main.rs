@@ -79,6 +79,10 @@ enum Command {
     Lan(commands::lan::LanCommand),
     /// Run the server in the foreground from a configuration file.
     Run(commands::run::Run),
+    /// Make buckets, users and policies match a file.
+    Apply(commands::apply::Apply),
+    /// Print the buckets, users and policies as a file for `kodiak apply`, without secrets.
+    Export(commands::apply::Export),
     /// Create, list and rewind buckets.
     #[command(subcommand)]
     Bucket(commands::bucket::BucketCommand),
@@ -115,9 +119,8 @@ enum Command {
     /// Inspect, retry and drop failed control plane jobs.
     #[command(subcommand)]
     Queue(commands::queue::QueueCommand),
-    /// Validate configuration files.
-    #[command(subcommand)]
-    Config(commands::config::ConfigCommand),
+    /// Show the effective settings and their sources, validate them, or reload them.
+    Config(commands::config::Config),
     /// Move the control plane's state from SQLite to PostgreSQL.
     #[command(subcommand)]
     Database(commands::database::DatabaseCommand),
@@ -164,6 +167,8 @@ fn main() -> std::process::ExitCode {
         Command::Connect(connect) => commands::connect::run(connect),
         Command::Lan(lan) => commands::lan::run(lan),
         Command::Run(run) => commands::run::run(run),
+        Command::Apply(apply) => commands::apply::run(apply),
+        Command::Export(export) => commands::apply::export(export),
         Command::Bucket(bucket) => commands::bucket::run(bucket),
         Command::Import(import) => commands::import::run(import),
         Command::Replication(replication) => commands::replication::run(replication),

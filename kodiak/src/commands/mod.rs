@@ -1,6 +1,7 @@
 //! One file for each command.
 
 pub mod addresses;
+pub mod apply;
 pub mod audit;
 pub mod bucket;
 pub mod check;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use kodiak_node::bootstrap::apply::CANNOT_APPLY;
 use kodiak_node::bootstrap::{Bootstrap, is_in_image};
 use kodiak_node::config::endpoints::Endpoints;
 use kodiak_node::config::running::{self, Registration};
@@ -45,6 +46,7 @@ In the data directory of a hypervisor host, this starts the host's agent. See `k
 Environment, read at every start:
   KODIAK_ACCESS_KEY, KODIAK_SECRET_KEY   replace the administrator's keys; NAME_FILE reads one from a file
   KODIAK_BUCKETS=a,b                     creates these buckets before the node is ready
+  KODIAK_APPLY=FILE                      the default of --apply
 The container image has other defaults: see docs/containers.md.";
 
 /// The image serves S3 and the dashboard on MinIO's ports.
@@ -89,6 +91,9 @@ pub struct Up {
     /// certificate authority. Later starts then use HTTPS without the flag.
     #[arg(long)]
     tls: bool,
+    /// Apply this file of buckets, users and policies before the node is ready. See `kodiak apply --help`.
+    #[arg(long, value_name = "FILE")]
+    apply: Option<PathBuf>,
     /// Run in the background. Waits up to 120 seconds for the server to become healthy.
     #[arg(short = 'd', long)]
     detach: bool,
@@ -167,7 +172,9 @@ pub fn store_only(listen: Option<SocketAddr>, storage: StorageOptions) -> Shape 
 
 /// Starts the store, or says that it runs.
 pub fn run(arguments: Up) -> Result<()> {
-    start(arguments, &Bootstrap::from_environment()?)
+    let mut bootstrap = Bootstrap::from_environment()?;
+    bootstrap.file = arguments.apply.clone().or(bootstrap.file.take());
+    start(arguments, &bootstrap)
 }
 
 /// Serves an existing data folder in the foreground.
@@ -194,9 +201,9 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
     let first_start = FirstStart::begin(&folder, &shape)?;
     let served = create_and_serve(folder, lock, &shape, &arguments, bootstrap);
     match first_start.filter(|_| served.is_err()).map(FirstStart::undo) {
-        Some(Ok(true)) => {
-            complain(format_args!("The first start failed, so it removed the store that it had just created. The next start creates a new one."))
-        }
+        Some(Ok(true)) => complain(format_args!(
+            "The first start failed, so it removed the store that it had just created. The next start creates a new one."
+        )),
         Some(Err(error)) => complain(format_args!("Warning: cannot undo the failed first start: {error:#}")),
         Some(Ok(false)) | None => {}
     }
@@ -276,6 +283,7 @@ fn up_host(folder: &Path, arguments: &Up) -> Result<()> {
         ("erasure", arguments.storage.erasure.is_some()),
         ("index", arguments.storage.index.is_some()),
         ("name", arguments.name.is_some()),
+        ("apply", arguments.apply.is_some()),
         ("tls", arguments.tls),
         ("services", arguments.enabled.is_some()),
     ];
@@ -323,10 +331,17 @@ fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
     let out = OpenOptions::new().create(true).append(true).open(&log);
     let out = out.with_context(|| format!("cannot write {}", log.display()))?;
     let earlier = out.metadata()?.len() as usize;
+    let logged = || {
+        let bytes = std::fs::read(&log).unwrap_or_default();
+        String::from_utf8_lossy(bytes.get(earlier..).unwrap_or_default()).into_owned()
+    };
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("up").arg("--data").arg(folder);
     for (name, address) in arguments.addresses() {
         command.arg(format!("--{name}")).arg(address.to_string());
+    }
+    if let Some(file) = &arguments.apply {
+        command.arg("--apply").arg(file);
     }
     // These are saved already, and a file may be a pipe that can be read only once.
     for name in ["NAME", "SERVICES", "ACCESS_KEY", "SECRET_KEY", "ACCESS_KEY_FILE", "SECRET_KEY_FILE"] {
@@ -338,6 +353,9 @@ fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
     while begun.elapsed() < PATIENCE {
         let without_file = || is_full(folder).then(|| running::endpoints(folder)).flatten();
         if let Some(endpoints) = Endpoints::load(folder).filter(Endpoints::alive).or_else(without_file) {
+            if let Some(problem) = logged().lines().find_map(|line| line.get(line.find(CANNOT_APPLY)?..)) {
+                complain(format_args!("Warning: {problem}"));
+            }
             say!(
                 "Kodiak is up, process {}; it logs to {}.\n\n{}",
                 endpoints.pid,
@@ -347,8 +365,7 @@ fn detach(folder: &Path, arguments: &Up, bootstrap: &Bootstrap) -> Result<()> {
             return Ok(());
         }
         if let Some(status) = child.try_wait()? {
-            let bytes = std::fs::read(&log).unwrap_or_default();
-            let text = String::from_utf8_lossy(bytes.get(earlier..).unwrap_or_default());
+            let text = logged();
             let last: Vec<&str> = text.lines().rev().take(5).collect();
             let last: Vec<&str> = last.into_iter().rev().collect();
             bail!("the server exited ({status}):\n{}", last.join("\n"));

@@ -1,19 +1,23 @@
-//! What the environment asks of every `kodiak up`: the administrator's keys, and buckets.
+//! What the environment asks of every `kodiak up`: the administrator's keys, buckets, and a file to apply.
 
+pub mod apply;
 pub mod formation;
 mod keys;
 pub mod variables;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use kodiak_proxy::s3::S3Front;
 use kodiak_proxy::store::{Store, StoreError};
 
 use crate::config::settings::Settings;
 use crate::output::complain;
+pub use apply::Applier;
 use keys::Keys;
 
+const APPLY: &str = "KODIAK_APPLY";
 const BUCKETS: &str = "KODIAK_BUCKETS";
 
 /// The checked variables.
@@ -21,6 +25,8 @@ const BUCKETS: &str = "KODIAK_BUCKETS";
 pub struct Bootstrap {
     pub keys: Option<Keys>,
     buckets: Vec<String>,
+    /// The file of buckets, users and policies.
+    pub file: Option<PathBuf>,
 }
 
 /// Whether this process runs in Kodiak's container image.
@@ -30,6 +36,7 @@ pub fn is_in_image() -> bool {
 
 impl Bootstrap {
     pub fn from_environment() -> Result<Bootstrap> {
+        crate::config::layers::ignore_saved_environment();
         let list = variables::text(BUCKETS)?.unwrap_or_default();
         let names = list.split([',', '\n']).map(str::trim).filter(|name| !name.is_empty());
         let buckets: Vec<String> = names.map(str::to_owned).collect();
@@ -40,12 +47,23 @@ impl Bootstrap {
                  and separate names with commas"
             );
         }
-        Ok(Bootstrap { keys: Keys::from_environment()?, buckets })
+        let file = std::env::var_os(APPLY).filter(|path| !path.is_empty()).map(PathBuf::from);
+        Ok(Bootstrap { keys: Keys::from_environment()?, buckets, file })
+    }
+
+    /// `front` is `None` on a node without the proxy role.
+    pub fn applier(&self, settings: &Settings, front: Option<Arc<S3Front>>) -> Result<Applier> {
+        let Some(file) = &self.file else { return Ok(Applier::default()) };
+        let Some(front) = front else {
+            tracing::warn!("{APPLY} has no effect on a node without the proxy role");
+            return Ok(Applier::default());
+        };
+        Applier::new(file.clone(), settings, front)
     }
 
     /// For a command that does not apply the variables.
     pub fn warn_if_set(why: &str) {
-        let names = ["KODIAK_SECRET_KEY", "KODIAK_SECRET_KEY_FILE", BUCKETS];
+        let names = ["KODIAK_SECRET_KEY", "KODIAK_SECRET_KEY_FILE", BUCKETS, APPLY];
         for name in names.into_iter().filter(|name| std::env::var_os(name).is_some()) {
             complain(format_args!("Warning: {name} has no effect {why}."));
         }
@@ -61,6 +79,11 @@ impl Bootstrap {
         const RESTART: &str = "Stop it first with `kodiak down --keep-guests`";
         if let Some(keys) = &self.keys {
             ensure!(keys.are_saved(folder)?, "Kodiak is already running with other keys. {RESTART}");
+        }
+        if let Some(file) = self.file.as_deref().map(Path::display) {
+            complain(format_args!(
+                "Warning: {file} was not applied, because Kodiak is already running. Use `kodiak apply {file}`."
+            ));
         }
         if !self.buckets.is_empty() {
             complain(format_args!(

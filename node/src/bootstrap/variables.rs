@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::env::{self, VarError};
 use std::fs::File;
 use std::io::Read;
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -24,25 +25,33 @@ pub fn text(name: &str) -> Result<Option<String>> {
 /// The value of `NAME`, or the content of the file that `NAME_FILE` names, without surrounding white space.
 pub fn secret(name: &str) -> Result<Option<String>> {
     let file_variable = format!("{name}_FILE");
-    let (value, source) = match (text(name)?, text(&file_variable)?) {
-        (None, None) => return Ok(None),
+    match (text(name)?, text(&file_variable)?) {
+        (None, None) => Ok(None),
         (Some(_), Some(_)) => bail!("both {name} and {file_variable} are set: remove one"),
-        (Some(value), None) => (value, name.to_owned()),
+        (Some(value), None) => one_line(&value, name).map(Some),
+        // The message leaves the path out, because it may be the secret by mistake.
         (None, Some(path)) => {
-            // The message leaves the path out, because it may be the secret by mistake.
-            let (mut value, source) = (String::new(), format!("the file that {file_variable} names"));
-            let read = File::open(path).and_then(|file| file.take(4096).read_to_string(&mut value));
-            read.with_context(|| format!("cannot read {source}"))?;
-            (value, source)
+            read_file(Path::new(&path), &format!("the file that {file_variable} names")).map(Some)
         }
-    };
+    }
+}
+
+/// The secret in a file. `source` describes the file in errors.
+pub(super) fn read_file(path: &Path, source: &str) -> Result<String> {
+    let mut value = String::new();
+    let read = File::open(path).and_then(|file| file.take(4096).read_to_string(&mut value));
+    read.with_context(|| format!("cannot read {source}"))?;
+    one_line(&value, source)
+}
+
+pub(super) fn one_line(value: &str, source: &str) -> Result<String> {
     let value = value.trim_start_matches('\u{feff}').trim();
     ensure!(!value.is_empty(), "{source} is empty");
     ensure!(
         value.len() <= MAX_LENGTH && value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()),
         "{source} must be one line of at most {MAX_LENGTH} printable ASCII characters"
     );
-    Ok(Some(value.to_owned()))
+    Ok(value.to_owned())
 }
 
 /// Refuses a secret that is short, repetitive or well known.

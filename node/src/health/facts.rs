@@ -42,7 +42,7 @@ impl Sources {
     pub async fn facts(&self) -> Facts {
         let settings = self.health.settings();
         let tls = self.health.tls.clone();
-        let own = settings.clone();
+        let own = self.reloader.settings();
         let identity_key = self.health.identity_key.get().cloned();
         let read_files = move || {
             let mut facts = Facts {
@@ -52,6 +52,7 @@ impl Sources {
                 ..Facts::default()
             };
             facts.findings.extend(unlisted::finding(&own));
+            facts.findings.extend(crate::bootstrap::apply::finding());
             match agreement::digests(&own) {
                 Ok(digests) => facts.settings = digests,
                 Err(error) => facts.findings.push(unknown("its shared settings", format!("{error:#}"))),
@@ -63,6 +64,7 @@ impl Sources {
             findings: vec![unknown("its settings and certificates", error.to_string())],
             ..Facts::default()
         });
+        facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
 
         let cloud = self.read_cloud().await.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();

@@ -66,12 +66,14 @@ codes! {
     CLOCK_WRONG = "clock-wrong", Degraded;
     CONTROL_PLANE_DOWN = "control-plane-down", Degraded;
     SETTINGS_DIFFER = "settings-differ", Degraded;
+    SETTINGS_NOT_APPLIED = "settings-not-applied", Degraded;
     ROLE_MISSING = "role-missing", Degraded;
     CERTIFICATE_EXPIRING = "certificate-expiring", Degraded;
     BACKUP_STOPPED = "backup-stopped", Degraded;
     VOLUME_WRITES_PENDING = "volume-writes-pending", Degraded;
     CHECKPOINT_FAILING = "checkpoint-failing", Degraded;
     TRANSFER_FAILING = "transfer-failing", Degraded;
+    APPLY_FAILING = "apply-failing", Degraded;
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;
     NO_REDUNDANCY = "no-redundancy", Unprotected;
@@ -80,6 +82,7 @@ codes! {
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
     SHARED_DISK = "shared-disk", Notice;
     OLDER_RELEASE = "older-release", Notice;
+    APPLY_OUTDATED = "apply-outdated", Notice;
     RECOVERY_KIT = "recovery-kit", Notice;
     REPLICATION_UNCONFIRMED = "replication-unconfirmed", Notice;
 }

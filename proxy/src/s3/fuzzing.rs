@@ -93,6 +93,11 @@ pub fn policy(body: &[u8]) {
     let _ = super::keys::Terms::parse(body);
 }
 
+/// The file of `kodiak apply`.
+pub fn declaration(data: &[u8]) {
+    super::apply::fuzz(data);
+}
+
 /// Encryption headers, bucket encryption configurations, stored envelopes and root key files.
 pub fn encryption(data: &[u8]) {
     super::encryption::fuzz(data);

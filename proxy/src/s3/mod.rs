@@ -6,12 +6,14 @@
 
 mod access;
 mod acl;
+mod apply;
 mod audit;
 mod auth;
 mod body;
 mod bucket;
 mod call;
 mod checksum;
+mod control;
 mod cors;
 mod encryption;
 mod error;
@@ -64,6 +66,8 @@ use object::post;
 use operation::Operation;
 
 pub use access::explain::ROUTE as EXPLAIN_ROUTE;
+pub use apply::{ApplyError, ApplyReport, Declaration, ROUTE as APPLY_ROUTE, SecretSource};
+pub use auth::caller::Caller;
 pub use auth::client::AdminClient;
 pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE, Issuers, WebTokenError};
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
@@ -74,7 +78,8 @@ pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
-const ADMIN_ROUTES: [&str; 9] = [
+const ADMIN_ROUTES: [&str; 10] = [
+    APPLY_ROUTE,
     REWIND_ROUTE,
     IMPORT_USERS_ROUTE,
     KEYRING_ROUTE,
@@ -164,6 +169,10 @@ impl S3Front {
         if let Some(bucket) = self.website_bucket(&parts.headers) {
             return Box::pin(self.serve_website(parts, &bucket, cors, id)).await;
         }
+        if control::is_request(&parts) {
+            std::mem::replace(body, RequestBody::full("")).linger();
+            return control::refusal(id);
+        }
         if post::is_form(&parts) {
             let body = std::mem::replace(body, RequestBody::full(""));
             return Box::pin(self.post_object(parts, body)).await;
@@ -229,6 +238,9 @@ impl S3Front {
         }
         if call.has(CHECK_ACCESS_ROUTE) {
             return Box::pin(self.check_access(call)).await;
+        }
+        if call.has(APPLY_ROUTE) {
+            return Box::pin(self.answer_apply(call, body)).await;
         }
         if call.has(REWIND_ROUTE) {
             return Box::pin(self.rewind(call, body)).await;

@@ -73,12 +73,14 @@ impl Store {
         Ok((object.record().timestamp, content))
     }
 
-    /// Returns false if the stored revision is no longer `replaces`.
+    /// Returns false if the stored revision is no longer `replaces`. `revocations` is the number of added bytes that
+    /// record revoked keys, which a full device accepts too.
     pub(crate) async fn write_iam(
         self: &Arc<Self>,
         number: u64,
         replaces: Option<Timestamp>,
         content: Bytes,
+        revocations: u64,
     ) -> Result<bool, StoreError> {
         let container = self.find_bucket(ACCOUNT, CONTAINER).await?;
         let policy = container.map_or_else(|| self.registry_policy(), |container| container.policy);
@@ -90,7 +92,7 @@ impl Store {
         }
         let stored = self.newest(&path(number), policy, false).await?;
         let size = stored.and_then(|stored| Some(stored.version.live()?.size)).unwrap_or(0);
-        let may_use_reserve = content.len() as u64 <= size + MAX_GROWTH_WHEN_FULL;
+        let may_use_reserve = content.len() as u64 <= size + revocations + MAX_GROWTH_WHEN_FULL;
         let object = if may_use_reserve { NewObject::reserved() } else { NewObject::default() };
 
         let mut upload = self.upload(path(number), policy, false).prefer_inline();

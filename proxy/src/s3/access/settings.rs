@@ -63,7 +63,7 @@ pub(in crate::s3) fn acl_conflicts_with_ownership() -> S3Error {
 }
 
 /// Includes the container ACL elements that S3 cannot show, such as roles and referrers.
-fn has_grants(bucket: &Directory) -> bool {
+pub(in crate::s3) fn has_grants(bucket: &Directory) -> bool {
     Acl::of_bucket(bucket).is_shared()
         || [container_acl::READ, container_acl::WRITE].into_iter().any(|name| bucket.header(name).is_some())
 }

@@ -42,7 +42,7 @@ const LOCKS: usize = 4096;
 pub(super) struct Account {
     pub(super) records: Records,
     revision: Option<Timestamp>,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The user ID of each active access key, and its secret once it has been used.
     pub(super) keys: HashMap<String, (String, OnceLock<Secret>)>,
     identities: RwLock<HashMap<String, Arc<Identity>>>,
@@ -211,7 +211,7 @@ impl S3Front {
         Ok(numbers)
     }
 
-    async fn latest_account(&self, number: u64) -> Result<Arc<Account>> {
+    pub(super) async fn latest_account(&self, number: u64) -> Result<Arc<Account>> {
         let asked = Instant::now();
         let account = match (self.store.iam_revision(number).await?, self.iam.accounts.get(number)) {
             (revision, Some((known, _))) if known.revision == revision => known,
@@ -264,7 +264,8 @@ impl S3Front {
             records.changes.insert(0, id);
             records.changes.truncate(KEPT_CHANGES);
             let stored = encode(&records, current.bytes)?;
-            match self.store.write_iam(number, current.revision, stored.into()).await {
+            let revocations = records.declared.revoked_bytes_since(&current.records.declared);
+            match self.store.write_iam(number, current.revision, stored.into(), revocations).await {
                 Ok(true) => return Ok(result),
                 Ok(false) => {}
                 Err(StoreError::Unavailable(why)) => {

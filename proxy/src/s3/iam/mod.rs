@@ -7,6 +7,7 @@ mod accounts;
 mod api;
 mod check;
 mod credentials;
+pub(super) mod declared;
 pub(super) mod fuzzing;
 mod import;
 mod keys;
@@ -150,7 +151,8 @@ impl S3Front {
         let token = session_token(parts, query);
         let (secret, holder) = self.key_holder(&claim.access_key, token).await?;
         // SDKs sign for us-east-1 when they take the endpoint for a global one.
-        claim.verify(parts, &secret, &self.keys, (None, self.store.now())).map_err(|error| {
+        let verify = |secret: &Secret| claim.verify(parts, secret, &self.keys, (None, self.store.now()));
+        let (secret, _) = self.verify_with(&claim.access_key, secret, verify).await.map_err(|error| {
             S3Error::new(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", error.message().to_owned())
         })?;
         let name = holder.identity.as_deref().and_then(Identity::arn).unwrap_or(&holder.principal.user);

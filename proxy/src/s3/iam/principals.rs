@@ -115,9 +115,20 @@ impl S3Front {
         kind: PolicyKind,
         author: &Principal,
     ) -> Result<Vec<String>> {
+        self.unmatched_denials_in(None, policy, kind, author).await
+    }
+
+    /// The same, with `planned` in place of the stored records of the author's account.
+    pub(super) async fn unmatched_denials_in(
+        &self,
+        planned: Option<&Records>,
+        policy: &Policy,
+        kind: PolicyKind,
+        author: &Principal,
+    ) -> Result<Vec<String>> {
         let mut problems = Vec::new();
         for (statement, listed) in policy.denied_principals() {
-            if let Some(advice) = Box::pin(self.why_unmatched(listed, kind, author)).await? {
+            if let Some(advice) = Box::pin(self.why_unmatched(planned, listed, kind, author)).await? {
                 problems.push(format!(
                     "Statement {statement} denies {:?}, which matches nobody. {advice}",
                     listed.name
@@ -129,12 +140,13 @@ impl S3Front {
 
     async fn why_unmatched(
         &self,
+        planned: Option<&Records>,
         listed: &Listed,
         kind: PolicyKind,
         author: &Principal,
     ) -> Result<Option<String>> {
         let own = self.iam_account(account_number(&author.account)).await?;
-        let own = &own.records;
+        let own = planned.unwrap_or(&own.records);
         let name = Name::parse(&listed.name);
         let is_own = name.number() == account_number(&author.account)
             || name.account == account_id(&author.account)

@@ -9,6 +9,7 @@ use kodiak_auth::Principal;
 use serde::{Deserialize, Serialize};
 
 use crate::policy::account_number;
+use crate::s3::apply::ledger::Ledger;
 
 const KEY_PREFIX: &str = "AKIA";
 /// An access key is the prefix, the account's number in hex, and a random part of the same length.
@@ -32,6 +33,9 @@ pub(super) struct Records {
     /// Only in the store-wide list of the credential key's versions. The newest is first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) rotations: Vec<Rotation>,
+    /// What `kodiak apply` owns. It is stored only once every node can read it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) declared: Ledger,
 }
 
 /// A version of the credential key, by its ID in the keyring. The default is the one from the cluster's secret.

@@ -18,6 +18,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub use job::run_lifecycle;
 pub(super) use parse::parse;
+pub(super) use rules::Lifecycle;
 
 use super::S3Front;
 use super::call::Call;
@@ -27,10 +28,10 @@ use super::response::gone;
 use super::xml::Xml;
 use crate::http::{RequestBody, empty};
 use crate::policy::Action;
-use rules::{Day, Expiration, Expiry, Lifecycle, Rule, Subject};
+use rules::{Day, Expiration, Expiry, Rule, Subject};
 
 /// The size limit of a stored configuration: about 260 bytes for each of 1,000 rules.
-const MAX_STORED: usize = 256 << 10;
+pub(super) const MAX_STORED: usize = 256 << 10;
 const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
 /// Its values. The first is the default.
 const TRANSITION_MINIMUMS: [&str; 2] = ["all_storage_classes_128K", "varies_by_storage_class"];

@@ -18,7 +18,7 @@ use crate::store::{
 
 const SKIP_VALIDATION: &str = "x-amz-skip-destination-validation";
 /// The longest stored configuration. It is part of the bucket's record, which every request reads.
-const MAX_STORED: usize = 32 << 10;
+pub(super) const MAX_STORED: usize = 32 << 10;
 
 impl ChangeError for S3Error {
     fn is_in_doubt(&self) -> bool {

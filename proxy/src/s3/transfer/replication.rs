@@ -96,7 +96,7 @@ impl S3Front {
     }
 
     /// Refuses an unfit target without changing it. Returns whether it is a Kodiak.
-    pub(super) async fn inspect_target(
+    pub(in crate::s3) async fn inspect_target(
         &self,
         call: &Call,
         bucket: &Directory,

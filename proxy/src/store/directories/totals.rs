@@ -25,7 +25,7 @@ impl Store {
 
     /// Looks whether an account still shows what it was told of a container. A message of somebody who has died since, or whose
     /// clock is ahead, may have come later than the truth.
-    pub(in crate::store) async fn confirm_totals(&self, path: &str) -> Result<(), StoreError> {
+    pub(crate) async fn confirm_totals(&self, path: &str) -> Result<(), StoreError> {
         let Some((account, container)) = path.split_once('/') else { return Ok(()) };
         let key = self.map().container(path);
         let Some(info) = self.undisputed(&self.map().container_replicas(key), key).await? else {

@@ -48,7 +48,7 @@ fn days_in_years(now: u64, years: u16) -> Option<u64> {
 }
 
 impl LockConfiguration {
-    pub(super) fn encode(self) -> String {
+    pub(crate) fn encode(self) -> String {
         match self.default {
             None => "enabled".into(),
             Some(DefaultRetention { mode, period: Period::Days(days) }) => {

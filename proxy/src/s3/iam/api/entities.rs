@@ -12,7 +12,7 @@ use crate::s3::iam::wire::{MAX_TAGS, invalid};
 use crate::s3::xml::Xml;
 
 const MAX_TRUST_SIZE: usize = 4096;
-const MAX_DESCRIPTION: usize = 1000;
+pub(in crate::s3::iam) const MAX_DESCRIPTION: usize = 1000;
 
 pub(super) fn create(request: &mut Request<'_>, xml: &mut Xml) -> Result {
     let (kind, params) = (request.kind, request.params);

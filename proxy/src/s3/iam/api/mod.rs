@@ -13,6 +13,8 @@ use std::borrow::Cow;
 use http::StatusCode;
 use kodiak_auth::Principal;
 
+pub(super) use entities::MAX_DESCRIPTION;
+pub(super) use policies::MAX_VERSIONS;
 pub(super) use request::Request;
 
 use super::accounts::damaged;

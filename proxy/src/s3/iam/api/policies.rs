@@ -8,7 +8,7 @@ use crate::s3::iam::wire::{date, invalid};
 use crate::s3::xml::Xml;
 
 pub(super) const MAX_MANAGED_SIZE: usize = 6144;
-const MAX_VERSIONS: usize = 5;
+pub(in crate::s3::iam) const MAX_VERSIONS: usize = 5;
 
 /// Whether a listing asks for permissions boundaries, of which there are none.
 pub(super) fn wants_boundaries(request: &Request<'_>) -> Result<bool> {

@@ -39,7 +39,7 @@ impl S3Front {
             .filter(|_| !self.is_reserved(access_key))
     }
 
-    pub(super) async fn key_index(&self) -> Result<Arc<Account>> {
+    pub(in crate::s3::iam) async fn key_index(&self) -> Result<Arc<Account>> {
         let index = self.iam_account(INDEX).await?;
         if !index.records.imported_keys.is_empty() {
             self.iam.key_index.store(Some(index.clone()));
@@ -75,7 +75,12 @@ impl S3Front {
     }
 
     /// Points keys at the account that now stores them. `checked` is the index in which they were found to be free.
-    pub(super) async fn claim_keys(&self, keys: &[&String], number: u64, checked: &Records) -> Result {
+    pub(in crate::s3::iam) async fn claim_keys(
+        &self,
+        keys: &[&String],
+        number: u64,
+        checked: &Records,
+    ) -> Result {
         let claim = |index: &Records| {
             let mut index = index.clone();
             for &key in keys {

@@ -21,7 +21,7 @@ const PATH: &str = "/minio/";
 const ROOT: &str = "minio-root";
 /// The inline policy that locks out the members of a disabled group.
 const DISABLED: &str = "disabled-in-minio";
-pub(super) const MAX_NAME: usize = 128;
+pub(in crate::s3::iam) const MAX_NAME: usize = 128;
 const MAX_USER_NAME: usize = 64;
 
 /// The error says why something is skipped.
@@ -66,7 +66,7 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_+=,.@-".contains(c)
 }
 
-pub(super) fn is_name(name: &str, max: usize) -> bool {
+pub(in crate::s3::iam) fn is_name(name: &str, max: usize) -> bool {
     (1..=max).contains(&name.len()) && name.chars().all(is_name_char)
 }
 

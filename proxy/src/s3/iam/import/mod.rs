@@ -26,6 +26,7 @@ use crate::s3::error::{Answer, S3Error};
 use crate::s3::keys::{is_limited, routes::json};
 use export::{Export, Files};
 use merge::Import;
+pub(super) use merge::{MAX_NAME, is_name};
 
 /// The query parameter of `POST /?kodiak-import-users`, which takes the files of MinIO's IAM export.
 pub const ROUTE: &str = "kodiak-import-users";
@@ -44,7 +45,7 @@ struct Request {
 impl S3Front {
     pub(in crate::s3) async fn import_users(&self, call: &Call, body: &mut RequestBody) -> Answer {
         crate::s3::audit::describe(call, "ImportUsers", "");
-        self.authorize_user_import(call).await?;
+        self.authorize_chosen_keys(call, "import users").await?;
         let Request { files, dry_run, replace, replace_policies, root_user } =
             serde_json::from_slice(&self.receive_xml(call, body).await?).map_err(|_| {
                 S3Error::invalid_argument("The body must be JSON with files, dry_run and replace.")
@@ -105,9 +106,11 @@ impl S3Front {
     }
 
     /// Access keys are unique in the whole store, so an account's owner cannot choose them.
-    async fn authorize_user_import(&self, call: &Call) -> Result {
+    pub(in crate::s3) async fn authorize_chosen_keys(&self, call: &Call, action: &str) -> Result {
         let denied = || {
-            S3Error::denied("Only an administrator of the store, with an unlimited key, can import users.")
+            S3Error::denied(format!(
+                "Only an administrator of the store, with an unlimited key, can {action}."
+            ))
         };
         if call.is_restricted() || !call.principal.reseller_admin {
             return Err(denied());
@@ -130,7 +133,7 @@ impl S3Front {
     }
 
     /// Whether the key belongs to anything but an import into the account `number`, or could be generated later.
-    async fn is_key_taken(&self, key: &str, number: u64, index: &Records) -> Result<bool> {
+    pub(super) async fn is_key_taken(&self, key: &str, number: u64, index: &Records) -> Result<bool> {
         if self.is_reserved(key)
             || account_of_key(key).is_some()
             || is_limited(key)

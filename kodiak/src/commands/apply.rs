@@ -1,0 +1,106 @@
+//! `kodiak apply` and `kodiak export`: buckets, users and policies as one file.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use hyper::Method;
+use kodiak_node::bootstrap::apply::load;
+use kodiak_node::layout::count;
+use kodiak_node::output::{complain, say};
+use kodiak_node::s3_client::Target;
+use kodiak_proxy::s3::{APPLY_ROUTE, ApplyReport};
+use serde::Deserialize;
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+const OLD_SERVER: &str = "unexpected response: upgrade the server";
+
+/// See `kodiak apply --help`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  kodiak apply store.yaml --dry-run    show the differences
+  kodiak apply store.yaml
+
+A small file (docs/apply.md has more):
+  buckets:
+    photos: {versioning: true}
+  users:
+    app:
+      policies: [KodiakS3ReadWriteAccess]
+      keys: [{access_key: app, secret_key: {env: APP_SECRET}}]
+  end: true
+
+A store has one such file. Users, keys and settings that an earlier file created are removed if this one lacks them.")]
+pub struct Apply {
+    /// A YAML or JSON file.
+    #[arg(env = "KODIAK_APPLY")]
+    file: PathBuf,
+    /// Only check the file and show the differences.
+    #[arg(long)]
+    dry_run: bool,
+    /// Apply a file that a later one has replaced, and restore its revoked keys.
+    #[arg(long)]
+    rollback: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// See `kodiak export --help`.
+#[derive(Args, Debug)]
+#[command(after_help = "Example: kodiak export > store.yaml")]
+pub struct Export {
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs `kodiak apply`.
+pub fn run(arguments: Apply) -> Result<()> {
+    let report = send(&arguments).with_context(|| format!("cannot apply {}", arguments.file.display()))?;
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        match report.changes().len() {
+            0 => say!("No changes."),
+            changes if arguments.dry_run => say!("{report}Dry run: {} to make.", count(changes, "change")),
+            changes if report.failures.is_empty() => say!("{report}Made {}.", count(changes, "change")),
+            _ => say!("{report}Made these changes, except for the failures below."),
+        }
+        for warning in &report.warnings {
+            complain(format_args!("Warning: {warning}"));
+        }
+    }
+    ensure!(
+        report.failures.is_empty(),
+        "fix these failures, and apply the file again:\n{}",
+        report.failures.join("\n")
+    );
+    Ok(())
+}
+
+fn send(Apply { file, dry_run, rollback, target, .. }: &Apply) -> Result<ApplyReport> {
+    let mut declaration = load(file)?;
+    declaration.dry_run = *dry_run;
+    declaration.rollback = *rollback;
+    let request = serde_json::to_vec(&declaration)?;
+    let body =
+        target.send_within(TIMEOUT, |client| client.request(Method::POST, APPLY_ROUTE, "", request))?;
+    serde_json::from_slice(&body).context(OLD_SERVER)
+}
+
+/// Runs `kodiak export`.
+pub fn export(Export { target }: Export) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Exported {
+        file: String,
+    }
+
+    let body = target
+        .send_within(TIMEOUT, |client| client.request(Method::GET, APPLY_ROUTE, "export", Vec::new()))?;
+    let Exported { file } = serde_json::from_slice(&body).context(OLD_SERVER)?;
+    say!("{file}");
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! What the file owns, and which files and keys are outdated.
+//!
+//! It is part of the account's IAM records. One compare-and-set therefore revokes a key and bars its return.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::{Declaration, OUTDATED, Result};
+use crate::s3::error::S3Error;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::s3) struct Ledger {
+    /// The highest so far. A rollback does not lower it.
+    pub(super) revision: u64,
+    /// The digest of the current file.
+    pub(in crate::s3) digest: String,
+    /// The digests of the files that were replaced since `revision` last rose.
+    replaced: BTreeSet<String>,
+    /// The fingerprints of the key pairs that a file has removed or replaced.
+    pub(in crate::s3) revoked: BTreeSet<u64>,
+    /// By unique ID, so that the file does not own a user that was created again by hand.
+    pub(in crate::s3) entities: BTreeMap<String, OwnedEntity>,
+    pub(in crate::s3) keys: BTreeMap<String, OwnedKey>,
+    pub(super) buckets: BTreeMap<String, OwnedSettings>,
+    /// The ID of the run that is changing buckets.
+    pub(super) writer: Option<u64>,
+    /// Rises with every write, including the writer's heartbeats.
+    pub(super) sequence: u64,
+}
+
+pub(super) type OwnedSettings = BTreeMap<String, Origin>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::s3) enum Origin {
+    /// It existed before the file named it, so the file never removes it.
+    #[default]
+    Adopted,
+    Created,
+}
+
+impl Origin {
+    /// The origin of an item that the file writes. Changing an existing item does not make it the file's to remove.
+    pub(in crate::s3) fn after_write(earlier: Option<Origin>, exists: bool) -> Origin {
+        if exists { earlier.unwrap_or_default() } else { Origin::Created }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::s3) struct OwnedEntity {
+    /// The file no longer owns an entity that was renamed by hand.
+    pub(in crate::s3) name: String,
+    pub(in crate::s3) origin: Origin,
+    /// By the field of the file, and then by name or unique ID.
+    pub(in crate::s3) parts: BTreeMap<String, BTreeMap<String, Origin>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::s3) struct OwnedKey {
+    pub(in crate::s3) origin: Origin,
+    pub(in crate::s3) fingerprint: u64,
+    /// As the file declared it.
+    pub(in crate::s3) active: bool,
+}
+
+pub(in crate::s3) fn outdated(why: &str) -> S3Error {
+    let message = format!("{why}, or go back on purpose with `kodiak apply --rollback`.");
+    S3Error::new(StatusCode::CONFLICT, OUTDATED, message)
+}
+
+impl Ledger {
+    /// The most that the newly revoked key pairs add to the stored size: 20 digits and a comma each.
+    pub(in crate::s3) fn revoked_bytes_since(&self, earlier: &Ledger) -> u64 {
+        21 * self.revoked.len().saturating_sub(earlier.revoked.len()) as u64
+    }
+
+    /// The ledger with `file` as the current one. Fails if the file is outdated.
+    pub(super) fn advance(&self, file: &Declaration) -> Result<Ledger> {
+        let revision = file.revision()?;
+        let digest = file.digest();
+        let highest = self.revision;
+        let mut next = self.clone();
+        if digest == self.digest {
+            return Ok(next);
+        }
+        if !file.rollback && (revision < highest || self.replaced.contains(&digest)) {
+            return Err(outdated(&format!(
+                "A later file has replaced this one, which has revision {revision}. Set a revision above {highest}"
+            )));
+        }
+
+        if revision > highest {
+            next.revision = revision;
+            next.replaced.clear();
+        } else if !self.digest.is_empty() {
+            next.replaced.insert(self.digest.clone());
+        }
+        next.digest = digest;
+        Ok(next)
+    }
+}

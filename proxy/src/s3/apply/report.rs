@@ -1,0 +1,113 @@
+//! The outcome of applying a file.
+
+use std::fmt;
+
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::{INVALID, OUTDATED};
+use crate::s3::error::S3Error;
+
+/// What a run changed, or would change. It holds no secret.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ApplyReport {
+    changes: Vec<Change>,
+    /// What stays although the file suggests otherwise.
+    pub warnings: Vec<String>,
+    /// The buckets that need another run. Everything else is applied.
+    pub failures: Vec<String>,
+    /// The names of those buckets.
+    #[serde(skip)]
+    pub(super) unfinished: Vec<String>,
+    /// The digest of the file.
+    #[serde(skip)]
+    pub(super) digest: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Change {
+    action: Action,
+    item: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(in crate::s3) enum Action {
+    Create,
+    Update,
+    Remove,
+}
+
+impl ApplyReport {
+    /// One line for each change, such as `create user app`.
+    pub fn changes(&self) -> impl ExactSizeIterator<Item = String> {
+        self.changes
+            .iter()
+            .map(|change| format!("{} {}", format!("{:?}", change.action).to_lowercase(), change.item))
+    }
+
+    pub(in crate::s3) fn add(&mut self, action: Action, item: String) {
+        self.changes.push(Change { action, item, before: None, after: None });
+    }
+
+    pub(in crate::s3) fn set(&mut self, item: String, before: Option<String>, after: String) {
+        let action = if before.is_some() { Action::Update } else { Action::Create };
+        self.changes.push(Change { action, item, before, after: Some(after) });
+    }
+
+    pub(super) fn fail(&mut self, bucket: &str, why: &str) {
+        self.failures.push(format!("bucket {bucket}: {why}"));
+        self.unfinished.push(bucket.to_owned());
+    }
+
+    pub(in crate::s3) fn keep_adopted(&mut self, item: &str) {
+        self.warnings.push(format!("{item} stays, because the file did not create it. Remove it by hand."));
+    }
+}
+
+/// The changes, with the old and new value of each update.
+impl fmt::Display for ApplyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (line, change) in self.changes().zip(&self.changes) {
+            writeln!(f, "{line}")?;
+            if let (Some(before), Some(after)) = (&change.before, &change.after) {
+                writeln!(f, "  - {before}\n  + {after}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Why a file was not applied.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ApplyError {
+    /// The file has a mistake. Nothing was changed.
+    #[error("{0}")]
+    Invalid(String),
+    /// A later file or secret has replaced this one. Nothing was changed.
+    #[error("{0}")]
+    Outdated(String),
+    /// Another attempt may succeed soon.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The store needs an operator, for example because it is full.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl ApplyError {
+    pub(super) fn of(error: S3Error) -> ApplyError {
+        let message = error.message().to_owned();
+        match error.code {
+            INVALID => ApplyError::Invalid(message),
+            OUTDATED => ApplyError::Outdated(message),
+            _ if error.status == StatusCode::SERVICE_UNAVAILABLE => ApplyError::Unavailable(message),
+            _ => ApplyError::Refused(message),
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Makes the planned changes.
+//!
+//! 1. One compare-and-set writes all IAM changes and the ledger. It fails if either has changed since the plan.
+//!    It comes first, so that a full store or an unreachable remote cannot prevent a revocation.
+//! 2. Each bucket gets its settings in one write. Buckets have no compare-and-set, so step 1 names this run as their
+//!    only writer. Other runs wait while its heartbeats continue.
+//! 3. The ledger forgets the writer and the removed settings.
+//!
+//! After a crash the ledger owns both the old and the new settings, so the next run completes either.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::ledger::Ledger;
+use super::plan::{BucketPlan, Planner};
+use super::settings::Setting;
+use super::{ApplyReport, Declaration, Result};
+use crate::access::BUCKET_CREATOR;
+use crate::http::RequestBody;
+use crate::s3::S3Front;
+use crate::s3::call::Call;
+use crate::s3::error::S3Error;
+use crate::s3::iam::declared::{IamPlan, Snapshot};
+use crate::store::{BucketSetting, LockConfiguration, OUTLAST, StoreError};
+
+pub(super) const CONCURRENT_BUCKETS: usize = 32;
+const ATTEMPTS: usize = 30;
+const POLL: Duration = Duration::from_millis(100);
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// A writer stops if a heartbeat takes longer.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(4);
+/// A writer that has been silent for this long has stopped. It exceeds two timeouts and the pause between them.
+const TAKEOVER: Duration = Duration::from_secs(10);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger<'a> {
+    Command,
+    Start,
+    /// Only these buckets are left to do.
+    Resume(&'a [String]),
+}
+
+fn unavailable(message: String) -> S3Error {
+    S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message)
+}
+
+fn partly_applied(error: S3Error) -> S3Error {
+    let message = format!("The users are applied, but perhaps not every bucket. {}", error.message());
+    S3Error::new(error.status, error.code, message)
+}
+
+impl S3Front {
+    pub(super) async fn run_apply(
+        &self,
+        call: &Call,
+        file: &Declaration,
+        trigger: Trigger<'_>,
+    ) -> Result<ApplyReport> {
+        for _ in 0..ATTEMPTS {
+            let snapshot = self.wait_for_writer(call.account(), file).await?;
+            let mut report = ApplyReport::default();
+            let ledger = snapshot.ledger().advance(file)?;
+            report.digest = ledger.digest.clone();
+            let is_current = ledger.digest == snapshot.ledger().digest;
+            let mut iam = match trigger {
+                Trigger::Resume(_) if is_current => IamPlan::unchanged(&snapshot),
+                _ => Box::pin(self.plan_iam(&call.principal, file, &snapshot, ledger, &mut report)).await?,
+            };
+            let mut planner = Planner { front: self, iam: &iam, report: &mut report, trigger };
+            let mut buckets = Box::pin(planner.plan(call, file.root.map("buckets")?)).await?;
+            if !is_current && !snapshot.ledger().digest.is_empty() && report.changes().len() == 0 {
+                report.warnings.push(
+                    "this file replaces another one. A node that starts with that one will skip it.".into(),
+                );
+            }
+
+            claim_buckets(&mut iam.ledger, file, &buckets);
+            buckets.retain(BucketPlan::has_work);
+            iam.ledger.writer = (!buckets.is_empty()).then(rand::random);
+            if iam.is_stored_in(&snapshot) {
+                return Ok(report);
+            }
+
+            // A member that has just joined records its level in a moment. One of an older release needs an upgrade.
+            self.store.require_current_level("IAM").await.map_err(|error| unavailable(error.to_string()))?;
+            self.store.require_latest_level("`kodiak apply`").await?;
+            iam.check_size(&snapshot).map_err(|error| file.root.blame(error))?;
+            if file.dry_run {
+                return Ok(report);
+            }
+
+            iam.ledger.sequence += 1;
+            if Box::pin(self.commit_iam(&snapshot, &iam)).await? {
+                let leases = sleep(OUTLAST);
+                let written = match iam.ledger.writer {
+                    Some(writer) => {
+                        Box::pin(self.write_buckets(call.account(), writer, &buckets, &mut report)).await
+                    }
+                    None => Ok(()),
+                };
+                leases.await;
+                written.map_err(partly_applied)?;
+                return Ok(report);
+            }
+        }
+        Err(S3Error::slow_down())
+    }
+
+    async fn wait_for_writer(&self, account: &str, file: &Declaration) -> Result<Snapshot> {
+        let mut sequence = None;
+        let mut since = Instant::now();
+        loop {
+            let snapshot = self.iam_snapshot(account).await?;
+            let ledger = snapshot.ledger();
+            if sequence.replace(ledger.sequence) != Some(ledger.sequence) {
+                since = Instant::now();
+            }
+            if file.dry_run || ledger.writer.is_none() || since.elapsed() > TAKEOVER {
+                return Ok(snapshot);
+            }
+            // An outdated file need not wait.
+            ledger.advance(file)?;
+            sleep(POLL).await;
+        }
+    }
+
+    /// Reports the failures that another attempt would not fix at once.
+    async fn write_buckets(
+        &self,
+        account: &str,
+        writer: u64,
+        plans: &[BucketPlan<'_>],
+        report: &mut ApplyReport,
+    ) -> Result {
+        let mut writes: Vec<_> = plans.iter().map(|plan| Box::pin(self.write_bucket(plan))).collect();
+        let all = async {
+            // The first bucket creates the account, for which the others would compete.
+            let mut results = vec![writes.remove(0).await];
+            results.extend(stream::iter(writes).buffered(CONCURRENT_BUCKETS).collect::<Vec<_>>().await);
+            results
+        };
+        let results = tokio::select! {
+            biased;
+            Err(error) = self.send_heartbeats(account, writer) => return Err(error),
+            results = all => results,
+        };
+
+        let finish = |ledger: &mut Ledger| {
+            ledger.writer = None;
+            for (plan, _) in plans.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+                ledger.buckets.insert(plan.call.bucket().to_owned(), plan.owned.clone());
+            }
+        };
+        self.write_as(account, writer, &finish).await?;
+
+        for (plan, result) in plans.iter().zip(results) {
+            match result {
+                Err(error) if error.status.is_server_error() && error != S3Error::no_room() => {
+                    return Err(unavailable(error.message().to_owned()));
+                }
+                Err(error) => report.fail(plan.call.bucket(), error.message()),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_heartbeats(&self, account: &str, writer: u64) -> Result<Infallible> {
+        loop {
+            sleep(HEARTBEAT).await;
+            let sent = timeout(HEARTBEAT_TIMEOUT, self.write_as(account, writer, &|_| {})).await;
+            sent.map_err(|_| S3Error::unavailable())??;
+        }
+    }
+
+    async fn write_as(&self, account: &str, writer: u64, change: &(dyn Fn(&mut Ledger) + Sync)) -> Result {
+        let checked = |ledger: &mut Ledger| {
+            if ledger.writer != Some(writer) {
+                return Err(unavailable("Another run has taken over. Apply the latest file again.".into()));
+            }
+            ledger.sequence += 1;
+            change(ledger);
+            Ok(())
+        };
+        Box::pin(self.change_ledger(account, &checked)).await
+    }
+
+    async fn write_bucket(&self, plan: &BucketPlan<'_>) -> Result {
+        if plan.claims_name {
+            Box::pin(self.claim_name(&plan.call)).await?;
+        }
+        match Box::pin(self.write_record(plan)).await {
+            Err(StoreError::Conflict(_) | StoreError::NotEmpty | StoreError::NoContainer) => {
+                let name = plan.call.bucket();
+                return Err(unavailable(format!(
+                    "Another request has changed the bucket {name}. Try again."
+                )));
+            }
+            written => written?,
+        }
+
+        let Some(rules) = &plan.replication else { return Ok(()) };
+        let call = self.bucket_call(&plan.call, plan.call.bucket()).await?;
+        let mut body = RequestBody::full(rules.document.clone());
+        let put = timeout(REPLICATION_TIMEOUT, Box::pin(self.put_replication(&call, &mut body))).await;
+        let put = put.unwrap_or_else(|_| Err(S3Error::unavailable()));
+        put.map(drop).map_err(|error| S3Error::invalid_request(format!("replication: {}", error.message())))
+    }
+
+    async fn write_record(&self, plan: &BucketPlan<'_>) -> std::result::Result<(), StoreError> {
+        let account = plan.call.account();
+        let name = plan.call.bucket();
+        let locks = plan.changed.contains(&Setting::ObjectLock);
+        if locks || plan.changed.contains(&Setting::Versioning) {
+            self.store.prepare_versions(account, name, plan.after.policy).await?;
+        }
+        // As in PutBucketLifecycleConfiguration, the scan is scheduled both before and after the rules change.
+        let scans = plan.changed.contains(&Setting::Lifecycle);
+        if scans {
+            self.store.schedule_scan(&plan.after.name).await?;
+        }
+        // A client may have set a stronger lock since the plan.
+        if locks && let Some(now) = self.store.find_bucket(account, name).await? {
+            let planned = plan.call.record.as_ref().and_then(|old| old.header(LockConfiguration::HEADER));
+            if now.header(LockConfiguration::HEADER) != planned {
+                return Err(StoreError::Conflict(now.created));
+            }
+        }
+
+        if plan.is_unlisted {
+            self.store.confirm_totals(&plan.after.name).await?;
+        }
+
+        let mut headers = plan.headers.clone();
+        if plan.call.record.is_none() {
+            headers.push((BUCKET_CREATOR.to_owned(), plan.call.principal.user.clone()));
+            self.store.create_bucket(account, name, plan.after.policy, headers).await?;
+        } else if !headers.is_empty() {
+            self.store.update_container(account, name, headers).await?;
+        }
+        if scans {
+            self.store.schedule_scan(&plan.after.name).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A setting that is to be removed stays in the ledger until its bucket is written.
+fn claim_buckets(ledger: &mut Ledger, file: &Declaration, plans: &[BucketPlan<'_>]) {
+    ledger
+        .buckets
+        .retain(|name, _| file.root.get("buckets").is_some_and(|buckets| buckets.get(name).is_some()));
+    for plan in plans {
+        let name = plan.call.bucket();
+        let mut owned = ledger.buckets.remove(name).filter(|_| plan.has_work()).unwrap_or_default();
+        owned.extend(plan.owned.clone());
+        ledger.buckets.insert(name.to_owned(), owned);
+    }
+}

@@ -1,0 +1,281 @@
+//! The IAM part of [`crate::s3::apply`].
+//!
+//! `entities`, `parts` and `keys` change a copy of the account's records, without I/O. They call IAM's own actions, so
+//! the file has the API's rules and limits.
+
+mod entities;
+mod export;
+mod keys;
+mod parts;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use kodiak_auth::Principal;
+
+use super::accounts::{self, Account, damaged};
+use super::api::{Operation, Request};
+use super::records::{KeyVersion, Kind, Record, Records};
+use super::wire::{Params, compile};
+use super::{Issuers, Keys, Result};
+use crate::policy::{Policy, PolicyKind, account_id, account_number};
+use crate::s3::S3Front;
+use crate::s3::apply::ledger::Ledger;
+use crate::s3::apply::{ApplyReport, Declaration};
+use crate::s3::error::S3Error;
+use crate::s3::xml::Xml;
+
+/// The sections of the file. An entity refers only to those of earlier sections.
+const SECTIONS: [(&str, Kind); 5] = [
+    ("policies", Kind::Policy),
+    ("providers", Kind::Provider),
+    ("groups", Kind::Group),
+    ("users", Kind::User),
+    ("roles", Kind::Role),
+];
+
+/// An account's records as they were read.
+pub(in crate::s3) struct Snapshot(Arc<Account>);
+
+impl Snapshot {
+    pub(in crate::s3) fn ledger(&self) -> &Ledger {
+        &self.0.records.declared
+    }
+
+    pub(in crate::s3) fn is_empty(&self) -> bool {
+        self.0.records.account.is_empty()
+    }
+}
+
+/// An account's records as the file wants them.
+pub(in crate::s3) struct IamPlan {
+    records: Records,
+    pub(in crate::s3) ledger: Ledger,
+    /// The access keys that `index` does not yet point at the account.
+    unclaimed: Vec<String>,
+    index: Arc<Account>,
+}
+
+impl IamPlan {
+    pub(in crate::s3) fn unchanged(snapshot: &Snapshot) -> IamPlan {
+        IamPlan {
+            records: snapshot.0.records.clone(),
+            ledger: snapshot.ledger().clone(),
+            unclaimed: Vec::new(),
+            index: Arc::default(),
+        }
+    }
+
+    fn to_records(&self) -> Records {
+        Records { declared: self.ledger.clone(), ..self.records.clone() }
+    }
+
+    pub(in crate::s3) fn check_size(&self, snapshot: &Snapshot) -> Result {
+        accounts::encode(&self.to_records(), snapshot.0.bytes).map(drop)
+    }
+
+    pub(in crate::s3) fn is_stored_in(&self, Snapshot(stored): &Snapshot) -> bool {
+        self.unclaimed.is_empty()
+            && self.ledger == stored.records.declared
+            && self.records.entities == stored.records.entities
+    }
+
+    /// A policy may deny a user that the same file creates.
+    pub(in crate::s3) async fn check_bucket_policy(
+        &self,
+        front: &S3Front,
+        policy: &Policy,
+        author: &Principal,
+    ) -> Result {
+        let problems =
+            front.unmatched_denials_in(Some(&self.records), policy, PolicyKind::Bucket, author).await?;
+        problems.into_iter().next().map_or(Ok(()), |problem| Err(S3Error::invalid_request(problem)))
+    }
+}
+
+/// The records while the file is merged into them.
+struct Merge<'a> {
+    file: &'a Declaration,
+    before: &'a Records,
+    records: Records,
+    ledger: Ledger,
+    report: &'a mut ApplyReport,
+    /// The accepted versions of the credential key. The first one encrypts new secrets.
+    versions: &'a [Arc<Keys>],
+    /// It makes the fingerprints, which must outlast rotations.
+    initial: &'a Keys,
+    issuers: Option<&'a dyn Issuers>,
+    now: u64,
+}
+
+impl Merge<'_> {
+    /// Runs one of IAM's actions on the copy.
+    fn call(&mut self, action: &str, parameters: &[(&str, &str)]) -> Result {
+        let parameters: Vec<_> =
+            parameters.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let operation = Operation::named(action)?;
+        let params = Params::parse(&parameters, &[])?;
+        let mut request = Request {
+            kind: operation.kind,
+            records: Cow::Owned(std::mem::take(&mut self.records)),
+            params: &params,
+            now: self.now,
+            keys: self.initial,
+            issuers: self.issuers,
+        };
+        let result = (operation.handler)(&mut request, &mut Xml::fragment());
+        self.records = request.records.into_owned();
+        result
+    }
+
+    /// Runs an action on an entity. `*` in its name stands for the entity's kind.
+    fn call_on(&mut self, record: &Record, action: &str, parameters: &[(&str, &str)]) -> Result {
+        let word = record.kind.word();
+        let (name, value) = match record.kind {
+            Kind::Policy | Kind::Provider => (format!("{word}Arn"), self.records.arn(record)),
+            _ => (format!("{word}Name"), record.name.clone()),
+        };
+        let mut all = vec![(name.as_str(), value.as_str())];
+        all.extend_from_slice(parameters);
+        self.call(&action.replace('*', word), &all)
+    }
+
+    fn record_mut(&mut self, id: &str) -> Result<&mut Record> {
+        self.records.entities.get_mut(id).ok_or_else(|| damaged(format!("{id} is missing")))
+    }
+}
+
+/// An entity's name in the file.
+fn declared_name(record: &Record) -> &str {
+    if record.kind == Kind::Provider { &record.provider.url } else { &record.name }
+}
+
+/// An entity's name in reports.
+fn label(record: &Record) -> String {
+    format!("{} {}", record.kind.noun(), declared_name(record))
+}
+
+/// The default version of a managed policy.
+fn document_of(policy: &Record) -> &str {
+    policy.versions.all.get(&policy.versions.default).map_or("", |version| &version.document)
+}
+
+impl S3Front {
+    pub(in crate::s3) async fn iam_snapshot(&self, account: &str) -> Result<Snapshot> {
+        let stored = Box::pin(self.latest_account(account_number(account))).await?;
+        let holder = &stored.records.account;
+        if !holder.is_empty() && holder != account {
+            return Err(damaged(format!("the accounts {account} and {holder} have the same number")));
+        }
+        Ok(Snapshot(stored))
+    }
+
+    pub(in crate::s3) async fn plan_iam(
+        &self,
+        owner: &Principal,
+        file: &Declaration,
+        snapshot: &Snapshot,
+        ledger: Ledger,
+        report: &mut ApplyReport,
+    ) -> Result<IamPlan> {
+        let before = &snapshot.0.records;
+        let declared_keys = keys::parse(file)?;
+        let (current, mut versions) = self.accepted_keys().await?;
+        versions.insert(0, current);
+        let initial = self.keys_of(&KeyVersion::default()).await?;
+
+        let mut merge = Merge {
+            file,
+            before,
+            records: Records { account: owner.account.clone(), ..before.clone() },
+            ledger,
+            report,
+            versions: &versions,
+            initial: &initial,
+            issuers: self.iam.issuers.get().map(AsRef::as_ref),
+            now: self.store.now(),
+        };
+        merge.records.note_aliases(owner);
+        merge.entities()?;
+        merge.keys(&declared_keys)?;
+        let Merge { records, ledger, .. } = merge;
+        self.check_principals(owner, file, before, &records).await?;
+
+        let number = account_number(&owner.account);
+        let index = self.key_index().await?;
+        let mut unclaimed = Vec::new();
+        for key in &declared_keys {
+            let is_claimed = index.records.imported_keys.get(&key.id) == Some(&number);
+            let is_settled = is_claimed && before.user_of_key(&key.id).is_some();
+            if is_settled || records.user_of_key(&key.id).is_none() {
+                continue;
+            }
+            if self.is_key_taken(&key.id, number, &index.records).await? {
+                return Err(key.node.error("The access key is in use, or has the form of a generated key."));
+            }
+            unclaimed.extend((!is_claimed).then(|| key.id.clone()));
+        }
+        Ok(IamPlan { records, ledger, unclaimed, index })
+    }
+
+    /// The checks of CreateUser and of trust policies that need I/O.
+    async fn check_principals(
+        &self,
+        owner: &Principal,
+        file: &Declaration,
+        before: &Records,
+        after: &Records,
+    ) -> Result {
+        for (name, node) in file.root.map("users")? {
+            let is_new = before.named(Kind::User, name).is_none();
+            if is_new && self.is_known(&format!("{}:{name}", account_id(&owner.account))).await? {
+                return Err(node.error(format!("The account already has a configured user named {name}.")));
+            }
+        }
+        for (name, node) in file.root.map("roles")? {
+            let trust = node.require("trust")?;
+            if before.named(Kind::Role, name).is_some_and(|old| trust.is_policy(&old.role.trust)) {
+                continue;
+            }
+            let policy = trust.parse_policy(|json| compile(&json, PolicyKind::Trust))?;
+            let problems = self.unmatched_denials_in(Some(after), &policy, PolicyKind::Trust, owner).await?;
+            if let Some(problem) = problems.first() {
+                return Err(trust.error(problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the account has changed since `snapshot`. The caller must outlast the leases.
+    pub(in crate::s3) async fn commit_iam(&self, snapshot: &Snapshot, plan: &IamPlan) -> Result<bool> {
+        let number = account_number(&plan.records.account);
+        // An entry in the index grants nothing, so it can come first. A new key then works as the old one ends.
+        if !plan.unclaimed.is_empty() {
+            let keys: Vec<&String> = plan.unclaimed.iter().collect();
+            self.claim_keys(&keys, number, &plan.index.records).await?;
+        }
+        let replace = |current: &Records| {
+            if *current != snapshot.0.records {
+                return Err(S3Error::precondition_failed());
+            }
+            Ok((plan.to_records(), ()))
+        };
+        match self.swap_records(number, replace).await {
+            Err(error) if error == S3Error::precondition_failed() => Ok(false),
+            swapped => swapped.map(|()| true),
+        }
+    }
+
+    pub(in crate::s3) async fn change_ledger(
+        &self,
+        account: &str,
+        change: &(dyn Fn(&mut Ledger) -> Result + Sync),
+    ) -> Result {
+        let replace = |current: &Records| {
+            let mut records = current.clone();
+            change(&mut records.declared)?;
+            Ok((records, ()))
+        };
+        self.swap_records(account_number(account), replace).await
+    }
+}
