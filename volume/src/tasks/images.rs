@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::backups::pieces;
+use super::scratch::while_space_lasts;
 use super::write_out::write_out;
 use super::{AnnounceReimage, Backend, Step, bytes, settle, tell, whole};
 use crate::clients::Glance;
@@ -116,7 +117,10 @@ async fn fetch(backend: &Backend, image: &Picture, format: &str, size: i64) -> R
     let original = backend.exports.scratch();
     let stream = backend.images()?.read(&image.id).await?;
     File::create_new(&*original).and_then(|file| file.set_len(image.bytes)).map_err(Error::internal)?;
-    write_out(stream, (&FileDevice::open(&original).await?, true)).await?;
+    let file = FileDevice::open(&original).await?;
+    // A fixed VHD is mostly zeros, which are not written.
+    let needed = if format == "vpc" { 0 } else { image.bytes };
+    while_space_lasts(&original, needed, write_out(stream, (&file, true))).await?;
     let length = check(&original, (format, bytes(size))).await?;
     Ok((original, length))
 }
@@ -229,7 +233,7 @@ impl UploadImage {
         convert.args(["convert", "-f", "raw", "-O", format]);
         // Otherwise it is a little larger than the volume, and fits in none of that size.
         convert.args((format == "vpc").then_some(["-o", "force_size=on"]).into_iter().flatten());
-        run(convert.arg(&*from).arg(&*to)).await?;
+        while_space_lasts(&to, 0, run(convert.arg(&*from).arg(&*to))).await?;
         Ok((FileDevice::open(&to).await?, to))
     }
 }

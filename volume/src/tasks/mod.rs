@@ -16,6 +16,7 @@ mod parts;
 mod rekey;
 mod renew_export;
 mod restores;
+mod scratch;
 mod settle;
 mod snapshots;
 #[cfg(test)]
