@@ -76,6 +76,14 @@ async fn act(
         return Err(if name == MISSING { Error::NotImplemented(text) } else { Error::invalid(text) });
     };
     call.since(*since)?;
+    // Only a cloud administrator may reset any other status.
+    if name == "os-reset_status"
+        && given == json!({ "status": "available" })
+        && call.context.passes("volume:update", &of(&volume.project_id))
+        && volumes.clear_harmless_error(&volume).await?
+    {
+        return accepted();
+    }
     call.context.permit_as(rule, &of(&volume.project_id))?;
     if DISCONNECTING.contains(&name.as_str()) && !call.is_service() {
         let attachment = given["attachment_id"].as_str().filter(|_| name.ends_with("detach"));
@@ -148,6 +156,7 @@ async fn work(
                 return Err(Error::invalid("migration_policy must be 'on-demand' or 'never'"));
             }
             let may_move = migration_policy.as_deref() == Some("on-demand");
+            volumes.check_type_change(volume, &new_type).await?;
             volumes.retype(&call.whoever(), volume, (&new_type, may_move)).await?;
         }
         "os-migrate_volume" => {

@@ -98,7 +98,7 @@ async fn manage(
     };
     call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
     // The size is unknown until the backend has the volume.
-    volumes.check_new_schedule(call.project()?, &wanted.metadata, 1).await?;
+    volumes.check_new_schedule(call.project()?, &wanted.metadata, wanted.kind.as_deref(), 1).await?;
     let volume = volumes.adopt(&call.who()?, wanted).await?;
     Ok((
         StatusCode::ACCEPTED,

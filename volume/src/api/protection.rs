@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, maybe_time};
 use crate::Volumes;
-use crate::model::Volume;
+use crate::model::{COMMON_SCHEDULE, Volume};
 
 /// How long a response waits for the database's replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,11 +43,35 @@ async fn store(State(volumes): State<Volumes>, call: Call) -> Result<Json<Value>
 async fn show(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<Json<Value>> {
     let volume: Volume = call.find(&volumes, &id).await?;
     let protection = volumes.protection(&volume).await?;
-    Ok(Json(json!({ "protection": {
+    let mut shown = json!({
         "in_store": protection.in_store,
         "survives": protection.survives,
         "last_backup_at": maybe_time(protection.last_backup),
-    } })))
+    });
+
+    let mut warnings = key_warnings(&volume);
+    warnings.extend(volumes.quota_warning(&volume).await?);
+    if protection.has_harmless_error {
+        shown["undamaged"] = true.into();
+        warnings.push(format!(
+            "A restore or revert has failed, but the volume is undamaged. To use it as it is, run `openstack volume \
+             set --state available {id}`."
+        ));
+    }
+    if !warnings.is_empty() {
+        shown["warnings"] = warnings.into();
+    }
+    Ok(Json(json!({ "protection": shown })))
+}
+
+/// Earlier releases accepted any key, so an unknown one is not refused.
+fn key_warnings(volume: &Volume) -> Vec<String> {
+    let keys = volume.metadata.keys();
+    keys.filter(|key| key.to_lowercase().starts_with("kodiak:") && *key != COMMON_SCHEDULE)
+        .map(|key| {
+            format!("The metadata key {key:?} has no effect. The key for backups is {COMMON_SCHEDULE}.")
+        })
+        .collect()
 }
 
 async fn move_to_store(

@@ -67,6 +67,10 @@ fn full(call: &Call, snapshot: &Snapshot) -> Value {
     let progress = snapshot.progress.as_deref().unwrap_or(known);
     shown["os-extended-snapshot-attributes:project_id"] = snapshot.project_id.clone().into();
     shown["os-extended-snapshot-attributes:progress"] = progress.into();
+    // Cinder's schema allows no further field, so only compute gets this one.
+    if call.is_service() {
+        shown["kodiak:encrypted"] = snapshot.sealed_key.is_some().into();
+    }
     shown
 }
 

@@ -238,7 +238,22 @@ async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Cre
     let hints = hints.resolve(&volumes, &call).await?;
     let wanted = Wanted { hints, ..wanted(&volumes, &call, sent.body.volume).await? };
     call.permit_volume_metadata(call.project()?, &Attributes::new(), &wanted.metadata)?;
-    volumes.check_new_schedule(call.project()?, &wanted.metadata, wanted.final_size()?).await?;
+
+    // A type's schedule blocks no restore, and no server that compute has already accepted.
+    let is_exempt = call.is_service() || matches!(wanted.source, Source::Backup(_));
+    let kind = wanted.kind.as_deref().filter(|_| !is_exempt);
+    let checked =
+        volumes.check_new_schedule(call.project()?, &wanted.metadata, kind, wanted.final_size()?).await;
+    match checked {
+        // A repeated request finds its own volume counted, and must still get the first response.
+        Err(Error::Invalid(text)) => {
+            let first = sent
+                .once
+                .run(&volumes.db, text, |text, _| Box::pin(async { Err(Error::Invalid(text.clone())) }));
+            return first.await;
+        }
+        checked => checked?,
+    }
     let make = sent.once.run(&volumes.db, (volumes.clone(), call, wanted), |(volumes, call, wanted), db| {
         Box::pin(async move {
             let volume = volumes.create(db, &call.who()?, wanted).await?;

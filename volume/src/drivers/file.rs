@@ -110,6 +110,10 @@ impl Driver for FileDriver {
         self.work(create).await
     }
 
+    fn copies_aside(&self) -> bool {
+        true
+    }
+
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
         let (from, to) = (self.file(from), self.file(to));
         let copy = move |folder: &Path, wanted: &Wanted| {

@@ -39,6 +39,10 @@ impl Driver for Late {
         self.get().await?.create(disk, size).await
     }
 
+    fn copies_aside(&self) -> bool {
+        self.driver.get().is_some_and(|driver| driver.copies_aside())
+    }
+
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
         self.get().await?.copy(from, to, size).await
     }

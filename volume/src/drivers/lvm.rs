@@ -334,6 +334,10 @@ impl Driver for LvmDriver {
         self.turns.alone(async move { group.create(&name, size).await }).await
     }
 
+    fn copies_aside(&self) -> bool {
+        true
+    }
+
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
         let (group, from, to) = (self.group.clone(), self.wiped(from).await?, name(to));
         self.turns.alone(async move { group.copy(&from, &to, size).await }).await

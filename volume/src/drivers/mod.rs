@@ -105,6 +105,11 @@ pub trait Driver: Send + Sync + 'static {
     /// other one must stand still.
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()>;
 
+    /// Whether [`Driver::copy`] completes its copy before it touches the disk that it replaces.
+    fn copies_aside(&self) -> bool {
+        false
+    }
+
     /// Does in advance the slow part of the next [`Driver::copy`] of each of these snapshots.
     async fn prepare_copies(&self, _snapshots: &[Disk]) -> Result<()> {
         Ok(())

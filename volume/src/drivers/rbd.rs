@@ -213,6 +213,10 @@ impl Driver for RbdDriver {
         self.1.alone(async move { pool.create(&name, size).await }).await
     }
 
+    fn copies_aside(&self) -> bool {
+        true
+    }
+
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {
         let (pool, from, to) = (self.0.clone(), from.to_string(), to.to_string());
         self.1.alone(async move { pool.copy(&from, &to, size).await }).await

@@ -17,6 +17,7 @@ use crate::model::{
     Backup, BackupStatus, Original, RESTORED_PREFIX, Service, ServiceKind, Snapshot, SnapshotStatus, Volume,
     VolumeStatus, new_id, topic,
 };
+use crate::store::undamaged;
 use crate::tasks::{CopyBackup, MakeBackup, Place, RestoreBackup, begin_restore};
 
 /// What the container of a backup is called if nobody says so. Its name is all that there is of it.
@@ -249,6 +250,7 @@ impl Volumes {
         not_copied(&mut db, &volume.id).await?;
         let unplaced = || Error::invalid(format!("Invalid volume: Volume {} has no backend.", volume.id));
         let topic = volume.topic().ok_or_else(unplaced)?;
+        let is_undamaged = undamaged::qualifies(&mut db, &volume).await?;
         let task = RestoreBackup {
             backup: backup.id.clone(),
             manifest,
@@ -261,6 +263,9 @@ impl Volumes {
         let job = self.queue.cast(&mut db, &topic, &task)?;
         (volume.status, volume.job) = (VolumeStatus::RestoringBackup, Some(job.clone()));
         volume.update(&mut db).await?;
+        if is_undamaged {
+            undamaged::mark(&mut db, &volume.id).await?;
+        }
         backup.job = Some(job);
         backup.update(&mut db).await?;
         begin_restore(&mut db, &backup.id).await?;

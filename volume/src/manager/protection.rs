@@ -13,6 +13,7 @@ use crate::model::{
     Backup, BackupStatus, CONTAINER_OF_TYPE, SCHEDULE_OF_TYPE, Service, ServiceKind, StoreRank, Survives,
     Volume, VolumeStatus, VolumeType, new_id,
 };
+use crate::store::undamaged;
 
 const STORE_TYPE: &str = "object-store";
 
@@ -32,6 +33,7 @@ pub struct Protection {
     pub survives: Survives,
     /// The time of the data in its newest complete backup.
     pub last_backup: Option<Timestamp>,
+    pub has_harmless_error: bool,
 }
 
 impl Volumes {
@@ -100,7 +102,13 @@ impl Volumes {
             .equal("project_id", &volume.project_id)
             .and("status IN (?, ?)", values![BackupStatus::Available, BackupStatus::Restoring]);
         let newest = backups.order("data_timestamp DESC".into()).first(&mut db).await?;
-        Ok(Protection { in_store, survives, last_backup: newest.map(|backup| backup.data_timestamp) })
+        let has_harmless_error = undamaged::has_harmless_error(&mut db, volume).await?;
+        Ok(Protection {
+            in_store,
+            survives,
+            has_harmless_error,
+            last_backup: newest.map(|backup| backup.data_timestamp),
+        })
     }
 
     /// Begins to migrate a volume to the store, unless it is there. It keeps its type if that allows the store.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kodiak_service::db::{Connection, Select, execute, rows};
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::{Connection, Record, Select, execute, rows};
 use kodiak_service::heartbeat::every;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::watch;
@@ -13,6 +14,7 @@ use super::volumes::not_copied;
 use super::{Volumes, again};
 use crate::drivers::Disk;
 use crate::model::{Snapshot, SnapshotStatus, Volume, VolumeStatus, topic};
+use crate::store::{follow_attachments, undamaged};
 use crate::tasks::RevertVolume;
 
 const PREPARE_INTERVAL: Duration = Duration::from_secs(10);
@@ -95,8 +97,28 @@ impl Volumes {
             size: volume.size,
             key: snapshot.sealed_key,
         };
+        let is_undamaged = undamaged::qualifies(&mut db, &volume).await?;
         self.begin(&mut db, &mut volume, (VolumeStatus::Reverting, &topic), &task).await?;
+        if is_undamaged {
+            undamaged::mark(&mut db, &volume.id).await?;
+        }
         Ok(db.commit().await?)
+    }
+
+    /// Makes a volume usable again if a restore or revert has failed without damaging it. Returns whether it did.
+    pub(crate) async fn clear_harmless_error(&self, seen: &Volume) -> Result<bool> {
+        let mut db = self.db.write().await?;
+        let mut volume = again(&mut db, seen).await?;
+        if !undamaged::has_harmless_error(&mut db, &volume).await? {
+            return Ok(false);
+        }
+
+        volume.status = VolumeStatus::Available;
+        volume.updated_at = Some(Timestamp::now());
+        volume.update(&mut db).await?;
+        follow_attachments(&mut db, &volume.id).await?;
+        db.commit().await?;
+        Ok(true)
     }
 }
 

@@ -2,12 +2,16 @@
 //!
 //! The checks ask the compute service for its schedules, so they run outside the transaction of the change. If two
 //! concurrent changes fit only singly, or a quota is lowered later, the schedule stops and reports that.
+//!
+//! A request that chooses a schedule or its volume type is refused. A schedule that is only inherited, from a backup or
+//! the default type, blocks no request. Its volume or server shows a warning instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::{Method, StatusCode};
 use kodiak_service::body::Attributes;
-use kodiak_service::db::{Connection, Select, Write};
+use kodiak_service::db::{Connection, Record, Select, Write};
+use kodiak_service::peer::found;
 use kodiak_service::quota::{Excess, Usage, cinder};
 use kodiak_service::{Error, Result};
 use serde::Deserialize;
@@ -16,7 +20,7 @@ use serde_json::Value;
 use super::{QUOTAS, Volumes};
 use crate::model::{
     Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Volume, VolumeType,
-    has_schedule, is_scheduled, schedule_of,
+    is_scheduled, schedule_of,
 };
 
 const COUNT: &str = "backups";
@@ -33,6 +37,9 @@ pub struct ServerSchedule {
     /// The sizes of the volumes that it will create, in GiB.
     #[serde(default)]
     new_volumes: Vec<u32>,
+    /// The server has the schedule already, so any excess counts and not only a new one.
+    #[serde(default)]
+    is_set: bool,
 }
 
 /// The backups that one schedule creates of the volume with this ID.
@@ -55,6 +62,21 @@ fn is_automatic(backup: &Attributes) -> bool {
 
 fn most_kept(schedule: &str) -> Result<i64> {
     i64::try_from(schedule.parse::<Schedule>()?.most_kept()).map_err(Error::internal)
+}
+
+/// The schedule that a volume with this metadata and type follows.
+fn schedule_in_effect<'a>(metadata: &'a Attributes, kind: Option<&'a VolumeType>) -> Option<&'a str> {
+    schedule_of(metadata).or_else(|| kind?.spec(SCHEDULE_OF_TYPE)).filter(|schedule| *schedule != "none")
+}
+
+/// Explains the refusal of a schedule that is not in the volume's own metadata.
+fn name_origin(error: Error, metadata: &Attributes) -> Error {
+    match error {
+        Error::Invalid(text) if schedule_of(metadata).is_none() => Error::Invalid(format!(
+            "{text} The schedule comes from the volume type. The volume's property {COMMON_SCHEDULE} overrides it."
+        )),
+        error => error,
+    }
 }
 
 /// How much of a quota one backup of this size takes.
@@ -119,14 +141,18 @@ impl Forecast {
     fn check(&self, change: impl FnOnce(&mut Forecast)) -> Result<()> {
         let mut changed = self.clone();
         change(&mut changed);
-        let is_exceeded = |quota: &&Usage| changed.needs(quota) > quota.limit.max(self.needs(quota));
+        changed.check_within(|quota| quota.limit.max(self.needs(quota)))
+    }
+
+    fn check_within(&self, limit: impl Fn(&Usage) -> i64) -> Result<()> {
+        let is_exceeded = |quota: &&Usage| self.needs(quota) > limit(quota);
         let Some(quota) = self.quotas.iter().find(is_exceeded) else { return Ok(()) };
         Err(Error::invalid(format!(
             "The backup schedule does not fit the project's quota of {} {}. With its other schedules and backups, the \
              project would need {}. Keep fewer backups, or ask an administrator to raise the quota.",
             quota.limit,
             quota.name,
-            changed.needs(quota)
+            self.needs(quota)
         )))
     }
 }
@@ -199,31 +225,79 @@ impl Volumes {
         }
     }
 
-    /// Checks the schedule in the metadata of a volume that is about to be created.
+    /// An unknown type is left for the change itself to report.
+    async fn named_type(&self, project: &str, name: &str) -> Result<Option<VolumeType>> {
+        found(self.visible_type(&mut *self.db.read().await?, project, name).await)
+    }
+
+    /// Checks the schedule of a volume that is about to be created. `kind` is the type that its user has chosen.
     pub(crate) async fn check_new_schedule(
         &self,
         project: &str,
         metadata: &Attributes,
+        kind: Option<&str>,
         size: i64,
     ) -> Result<()> {
-        let Some(schedule) = schedule_of(metadata) else { return Ok(()) };
+        let kind = match kind {
+            Some(name) => self.named_type(project, name).await?,
+            None => None,
+        };
+        let Some(schedule) = schedule_in_effect(metadata, kind.as_ref()) else { return Ok(()) };
+
         let kept = most_kept(schedule)?;
-        self.forecast(project).await?.check(|forecast| forecast.added.push((kept, size)))
+        let checked = self.forecast(project).await?.check(|forecast| forecast.added.push((kept, size)));
+        checked.map_err(|error| name_origin(error, metadata))
     }
 
-    /// Checks the schedule in a volume's new metadata.
+    /// Checks the schedule that a volume follows with new metadata.
     pub(crate) async fn check_schedule_change(&self, volume: &Volume, new: &Attributes) -> Result<()> {
-        let is_new = has_schedule(new) && schedule_of(new) != schedule_of(&volume.metadata);
-        let Some(schedule) = schedule_of(new).filter(|_| is_new) else { return Ok(()) };
+        if schedule_of(new) == schedule_of(&volume.metadata) {
+            return Ok(());
+        }
+        let kind = VolumeType::get(&mut *self.db.read().await?, &volume.volume_type_id).await?;
+        self.check_volume_with(volume, new, kind.as_ref()).await
+    }
+
+    /// Checks the schedule that a volume follows after a retype.
+    pub(crate) async fn check_type_change(&self, volume: &Volume, name: &str) -> Result<()> {
+        if schedule_of(&volume.metadata).is_some() {
+            return Ok(());
+        }
+        let kind = self.named_type(&volume.project_id, name).await?;
+        self.check_volume_with(volume, &volume.metadata, kind.as_ref()).await
+    }
+
+    async fn check_volume_with(
+        &self,
+        volume: &Volume,
+        metadata: &Attributes,
+        kind: Option<&VolumeType>,
+    ) -> Result<()> {
+        let Some(schedule) = schedule_in_effect(metadata, kind) else { return Ok(()) };
         let kept = most_kept(schedule)?;
-        self.forecast(&volume.project_id).await?.check(|forecast| {
+        let checked = self.forecast(&volume.project_id).await?.check(|forecast| {
             forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
-        })
+        });
+        checked.map_err(|error| name_origin(error, metadata))
+    }
+
+    /// Says so if the volume has a schedule, and its project's schedules will exceed a quota.
+    pub(crate) async fn quota_warning(&self, volume: &Volume) -> Result<Option<String>> {
+        let kind = VolumeType::get(&mut *self.db.read().await?, &volume.volume_type_id).await?;
+        if schedule_in_effect(&volume.metadata, kind.as_ref()).is_none() {
+            return Ok(None);
+        }
+        let checked = self.forecast(&volume.project_id).await?.check_within(|quota| quota.limit);
+        Ok(checked.err().map(|error| name_origin(error, &volume.metadata).to_string()))
     }
 
     pub(crate) async fn check_server_schedule(&self, project: &str, server: ServerSchedule) -> Result<()> {
         let kept = most_kept(&server.schedule)?;
-        self.forecast(project).await?.check(|forecast| {
+        let current = self.forecast(project).await?;
+        if server.is_set {
+            return current.check_within(|quota| quota.limit);
+        }
+        current.check(|forecast| {
             forecast.kept.extend(server.volumes.into_iter().map(|id| (Series::OfServer(id), kept)));
             forecast.added.extend(server.new_volumes.into_iter().map(|size| (kept, i64::from(size))));
         })

@@ -60,6 +60,8 @@ pub enum Reason {
     Backup,
     /// A backup could not be written to a volume.
     Restore,
+    /// A volume could not return to a snapshot.
+    Revert,
     /// What is said of a backup in its container is not as it should be.
     Record,
     /// A volume's schedule creates no backups.
@@ -84,6 +86,7 @@ impl Reason {
             Reason::Move => ("VOLUME", "016_001", "migrate volume:An unknown error occurred."),
             Reason::Adopt => ("VOLUME", "017_001", "manage volume:An unknown error occurred."),
             Reason::Reimage => ("VOLUME", "016_001", "reimage volume:An unknown error occurred."),
+            Reason::Revert => ("VOLUME", "016_001", "revert volume:Failed to copy the snapshot."),
             Reason::Upload => {
                 ("VOLUME", "003_004", "copy volume to image:Failed to upload volume to image at backend.")
             }

@@ -2,6 +2,7 @@
 
 mod summary;
 mod totals;
+pub mod undamaged;
 
 use kodiak_service::Result;
 use kodiak_service::clock::Timestamp;
@@ -23,6 +24,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 6, sql: include_str!("../../migrations/0006.sql") },
     Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
     Migration { version: 8, sql: include_str!("../../migrations/0008.sql") },
+    Migration { version: 9, sql: include_str!("../../migrations/0009.sql") },
 ];
 
 /// So many ids at most are asked for in one query.

@@ -10,7 +10,7 @@ use super::backups::fill;
 use super::{Backend, Step, settle, tell, whole};
 use crate::drivers::Disk;
 use crate::model::{Backup, BackupStatus, Reason, Volume, VolumeStatus};
-use crate::store::follow_attachments;
+use crate::store::{follow_attachments, undamaged};
 
 /// Counts a restore, in the transaction that enqueues its job.
 pub async fn begin_restore(db: &mut Connection, backup: &str) -> Result<()> {
@@ -54,6 +54,20 @@ pub async fn end_uncounted_restores(db: &Database) -> Result<()> {
     Ok(db.commit().await?)
 }
 
+/// Sets a volume's status at the end of a restore or revert. After a failure, an undamaged volume keeps its mark.
+pub(super) async fn end_overwrite(
+    db: &mut Write,
+    volume: &str,
+    from: VolumeStatus,
+    to: VolumeStatus,
+) -> Result<()> {
+    let keeps_mark = to != VolumeStatus::Available && undamaged::is_marked(db, volume).await?;
+    if settle(db, volume, (from, to)).await? && keeps_mark {
+        undamaged::mark(db, volume).await?;
+    }
+    follow_attachments(db, volume).await
+}
+
 /// Writes a backup to a volume that is there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RestoreBackup {
@@ -86,8 +100,11 @@ impl Task for RestoreBackup {
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
         // The volume keeps its contents unless the backup can replace them.
         backend.chunks.check_complete(&self.manifest).await?;
+        backend.chunks.read(&self.manifest).await?;
+        backend.seal(self.seal.as_deref())?;
         // A server that was late to start would go on with the old bytes.
         backend.exports.stop(&self.volume).await?;
+        undamaged::unmark(&backend.db, &self.volume).await?;
         let size = whole(self.size, self.key.is_some());
         let bytes = (size, &*self.manifest, self.seal.as_deref());
         fill(backend, &Disk::Volume(self.volume.clone()), bytes).await
@@ -104,8 +121,7 @@ impl Task for RestoreBackup {
         }
         let is_complete = end_restore(db, &self.backup).await? && event == Event::Done;
         let status = if is_complete { VolumeStatus::Available } else { VolumeStatus::ErrorRestoring };
-        settle(db, &self.volume, (VolumeStatus::RestoringBackup, status)).await?;
-        follow_attachments(db, &self.volume).await?;
+        end_overwrite(db, &self.volume, VolumeStatus::RestoringBackup, status).await?;
         if !is_complete {
             return tell::<Backup>(db, Reason::Restore, (&self.backup, &self.request, event.lacked_room()))
                 .await;

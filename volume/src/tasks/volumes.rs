@@ -7,11 +7,11 @@ use kodiak_service::values;
 use serde::{Deserialize, Serialize};
 
 use super::backups::fill;
-use super::restores::end_restore;
+use super::restores::{end_overwrite, end_restore};
 use super::{Backend, Picture, Step, bytes, images, moves, settle, settle_group, tell, whole};
 use crate::drivers::{Disk, clear_from};
 use crate::model::{Group, GroupStatus, Original, Reason, Snapshot, SnapshotStatus, Volume, VolumeStatus};
-use crate::store::follow_attachments;
+use crate::store::undamaged;
 
 /// A volume that is to be made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -292,7 +292,25 @@ impl Task for RevertVolume {
         // A server that was late to start would go on with the old bytes.
         backend.exports.stop(&self.volume).await?;
         let (from, to) = (Disk::Snapshot(self.snapshot.clone()), Disk::Volume(self.volume.clone()));
-        backend.driver.copy(&from, &to, whole(self.size, self.key.is_some())).await
+        let size = whole(self.size, self.key.is_some());
+        let was_undamaged = undamaged::unmark(&backend.db, &self.volume).await?;
+        let copied = backend.driver.copy(&from, &to, size).await;
+
+        // Some drivers remove the old disk before they rename the copy.
+        if copied.is_err()
+            && was_undamaged
+            && backend.driver.copies_aside()
+            && backend.driver.open(&to).await.is_ok_and(|it| it.size() >= size)
+        {
+            let mut db = backend.db.write().await?;
+            let volume = Volume::get(&mut db, &self.volume).await?;
+            // If the copy is in place after all, the volume's key must still open it.
+            if volume.is_some_and(|it| it.status == VolumeStatus::Reverting && it.sealed_key == self.key) {
+                undamaged::mark(&mut db, &self.volume).await?;
+            }
+            db.commit().await?;
+        }
+        copied
     }
 
     /// The volume is whole either way: what it was, or what it was to become.
@@ -306,8 +324,11 @@ impl Task for RevertVolume {
             Event::Done => VolumeStatus::Available,
             Event::Failed(_) => VolumeStatus::Error,
         };
-        settle(db, &self.volume, (VolumeStatus::Reverting, status)).await?;
-        follow_attachments(db, &self.volume).await?;
+        end_overwrite(db, &self.volume, VolumeStatus::Reverting, status).await?;
+        if status == VolumeStatus::Error {
+            let request = kodiak_service::request::id().unwrap_or_default();
+            tell::<Volume>(db, Reason::Revert, (&self.volume, &request, event.lacked_room())).await?;
+        }
         if status == VolumeStatus::Available
             && let Some(mut volume) = Volume::get(db, &self.volume).await?
         {

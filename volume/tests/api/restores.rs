@@ -141,6 +141,17 @@ async fn restores_fail_if_their_backup_is_deleted_by_force() {
             cloud.wait(ALICE, &format!("volumes/{volume}"), status).await;
         }
         assert_eq!(cloud.text(&api.volume), "changed", "its restore was cancelled before it began");
+
+        let reset = async |token, volume: &str, status: &str| {
+            let action = json!({ "os-reset_status": { "status": status } });
+            cloud.post(&format!("/v3/volumes/{volume}/action"), token, action).await.status
+        };
+        assert_eq!(reset(ALICE, &volumes[0], "available").await, 403, "the new volume has no data");
+        assert_eq!(reset(ALICE, &api.volume, "in-use").await, 403);
+        assert_eq!(reset(ALICE, &api.volume, "available").await, 202);
+        assert_eq!(status(&cloud, &api.volume).await, "available");
+        assert_eq!(reset(ADMIN, &api.volume, "error").await, 202);
+        assert_eq!(reset(ALICE, &api.volume, "available").await, 403, "an administrator set this status");
         cloud.end().await;
     })
     .await;
