@@ -63,7 +63,7 @@ def test_no_login_is_promised_on_the_public_network(machine, new_node, root):
     assert "exists only inside Kodiak" in node.cli("ssh", "--allow", "--wait", "0s", "web", check=False).stderr
 
 
-def test_a_rollback_keeps_the_ephemeral_disk_and_a_rebuild_erases_it(cloud):
+def test_a_rollback_or_move_keeps_the_ephemeral_disk_and_a_rebuild_erases_it(cloud):
     flavor = cloud.admin.compute.create_flavor(name="scratch", ram=128, vcpus=1, disk=1, ephemeral=1)
     tenant = cloud.tenant("scratch")
     guest = tenant.boot("scratch", flavor_id=flavor.id).ready()
@@ -82,3 +82,10 @@ def test_a_rollback_keeps_the_ephemeral_disk_and_a_rebuild_erases_it(cloud):
 
     act({"rebuild": {"imageRef": cloud.image}})
     assert guest.ready().ssh("head -c 4 /dev/vdb") == "\0" * 4
+
+    guest.ssh("printf more >/dev/vdb; sync")
+    for action, status in ("os-stop", "SHUTOFF"), ("kodiak:moveToStore", "SHUTOFF"), ("os-start", "ACTIVE"):
+        tenant.api.compute.post(f"/servers/{guest.id}/action", json={action: None}).raise_for_status()
+        tenant.wait(guest.id, status)
+    assert not tenant.api.compute.get(f"/servers/{guest.id}").json()["server"]["image"]
+    assert guest.ready().ssh("head -c 4 /dev/vdb") == "more"

@@ -15,23 +15,35 @@ on_each_root = pytest.mark.parametrize("root_disk", ROOTS)
 
 class Cloud:
     def __init__(self, node):
-        token = node.admin_token()
-        headers = {"X-Auth-Token": token, "OpenStack-API-Version": "compute 2.96"}
-        self.nova = Api(f"{node.endpoints()['compute']}/v2.1", headers)
-        self.neutron = Api(f"{node.endpoints()['network']}/v2.0", headers)
-        self.cinder = node.cinder(token)
-        self.glance = node.glance(token)
+        self.node = node
+        self.connect()
 
-        about = {"name": "disk", "disk_format": "raw", "container_format": "bare"}
-        self.image = self.glance("POST", "/images", json=about).json()["id"]
-        binary = {"Content-Type": "application/octet-stream"}
-        self.glance("PUT", f"/images/{self.image}/file", data=b"\7" * 65536, headers=binary)
+        self.image = self.new_image()
         self.network = self.neutron.create("/networks", network={"name": "net"})
         subnet = {"network_id": self.network["id"], "ip_version": 4, "cidr": "10.9.0.0/24"}
         self.neutron.create("/subnets", subnet=subnet)
         self.larger = self.nova.create("/flavors", flavor={"name": "larger", "vcpus": 1, "ram": 512, "disk": 2})["id"]
         unlimited = dict.fromkeys(["volumes", "snapshots", "backups"], -1)
         self.cinder("PUT", f"/os-quota-sets/{self.network['project_id']}", json={"quota_set": unlimited})
+
+    def connect(self):
+        """Call this again after a restart, which changes the ports."""
+        token = self.node.admin_token()
+        headers = {"X-Auth-Token": token, "OpenStack-API-Version": "compute 2.96"}
+        self.nova = Api(f"{self.node.endpoints()['compute']}/v2.1", headers)
+        self.neutron = Api(f"{self.node.endpoints()['network']}/v2.0", headers)
+        self.cinder = self.node.cinder(token)
+        self.glance = self.node.glance(token)
+
+    def new_image(self, data=b"\7" * 65536, **attributes):
+        about = {"name": "disk", "disk_format": "raw", "container_format": "bare"} | attributes
+        image = self.glance("POST", "/images", json=about).json()["id"]
+        self.glance("PUT", f"/images/{image}/file", data=data, headers={"Content-Type": "application/octet-stream"})
+        return image
+
+    def flavor_with_ephemeral_disk(self):
+        flavor = {"name": "scratch", "vcpus": 1, "ram": 512, "disk": 1, "OS-FLV-EXT-DATA:ephemeral": 1}
+        return self.nova.create("/flavors", flavor=flavor)["id"]
 
     def launch(self, root_disk, **fields):
         usual = {"name": "web", "flavorRef": "1", "imageRef": self.image, "networks": [{"uuid": self.network["id"]}]}
@@ -55,6 +67,7 @@ class Cloud:
 class Server:
     def __init__(self, cloud, server_id):
         self.cloud = cloud
+        self.id = server_id
         self.path = f"/servers/{server_id}"
 
     def get(self, path, key):

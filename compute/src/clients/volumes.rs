@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use http::Method;
+use kodiak_service::clock::Timestamp;
 use kodiak_service::peer::{Peer, PeerRequest, found, segment};
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,8 @@ pub struct Volume {
     #[serde(default)]
     pub multiattach: bool,
     #[serde(default)]
+    pub encrypted: bool,
+    #[serde(default)]
     pub volume_image_metadata: Metadata,
     #[serde(default)]
     pub metadata: Value,
@@ -63,6 +66,11 @@ pub enum Survives {
 pub struct Protection {
     pub in_store: bool,
     pub survives: Survives,
+    /// Whether it is in an error status only because of a restore or revert that did no damage.
+    #[serde(default, skip_serializing)]
+    pub undamaged: bool,
+    #[serde(default, skip_serializing)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -84,6 +92,7 @@ pub struct Backup {
     pub size: i64,
     pub volume_id: VolumeId,
     pub fail_reason: Option<String>,
+    pub encryption_key_id: Option<String>,
     #[serde(default)]
     metadata: Value,
 }
@@ -104,6 +113,10 @@ pub struct Snapshot {
     pub volume_id: VolumeId,
     pub status: String,
     pub size: i64,
+    pub created_at: Option<Timestamp>,
+    /// Only the service sees it.
+    #[serde(rename = "kodiak:encrypted")]
+    pub encrypted: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -178,6 +191,14 @@ impl Volumes {
         unwrap(request.query("detail", "true").query(filter, value), "pools").await
     }
 
+    /// Whether a running backend has release 0.3.0 or older.
+    pub async fn has_old_backend(&self) -> Result<bool> {
+        let request = self.request(Acting::Service, Method::GET, "scheduler-stats/get_pools");
+        let pools: Vec<Pool> = unwrap(request.query("detail", "true"), "pools").await?;
+        let mut reports = pools.iter().map(|pool| &pool.capabilities);
+        Ok(reports.any(|it| it["vendor_name"] == "Kodiak" && it["survives"].is_null()))
+    }
+
     /// Creates the volume of a mapping, once.
     pub async fn create(&self, server: &Server, mapping: &VolumeMapping) -> Result<Volume> {
         let new =
@@ -240,6 +261,10 @@ impl Volumes {
 
     pub async fn revert(&self, server: &Server, id: &VolumeId, snapshot: &str) -> Result<()> {
         self.act(server, id, json!({ "revert": { "snapshot_id": snapshot } })).await
+    }
+
+    pub async fn clear_error(&self, server: &Server, id: &VolumeId) -> Result<()> {
+        self.act(server, id, json!({ "os-reset_status": { "status": "available" } })).await
     }
 
     pub async fn extend(&self, server: &Server, id: &VolumeId, size: i64) -> Result<()> {

@@ -47,7 +47,17 @@ impl Conductor {
             self.await_idle(server, volume).await?;
             start().await?;
         }
-        match self.usable_volume(server, volume).await {
+        let result = self.usable_volume(server, volume).await;
+        if result.is_err()
+            && volumes.protection(Acting::OwnerOf(server), volume).await.is_ok_and(|it| it.undamaged)
+        {
+            volumes.clear_error(server, volume).await?;
+            return Err(Error::Conflict(format!(
+                "Failed to roll back volume {volume}, which is undamaged. See `openstack volume message list`. Roll \
+                 back again, or hard-reboot the server to use its disks, which may be from different times."
+            )));
+        }
+        match result {
             Err(Error::Invalid(reason)) => Err(Error::Conflict(format!(
                 "{reason} See `openstack volume message list`, and roll back again. To use the volume as it is, an \
                  administrator must run `openstack volume set --state available {volume}`."

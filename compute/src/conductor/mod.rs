@@ -5,6 +5,7 @@ mod disks;
 mod handover;
 pub mod images;
 pub mod leftovers;
+mod old_snapshots;
 mod ports;
 mod volumes;
 

@@ -194,8 +194,8 @@ fn prepare_overlays(files: &Files, guest: &Guest) -> Result<()> {
 pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
     let folder = files.disks();
     for disk in &guest.blank_disks {
-        if !disk.swap && guest.root.as_ref().is_some_and(|root| root.keeps_ephemeral) {
-            adopt_ephemeral(files, guest, disk)?;
+        if !disk.swap && guest.root.as_ref().is_none_or(|root| root.keeps_ephemeral) {
+            adopt_ephemeral(files, generation(guest), &disk.device)?;
         }
         prepare_blank(files, &files.blank(guest, disk), disk)?;
     }
@@ -212,20 +212,24 @@ pub fn prepare_others(files: &Files, guest: &Guest) -> Result<()> {
     Ok(())
 }
 
-/// Renames the newest earlier generation of an ephemeral disk to the current one.
-fn adopt_ephemeral(files: &Files, guest: &Guest, disk: &BlankDisk) -> Result<()> {
-    let current = files.blank(guest, disk);
-    if exists(&current)? {
+/// Gives a generation that lacks an ephemeral disk the newest one of any other.
+///
+/// A rollback raises the generation. A move of the root disk into a volume sets it back to 0.
+pub fn adopt_ephemeral(files: &Files, generation: i64, device: &str) -> Result<()> {
+    let name = format!("{device}.raw");
+    let current = files.disk(generation, &name);
+    let folder = files.disks();
+    if exists(&current)? || !exists(&folder)? {
         return Ok(());
     }
-    for earlier in (0..generation(guest)).rev() {
-        let old = files.disk(earlier, &format!("{}.raw", disk.device));
-        if exists(&old)? {
-            // If a power loss undoes this, the next start repeats it.
-            return fs::rename(&old, &current).map_err(from_io("rename", &old));
-        }
+
+    let mut newest: Option<i64> = None;
+    for entry in fs::read_dir(&folder).map_err(from_io("list", &folder))? {
+        let file = entry.map_err(from_io("list", &folder))?.file_name();
+        let number = file.to_str().and_then(|file| file.strip_suffix(&name)?.strip_suffix('.'));
+        newest = newest.max(number.and_then(|number| number.parse().ok()));
     }
-    Ok(())
+    newest.map_or(Ok(()), |old| rename(&files.disk(old, &name), &current))
 }
 
 /// The overlay does not name its backing image: the domain XML does.
@@ -334,4 +338,27 @@ pub fn allows_direct_io(folder: &Path) -> bool {
 /// Unlike `Path::exists`, this does not take a read error for a missing disk.
 pub fn exists(path: &Path) -> Result<bool> {
     path.try_exists().map_err(from_io("read", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ephemeral_disk_of_any_generation_outlasts_the_local_root_disk() {
+        for generation in [0, 12] {
+            let folder = tempfile::tempdir().unwrap();
+            let files = Files(folder.path().into());
+            fs::create_dir(files.disks()).unwrap();
+            fs::write(files.disk(9, "vdb.raw"), "stale").unwrap();
+            fs::write(files.disk(generation, "vdb.raw"), "kept").unwrap();
+            let disk = BlankDisk { device: "vdb".into(), size: 4, swap: false };
+            let guest = Guest { blank_disks: vec![disk.clone()], ..Guest::bare("1".into(), 0) };
+
+            prepare(&files, &guest).unwrap();
+
+            assert_eq!(fs::read_to_string(files.blank(&guest, &disk)).unwrap(), "kept");
+            assert_eq!(fs::read_dir(files.disks()).unwrap().count(), 1);
+        }
+    }
 }

@@ -297,6 +297,7 @@ impl Hypervisor {
             unsupported: inner.driver.unsupported().to_vec(),
             hardware_version: if inner.driver == Driver::Xen { 0 } else { CURRENT },
             has_tpm: !inner.is_real() || ["swtpm", "swtpm_setup"].into_iter().all(is_installed),
+            has_disk_options: true,
             ..resources
         })
     }

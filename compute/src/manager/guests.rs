@@ -42,6 +42,15 @@ fn repair(vm_state: VmState, power: PowerState) -> Option<Verb> {
     }
 }
 
+fn restarts_after_crash(server: &Server) -> bool {
+    let should_be_on = match server.vm_state {
+        VmState::Active | VmState::Paused | VmState::Rescued => true,
+        VmState::Resized => !server.state().resized_while_stopped,
+        _ => false,
+    };
+    should_be_on && server.details.is_highly_available()
+}
+
 fn differs(vm_state: VmState, recorded: PowerState, power: PowerState) -> bool {
     let has_changed = power != recorded && power != PowerState::Unknown;
     has_changed || repair(vm_state, power).is_some()
@@ -150,15 +159,21 @@ impl Compute {
         let server = &mut edit.server;
         server.power_state = power;
         server.details.out_of_space_since = guests.out_of_space.contains(&read.id).then(Timestamp::now);
-        let Some(mut verb) = repair(server.vm_state, power) else { return edit.save().await.map(drop) };
-        if power == PowerState::Crashed && server.details.is_highly_available() {
-            let Some(recovery) = Recovery::next(server) else {
-                Recovery::postpone_restart(server);
-                return edit.save().await.map(drop);
-            };
-            server.details.recovery = Some(recovery);
-            verb = Verb::Recover;
+        let mut verb = repair(server.vm_state, power);
+        if power == PowerState::Crashed && restarts_after_crash(server) {
+            match Recovery::next(server) {
+                Some(recovery) => server.details.recovery = Some(recovery),
+                None if server.vm_state == VmState::Active => {
+                    Recovery::postpone_restart(server);
+                    return edit.save().await.map(drop);
+                }
+                // The way out of the error state would end a pause or rescue, or confirm a resize. Nothing is saved,
+                // so a later comparison finds the crash again.
+                None => return Ok(()),
+            }
+            verb = Some(Verb::Recover);
         }
+        let Some(verb) = verb else { return edit.save().await.map(drop) };
         let action = verb.name();
         tracing::info!(server = %read.id, power = power.word(), action, "guest differs from its server");
         let steps = if verb == Verb::Stop { plan::stop(server) } else { plan::recover(server) };

@@ -26,7 +26,11 @@ impl Compute {
     /// The conductor's periodic work.
     pub(super) async fn reconcile(self, stop: watch::Receiver<bool>) {
         let conductor = self.conductor();
+        // Once for each start is enough, because the last conductor of a rolling upgrade starts after the last old one.
+        let progress = Mutex::new(None);
+        let record_once = || async { conductor.record_old_snapshots(&mut *progress.lock().await).await };
         tokio::join!(
+            every("compute old snapshots", INTERVAL, stop.clone(), record_once),
             every("compute leftovers", leftovers::INTERVAL, stop.clone(), || conductor.delete_leftovers()),
             every("compute lost jobs", INTERVAL, stop.clone(), || self.fail_lost_jobs()),
             every("compute moves", INTERVAL, stop.clone(), || self.finish_moves()),

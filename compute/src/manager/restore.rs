@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// The pause grows by this with each failed start.
 const RETRY: Duration = Duration::from_secs(15);
 /// The metadata key that tells a shelved server's owner what it has lost.
-const NOTE: &str = "kodiak:restore";
+pub const NOTE: &str = "kodiak:restore";
 const OF_THE_OLD_SITE: [&str; 8] = [
     "DELETE FROM compute_hosts",
     "DELETE FROM compute_services",

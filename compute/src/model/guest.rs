@@ -280,6 +280,10 @@ pub struct Inventory {
     /// Whether swtpm is installed.
     #[serde(default)]
     pub has_tpm: bool,
+    /// Whether it follows `hw_fixed_disks`, and keeps the other local data when the root disk is rolled back or moved.
+    /// Releases up to 0.3.0 do neither.
+    #[serde(default)]
+    pub has_disk_options: bool,
 }
 
 impl Inventory {

@@ -92,6 +92,14 @@ pub fn is_q35(requested: &Metadata) -> bool {
     requested.get("hw_machine_type").is_some_and(|machine| machine.contains("q35"))
 }
 
+/// How many disks, starting with the root disk, are on a bus without hot-plug.
+pub fn fixed_disks(image: &Metadata) -> usize {
+    match image.get("hw_disk_bus").map(String::as_str) {
+        Some("sata" | "ide") => image.get("hw_fixed_disks").and_then(|text| text.parse().ok()).unwrap_or(1),
+        _ => 0,
+    }
+}
+
 /// The first setting that hardware version 0 cannot satisfy, as `name="value"`.
 pub fn beyond_version_0(requested: &Metadata, vcpus: u32) -> Option<String> {
     let mut settings = requested.iter().filter(|(_, value)| !value.is_empty());

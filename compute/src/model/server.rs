@@ -255,10 +255,8 @@ impl Details {
 
     /// Whether a volume with this name is on a bus without hot-plug.
     pub fn is_fixed_device(&self, name: &str) -> bool {
-        let property = |key: &str| self.image_properties.get(key).map(String::as_str);
-        let count: usize = property("hw_fixed_disks").and_then(|text| text.parse().ok()).unwrap_or(1);
-        matches!(property("hw_disk_bus"), Some("sata" | "ide"))
-            && ('a'..='z').take(count).any(|letter| name.ends_with(letter))
+        let count = hardware::fixed_disks(&self.image_properties);
+        ('a'..='z').take(count).any(|letter| name.ends_with(letter))
     }
 
     pub fn free_device_where(&self, suits: impl Fn(&str) -> bool) -> Result<String> {

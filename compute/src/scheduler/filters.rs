@@ -28,6 +28,7 @@ pub struct Request {
     pub capabilities: Vec<Capability>,
     pub hardware_version: u32,
     pub needs_tpm: bool,
+    pub has_fixed_data_disks: bool,
     pub extra_specs: Metadata,
     pub same_hosts: Vec<String>,
     pub different_hosts: Vec<String>,
@@ -93,6 +94,10 @@ const FILTERS: &[Filter] = &[
         passes: |want, it| want.hardware_version <= it.host.inventory.hardware_version,
     },
     Filter { name: "swtpm installed", passes: |want, it| !want.needs_tpm || it.host.inventory.has_tpm },
+    Filter {
+        name: "release with hw_fixed_disks",
+        passes: |want, it| !want.has_fixed_data_disks || it.host.inventory.has_disk_options,
+    },
     Filter {
         name: "free vCPUs",
         passes: |want, it| {
@@ -265,6 +270,13 @@ mod tests {
         hosts[1].host.inventory.unsupported = vec![Capability::LiveMigration];
         let (source, capabilities) = (Some(Inventory::default()), vec![Capability::LiveMigration]);
         assert_eq!(chosen(&Request { source, capabilities, ..Request::default() }, &hosts), "busy");
+    }
+
+    #[test]
+    fn data_disks_on_sata_need_an_upgraded_host() {
+        let mut hosts = [host("old", 0), host("busy", 512)];
+        hosts[1].host.inventory.has_disk_options = true;
+        assert_eq!(chosen(&Request { has_fixed_data_disks: true, ..Request::default() }, &hosts), "busy");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::manager::workflow::{self, OneStep, Outcome};
 use crate::model::action::{Failure, Ticket};
 use crate::model::guest::Capability;
+use crate::model::hardware::fixed_disks;
 use crate::model::host::Resources;
 use crate::model::plan::Change;
 use crate::model::project::ServerGroup;
@@ -153,6 +154,7 @@ fn sized(server: &Server) -> Request {
         whole,
         hardware_version,
         needs_tpm,
+        has_fixed_data_disks: fixed_disks(&server.details.image_properties) > 1,
         extra_specs,
         ..Request::default()
     }

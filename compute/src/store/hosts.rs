@@ -188,7 +188,8 @@ pub async fn record_report(db: &mut Write, name: &str, node: Option<&str>, repor
 
 /// Registers a service, or notes that it is up.
 pub async fn record_heartbeat(db: &mut Write, host: &str, node: Option<&str>, role: Role) -> Result<()> {
-    let sql = "UPDATE compute_services SET updated_at = $3, node = $4 WHERE host = $1 AND role = $2";
+    let sql = "UPDATE compute_services SET updated_at = $3, upgraded_heartbeat = $3, node = $4
+        WHERE host = $1 AND role = $2";
     let updated_at = Timestamp::now();
     if execute(db, sql, values![host, role, updated_at, node]).await? > 0 {
         return Ok(());
@@ -204,7 +205,16 @@ pub async fn record_heartbeat(db: &mut Write, host: &str, node: Option<&str>, ro
         forced_down: false,
         updated_at,
     };
-    service.insert(db).await
+    service.insert(db).await?;
+    execute(db, sql, values![host, role, updated_at, node]).await?;
+    Ok(())
+}
+
+/// The `compute.host` of a running control node that has release 0.3.0 or older.
+pub async fn old_control_node(db: &mut Connection) -> Result<Option<String>> {
+    let is_old = "node IS NOT NULL AND upgraded_heartbeat < updated_at AND updated_at > ?";
+    let old = Select::<Service>::new().and(is_old, values![Timestamp::now().before(STALE)]);
+    Ok(old.first(db).await?.map(|service| service.host))
 }
 
 async fn register(db: &mut Write, name: &str) -> Result<()> {

@@ -27,6 +27,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
     Migration { version: 8, sql: include_str!("../../migrations/0008.sql") },
     Migration { version: 9, sql: include_str!("../../migrations/0009.sql") },
+    Migration { version: 10, sql: include_str!("../../migrations/0010.sql") },
 ];
 
 /// Nova's lists: the newest first, at most 1,000 a page.

@@ -183,6 +183,18 @@ pub async fn bootable_image(compute: &Compute, call: &Call, reference: &str) -> 
     }
 }
 
+/// Refuses an archive, which the volume service would refuse only after the action has begun.
+pub fn check_is_disk(image: &Image) -> Result<()> {
+    let why = match image.container_format.as_deref() {
+        Some("ova") => "is an OVA; import that file with `kodiak server import`",
+        Some("compressed" | "docker") => {
+            "is an archive, not a disk; upload it with the container_format bare"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::invalid(format!("Image {} {why}.", image.id)))
+}
+
 /// The image as the base of a local disk.
 pub fn base_image(image: &Image) -> Result<BaseImage> {
     let refuse =
@@ -439,11 +451,11 @@ async fn new_volume(
     let (least, properties) = match device.source_type {
         Some(Source::Image) => {
             let image = bootable_image(compute, call, device.source()?).await?;
-            if image.container_format.as_deref() == Some("ova") {
-                return Err(invalid(&format!(
-                    "image {} is an OVA; import that file with `kodiak server import`",
-                    image.id
-                )));
+            check_is_disk(&image)?;
+            // The volume service takes the data of a volume-backed server's snapshot from that property.
+            let is_empty = image.size == Some(0) && !image.properties().contains_key("block_device_mapping");
+            if is_empty && device.boot_index == Some(Whole(0)) {
+                return Err(invalid(&format!("image {} has no data to boot from", image.id)));
             }
             new.image = Some(image.id.clone());
             (

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::boot::{self, BlockDevice};
 use super::labels::{check_schedule_quota, permit_schedule};
 use super::nics::{self, GroupReference, RequestedNetworks};
-use super::{Basics, availability, capacity, restore, view};
+use super::{Basics, availability, capacity, restore, upgrade, view};
 use crate::agent::ADMIN_PASSWORD;
 use crate::api::call::Call;
 use crate::api::fields::{
@@ -29,6 +29,7 @@ use crate::api::view::Link;
 use crate::manager::create::Order;
 use crate::model::action::Failure;
 use crate::model::guest::ServerId;
+use crate::model::hardware::fixed_disks;
 use crate::model::project::ServerGroup;
 use crate::model::requirements::check_flavor;
 use crate::model::server::{Details, Placement, Server};
@@ -183,10 +184,14 @@ pub async fn create(
         )));
     }
     let wants_reservation = new.return_reservation_id.unwrap_or_default().0;
-    // The schedule that a backup has recorded never blocks its restore.
+    // The schedule that a backup has recorded never blocks its restore. If it does not fit, `protection` warns.
     let requested = new.metadata.as_ref().map(|pairs| pairs.0.clone()).unwrap_or_default();
     let checked = async {
         let template = template(&compute, &call, new, hints.unwrap_or_default(), max_count > 1).await?;
+        if fixed_disks(&template.details.image_properties) > 1 {
+            let mut db = compute.db.read().await?;
+            upgrade::check_control_nodes(&mut db, "use an image with hw_fixed_disks").await?;
+        }
         let max_count = capacity::count(&compute, &template, min_count, max_count.min(MAX_COUNT)).await?;
         let count = usize::try_from(max_count).map_err(Error::internal)?;
         check_schedule_quota(&compute, &template, &Metadata::new(), &requested, count).await?;

@@ -23,6 +23,7 @@ mod restore;
 mod restore_points;
 mod rollback;
 mod snapshots;
+mod upgrade;
 mod view;
 mod volumes;
 

@@ -6,16 +6,18 @@ use kodiak_service::{Error, Result};
 use serde::Deserialize;
 
 use super::actions::Request;
-use super::{availability, capacity, snapshots};
+use super::{availability, capacity, snapshots, upgrade};
 use crate::Compute;
 use crate::api::fields::Name;
 use crate::api::view::empty;
-use crate::manager::workflow::admit;
+use crate::manager::workflow::{admit, inventory};
 use crate::model::devices::{NewVolume, VolumeMapping};
 use crate::model::plan::{Step, Work};
 use crate::model::server::Server;
 use crate::model::state::Verb;
 use crate::model::{disk_plan, gibibytes};
+
+const WHAT: &str = "move the disks into the object store";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +30,9 @@ pub async fn move_to_store(request: &Request) -> Result<Response> {
     let Request { compute, call, server, .. } = request;
     let Parameters { volume_type } = request.parameters()?;
     admit(server, Verb::MoveToStore)?;
+    upgrade::check_control_nodes(&mut *compute.db.read().await?, WHAT).await?;
+    upgrade::check_volume_nodes(compute, WHAT).await?;
+
     let mut steps = Vec::new();
     if server.details.root.is_some() {
         let kind = availability::store_type(compute, server, volume_type.map(|name| name.0)).await?;
@@ -50,14 +55,17 @@ pub async fn move_to_store(request: &Request) -> Result<Response> {
     }
     if steps.is_empty() {
         return Err(Error::Conflict(format!(
-            "The disks of instance {} are already in the object store.",
+            "The root disk and the volumes of instance {} are already in the object store.",
             server.id
         )));
     }
 
-    let edit = request.edit().await?;
+    let mut edit = request.edit().await?;
     if edit.server.details.actions != server.details.actions {
         return Err(Error::Conflict(format!("Instance {} has just changed. Try again.", server.id)));
+    }
+    if server.details.root.is_some() {
+        upgrade::check_host(&inventory(&mut edit.db, server).await?, WHAT)?;
     }
     edit.begin(&call.actor(), Verb::MoveToStore, steps).await?;
     empty(StatusCode::ACCEPTED)
@@ -65,15 +73,6 @@ pub async fn move_to_store(request: &Request) -> Result<Response> {
 
 async fn move_local_disk(compute: &Compute, server: &Server, kind: String) -> Result<Vec<Step>> {
     let details = &server.details;
-    // A host keeps the ephemeral disk only together with the local root disk.
-    if details.flavor.ephemeral_gib > 0 {
-        return Err(Error::invalid(format!(
-            "Instance {} has an ephemeral disk, which cannot be moved. Copy its files to a volume, and create a new \
-             server from a snapshot.",
-            server.id
-        )));
-    }
-
     let image = snapshots::new_image(format!("moving {}", server.id), "temporary", None)?;
     let new = NewVolume {
         size: gibibytes(details.root_size(&details.flavor)),

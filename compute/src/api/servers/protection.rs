@@ -2,14 +2,17 @@
 
 use axum::extract::{Path, State};
 use axum::response::Response;
+use http::StatusCode;
 use kodiak_service::Result;
 use serde::Serialize;
+use serde_json::json;
 
 use super::restore_points::{self, Status};
 use crate::Compute;
 use crate::api::call::Call;
 use crate::api::view::wrap;
 use crate::clients::volumes::{Protection, Survives};
+use crate::manager::restore::NOTE;
 use crate::model::backup::SCHEDULE;
 use crate::model::devices::ROOT_DEVICE;
 use crate::model::gibibytes;
@@ -26,6 +29,9 @@ struct ProtectionView<'a> {
     backup_schedule: Option<&'a String>,
     last_backup_at: Option<String>,
     disks: Vec<DiskView<'a>>,
+    /// Settings of the server and its volumes that will not have the effect that their owner expects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -40,7 +46,7 @@ struct DiskView<'a> {
 }
 
 fn local_disk(device: &str, size_gib: i64) -> DiskView<'_> {
-    let protection = Protection { in_store: false, survives: Survives::Nothing };
+    let protection = Protection { survives: Survives::Nothing, ..Protection::default() };
     DiskView { device, volume_id: None, name: None, size_gib, protection, delete_on_termination: true }
 }
 
@@ -90,11 +96,39 @@ async fn last_backup_at(compute: &Compute, call: &Call, server: &Server) -> Resu
     Ok(None)
 }
 
+/// Earlier releases accepted any key, so an unknown one is not refused.
+fn key_warnings(server: &Server) -> Vec<String> {
+    let keys = server.details.metadata.keys().map(String::as_str);
+    keys.filter(|key| key.to_lowercase().starts_with("kodiak:") && ![SCHEDULE, NOTE].contains(key))
+        .map(|key| format!("The metadata key {key:?} has no effect. The key for backups is {SCHEDULE}."))
+        .collect()
+}
+
+/// A schedule can exceed the quota because a restore brought it along, or because the volumes or the quota changed.
+async fn quota_warning(compute: &Compute, server: &Server) -> Option<String> {
+    let ids: Vec<&VolumeId> = server.details.volumes.iter().filter_map(|it| it.volume.as_ref()).collect();
+    let schedule = server.details.metadata.get(SCHEDULE).filter(|it| *it != "none" && !ids.is_empty())?;
+
+    let request = json!({ "schedule": schedule, "volumes": ids, "is_set": true });
+    let error = compute.clients.volumes().ok()?.check_schedule(server, request).await.err()?;
+    if error.status() == StatusCode::BAD_REQUEST {
+        return Some(error.to_string());
+    }
+    tracing::warn!(server = %server.id, %error, "failed to compare a backup schedule with the quota");
+    None
+}
+
 pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<ServerId>) -> Result<Response> {
     let server = call.server(&compute, &id).await?;
     call.check_own_query(&[])?;
     let disks = disks(&compute, &call, &server).await?;
     let last_backup_at = last_backup_at(&compute, &call, &server).await?;
+    let mut warnings = key_warnings(&server);
+    warnings.extend(quota_warning(&compute, &server).await);
+    for disk in &disks {
+        warnings.extend(disk.protection.warnings.iter().map(|text| format!("{}: {text}", disk.device)));
+    }
+
     let view = ProtectionView {
         survives: disks.iter().map(|disk| disk.protection.survives).min().unwrap_or_default(),
         in_store: !disks.is_empty() && disks.iter().all(|disk| disk.protection.in_store),
@@ -102,6 +136,7 @@ pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<Ser
         backup_schedule: server.details.metadata.get(SCHEDULE).filter(|schedule| *schedule != "none"),
         last_backup_at,
         disks,
+        warnings,
     };
     wrap("protection", view)
 }

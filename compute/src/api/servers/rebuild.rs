@@ -7,13 +7,15 @@ use kodiak_service::{Error, Result};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Basics;
 use super::actions::Request;
-use super::boot::{base_image, bootable_image, check_fit, check_properties, check_zero_disk, properties};
+use super::boot::{
+    base_image, bootable_image, check_fit, check_is_disk, check_properties, check_zero_disk, properties,
+};
 use super::create::{refuse_unsupported, set_admin_password};
 use super::labels::{check_metadata, check_schedule_quota, permit_schedule};
 use super::rollback::{self, Scope};
 use super::view::{self, Purpose};
+use super::{Basics, upgrade};
 use crate::api::fields::{
     Description, DiskConfig, Hostname, Name, Password, Reference, UserData, referenced,
 };
@@ -23,10 +25,10 @@ use crate::api::view::{Envelope, empty, wrap_as};
 use crate::clients::images::Image;
 use crate::manager::moves::Mover;
 use crate::manager::workflow::{admit, inventory};
-use crate::model::disk_plan::Rollback;
+use crate::model::disk_plan::{Rollback, growing_root};
 use crate::model::flavor::Flavor;
 use crate::model::guest::{BaseImage, Inventory};
-use crate::model::hardware::{CURRENT, Features};
+use crate::model::hardware::{CURRENT, Features, fixed_disks};
 use crate::model::plan::{self, NewRoot};
 use crate::model::requirements::check_flavor;
 use crate::model::server::Server;
@@ -83,6 +85,7 @@ async fn new_root(
             ))),
         };
     }
+    check_is_disk(image)?;
     let virtual_size = image.virtual_size.or(image.size).unwrap_or(0);
     if virtual_size == 0 || gibibytes(virtual_size).max(image.min_disk) > volume.size || volume.multiattach {
         let why = "the image is empty or too large for it, or the volume is multiattach";
@@ -107,6 +110,9 @@ pub fn check_rebuild_fit(
 ) -> Result<()> {
     let version = if server.host.is_some() { host.hardware_version } else { CURRENT };
     root.map_or(Ok(()), |image| check_iso(host, image))?;
+    if server.host.is_some() && fixed_disks(properties) > 1 {
+        upgrade::check_host(host, "use an image with hw_fixed_disks")?;
+    }
     // The server must still start after an upgrade of its host.
     Features::check(CURRENT, properties, &server.details.flavor)?;
     match check_fit(version, &server.details.flavor, properties, root)?.tpm {
@@ -331,6 +337,9 @@ pub async fn resize(request: &Request) -> Result<Response> {
     Basics { disk_config: new.disk_config, ..Basics::default() }.apply(call, server)?;
     let actor = &call.actor();
     let steps = Mover { db, server, actor, requested: None }.resize(flavor).await?;
+    if growing_root(&edit.server).is_some() {
+        upgrade::check_control_nodes(&mut edit.db, "resize a root volume with its server").await?;
+    }
     edit.begin(actor, Verb::Resize, steps).await?;
     empty(StatusCode::ACCEPTED)
 }

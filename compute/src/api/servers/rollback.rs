@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::actions::Request;
 use super::boot::{base_image, bootable_image, check_zero_disk, properties};
 use super::rebuild::{check_rebuild_fit, check_same_security};
-use super::{availability, restore_points};
+use super::{availability, restore_points, upgrade};
 use crate::api::view::wrap_as;
 use crate::clients::Acting;
 use crate::clients::images::Image;
@@ -20,6 +20,8 @@ use crate::model::gibibytes;
 use crate::model::plan::{Change, Step};
 use crate::model::restore_point::Part;
 use crate::model::state::Verb;
+
+const WHAT: &str = "roll the server back";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -99,6 +101,10 @@ pub async fn resolve(request: &Request, image: &Image, scope: Scope) -> Result<R
     if rollback.local_root.as_ref().is_some_and(|root| gibibytes(root.virtual_size) > gibibytes(size)) {
         check_zero_disk(call, &server.details.flavor, &server.project_id)?;
     }
+    upgrade::check_control_nodes(&mut *compute.db.read().await?, WHAT).await?;
+    if !rollback.volumes.is_empty() {
+        upgrade::check_volume_nodes(compute, WHAT).await?;
+    }
     check_volumes(request, image, &rollback).await?;
     Ok(rollback)
 }
@@ -120,12 +126,27 @@ async fn check_volumes(request: &Request, image: &Image, rollback: &Rollback) ->
                 &format!("volume {id} is in {}. Have its status reset", volume.status),
             ));
         }
+        if is_encrypted(request, saved).await?.is_some_and(|was| was != volume.encrypted) {
+            let why = format!("the encryption of volume {id} has changed since. Create a new server from it");
+            return Err(refusal(image, &why));
+        }
         let needed = gibibytes(image.size.unwrap_or(0)).max(image.min_disk);
         if matches!(saved, Saved::Image(_)) && needed > volume.size {
             return Err(refusal(image, &format!("it needs {needed} GiB. Extend volume {id} first")));
         }
     }
     Ok(())
+}
+
+/// `None` if the data suits any volume, or if the volume service does not say.
+async fn is_encrypted(request: &Request, saved: &Saved) -> Result<Option<bool>> {
+    let volumes = request.compute.clients.volumes()?;
+    let owner = Acting::OwnerOf(&request.server);
+    Ok(match saved {
+        Saved::Snapshot(id) => volumes.snapshot(owner, id).await?.and_then(|it| it.encrypted),
+        Saved::Backup(id) => volumes.backup(owner, id).await?.map(|it| it.encryption_key_id.is_some()),
+        Saved::Image(_) => None,
+    })
 }
 
 /// Checks the rollback against the server as it is in the transaction, and returns its steps.
@@ -142,6 +163,11 @@ pub async fn plan(edit: &mut Edit, rollback: Rollback) -> Result<Vec<Step>> {
         return Err(Error::Conflict(format!("The disks of instance {} are changing. Try again.", server.id)));
     }
 
+    // An older host replaces the UEFI variables and the ephemeral disk together with the root disk.
+    let is_uefi = rollback.properties.get("hw_firmware_type").is_some_and(|kind| kind == "uefi");
+    if details.root.is_some() && (is_uefi || details.flavor.ephemeral_gib > 0) {
+        upgrade::check_host(&host, "roll back a server with UEFI or an ephemeral disk")?;
+    }
     check_rebuild_fit(server, &host, &rollback.properties, rollback.local_root.as_ref())?;
     availability::check_new_image(server, &rollback.properties)?;
     if details.features().tpm.is_some() {

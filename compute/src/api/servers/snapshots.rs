@@ -65,6 +65,7 @@ async fn store(request: &Request, verb: Verb, image: NewImage, then: Option<Work
     check_metadata(&mut edit.db, &server.project_id, &image.properties).await?;
     let has_agent = can_freeze(&mut edit.db, &edit.server).await?;
     let mut steps = if verb == Verb::Backup && edit.server.details.root.is_none() {
+        super::upgrade::check_control_nodes(&mut edit.db, "back up a volume-backed server").await?;
         disk_plan::back_up_volumes(&edit.server, image, has_agent)
     } else {
         plan::snapshot(&edit.server, image, has_agent)

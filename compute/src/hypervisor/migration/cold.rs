@@ -126,7 +126,14 @@ impl Inner {
         let paths: Result<Vec<_>> =
             request.parts.iter().map(|part| part.path(&files, request.generation)).collect();
         let (paths, old_nvram) = (paths?, self.host.domain_nvram(id));
+        // A move into the store may have failed before it prepared the guest.
+        let adopted = if request.generation == 0 { request.parts.clone() } else { Vec::new() };
         let log = blocking(move || {
+            for part in &adopted {
+                if let Part::Blank(device) = part {
+                    disks::adopt_ephemeral(&files, 0, device)?;
+                }
+            }
             disks::adopt_nvram(&files, &old_nvram)?;
             console::export_log(&files)
         });
