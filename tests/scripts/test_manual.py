@@ -19,8 +19,6 @@ REFERENCE = {
     "permissions-images.md",
     "s3-operations.md",
 }
-#: Guides that are older than the limit, with their sizes. They may not grow. Do not add to this list.
-OVERSIZED = {"compute.md": 12_678}
 
 
 def prose(page):
@@ -59,14 +57,11 @@ def test_every_page_is_in_an_index():
 
 def test_every_guide_is_short():
     sizes = {page.name: page.stat().st_size for page in DOCS.glob("*.md")}
-    assert {*REFERENCE, *OVERSIZED} <= sizes.keys(), "remove the pages that no longer exist from the exemptions"
+    assert sizes.keys() >= REFERENCE, "remove the pages that no longer exist from the exemptions"
 
     guides = {name: size for name, size in sizes.items() if name not in REFERENCE}
-    too_long = {name: size for name, size in guides.items() if size > OVERSIZED.get(name, GUIDE_LIMIT)}
+    too_long = {name: size for name, size in guides.items() if size > GUIDE_LIMIT}
     assert not too_long, "split these guides by subject, and do not compress their sentences"
-
-    split = [name for name in OVERSIZED if sizes[name] <= GUIDE_LIMIT]
-    assert not split, "these guides are within the limit now: remove them from OVERSIZED"
 
 
 def test_the_reference_has_exactly_the_metrics_of_the_source():
